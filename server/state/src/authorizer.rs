@@ -4,11 +4,11 @@
 
 use crate::command::CommandRef;
 use crate::entry::DecodedCommand;
+use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL};
 use crate::mutant::{self, Mutant};
 use crate::rbac::{ADMINISTRATOR, AccessControl, Denial};
 use crate::session::Sessions;
 use crate::store::Store;
-use crate::{CREDENTIAL_LEVEL, FIRST_LEVEL};
 
 /// A borrowed view of the parts of the state that authorization reads.
 #[derive(Clone, Copy)]

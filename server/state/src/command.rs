@@ -4,7 +4,7 @@ use bytes::Bytes;
 use protocol::{LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
 use crate::consumers::CONSUMER_NAME_BYTES_MAX;
-use crate::{FIRST_LEVEL, HISTORY_LEVEL};
+use crate::level::{FIRST_LEVEL, HISTORY_LEVEL};
 
 /// The maximum length of a key, lock name or session label, in bytes.
 pub const KEY_BYTES_MAX: usize = 4 << 10;

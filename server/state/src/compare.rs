@@ -10,11 +10,11 @@ use protocol::{
     Condition, Relation, TRANSACTION_RANGE_VALUES_BYTES_MAX, TRANSACTION_RANGE_VALUES_MAX,
 };
 
-use crate::EntrySource;
 use crate::entry::{DecodedCommand, EntryReader};
 use crate::item::Item;
 use crate::keys::Keys;
 use crate::operation::ConditionRef;
+use crate::source::EntrySource;
 use crate::value::ValueRef;
 
 /// Whether to include the values that range comparisons need. A few bytes of a command can refer to

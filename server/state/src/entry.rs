@@ -12,12 +12,12 @@ use std::borrow::Cow;
 use bytes::{BufMut, Bytes, BytesMut};
 use protocol::{Condition, Relation, TRANSACTION_ORDERED_MAX};
 
-use crate::FIRST_LEVEL;
 use crate::bytes_reader::length_u32;
 use crate::codec::Reader;
 use crate::command::{Command, CommandError, CommandRef, ExpectRef, LockTerms, Origin, Wait};
 use crate::hash::{Domain, ItemHash};
 use crate::keys::DeleteSet;
+use crate::level::FIRST_LEVEL;
 use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
 use crate::rbac::Credential;
 

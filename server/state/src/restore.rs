@@ -12,15 +12,20 @@
 use engine::{Location, ValueBatch};
 use protocol::Expiry;
 
+use crate::consumers::Consumers;
 use crate::history::History;
 use crate::item::Item;
 use crate::key::Key;
 use crate::keys::KeysBuilder;
+use crate::level::FIRST_LEVEL;
+use crate::lock::Locks;
+use crate::machine::State;
+use crate::session::Sessions;
 use crate::snapshot::records::{
     Counts, Framing, Header, HeaderError, HistoryBounds, Kind, Problem, RecordExtent,
     SNAPSHOT_VERSION, SNAPSHOT_VERSION_MIN,
 };
-use crate::{FIRST_LEVEL, State};
+use crate::store::Store;
 
 mod decoders;
 mod history;
@@ -123,7 +128,10 @@ pub struct Restorer {
     header: Option<Header>,
     /// The number of records still expected.
     left: Counts,
-    state: State,
+    store: Store,
+    consumers: Consumers,
+    sessions: Sessions,
+    locks: Locks,
     /// `None` before the header and after the last key.
     keys: Option<KeysBuilder>,
     /// The number of restored keys that were modified within the retained history.
@@ -157,7 +165,10 @@ impl Restorer {
             buffer: Vec::new(),
             header: None,
             left: Counts::default(),
-            state: State::new(),
+            store: Store::new(),
+            consumers: Consumers::default(),
+            sessions: Sessions::new(),
+            locks: Locks::new(),
             keys: None,
             recent: 0,
             history: None,
@@ -278,12 +289,12 @@ impl Restorer {
         if !self.buffer.is_empty() {
             return Err(RestoreError::Trailing);
         }
-        let waiting = self.state.locks.waiting();
-        match self.state.sessions.queued_count().abs_diff(waiting) {
+        let waiting = self.locks.waiting();
+        match self.sessions.queued_count().abs_diff(waiting) {
             0 => {}
             count => return Err(RestoreError::Queued { count }),
         }
-        let (expiry_index, sessions) = (self.state.store.keys.expiry_index(), &self.state.sessions);
+        let (expiry_index, sessions) = (self.store.keys.expiry_index(), &self.sessions);
         let owned = expiry_index.range(Expiry::Session(1), Expiry::Session(u64::MAX >> 1));
         for (end, _) in owned {
             if let Expiry::Session(session) = end
@@ -292,7 +303,7 @@ impl Restorer {
                 return Err(RestoreError::Orphans { session });
             }
         }
-        let store = &mut self.state.store;
+        let store = &mut self.store;
         let history = self.history.map(|history| history.finish(self.recent)).transpose();
         store.history = history.map_err(RestoreError::Items)?;
         let superseded = store.history.as_ref().map_or(0, History::located_bytes);
@@ -300,8 +311,9 @@ impl Restorer {
         if stated != found {
             return Err(RestoreError::LocatedBytes { stated, found });
         }
-        match self.state.hash() {
-            found if found == header.hash => Ok(self.state),
+        let state = State::restored(&header, self.store, self.consumers, self.sessions, self.locks);
+        match state.hash() {
+            found if found == header.hash => Ok(state),
             found => Err(RestoreError::Hash { stated: header.hash, found }),
         }
     }
@@ -318,7 +330,7 @@ impl Restorer {
     /// Moves the keys into the store after the last one has been added.
     fn end_keys(&mut self) {
         if let Some(keys) = self.keys.take() {
-            (self.state.store.keys, self.recent) = keys.finish();
+            (self.store.keys, self.recent) = keys.finish();
         }
     }
 
@@ -326,7 +338,7 @@ impl Restorer {
         let history_bounds = self.header.and_then(|header| header.history_bounds);
         let recent_from =
             history_bounds.map_or(u64::MAX, |history_bounds| history_bounds.kept_from);
-        Bounds { revision: self.state.store.revision, recent_from }
+        Bounds { revision: self.store.revision, recent_from }
     }
 
     /// Appends the chunks of keys that the decoder threads have finished.
@@ -396,13 +408,9 @@ impl Restorer {
         if counters.into_iter().any(|counter| counter > COUNTER_MAX) || !are_bounds_valid {
             return Err(RestoreError::Counter);
         }
-        let state = &mut self.state;
-        state.level = header.level;
-        state.applied_index = applied_index;
-        state.time_ms = time_ms;
-        state.store.revision = revision;
-        state.locks.grants = grants;
-        state.sessions.opened = sessions_opened;
+        self.store.revision = revision;
+        self.locks.grants = grants;
+        self.sessions.opened = sessions_opened;
         self.history = header
             .history_bounds
             .map(|history_bounds| HistoryBuilder::new(history_bounds, revision));
@@ -429,7 +437,7 @@ impl Restorer {
 
     fn take_consumer(&mut self, record: &[u8]) -> Result<(), Problem> {
         let (name, revision) = decode_consumer(record)?;
-        let State { consumers, store, .. } = &mut self.state;
+        let Restorer { consumers, store, .. } = self;
         if revision > store.revision {
             return Err("its position is beyond the current revision");
         }
@@ -442,7 +450,7 @@ impl Restorer {
 
     fn take_session(&mut self, record: &[u8]) -> Result<(), Problem> {
         let (id, session) = decode_session(record)?;
-        let sessions = &mut self.state.sessions;
+        let sessions = &mut self.sessions;
         if sessions.from(id).next().is_some() {
             return Err(OUT_OF_ORDER);
         }
@@ -459,7 +467,7 @@ impl Restorer {
     fn take_lock(&mut self, record: &[u8]) -> Result<(), Problem> {
         let framing = self.header.map_or(Framing::Unprefixed, |header| header.framing());
         let (name, lock) = locks::decode_lock(framing, record)?;
-        let State { locks, sessions, .. } = &mut self.state;
+        let Restorer { locks, sessions, .. } = self;
         if locks.table.iter().next_back().is_some_and(|(last, _)| *last >= *name) {
             return Err(OUT_OF_ORDER);
         }
@@ -529,7 +537,7 @@ impl Restorer {
         let history = self.history.as_mut().ok_or("the snapshot header declares no history")?;
         match ready {
             Ready::Item(Kind::Previous, key, item) => history.add_previous(key, item),
-            Ready::Item(_, key, item) => history.add_change(&self.state.store.keys, &key, item),
+            Ready::Item(_, key, item) => history.add_change(&self.store.keys, &key, item),
             Ready::RevisionMeta(meta) => {
                 history.add_revision_meta(meta);
                 Ok(())

@@ -13,8 +13,6 @@ use std::mem;
 
 use engine::tree::Tree;
 
-use crate::State;
-
 /// The result of one step of a verification pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckStatus {
@@ -111,50 +109,6 @@ impl Sum {
     }
 }
 
-/// The table that the verification pass is visiting.
-#[derive(Clone, Copy, Default)]
-enum Kind {
-    #[default]
-    Keys,
-    Sessions,
-    Locks,
-}
-
-/// The progress of the memory self-check, and whether the state is quarantined.
-#[derive(Clone, Default)]
-pub(crate) struct Check {
-    kind: Kind,
-    is_quarantined: bool,
-}
-
-impl State {
-    /// Verifies about `items_max` more items. After the last item, the next call starts a new pass.
-    ///
-    /// Requires: `items_max` is not 0.
-    pub fn check(&mut self, items_max: usize) -> CheckStatus {
-        let (checked, next) = match self.check.kind {
-            Kind::Keys => (self.store.keys.check(items_max), Kind::Sessions),
-            Kind::Sessions => (self.sessions.check(items_max), Kind::Locks),
-            Kind::Locks => (self.locks.check(items_max), Kind::Keys),
-        };
-        if checked != CheckStatus::Sound {
-            return checked;
-        }
-        self.check.kind = next;
-        if matches!(next, Kind::Keys) { CheckStatus::Sound } else { CheckStatus::More }
-    }
-
-    /// Marks the state as corrupt, so that the node stops serving reads from it.
-    pub fn quarantine(&mut self) {
-        self.check.is_quarantined = true;
-    }
-
-    /// Returns whether the state is marked as corrupt and must not be read.
-    pub fn is_quarantined(&self) -> bool {
-        self.check.is_quarantined
-    }
-}
-
 /// The target of an injected bit flip, for tests.
 #[cfg(any(test, feature = "simulated"))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -171,26 +125,4 @@ pub enum BitFlip {
     Lock,
     /// The cluster time, which the verification pass does not cover.
     Time,
-}
-
-#[cfg(any(test, feature = "simulated"))]
-impl State {
-    /// Flips one bit of one item without updating the hash, as faulty memory would. Returns `false`
-    /// if no suitable item exists.
-    pub fn flip(&mut self, flip: BitFlip, choice: usize) -> bool {
-        if self.is_within_entry() {
-            // An incremental delete works on a copy-on-write clone of the store, and the flip would
-            // reach only one of the two copies.
-            return false;
-        }
-        match flip {
-            BitFlip::Key | BitFlip::Revision | BitFlip::Value => self.store.keys.flip(flip, choice),
-            BitFlip::Session => self.sessions.flip(choice),
-            BitFlip::Lock => self.locks.flip(choice),
-            BitFlip::Time => {
-                self.time_ms ^= 1 << 45;
-                true
-            }
-        }
-    }
 }

@@ -17,22 +17,21 @@ use std::ops::ControlFlow;
 
 use engine::tree::Tree;
 
-use crate::State;
 use crate::consumers::Consumers;
 use crate::deferred_drop::DeferredDrop;
-use crate::history::History;
 use crate::item::{Item, hash_key};
-use crate::lock::{Lock, hash_with_claims};
+use crate::lock::{Lock, Locks, hash_with_claims};
 use crate::mutant::{self, Mutant};
-use crate::session::{Session, id_of};
+use crate::session::{Session, Sessions, id_of};
+use crate::store::Store;
+use changes::ChangesView;
+use records::{Framing, Header, Kind};
 
 mod changes;
 mod expand;
 pub(crate) mod records;
-use changes::ChangesView;
 pub use expand::{Expander, Piece};
 pub use records::SNAPSHOT_VERSION;
-use records::{Counts, Framing, Header, HistoryBounds, Kind};
 
 /// Whether a view has more bytes to stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,137 +77,70 @@ enum Stage {
     Done,
 }
 
-impl State {
-    /// Opens a view of the state at the current applied index. The view uses memory only for data
-    /// that changes while it is open.
-    ///
-    /// Requires: no view is open, no change is [untrimmed](State::untrimmed), and no entry is
-    /// [partially applied](State::is_within_entry).
-    pub fn view_begin(&mut self) {
-        assert!(self.view.is_none(), "only one view may be open");
-        assert!(!self.is_within_entry(), "a view cannot start within an entry");
-        assert_eq!(self.untrimmed(), 0, "a view must not contain compacted changes");
-        let header = self.header();
-        self.view = Some(View {
+impl View {
+    /// Clones the tables copy-on-write. `items_hash` is their contribution to the state hash.
+    pub(crate) fn new(
+        header: Header,
+        items_hash: u128,
+        store: &Store,
+        consumers: &Consumers,
+        sessions: &Sessions,
+        locks: &Locks,
+    ) -> View {
+        View {
             framing: header.framing(),
             stage: Stage::Header(header),
-            consumers: self.consumers.clone(),
-            sessions: self.sessions.table.clone(),
-            locks: self.locks.table.clone(),
-            keys: self.store.keys.view(),
-            changes: ChangesView::of(self.store.history.as_ref()),
-            slots: self.value_slots(),
-            left: self.hash_items(),
+            consumers: consumers.clone(),
+            sessions: sessions.table.clone(),
+            locks: locks.table.clone(),
+            keys: store.keys.view(),
+            changes: ChangesView::of(store.history.as_ref()),
+            slots: value_slots(store),
+            left: items_hash,
             is_corrupt: false,
             next_key: Vec::new(),
             spill: Vec::new(),
             spilled: 0,
-        });
-    }
-
-    /// Returns the log slots that store the view's values.
-    ///
-    /// Requires: a view is open.
-    pub fn view_slots(&self) -> &[u32] {
-        &self.view.as_ref().expect("a view is open").slots
-    }
-
-    /// Appends up to `bytes_max` further bytes of the view to `out`. The last piece may be empty.
-    ///
-    /// Requires: a view is open, and `bytes_max` is not 0.
-    pub fn view_next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {
-        assert!(bytes_max > 0, "a piece holds at least one byte");
-        let view = self.view.as_mut().expect("a view is open");
-        let limit = out.len() + bytes_max;
-        view.emit_spill(limit, out);
-        while out.len() < limit && !matches!(view.stage, Stage::Done) {
-            view.stage = view.step(limit, out);
         }
-        view.store_spill(limit, out);
-        view.progress()
     }
 
-    /// Returns whether the streamed items match the state hash. Memory corruption must not reach a
-    /// checkpoint, because the log before a checkpoint is discarded.
-    ///
-    /// Requires: a view is open and completely streamed.
-    pub fn view_is_valid(&self) -> bool {
-        let view = self.view.as_ref().expect("a view is open");
-        assert_eq!(view.progress(), ViewProgress::Done, "the view must be completely streamed");
-        view.left == 0 && !view.is_corrupt
+    pub(crate) fn slots(&self) -> &[u32] {
+        &self.slots
     }
 
-    /// Takes the sessions and locks out of the view once they are streamed, for dropping in steps.
-    /// They change often, and releasing them early avoids copy-on-write costs.
-    pub fn view_release_streamed(&mut self) -> Option<DeferredDrop> {
-        let View { stage, sessions, locks, .. } = self.view.as_mut()?;
+    /// Appends up to `bytes_max` further bytes of the stream to `out`.
+    pub(crate) fn next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {
+        assert!(bytes_max > 0, "a piece holds at least one byte");
+        let limit = out.len() + bytes_max;
+        self.emit_spill(limit, out);
+        while out.len() < limit && !matches!(self.stage, Stage::Done) {
+            self.stage = self.step(limit, out);
+        }
+        self.store_spill(limit, out);
+        self.progress()
+    }
+
+    /// Returns whether the streamed items match the state hash.
+    pub(crate) fn is_valid(&self) -> bool {
+        assert_eq!(self.progress(), ViewProgress::Done, "the view must be completely streamed");
+        self.left == 0 && !self.is_corrupt
+    }
+
+    /// Takes the session and lock tables once they are streamed, for dropping in steps.
+    pub(crate) fn release_streamed(&mut self) -> Option<DeferredDrop> {
+        let View { stage, sessions, locks, .. } = self;
         let is_past = matches!(stage, Stage::Keys | Stage::Changes | Stage::Done);
         let has_any = !sessions.is_empty() || !locks.is_empty();
         (is_past && has_any)
             .then(|| DeferredDrop::default().with(mem::take(sessions)).with(mem::take(locks)))
     }
 
-    /// Closes the view, even if it is not completely streamed, and returns its trees for dropping
-    /// in steps. Returns `None` if no view is open.
-    pub fn view_end(&mut self) -> Option<DeferredDrop> {
-        let View { sessions, locks, keys, changes, .. } = self.view.take()?;
+    pub(crate) fn into_deferred_drop(self) -> DeferredDrop {
+        let View { sessions, locks, keys, changes, .. } = self;
         let trees = DeferredDrop::default().with(sessions).with(locks).with(keys);
-        Some(trees.with_changes(changes.into_changes()))
+        trees.with_changes(changes.into_changes())
     }
 
-    /// Returns an upper bound on the size of a view opened now, which is exact without history.
-    /// Scans the sessions and locks, but not the keys.
-    pub fn view_bytes_estimate(&self) -> u64 {
-        let sessions =
-            self.sessions.table.iter().map(|(_, session)| records::session_bytes(session));
-        let consumers = self.consumers.iter().map(|(name, _)| records::consumer_bytes(name));
-        let header = self.header();
-        let lock_bytes =
-            |(name, lock): (&[u8], &Lock)| records::lock_bytes(header.framing(), name, lock);
-        let locks = self.locks.table.iter().map(lock_bytes);
-        let heads =
-            (header.counts.sum() - header.counts.changes) * header.framing().prefix_bytes() as u64;
-        let changes = self.store.history.as_ref().map_or(0, History::encoded_bytes_max);
-        let others = sessions.sum::<u64>() + locks.sum::<u64>() + consumers.sum::<u64>();
-        let others = others + heads + changes;
-        header.bytes() as u64 + others + self.store.keys.encoded_bytes()
-    }
-
-    /// Returns the log slots that store current or superseded values.
-    fn value_slots(&self) -> Vec<u32> {
-        let live = self.store.keys.live().slots();
-        let superseded = self.store.history.iter().flat_map(|history| history.slots().slots());
-        live.chain(superseded).collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
-    fn header(&self) -> Header {
-        let history = self.store.history.as_ref();
-        Header {
-            level: self.level,
-            applied_index: self.applied_index - u64::from(mutant::is(Mutant::IndexApart)),
-            time_ms: self.time_ms,
-            revision: self.store.revision,
-            grants: self.locks.grants,
-            sessions_opened: self.sessions.opened,
-            counts: Counts {
-                consumers: self.consumers.len() as u64,
-                sessions: self.sessions.table.len(),
-                locks: self.locks.table.len(),
-                keys: self.store.keys.len(),
-                changes: history.map_or(0, History::len),
-            },
-            located_bytes: self.store.keys.located_bytes()
-                + history.map_or(0, History::located_bytes),
-            hash: self.hash(),
-            history_bounds: history.map(|history| HistoryBounds {
-                floor: history.floor(),
-                kept_from: history.kept_from(),
-            }),
-        }
-    }
-}
-
-impl View {
     /// Encodes records of the current stage until `out` reaches `limit` or the stage ends. Returns
     /// the stage to continue with.
     fn step(&mut self, limit: usize, out: &mut Vec<u8>) -> Stage {
@@ -302,4 +234,11 @@ fn stream<V: Clone>(
     next_key.extend_from_slice(key);
     next_key.push(0);
     ControlFlow::Break(())
+}
+
+/// Returns the log slots that store current or superseded values.
+fn value_slots(store: &Store) -> Vec<u32> {
+    let live = store.keys.live().slots();
+    let superseded = store.history.iter().flat_map(|history| history.slots().slots());
+    live.chain(superseded).collect::<BTreeSet<_>>().into_iter().collect()
 }

@@ -12,7 +12,6 @@ use protocol::{
     TRANSACTION_RANGE_VALUES_MAX,
 };
 
-use crate::EntrySource;
 use crate::budget::ApplyBudget;
 use crate::command::ExpectRef;
 use crate::compare::{compares, count_in_ranges};
@@ -24,6 +23,7 @@ use crate::mutant::{self, Mutant};
 use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
 use crate::outcome::{AbortReason, Outcome};
 use crate::session::Sessions;
+use crate::source::EntrySource;
 use crate::store::{Edit, Store};
 
 /// The execution state of one transaction.

@@ -1,8 +1,10 @@
 //! Advances the counters after a restore, so that no revision, fencing token or session ID is
 //! reused.
 
+use super::State;
 use crate::history::History;
-use crate::{Outcome, RESERVED_KEYS, State};
+use crate::outcome::Outcome;
+use crate::rbac::RESERVED_KEYS;
 
 /// The minimum size of a bump. 2^40 exceeds what the lost cluster can have issued: a million
 /// numbers per second for twelve days.
@@ -32,7 +34,7 @@ impl State {
     }
 
     /// Raises the counters of an empty state to at least `number`. Idempotent.
-    pub(crate) fn bump_if_empty(&mut self, number: u64) -> Outcome {
+    pub(super) fn bump_if_empty(&mut self, number: u64) -> Outcome {
         // Reserved keys do not count, because the client that imports the data may need a user
         // account first.
         let keys = self.store.keys.count(b"", Some(RESERVED_KEYS));

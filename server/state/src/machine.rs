@@ -1,0 +1,89 @@
+//! [`State`], which combines the store, the sessions, the locks and the consumers.
+//!
+//! Its fields are private to this module. Each child module implements one group of its methods.
+
+use self::verify::Check;
+use crate::budget::{IncrementalDelete, PartialEntry};
+use crate::consumers::Consumers;
+use crate::level::FIRST_LEVEL;
+use crate::lock::Locks;
+use crate::outcome::Applied;
+use crate::session::Sessions;
+use crate::snapshot::View;
+use crate::snapshot::records::Header;
+use crate::store::Store;
+
+mod apply;
+mod execute;
+mod read;
+mod reclaim;
+mod revision_bump;
+mod verify;
+mod view;
+
+pub use apply::ApplyError;
+pub use revision_bump::bump_counter;
+
+/// The replicated state. All reads take `&State`.
+#[derive(Clone)]
+pub struct State {
+    applied_index: u64,
+    level: u16,
+    time_ms: u64,
+    store: Store,
+    sessions: Sessions,
+    locks: Locks,
+    consumers: Consumers,
+    view: Option<View>,
+    check: Check,
+    /// Progress within the entry that is partially applied, if any.
+    partial_entry: Option<PartialEntry>,
+    incremental_delete: Option<Box<IncrementalDelete>>,
+    /// The store as it was before the last incremental delete, awaiting a deferred drop.
+    replaced_store: Option<Box<Store>>,
+    /// Outcomes of queued acquires that the current command has resolved. Empty between commands.
+    resolved: Vec<Applied>,
+    /// Sequence numbers of queued acquires that the current command has evicted from its session's
+    /// window. Empty between commands.
+    withdrawn: Vec<u64>,
+}
+
+impl Default for State {
+    fn default() -> State {
+        State::new()
+    }
+}
+
+impl State {
+    /// Creates the empty state that precedes the first entry, at revision 1.
+    pub fn new() -> State {
+        State {
+            applied_index: 0,
+            level: FIRST_LEVEL,
+            time_ms: 0,
+            store: Store::new(),
+            sessions: Sessions::new(),
+            locks: Locks::new(),
+            consumers: Consumers::default(),
+            view: None,
+            check: Check::default(),
+            partial_entry: None,
+            incremental_delete: None,
+            replaced_store: None,
+            resolved: Vec::new(),
+            withdrawn: Vec::new(),
+        }
+    }
+
+    /// Assembles a state from the header and the restored tables of a snapshot.
+    pub(crate) fn restored(
+        header: &Header,
+        store: Store,
+        consumers: Consumers,
+        sessions: Sessions,
+        locks: Locks,
+    ) -> State {
+        let Header { applied_index, level, time_ms, .. } = *header;
+        State { applied_index, level, time_ms, store, sessions, locks, consumers, ..State::new() }
+    }
+}

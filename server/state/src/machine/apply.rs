@@ -1,0 +1,217 @@
+//! Applies log entries: decodes them, prefetches what their commands touch, and runs the commands
+//! within a budget.
+
+use engine::tree::Hint;
+use engine::{Location, ValueRequest};
+use smallvec::SmallVec;
+
+use super::State;
+use super::execute::Hints;
+use crate::budget::{ApplyBudget, PartialEntry, Progress};
+use crate::bytes_reader::length_u32;
+use crate::command::Origin;
+use crate::compare;
+use crate::compare::Ranges;
+use crate::entry::{DecodedCommand, EntryError, EntryReader};
+use crate::item::LoadedValues;
+use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL};
+use crate::mutant::{self, Mutant};
+use crate::outcome::Applied;
+use crate::rbac::Credential;
+use crate::source::EntrySource;
+
+/// Minimum number of requests in a batch for which prefetching pays off.
+const PREFETCH_REQUESTS_MIN: usize = 4;
+/// Minimum number of keys for which prefetching pays off. A smaller index fits in the CPU caches.
+const PREFETCH_KEYS_MIN: u64 = 50_000;
+/// Minimum number of sessions for which prefetching pays off. It is low because each session's
+/// window is a separate allocation.
+const PREFETCH_SESSIONS_MIN: u64 = 100;
+
+/// Commands that are prefetched together. With more, prefetched data would be evicted from the L1
+/// cache before use.
+const PREFETCH_GROUP: usize = 64;
+
+/// An entry is invalid, and none of it was applied. The node must halt, because no leader of this
+/// release writes such an entry.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("entry {index} of the log cannot be applied; this node must stop")]
+pub struct ApplyError {
+    /// The index of the entry.
+    pub index: u64,
+    /// The reason why the entry is invalid.
+    #[source]
+    pub source: EntryError,
+}
+
+impl State {
+    /// Returns the values that must be loaded from the log before the next entry is applied,
+    /// because its conditions compare them. Values that the entry itself writes need no loading.
+    pub fn values_to_load(&self, payload: &[u8]) -> Vec<ValueRequest> {
+        // Only the first command of an entry may compare the values of a range.
+        let is_past_first =
+            self.partial_entry.as_ref().is_some_and(|partial_entry| partial_entry.commands > 0);
+        let ranges = if is_past_first { Ranges::Without } else { Ranges::With };
+        compare::values_to_load(&self.store.keys, payload, ranges)
+    }
+
+    /// Returns the values that a later entry will probably compare, for prefetching. Ranges are
+    /// left out.
+    pub fn values_to_prefetch(&self, payload: &[u8]) -> Vec<ValueRequest> {
+        compare::values_to_load(&self.store.keys, payload, Ranges::Without)
+    }
+
+    /// Returns whether applying the entry now would delete more keys than the budget allows in one
+    /// step.
+    pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
+        let delete_set = EntryReader::delete_set(payload, self.time_ms);
+        !budget
+            .covers(delete_set.map(|delete_set| self.store.keys.count_delete_set(delete_set)).sum())
+    }
+
+    /// Applies one entry whose payload is stored at `place` in this node's log. Appends the
+    /// outcomes to `out` in command order, each followed by the outcomes of the queued acquires
+    /// that the command resolved.
+    ///
+    /// Requires: `index` is [`State::applied_index`] plus one, and `loaded` contains the values
+    /// that [`State::values_to_load`] returns.
+    pub fn apply(
+        &mut self,
+        index: u64,
+        payload: &[u8],
+        place: Location,
+        loaded: &LoadedValues,
+        out: &mut Vec<Applied>,
+    ) -> Result<(), ApplyError> {
+        let source = EntrySource { payload, place, loaded };
+        let progress = self.apply_step(index, &source, &mut ApplyBudget::ALL.clone(), out)?;
+        assert_eq!(progress, Progress::Whole);
+        Ok(())
+    }
+
+    /// Like [`State::apply`], but stops when the budget is spent. After [`Progress::Part`], `out`
+    /// has no outcomes of this entry yet, and the next call must pass the same entry.
+    pub fn apply_step(
+        &mut self,
+        index: u64,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
+        out: &mut Vec<Applied>,
+    ) -> Result<Progress, ApplyError> {
+        assert_eq!(index, self.applied_index + 1, "entries must be applied in order without gaps");
+        let (entry, commands) =
+            EntryReader::decode(source.payload).map_err(|source| ApplyError { index, source })?;
+        let first = out.len();
+        let mut partial_entry = if let Some(partial_entry) = self.partial_entry.take() {
+            partial_entry
+        } else {
+            let begin = self.begin(&entry, &commands, source.place);
+            begin.map_err(|source| ApplyError { index, source })?;
+            PartialEntry::default()
+        };
+        out.append(&mut partial_entry.outcomes);
+        let commands = &commands[partial_entry.commands as usize..];
+        for (position, group) in
+            (partial_entry.commands..).step_by(PREFETCH_GROUP).zip(commands.chunks(PREFETCH_GROUP))
+        {
+            if let Some(next) = self.apply_group(position, group, source, budget, out) {
+                self.partial_entry =
+                    Some(PartialEntry { commands: next, outcomes: out.split_off(first) });
+                return Ok(Progress::Part);
+            }
+        }
+        self.applied_index = index;
+        Ok(Progress::Whole)
+    }
+
+    /// Skips entries that are internal to Raft.
+    ///
+    /// Requires: `index` is greater than [`State::applied_index`].
+    pub fn set_applied_index(&mut self, index: u64) {
+        assert!(index > self.applied_index, "the applied index must increase");
+        self.applied_index = index;
+    }
+
+    /// Returns whether an entry is partially applied.
+    pub fn is_within_entry(&self) -> bool {
+        self.partial_entry.is_some()
+    }
+
+    /// Prefetches the index nodes for the keys of a batch of `requests`. Returns one hint per key,
+    /// or no hints if the batch or the index is too small to benefit.
+    pub fn prefetch<'a>(&self, requests: usize, keys: impl Iterator<Item = &'a [u8]>) -> Vec<Hint> {
+        if requests < PREFETCH_REQUESTS_MIN || self.store.keys.len() < PREFETCH_KEYS_MIN {
+            return Vec::new();
+        }
+        self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>())
+    }
+
+    /// Checks the entry against the feature level, then applies its header: the time and a new
+    /// feature level.
+    fn begin(
+        &mut self,
+        entry: &EntryReader<'_>,
+        commands: &[DecodedCommand<'_>],
+        place: Location,
+    ) -> Result<(), EntryError> {
+        if self.level == FIRST_LEVEL
+            && let Some(position) = entry.first_needing_history()
+        {
+            return Err(EntryError::TooEarly { position });
+        }
+        if self.level < CREDENTIAL_LEVEL
+            && let Some(position) = commands.iter().position(|it| it.credential != Credential::NONE)
+        {
+            return Err(EntryError::TooEarly { position: length_u32(position) });
+        }
+        self.time_ms = self.time_ms.max(entry.time_ms());
+        if let Some(level) = entry.raises_to() {
+            self.level = self.level.max(level);
+            self.store.begin_history();
+        }
+        if mutant::is(Mutant::LocalPlaceInState) {
+            self.time_ms += u64::from(place.slot());
+        }
+        Ok(())
+    }
+
+    /// Applies `commands`, the first of which is at position `first` in the entry. If the budget
+    /// runs out, returns the position at which to resume.
+    fn apply_group(
+        &mut self,
+        first: u32,
+        commands: &[DecodedCommand<'_>],
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
+        out: &mut Vec<Applied>,
+    ) -> Option<u32> {
+        let keys = commands.iter().filter_map(|decoded| Some(decoded.command.change()?.0));
+        let mut keys = self.prefetch(commands.len(), keys).into_iter();
+        let mut sessions = self.prefetch_sessions(commands).into_iter();
+        for (position, decoded) in (first..).zip(commands) {
+            let Origin { session, sequence, .. } = decoded.origin;
+            let hints = Hints {
+                key: decoded.command.change().and_then(|_| keys.next()).unwrap_or(Hint::NONE),
+                session: if session == 0 { None } else { sessions.next() }.unwrap_or(Hint::NONE),
+            };
+            let outcome =
+                if budget.is_spent() { None } else { self.execute(decoded, hints, source, budget) };
+            let Some(outcome) = outcome else { return Some(position) };
+            out.push(Applied { session, sequence, position, outcome });
+            out.append(&mut self.resolved);
+        }
+        None
+    }
+
+    /// Prefetches the sessions of `commands`. Returns one hint per command that has a session, or
+    /// no hints if prefetching does not pay off.
+    fn prefetch_sessions(&self, commands: &[DecodedCommand<'_>]) -> Vec<Hint> {
+        if commands.len() < PREFETCH_REQUESTS_MIN
+            || self.sessions.table.len() < PREFETCH_SESSIONS_MIN
+        {
+            return Vec::new();
+        }
+        let sessions = commands.iter().map(|decoded| decoded.origin.session);
+        self.sessions.warm(sessions.filter(|session| *session != 0))
+    }
+}

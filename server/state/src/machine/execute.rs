@@ -1,0 +1,336 @@
+//! Executes one command: authorization, deduplication, and the effects on keys, sessions and locks.
+
+use std::mem;
+
+use engine::tree::Hint;
+
+use super::State;
+use crate::authorizer::Authorizer;
+use crate::budget::{ApplyBudget, IncrementalDelete};
+use crate::command::{CommandRef, LockNames, Origin};
+use crate::entry::DecodedCommand;
+use crate::history::RevisionMeta;
+use crate::item::NewValue;
+use crate::keys::DeleteSet;
+use crate::level::FIRST_LEVEL;
+use crate::lock::{Claim, EndReason, LockGrant, NotHolder};
+use crate::mutant::{self, Mutant};
+use crate::outcome::{Applied, Outcome, RESOLVED};
+use crate::session::{Admission, CachedResponse};
+use crate::source::EntrySource;
+use crate::transaction;
+
+/// Prefetched index positions of a command's key and session.
+#[derive(Clone, Copy)]
+pub(super) struct Hints {
+    pub(super) key: Hint,
+    pub(super) session: Hint,
+}
+
+impl State {
+    /// Executes a command. Returns `None` if the budget ran out; executing the command again
+    /// resumes it.
+    pub(super) fn execute(
+        &mut self,
+        decoded: &DecodedCommand<'_>,
+        hints: Hints,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
+    ) -> Option<Outcome> {
+        if decoded.command.is_deduplicated() {
+            return self.execute_once(decoded, hints, source, budget);
+        }
+        let authorizer = self.authorizer();
+        let denial = authorizer.sender_denial(decoded).or_else(|| authorizer.denial(decoded));
+        if let Some(denial) = denial {
+            return Some(Outcome::Forbidden(denial));
+        }
+        let meta = self.meta(decoded);
+        let outcome = match decoded.command {
+            CommandRef::Compact { revision, by_leader } => self.compact(revision, by_leader),
+            CommandRef::Expire => {
+                let deleted = self.remove(DeleteSet::expired(self.time_ms), meta, budget)?;
+                let grants = self.locks.end_delays(self.time_ms);
+                self.grant_all(grants);
+                Outcome::Deleted { revision: self.store.revision, deleted }
+            }
+            CommandRef::JumpAhead { number } => self.bump_if_empty(number),
+            CommandRef::KeepPlace { reader, revision } => {
+                self.consumers.commit_offset(reader, revision, self.store.revision)
+            }
+            CommandRef::SessionOpen { ttl_ms, nonce, label } => {
+                self.sessions.open(ttl_ms, nonce, label, decoded.user)
+            }
+            CommandRef::SessionClose { session } => {
+                return self.end_session(session, EndReason::Closed, meta, budget);
+            }
+            CommandRef::SessionExpire { session, generation } => {
+                match self.sessions.view(session) {
+                    Some(view)
+                        if view.generation == generation
+                            || mutant::is(Mutant::ExpiryIgnoresGeneration) =>
+                    {
+                        return self.end_session(session, EndReason::Expired, meta, budget);
+                    }
+                    _ => Outcome::SessionClosed { session, existed: false },
+                }
+            }
+            CommandRef::LockCancel { name, session, sequence } => {
+                self.cancel(name, Claim { session, sequence })
+            }
+            CommandRef::LockRevoke { name, token } => self.release(name, None, token),
+            CommandRef::Put { .. }
+            | CommandRef::Delete { .. }
+            | CommandRef::DeleteRange { .. }
+            | CommandRef::CompareAndSet { .. }
+            | CommandRef::Transaction { .. }
+            | CommandRef::LockAcquire { .. }
+            | CommandRef::LockRelease { .. } => {
+                unreachable!("deduplicated commands are handled above")
+            }
+        };
+        Some(outcome)
+    }
+
+    /// Executes a command at most once, using its session's deduplication window. A partially
+    /// executed command has no cached response yet, so the window admits it again when it resumes.
+    fn execute_once(
+        &mut self,
+        decoded: &DecodedCommand<'_>,
+        hints: Hints,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
+    ) -> Option<Outcome> {
+        // Authorize before touching the window: only the session's owner may read or advance it.
+        if let Some(denial) = self.authorizer().sender_denial(decoded) {
+            return Some(Outcome::Forbidden(denial));
+        }
+        let origin = decoded.origin;
+        if origin.session == 0 {
+            return match self.authorizer().denial(decoded) {
+                Some(denial) => Some(Outcome::Forbidden(denial)),
+                None => self.perform(decoded, hints.key, source, budget),
+            };
+        }
+        // The first release stores no request fingerprints.
+        let is_compared = self.level > FIRST_LEVEL && !mutant::is(Mutant::SequenceNotCompared);
+        let fingerprint = if is_compared { decoded.fingerprint() } else { 0 };
+        let admission =
+            self.sessions.admit((origin, hints.session), fingerprint, &mut self.withdrawn);
+        self.withdraw_evicted(origin.session);
+        match admission {
+            Admission::Reply(Outcome::SessionUnknown) => {
+                let denial = self.authorizer().denial(decoded).map(Outcome::Forbidden);
+                Some(denial.unwrap_or(Outcome::SessionUnknown))
+            }
+            // A retry gets the cached response even if the permission has since been revoked.
+            Admission::Reply(outcome) => Some(outcome),
+            Admission::Execute => {
+                if let Some(denial) = self.authorizer().denial(decoded) {
+                    return Some(Outcome::Forbidden(denial));
+                }
+                let outcome = self.perform(decoded, hints.key, source, budget)?;
+                self.sessions
+                    .record((origin, hints.session), CachedResponse { outcome, fingerprint });
+                Some(outcome)
+            }
+        }
+    }
+
+    fn authorizer(&self) -> Authorizer<'_> {
+        Authorizer::new(self.level, &self.store, &self.sessions)
+    }
+
+    /// Returns the time and user to record for the revision that this command creates.
+    fn meta(&self, decoded: &DecodedCommand<'_>) -> RevisionMeta {
+        RevisionMeta { ms: self.time_ms, user: decoded.user }
+    }
+
+    fn perform(
+        &mut self,
+        decoded: &DecodedCommand<'_>,
+        hint: Hint,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
+    ) -> Option<Outcome> {
+        let (Origin { session, sequence, .. }, meta) = (decoded.origin, self.meta(decoded));
+        let new_value = |value| source.new_value(decoded.key_offset, value, decoded.value_checksum);
+        let outcome = match decoded.command {
+            CommandRef::Put { key, value } => self.put(key, hint, new_value(value), meta),
+            CommandRef::Delete { key } => self.delete(key, meta),
+            CommandRef::DeleteRange { start, end } => {
+                let deleted = self.remove(DeleteSet::Range(start, end), meta, budget)?;
+                Outcome::Deleted { revision: self.store.revision, deleted }
+            }
+            CommandRef::CompareAndSet { key, expect, value } => {
+                let swapped = transaction::is_as_expected(&self.store.keys, key, expect, source);
+                if swapped {
+                    match value {
+                        Some(value) => self.put(key, hint, new_value(value), meta),
+                        None => self.delete(key, meta),
+                    };
+                }
+                let mod_revision = self.store.keys.mod_revision(key);
+                Outcome::CompareAndSet { revision: self.store.revision, swapped, mod_revision }
+            }
+            CommandRef::Transaction { .. } => {
+                let State { store, locks, sessions, .. } = self;
+                transaction::execute(
+                    store,
+                    locks,
+                    sessions,
+                    decoded.operations(),
+                    meta,
+                    source,
+                    budget,
+                )
+            }
+            CommandRef::LockAcquire { name: first, others, terms, wait } => {
+                let (names, claim) = (LockNames { first, others }, Claim { session, sequence });
+                self.locks.acquire(names, claim, (terms, wait), self.lock_ms())
+            }
+            CommandRef::LockRelease { name, token } => self.release(name, Some(session), token),
+            CommandRef::Compact { .. }
+            | CommandRef::JumpAhead { .. }
+            | CommandRef::KeepPlace { .. }
+            | CommandRef::Expire
+            | CommandRef::SessionOpen { .. }
+            | CommandRef::SessionClose { .. }
+            | CommandRef::SessionExpire { .. }
+            | CommandRef::LockRevoke { .. }
+            | CommandRef::LockCancel { .. } => {
+                unreachable!("these commands bypass the deduplication window")
+            }
+        };
+        Some(outcome)
+    }
+
+    fn put(&mut self, key: &[u8], hint: Hint, value: NewValue<'_>, meta: RevisionMeta) -> Outcome {
+        let mut edit = self.store.edit(meta);
+        edit.put(key, hint, value);
+        Outcome::Put { revision: edit.finish() }
+    }
+
+    fn delete(&mut self, key: &[u8], meta: RevisionMeta) -> Outcome {
+        let mut edit = self.store.edit(meta);
+        let deleted = u64::from(edit.delete(key));
+        Outcome::Deleted { revision: edit.finish(), deleted }
+    }
+
+    /// Deletes a set of keys in one revision and returns their number. Returns `None` if the budget
+    /// ran out before the last key.
+    fn remove(
+        &mut self,
+        delete_set: DeleteSet<'_>,
+        meta: RevisionMeta,
+        budget: &mut ApplyBudget,
+    ) -> Option<u64> {
+        let mut incremental_delete = match self.incremental_delete.take() {
+            Some(incremental_delete) => incremental_delete,
+            None if budget.covers(self.store.keys.count_delete_set(delete_set)) => {
+                let mut edit = self.store.edit(meta);
+                let deleted = edit.delete_first(delete_set, u64::MAX);
+                edit.finish();
+                budget.spend(deleted);
+                return Some(deleted);
+            }
+            None => Box::new(IncrementalDelete::of(&self.store)),
+        };
+        incremental_delete.resume(meta, delete_set, budget);
+        if !incremental_delete.is_done(delete_set) {
+            if mutant::is(Mutant::DeleteSeenInPart) {
+                self.store = incremental_delete.clone().into_store();
+            }
+            self.incremental_delete = Some(incremental_delete);
+            return None;
+        }
+        let (store, deleted) = incremental_delete.finish(meta);
+        self.replaced_store = Some(Box::new(mem::replace(&mut self.store, store)));
+        Some(deleted)
+    }
+
+    fn compact(&mut self, revision: u64, by_leader: bool) -> Outcome {
+        let newest = self.store.revision;
+        if revision > newest + u64::from(by_leader) {
+            return Outcome::RevisionAhead { revision: newest };
+        }
+        let oldest = self.store.history.as_mut().map(|history| history.compact(revision, newest));
+        Outcome::Compacted { revision: oldest.unwrap_or(newest) }
+    }
+
+    /// Returns the time to record in locks. It is 0 at the first feature level, whose snapshots
+    /// store no lock times.
+    fn lock_ms(&self) -> u64 {
+        if self.level > FIRST_LEVEL { self.time_ms } else { 0 }
+    }
+
+    /// Releases the grant with this token. With `session: None`, revokes it from whichever session
+    /// holds it.
+    fn release(&mut self, name: &[u8], session: Option<u64>, token: u64) -> Outcome {
+        match self.locks.release(name, session, token, self.lock_ms()) {
+            Err(NotHolder) => Outcome::NotHolder,
+            Ok((holder, grants)) => {
+                self.grant_all(grants);
+                session.map_or(Outcome::Revoked { session: holder }, |_| Outcome::Released)
+            }
+        }
+    }
+
+    fn cancel(&mut self, name: &[u8], claim: Claim) -> Outcome {
+        let Some(grants) = self.locks.withdraw(name, claim, self.lock_ms()) else {
+            return Outcome::Cancelled { existed: false };
+        };
+        self.sessions.resolve(claim.session, claim.sequence, Outcome::NotAcquired);
+        self.push_resolved(claim, Outcome::NotAcquired);
+        self.grant_all(grants);
+        Outcome::Cancelled { existed: true }
+    }
+
+    /// Ends a session: deletes its ephemeral keys in one revision, withdraws its queued acquires
+    /// and releases its locks.
+    fn end_session(
+        &mut self,
+        session: u64,
+        end: EndReason,
+        meta: RevisionMeta,
+        budget: &mut ApplyBudget,
+    ) -> Option<Outcome> {
+        let existed = self.sessions.view(session).is_some();
+        if existed {
+            self.remove(DeleteSet::of_session(session), meta, budget)?;
+            self.sessions.end(session);
+            let ended = self.locks.end_session(session, end, self.lock_ms());
+            budget.spend((ended.withdrawn.len() + ended.grants.len()) as u64);
+            for claim in ended.withdrawn {
+                self.push_resolved(claim, Outcome::SessionEnded);
+            }
+            self.grant_all(ended.grants);
+        }
+        Some(Outcome::SessionClosed { session, existed })
+    }
+
+    /// Withdraws the queued acquires that the client has abandoned by advancing its session's
+    /// window past them.
+    fn withdraw_evicted(&mut self, session: u64) {
+        let sequences = mem::take(&mut self.withdrawn);
+        if sequences.is_empty() {
+            return;
+        }
+        let claims = || sequences.iter().map(|&sequence| Claim { session, sequence });
+        let grants = self.locks.withdraw_all(claims(), self.lock_ms());
+        claims().for_each(|claim| self.push_resolved(claim, Outcome::NotAcquired));
+        self.grant_all(grants);
+    }
+
+    fn grant_all(&mut self, grants: impl IntoIterator<Item = LockGrant>) {
+        for LockGrant { claim, token } in grants {
+            self.sessions.resolve(claim.session, claim.sequence, Outcome::Granted { token });
+            self.push_resolved(claim, Outcome::Granted { token });
+        }
+    }
+
+    fn push_resolved(&mut self, claim: Claim, outcome: Outcome) {
+        let Claim { session, sequence } = claim;
+        self.resolved.push(Applied { session, sequence, position: RESOLVED, outcome });
+    }
+}

@@ -1,0 +1,239 @@
+//! Reads of the state: keys at any retained revision, changes, consumers, sessions, locks and access
+//! control. No method here modifies the state.
+
+use std::sync::Arc;
+
+use engine::tree::Hint;
+use protocol::ChangePosition;
+
+use super::State;
+use crate::changes::{Change, ChangeRef};
+use crate::history::{History, HistoryExtent, RevisionMeta};
+use crate::item::{Item, ItemRef};
+use crate::lock::{Lock, LockView};
+use crate::rbac::AccessControl;
+use crate::session::SessionView;
+use crate::store::{Order, RevisionError, ScannedKey};
+
+impl State {
+    /// Returns the index of the last applied entry, or 0 before the first.
+    pub fn applied_index(&self) -> u64 {
+        self.applied_index
+    }
+
+    /// Returns the feature level, which all members support and which determines the formats that
+    /// may be written. A binary that supports only a lower level must not use this state.
+    pub fn level(&self) -> u16 {
+        self.level
+    }
+
+    /// Returns the current revision. It starts at 1 and increases with every command that changes a
+    /// key.
+    pub fn revision(&self) -> u64 {
+        self.store.revision
+    }
+
+    /// Returns the cluster time in milliseconds: the maximum leader time of all applied entries.
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    /// Returns the greatest fencing token granted so far.
+    pub fn grants(&self) -> u64 {
+        self.locks.grants
+    }
+
+    /// Returns the number of keys.
+    pub fn keys(&self) -> usize {
+        to_usize(self.store.keys.len())
+    }
+
+    /// Returns the current item of a key.
+    pub fn get(&self, key: &[u8]) -> Option<ItemRef<'_>> {
+        self.store.keys.item(key).map(Item::to_ref)
+    }
+
+    /// Calls `f` for the items in `start..end` in key order; `end: None` is unbounded. Stops after
+    /// `limit` items or `bytes_max` bytes of keys and values; the first item is exempt from
+    /// `bytes_max`. Returns whether the range has more items.
+    pub fn range(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        limit: usize,
+        bytes_max: usize,
+        mut f: impl FnMut(&[u8], ItemRef<'_>),
+    ) -> bool {
+        let mut bytes = 0;
+        for (count, (key, item)) in self.scan(start, end).enumerate() {
+            bytes += key.len() + item.value_bytes as usize;
+            if count >= limit || (count > 0 && bytes > bytes_max) {
+                return true;
+            }
+            f(key, item);
+        }
+        false
+    }
+
+    /// Iterates over the items in `start..end` in key order; `end: None` is unbounded.
+    pub fn scan<'a>(
+        &'a self,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], ItemRef<'a>)> + use<'a> {
+        self.store.keys.range(start, end).map(|(key, item)| (key, item.to_ref()))
+    }
+
+    /// Counts the keys in `start..end` without visiting them; `end: None` is unbounded.
+    pub fn count(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
+        self.store.keys.count(start, end)
+    }
+
+    /// Checks that `revision` can be read and returns it, resolving 0 to the current revision.
+    pub fn readable(&self, revision: u64) -> Result<u64, RevisionError> {
+        self.store.readable(revision)
+    }
+
+    /// Returns the oldest revision that can be read.
+    pub fn oldest_revision(&self) -> u64 {
+        self.store.oldest_revision()
+    }
+
+    /// Returns the item of a key at a revision.
+    ///
+    /// Requires: the revision is [readable](State::readable).
+    pub fn get_at(&self, key: &[u8], revision: u64) -> Option<ItemRef<'_>> {
+        self.get_hinted(key, Hint::NONE, revision)
+    }
+
+    /// Like [`State::get_at`], with a hint from [`State::prefetch`].
+    pub fn get_hinted(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
+        self.store.get_at(key, hint, revision)
+    }
+
+    /// Iterates over the keys of a range as of `at`, in the given order. The iterator may also
+    /// yield keys that were absent then. Each result reports its lookup cost, so the caller can
+    /// stop after any key and resume later.
+    ///
+    /// Requires: the revision is [readable](State::readable).
+    pub fn scan_at<'a>(
+        &'a self,
+        range: (&[u8], Option<&[u8]>),
+        order: Order,
+        at: ChangePosition,
+    ) -> impl Iterator<Item = ScannedKey<'a>> + use<'a> {
+        self.store.scan_at(range, order, at)
+    }
+
+    /// Iterates over the changes after a position, in order. Fails if some of them have been
+    /// compacted.
+    pub fn changes_after(
+        &self,
+        after: ChangePosition,
+    ) -> Result<impl Iterator<Item = ChangeRef<'_>>, RevisionError> {
+        Ok(self.store.changes_after(after)?.map(Change::to_ref))
+    }
+
+    /// Returns the time and the user of a revision, or zeros if they are no longer known.
+    pub fn revision_meta(&self, revision: u64) -> RevisionMeta {
+        let history = self.store.history.as_ref();
+        history.and_then(|history| history.revision_meta(revision)).unwrap_or_default()
+    }
+
+    /// Iterates over the readable versions of a key, newest first. Yields each revision that
+    /// changed the key, with the item at the end of that revision, or `None` for a delete. If
+    /// `before` is not 0, yields only revisions below it.
+    pub fn versions<'a>(
+        &'a self,
+        key: &'a [u8],
+        before: u64,
+    ) -> impl Iterator<Item = (u64, Option<ItemRef<'a>>)> {
+        self.store.versions(key, before)
+    }
+
+    /// Returns the extent of the history, or `None` if the feature level keeps no history.
+    pub fn retained(&self) -> Option<HistoryExtent> {
+        self.store.history.as_ref().map(History::retained)
+    }
+
+    /// Iterates over the consumers in name order as (name, offset).
+    pub fn consumers(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.consumers.iter().map(|(name, revision)| (name.as_slice(), revision))
+    }
+
+    /// Returns the earliest cluster time at which an [`Expire`](Command::Expire) has work to do: a
+    /// key's TTL or a lock delay ends.
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        let (key, lock) =
+            (self.store.keys.expiry_index().first_time(), self.locks.next_delay_end_ms());
+        key.into_iter().chain(lock).min()
+    }
+
+    /// Iterates over the live sessions in ID order as (ID, generation, TTL in milliseconds).
+    pub fn sessions(&self) -> impl Iterator<Item = (u64, u64, u64)> {
+        self.sessions.iter().map(|view| (view.session, view.generation, view.ttl_ms))
+    }
+
+    /// Iterates over the live sessions with an ID greater than `session`, in ID order.
+    pub fn sessions_after(&self, session: u64) -> impl Iterator<Item = SessionView<'_>> {
+        self.sessions.from(session.saturating_add(1))
+    }
+
+    /// Returns the number of live sessions.
+    pub fn sessions_count(&self) -> usize {
+        to_usize(self.sessions.table.len())
+    }
+
+    /// Returns the live session with this ID.
+    pub fn session(&self, session: u64) -> Option<SessionView<'_>> {
+        self.sessions.view(session)
+    }
+
+    /// Iterates over the locks from the name `start` on, with their holders and waiters.
+    pub fn locks<'a>(
+        &'a self,
+        start: &[u8],
+    ) -> impl Iterator<Item = (&'a [u8], &'a Lock)> + use<'a> {
+        self.locks.table.range(start, None)
+    }
+
+    /// Returns the number of locks that are held, awaited or in their lock delay.
+    pub fn locks_count(&self) -> usize {
+        to_usize(self.locks.table.len())
+    }
+
+    /// Returns the total length of all lock queues. A multi-lock acquire counts once per lock.
+    pub fn lock_waits(&self) -> usize {
+        self.locks.waits
+    }
+
+    /// Returns the holder of a lock, or `None` if the lock is not held.
+    pub fn lock(&self, name: &[u8]) -> Option<LockView> {
+        self.locks.view(name)
+    }
+
+    /// Returns the number of acquires that wait for a lock, even if the lock is not held.
+    pub fn lock_waiters(&self, name: &[u8]) -> usize {
+        self.locks.table.get(name).map_or(0, |lock| lock.queue().waiters.len())
+    }
+
+    /// Iterates over the queued acquires as (session, sequence, lock name), ordered by lock and
+    /// then by queue position.
+    pub fn waiters(&self) -> impl Iterator<Item = (u64, u64, &[u8])> {
+        self.locks.waiters().map(|(claim, name)| (claim.session, claim.sequence, name))
+    }
+
+    /// Returns the access control table.
+    pub fn access_control(&self) -> &Arc<AccessControl> {
+        self.store.access_control()
+    }
+
+    /// Returns a counter that increases whenever [`State::access_control`] may have changed.
+    pub fn access_control_version(&self) -> u64 {
+        self.store.access_control_version()
+    }
+}
+
+fn to_usize(count: u64) -> usize {
+    usize::try_from(count).expect("a count of in-memory items fits in a usize")
+}

@@ -1,0 +1,104 @@
+//! Supports the node in reclaiming memory and log space: compaction targets, trimming, deferred
+//! drops and value relocation. No method here changes the replicated state or its hash.
+
+use engine::Location;
+use engine::tree::Hint;
+
+use super::State;
+use crate::deferred_drop::DeferredDrop;
+use crate::history::{History, Retention};
+use crate::store::Store;
+
+impl State {
+    /// Returns the revision to compact to so that the history meets the retention limits, or `None`
+    /// if it already does.
+    pub fn compactable(&self, keep: &Retention) -> Option<u64> {
+        self.store.history.as_ref()?.compactable(keep, self.store.revision + 1)
+    }
+
+    /// Like [`State::compactable`], but also retains the revisions that consumers and a scan at
+    /// revision `scan` still need. This protection ends when old versions outnumber the keys or old
+    /// values take more space than the current ones.
+    pub fn compactable_with_pins(&self, scan: Option<u64>, keep: &Retention) -> Option<u64> {
+        let upto = self.compactable(keep)?;
+        // A consumer or scan whose revision is already compacted retains nothing.
+        let readable = self.oldest_revision()..upto;
+        let read = self.consumers().map(|(_, revision)| revision).chain(scan);
+        let Some(revision) = read.filter(|read| readable.contains(read)).min() else {
+            return Some(upto);
+        };
+        let Store { keys, history, .. } = &self.store;
+        let most = Retention {
+            since_ms: 0,
+            changes: keep.changes.max(keys.len()),
+            value_bytes: keep.value_bytes.max(keys.located_bytes()),
+        };
+        let upto = self.compactable(&most).map_or(revision, |upto| upto.max(revision));
+        Some(upto)
+            .filter(|upto| history.as_ref().is_some_and(|history| history.kept_from() < *upto))
+    }
+
+    /// Returns the number of compacted changes that [`State::trim`] has not yet freed.
+    pub fn untrimmed(&self) -> u64 {
+        self.store.history.as_ref().map_or(0, History::untrimmed)
+    }
+
+    /// Frees up to `changes_max` compacted changes. The progress of trimming affects neither reads
+    /// nor the hash.
+    pub fn trim(&mut self, changes_max: u64) {
+        if let Some(history) = &mut self.store.history {
+            history.trim(changes_max);
+        }
+    }
+
+    /// Takes the store that an incremental delete has replaced, so that the caller can drop it in
+    /// steps.
+    pub fn take_deferred_drop(&mut self) -> Option<DeferredDrop> {
+        self.replaced_store.take().map(|replaced_store| replaced_store.dismantle())
+    }
+
+    /// Splits the state into parts that can be dropped in steps, because dropping a large state is
+    /// slow.
+    pub fn into_deferred_drops(self) -> impl Iterator<Item = DeferredDrop> {
+        let incremental_delete =
+            self.incremental_delete.map(|incremental_delete| incremental_delete.into_store());
+        let replaced_store = self.replaced_store.map(|replaced_store| *replaced_store);
+        let stores = [Some(self.store), incremental_delete, replaced_store].into_iter().flatten();
+        let tables = DeferredDrop::default().with(self.sessions.table).with(self.locks.table);
+        stores.map(Store::dismantle).chain([tables])
+    }
+
+    /// Returns the bytes that current values occupy in a log slot of this node.
+    pub fn live_bytes(&self, slot: u32) -> u64 {
+        self.store.keys.live().of(slot)
+    }
+
+    /// Returns the bytes that values of old revisions occupy in a log slot of this node.
+    pub fn superseded_bytes(&self, slot: u32) -> u64 {
+        self.store.history.as_ref().map_or(0, |history| history.slots().of(slot))
+    }
+
+    /// Returns whether the key's current value has this checksum and is stored at `location`.
+    pub fn is_stored_at(&self, key: &[u8], location: Location, checksum: u32) -> bool {
+        self.is_stored_at_hinted((key, Hint::NONE), location, checksum)
+    }
+
+    /// Like [`State::is_stored_at`], with a hint from [`State::prefetch`].
+    pub fn is_stored_at_hinted(
+        &self,
+        key: (&[u8], Hint),
+        location: Location,
+        checksum: u32,
+    ) -> bool {
+        self.store.keys.is_stored_at(key, location, checksum)
+    }
+
+    /// Records that the key's current value has moved to `to`, provided that it is still at `from`.
+    /// Locations are node-local, so the replicated state does not change.
+    pub fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32) {
+        self.store.relocate(key, from, to, checksum);
+        if let Some(incremental_delete) = &mut self.incremental_delete {
+            incremental_delete.relocate(key, from, to, checksum);
+        }
+    }
+}

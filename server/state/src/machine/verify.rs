@@ -1,0 +1,109 @@
+//! The state hash, and the memory self-check that verifies all tables against it.
+
+use super::State;
+use crate::hash::{Domain, ItemHash};
+use crate::history::History;
+#[cfg(any(test, feature = "simulated"))]
+use crate::self_check::BitFlip;
+use crate::self_check::CheckStatus;
+
+/// The table that the verification pass is visiting.
+#[derive(Clone, Copy, Default)]
+enum Table {
+    #[default]
+    Keys,
+    Sessions,
+    Locks,
+}
+
+/// The progress of the memory self-check, and whether the state is quarantined.
+#[derive(Clone, Default)]
+pub(super) struct Check {
+    table: Table,
+    is_quarantined: bool,
+}
+
+impl State {
+    /// Returns the state hash, which is equal on replicas that have applied the same entries. It
+    /// excludes the applied index and the history. The hash is maintained incrementally, so the
+    /// call is cheap.
+    pub fn hash(&self) -> u128 {
+        self.hash_items().wrapping_add(self.hash_scalars())
+    }
+
+    /// Recomputes [`State::hash`] from all items. A different result indicates memory corruption or
+    /// a bug.
+    pub fn recompute_hash(&self) -> u128 {
+        let keys = self.store.keys.recompute_sum();
+        let sum = keys.wrapping_add(self.sessions.recompute_sum());
+        sum.wrapping_add(self.locks.recompute_sum()).wrapping_add(self.hash_scalars())
+    }
+
+    /// Returns a hash of the history, which [`State::hash`] excludes. It is equal on replicas that
+    /// have applied the same entries. Visits every retained change.
+    pub fn hash_history(&self) -> u128 {
+        self.store.history.as_ref().map_or(0, History::hash)
+    }
+
+    /// Returns the contribution of keys, sessions and locks to the state hash.
+    pub(super) fn hash_items(&self) -> u128 {
+        self.store.keys.sum().wrapping_add(self.sessions.sum()).wrapping_add(self.locks.sum())
+    }
+
+    fn hash_scalars(&self) -> u128 {
+        let words = [self.time_ms, self.store.revision, self.locks.grants, self.sessions.opened];
+        let scalars = ItemHash::new(Domain::Scalars).words(words);
+        // At the first feature level, the hash must equal the one that the first release computes.
+        let Some(history) = &self.store.history else { return scalars.finish() };
+        let scalars = scalars.words([self.level.into(), history.floor(), history.kept_from()]);
+        scalars.finish().wrapping_add(self.consumers.sum())
+    }
+
+    /// Verifies about `items_max` more items. After the last item, the next call starts a new pass.
+    ///
+    /// Requires: `items_max` is not 0.
+    pub fn check(&mut self, items_max: usize) -> CheckStatus {
+        let (checked, next) = match self.check.table {
+            Table::Keys => (self.store.keys.check(items_max), Table::Sessions),
+            Table::Sessions => (self.sessions.check(items_max), Table::Locks),
+            Table::Locks => (self.locks.check(items_max), Table::Keys),
+        };
+        if checked != CheckStatus::Sound {
+            return checked;
+        }
+        self.check.table = next;
+        if matches!(next, Table::Keys) { CheckStatus::Sound } else { CheckStatus::More }
+    }
+
+    /// Marks the state as corrupt, so that the node stops serving reads from it.
+    pub fn quarantine(&mut self) {
+        self.check.is_quarantined = true;
+    }
+
+    /// Returns whether the state is marked as corrupt and must not be read.
+    pub fn is_quarantined(&self) -> bool {
+        self.check.is_quarantined
+    }
+}
+
+#[cfg(any(test, feature = "simulated"))]
+impl State {
+    /// Flips one bit of one item without updating the hash, as faulty memory would. Returns `false`
+    /// if no suitable item exists.
+    pub fn flip(&mut self, flip: BitFlip, choice: usize) -> bool {
+        if self.is_within_entry() {
+            // An incremental delete works on a copy-on-write clone of the store, and the flip would
+            // reach only one of the two copies.
+            return false;
+        }
+        match flip {
+            BitFlip::Key | BitFlip::Revision | BitFlip::Value => self.store.keys.flip(flip, choice),
+            BitFlip::Session => self.sessions.flip(choice),
+            BitFlip::Lock => self.locks.flip(choice),
+            BitFlip::Time => {
+                self.time_ms ^= 1 << 45;
+                true
+            }
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Opens, streams and closes the view from which checkpoints are written; see [`crate::snapshot`].
+
+use super::State;
+use crate::deferred_drop::DeferredDrop;
+use crate::history::History;
+use crate::lock::Lock;
+use crate::mutant::{self, Mutant};
+use crate::snapshot::records::{Counts, Header, HistoryBounds};
+use crate::snapshot::{View, ViewProgress, records};
+
+impl State {
+    /// Opens a view of the state at the current applied index. The view uses memory only for data
+    /// that changes while it is open.
+    ///
+    /// Requires: no view is open, no change is [untrimmed](State::untrimmed), and no entry is
+    /// [partially applied](State::is_within_entry).
+    pub fn view_begin(&mut self) {
+        assert!(self.view.is_none(), "only one view may be open");
+        assert!(!self.is_within_entry(), "a view cannot start within an entry");
+        assert_eq!(self.untrimmed(), 0, "a view must not contain compacted changes");
+        let State { store, consumers, sessions, locks, .. } = &*self;
+        let view = View::new(self.header(), self.hash_items(), store, consumers, sessions, locks);
+        self.view = Some(view);
+    }
+
+    /// Returns the log slots that store the view's values.
+    ///
+    /// Requires: a view is open.
+    pub fn view_slots(&self) -> &[u32] {
+        self.view.as_ref().expect("a view is open").slots()
+    }
+
+    /// Appends up to `bytes_max` further bytes of the view to `out`. The last piece may be empty.
+    ///
+    /// Requires: a view is open, and `bytes_max` is not 0.
+    pub fn view_next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {
+        self.view.as_mut().expect("a view is open").next(bytes_max, out)
+    }
+
+    /// Returns whether the streamed items match the state hash. Memory corruption must not reach a
+    /// checkpoint, because the log before a checkpoint is discarded.
+    ///
+    /// Requires: a view is open and completely streamed.
+    pub fn view_is_valid(&self) -> bool {
+        self.view.as_ref().expect("a view is open").is_valid()
+    }
+
+    /// Takes the sessions and locks out of the view once they are streamed, for dropping in steps.
+    /// They change often, and releasing them early avoids copy-on-write costs.
+    pub fn view_release_streamed(&mut self) -> Option<DeferredDrop> {
+        self.view.as_mut()?.release_streamed()
+    }
+
+    /// Closes the view, even if it is not completely streamed, and returns its trees for dropping
+    /// in steps. Returns `None` if no view is open.
+    pub fn view_end(&mut self) -> Option<DeferredDrop> {
+        self.view.take().map(View::into_deferred_drop)
+    }
+
+    /// Returns an upper bound on the size of a view opened now, which is exact without history.
+    /// Scans the sessions and locks, but not the keys.
+    pub fn view_bytes_estimate(&self) -> u64 {
+        let sessions =
+            self.sessions.table.iter().map(|(_, session)| records::session_bytes(session));
+        let consumers = self.consumers.iter().map(|(name, _)| records::consumer_bytes(name));
+        let header = self.header();
+        let lock_bytes =
+            |(name, lock): (&[u8], &Lock)| records::lock_bytes(header.framing(), name, lock);
+        let locks = self.locks.table.iter().map(lock_bytes);
+        let heads =
+            (header.counts.sum() - header.counts.changes) * header.framing().prefix_bytes() as u64;
+        let changes = self.store.history.as_ref().map_or(0, History::encoded_bytes_max);
+        let others = sessions.sum::<u64>() + locks.sum::<u64>() + consumers.sum::<u64>();
+        let others = others + heads + changes;
+        header.bytes() as u64 + others + self.store.keys.encoded_bytes()
+    }
+
+    fn header(&self) -> Header {
+        let history = self.store.history.as_ref();
+        Header {
+            level: self.level,
+            applied_index: self.applied_index - u64::from(mutant::is(Mutant::IndexApart)),
+            time_ms: self.time_ms,
+            revision: self.store.revision,
+            grants: self.locks.grants,
+            sessions_opened: self.sessions.opened,
+            counts: Counts {
+                consumers: self.consumers.len() as u64,
+                sessions: self.sessions.table.len(),
+                locks: self.locks.table.len(),
+                keys: self.store.keys.len(),
+                changes: history.map_or(0, History::len),
+            },
+            located_bytes: self.store.keys.located_bytes()
+                + history.map_or(0, History::located_bytes),
+            hash: self.hash(),
+            history_bounds: history.map(|history| HistoryBounds {
+                floor: history.floor(),
+                kept_from: history.kept_from(),
+            }),
+        }
+    }
+}
