@@ -1,0 +1,111 @@
+//! Builds entries from encoded commands.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use protocol::{Condition, TRANSACTION_ORDERED_MAX};
+
+use super::decoded::decode_command;
+use super::layout::{TRANSACTION, peek_command};
+use super::{ENTRY_HEADER_BYTES, ENTRY_VERSION};
+use crate::codec::Reader;
+use crate::level::FIRST_LEVEL;
+use crate::operation::{ConditionRef, Operations};
+
+/// The offset of the command count within the entry header.
+const COUNT_OFFSET: usize = 4;
+
+/// Collects encoded commands into one entry. One builder serves any number of entries.
+#[derive(Debug, Default)]
+pub struct EntryBuilder {
+    bytes: BytesMut,
+    count: u32,
+    /// The number of ordered value comparisons in the entry. Each one loads a value of arbitrary
+    /// length before the entry is applied.
+    ordered: usize,
+}
+
+impl EntryBuilder {
+    /// Creates a builder. Call [`begin`](EntryBuilder::begin) before the first push.
+    pub fn new() -> EntryBuilder {
+        EntryBuilder::default()
+    }
+
+    /// Starts an entry with the leader's time, in milliseconds since an arbitrary epoch. Discards
+    /// any unfinished entry.
+    pub fn begin(&mut self, now_ms: u64) {
+        self.bytes.clear();
+        self.count = 0;
+        self.ordered = 0;
+        self.bytes.put_u16_le(ENTRY_VERSION);
+        self.bytes.put_u16_le(0);
+        self.bytes.put_u32_le(0);
+        self.bytes.put_u64_le(now_ms);
+    }
+
+    /// Appends one command that [`encode_command`](super::encode_command) has encoded.
+    pub fn push(&mut self, encoded_command: &[u8]) {
+        assert!(self.bytes.len() >= ENTRY_HEADER_BYTES, "`begin` must be called before `push`");
+        let stated = Reader::new(encoded_command).u32().map(|bytes| bytes as usize);
+        assert_eq!(stated, Some(encoded_command.len()), "`push` takes exactly one encoded command");
+        self.bytes.put_slice(encoded_command);
+        self.count += 1;
+        self.ordered += operations_of(encoded_command).map_or(0, ordered_compares);
+    }
+
+    /// Returns whether the command may join this entry. An entry must not load more values than one
+    /// transaction may. A transaction that compares the values of a range must be first, so that
+    /// the values to load are known before the entry is applied.
+    pub fn accepts(&self, encoded_command: &[u8]) -> bool {
+        let Some(operations) = operations_of(encoded_command) else { return true };
+        self.ordered + ordered_compares(operations) <= TRANSACTION_ORDERED_MAX
+            && (self.count == 0 || !operations.compares_ranges())
+    }
+
+    /// Returns the current size of the entry, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Returns the current number of commands in the entry.
+    pub fn count(&self) -> u32 {
+        self.count
+    }
+
+    /// Returns the finished entry. Call [`begin`](EntryBuilder::begin) to start the next one.
+    ///
+    /// Requires: the entry contains at least one command.
+    pub fn finish(&mut self) -> Bytes {
+        assert!(self.count > 0, "an entry holds at least one command");
+        let (_, after) = self.bytes.split_at_mut(COUNT_OFFSET);
+        let (field, _) = after.split_first_chunk_mut().expect("begin wrote the header");
+        *field = self.count.to_le_bytes();
+        self.count = 0;
+        self.bytes.split().freeze()
+    }
+}
+
+/// Encodes an entry that raises the [feature level](crate::State::level). Releases that support
+/// only the first level reject it.
+///
+/// Requires: `level` is above the first level.
+pub fn encode_raise(now_ms: u64, level: u16) -> Bytes {
+    assert!(level > FIRST_LEVEL, "the new level must be above the first");
+    let mut out = BytesMut::with_capacity(ENTRY_HEADER_BYTES);
+    out.put_u16_le(ENTRY_VERSION);
+    out.put_u16_le(level);
+    out.put_u32_le(0);
+    out.put_u64_le(now_ms);
+    out.freeze()
+}
+
+/// Returns the operations of an encoded command if it is a transaction.
+fn operations_of(encoded_command: &[u8]) -> Option<Operations<'_>> {
+    peek_command(encoded_command).filter(|(kind, ..)| *kind == TRANSACTION)?;
+    Some(decode_command(&mut Reader::new(encoded_command), 0)?.operations())
+}
+
+/// Counts the less-than and greater-than comparisons of single values. Each one loads the stored
+/// value, regardless of its length.
+fn ordered_compares(operations: Operations<'_>) -> usize {
+    let is_ordered = |condition: &ConditionRef<'_>| matches!(condition, Condition::Value { relation, .. } if relation.is_order());
+    operations.conditions().filter(is_ordered).count()
+}

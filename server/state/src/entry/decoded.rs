@@ -1,0 +1,157 @@
+//! Decodes and validates a single command.
+
+use protocol::{Condition, Relation};
+
+use super::error::EntryError;
+use super::layout::{LOCK_ACQUIRE, Parts, RawCommand, WAIT_TRY, decode_parts};
+use crate::codec::Reader;
+use crate::command::{CommandRef, ExpectRef, Origin};
+use crate::hash::{Domain, ItemHash};
+use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
+use crate::rbac::Credential;
+
+/// A decoded command of an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DecodedCommand<'a> {
+    /// The session and sequence number of the request.
+    pub origin: Origin,
+    /// The ID of the user whose permissions apply, or 0 for an unauthenticated command.
+    pub user: u64,
+    /// The password or token with which the user authenticated.
+    pub credential: Credential,
+    /// The command itself.
+    pub command: CommandRef<'a>,
+    /// The CRC-32 of the command's value.
+    pub value_checksum: u32,
+    /// The offset of the key in the entry's payload, a multiple of [`COMMAND_ALIGN_BYTES`](crate::COMMAND_ALIGN_BYTES). The
+    /// value follows the key.
+    pub key_offset: usize,
+}
+
+/// A key and value that a command may write, borrowed from the entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NewItem<'a> {
+    /// The key to write.
+    pub key: &'a [u8],
+    /// The value to write.
+    pub value: &'a [u8],
+    /// The CRC-32 of the value.
+    pub value_checksum: u32,
+    /// The offset of the key in the entry's payload. The value follows the key.
+    pub key_offset: usize,
+}
+
+impl<'a> DecodedCommand<'a> {
+    /// Iterates over all items that the command may write, regardless of its conditions.
+    pub fn new_items(&self) -> impl Iterator<Item = NewItem<'a>> + use<'a> {
+        let DecodedCommand { value_checksum, key_offset, .. } = *self;
+        let own = match self.command.change() {
+            Some((key, Some(value))) => Some(NewItem { key, value, value_checksum, key_offset }),
+            _ => None,
+        };
+        let put = |LocatedOperation { operation, value_checksum, key_offset }| {
+            let Operation::Put { key, value, .. } = operation else { return None };
+            Some(NewItem { key, value, value_checksum, key_offset })
+        };
+        own.into_iter().chain(self.operations().walk().filter_map(put))
+    }
+
+    /// Returns the operations of a transaction, or an empty list for any other command.
+    pub fn operations(&self) -> Operations<'a> {
+        let CommandRef::Transaction { operations } = self.command else {
+            return Operations::new(&[], self.key_offset);
+        };
+        Operations::new(operations, self.key_offset)
+    }
+
+    /// Iterates over the conditions of a transaction, or the value condition of a compare-and-set.
+    pub(crate) fn conditions(&self) -> impl Iterator<Item = ConditionRef<'a>> + use<'a> {
+        let own =
+            if let CommandRef::CompareAndSet { key, expect: ExpectRef::Value(value), .. } =
+                self.command
+            {
+                Some(Condition::Value { key, relation: Relation::Equal, value })
+            } else {
+                None
+            };
+        own.into_iter().chain(self.operations().conditions())
+    }
+
+    /// Returns a nonzero fingerprint that distinguishes this request from others of its session. It
+    /// ignores `lowest_unanswered` and the wait mode, which may differ in a retry.
+    pub(crate) fn fingerprint(&self) -> u32 {
+        let mut number = [0; 16];
+        let Parts { kind, variant, argument, key, appendix, .. } =
+            Parts::of(&self.command, &mut number);
+        let variant = if kind == LOCK_ACQUIRE { WAIT_TRY } else { variant };
+        let form = u64::from(kind) | u64::from(variant) << 8;
+        let words = [form, argument, self.value_checksum.into()];
+        let hash = ItemHash::new(Domain::Request).words(words).bytes(key).bytes(appendix).finish();
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "the low 32 bits suffice for a fingerprint"
+        )]
+        let bits = hash as u32;
+        bits.max(1)
+    }
+}
+
+/// Decodes and validates a single command that [`encode_command`](super::encode_command) has encoded, such as one
+/// forwarded by a peer.
+pub fn open_command(encoded: &[u8]) -> Result<DecodedCommand<'_>, EntryError> {
+    let mut reader = Reader::new(encoded);
+    let decoded = check_command(&mut reader, 0, 0)?;
+    match reader.remaining() {
+        0 => Ok(decoded),
+        bytes => Err(EntryError::Trailing { bytes }),
+    }
+}
+
+/// Decodes and validates the next command.
+#[inline]
+pub(super) fn check_command<'a>(
+    reader: &mut Reader<'a>,
+    position: u32,
+    key_offset: usize,
+) -> Result<DecodedCommand<'a>, EntryError> {
+    let wrong_length = EntryError::Length { position };
+    let RawCommand { parts, origin, user, credential, value_checksum } =
+        decode_parts(reader).ok_or(wrong_length)?;
+    let form = EntryError::Form { position, kind: parts.kind, variant: parts.variant };
+    let command = parts.to_command().filter(|command| parts.is_canonical(command)).ok_or(form)?;
+    command.check(origin).map_err(|source| EntryError::Limit { position, source })?;
+    if let CommandRef::Transaction { operations } = command {
+        let operations = Operations::new(operations, 0);
+        if !operations.is_valid() {
+            return Err(EntryError::Operations { position });
+        }
+        if position > 0 && operations.compares_ranges() {
+            return Err(EntryError::NotFirst { position });
+        }
+    }
+    verify_value(position, parts.value, value_checksum)?;
+    Ok(DecodedCommand { origin, user, credential, command, value_checksum, key_offset })
+}
+
+/// Decodes a command without validating it.
+pub(super) fn decode_command<'a>(
+    reader: &mut Reader<'a>,
+    key_offset: usize,
+) -> Option<DecodedCommand<'a>> {
+    let RawCommand { parts, origin, user, credential, value_checksum } = decode_parts(reader)?;
+    Some(DecodedCommand {
+        origin,
+        user,
+        credential,
+        command: parts.to_command()?,
+        value_checksum,
+        key_offset,
+    })
+}
+
+fn verify_value(position: u32, value: &[u8], stated: u32) -> Result<(), EntryError> {
+    match crc32fast::hash(value) {
+        found if found == stated => Ok(()),
+        found => Err(EntryError::Checksum { position, stated, found }),
+    }
+}

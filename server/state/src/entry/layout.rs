@@ -1,0 +1,353 @@
+//! The byte layout of a command: the encoder, and the reader of raw fields that is its inverse.
+
+use std::borrow::Cow;
+
+use bytes::{BufMut, BytesMut};
+
+use super::{COMMAND_ALIGN_BYTES, COMMAND_HEADER_BYTES};
+use crate::bytes_reader::length_u32;
+use crate::codec::Reader;
+use crate::command::{Command, CommandRef, ExpectRef, LockTerms, Origin, Wait};
+use crate::rbac::Credential;
+
+/// The offset of the kind byte within a command.
+const KIND_OFFSET: usize = 4;
+
+/// The size of the user ID and credential that [`set_principal`] appends.
+const PRINCIPAL_BYTES: usize = 16;
+
+const PUT: u8 = 1;
+const DELETE: u8 = 2;
+pub(super) const DELETE_RANGE: u8 = 3;
+const COMPARE_AND_SET: u8 = 4;
+pub(super) const COMPACT: u8 = 5;
+pub(super) const TRANSACTION: u8 = 6;
+const BUMP_REVISION: u8 = 7;
+const COMMIT_OFFSET: u8 = 8;
+pub(super) const EXPIRE: u8 = 9;
+/// Flag in the kind byte: the command ends with a user ID and a credential.
+const HAS_PRINCIPAL: u8 = 0x80;
+const SESSION_OPEN: u8 = 16;
+pub(super) const SESSION_CLOSE: u8 = 17;
+pub(super) const SESSION_EXPIRE: u8 = 18;
+pub(super) const LOCK_ACQUIRE: u8 = 32;
+const LOCK_RELEASE: u8 = 33;
+const LOCK_CANCEL: u8 = 34;
+const LOCK_REVOKE: u8 = 35;
+
+const RANGE_OPEN: u8 = 0;
+const RANGE_BOUNDED: u8 = 1;
+const EXPECT_ABSENT: u8 = 0;
+const EXPECT_VALUE: u8 = 1;
+const EXPECT_REVISION: u8 = 2;
+const EXPECT_MASK: u8 = 0x0F;
+/// Flag in the variant byte: the compare-and-set writes a value instead of deleting the key.
+const WITH_VALUE: u8 = 0x10;
+const COMPACT_BY_CLIENT: u8 = 0;
+const COMPACT_BY_LEADER: u8 = 1;
+pub(super) const WAIT_TRY: u8 = 0;
+const WAIT_QUEUE: u8 = 1;
+
+/// Appends the entry encoding of one command to `out`, including the checksum of its value.
+///
+/// The appended length is a multiple of [`COMMAND_ALIGN_BYTES`].
+///
+/// Requires: [`Command::check`] accepts the command.
+pub fn encode_command(origin: Origin, command: &Command, out: &mut BytesMut) {
+    encode_command_ref(origin, &command.to_ref(), out);
+}
+
+/// Like [`encode_command`], for a borrowed command.
+pub fn encode_command_ref(origin: Origin, command: &CommandRef<'_>, out: &mut BytesMut) {
+    assert_eq!(command.check(origin), Ok(()), "commands are checked before they are encoded");
+    let mut number = [0; 16];
+    let parts = Parts::of(command, &mut number);
+    let bytes = parts.encoded_bytes();
+    let start = out.len();
+    // Reserve space for the principal, so that appending it later does not reallocate and copy the
+    // value.
+    out.reserve(bytes + PRINCIPAL_BYTES);
+    out.put_u32_le(length_u32(bytes));
+    out.put_u8(parts.kind);
+    out.put_u8(parts.variant);
+    out.put_u16_le(u16::try_from(parts.key.len()).expect("a validated key is at most 4 KiB"));
+    out.put_u32_le(length_u32(parts.value.len()));
+    out.put_u32_le(crc32fast::hash(parts.value));
+    out.put_u64_le(origin.session);
+    out.put_u64_le(origin.sequence);
+    out.put_u64_le(origin.lowest_unanswered);
+    out.put_u64_le(parts.argument);
+    out.put_slice(parts.key);
+    out.put_slice(parts.value);
+    out.put_slice(parts.appendix);
+    out.put_bytes(0, start + bytes - out.len());
+}
+
+/// Appends the user ID and credential to an encoded command. The user ID requires
+/// [`HISTORY_LEVEL`](crate::HISTORY_LEVEL); see [`strip_credential`] for the credential.
+///
+/// Requires: `command` is one command from [`encode_command`], and `user` is not 0.
+pub fn set_principal(user: u64, credential: Credential, command: &mut BytesMut) {
+    assert_ne!(user, 0, "0 is not a valid user ID");
+    command.put_u64_le(user);
+    command.put_u64_le(credential.0);
+    let bytes = length_u32(command.len());
+    let (length, after) = command.split_first_chunk_mut().expect("an encoded command has a header");
+    *length = bytes.to_le_bytes();
+    *after.first_mut().expect("an encoded command has a kind byte") |= HAS_PRINCIPAL;
+}
+
+/// Returns the command without its credential, as it must be written below
+/// [`CREDENTIAL_LEVEL`](crate::CREDENTIAL_LEVEL).
+///
+/// Requires: `command` is one valid encoded command.
+pub fn strip_credential(command: &[u8]) -> Cow<'_, [u8]> {
+    const NONE: [u8; 8] = Credential::NONE.0.to_le_bytes();
+    let has_principal = command.get(KIND_OFFSET).is_some_and(|kind| kind & HAS_PRINCIPAL != 0);
+    match command.split_last_chunk() {
+        Some((rest, credential)) if has_principal && *credential != NONE => {
+            [rest, &NONE].concat().into()
+        }
+        _ => command.into(),
+    }
+}
+
+/// The raw fields of an encoded command. Both the encoder and the decoder use this form.
+pub(super) struct Parts<'a> {
+    pub(super) kind: u8,
+    pub(super) variant: u8,
+    pub(super) argument: u64,
+    pub(super) key: &'a [u8],
+    pub(super) value: &'a [u8],
+    /// The expected value of a compare-and-set, or the operations of a transaction. `argument`
+    /// holds its length.
+    pub(super) appendix: &'a [u8],
+}
+
+const NO_PARTS: Parts<'static> =
+    Parts { kind: 0, variant: 0, argument: 0, key: &[], value: &[], appendix: &[] };
+
+impl<'a> Parts<'a> {
+    /// Splits a command into raw fields. `number` is scratch space for an integer that is encoded
+    /// in the value field.
+    pub(super) fn of(command: &CommandRef<'a>, number: &'a mut [u8; 16]) -> Parts<'a> {
+        match *command {
+            CommandRef::Put { key, value } => Parts { kind: PUT, key, value, ..NO_PARTS },
+            CommandRef::Delete { key } => Parts { kind: DELETE, key, ..NO_PARTS },
+            CommandRef::DeleteRange { start, end } => Parts {
+                kind: DELETE_RANGE,
+                variant: if end.is_some() { RANGE_BOUNDED } else { RANGE_OPEN },
+                key: start,
+                value: end.unwrap_or_default(),
+                ..NO_PARTS
+            },
+            CommandRef::CompareAndSet { key, expect, value } => {
+                Parts::of_compare_and_set(key, expect, value)
+            }
+            CommandRef::Transaction { operations: appendix } => {
+                let argument = appendix.len() as u64;
+                Parts { kind: TRANSACTION, argument, appendix, ..NO_PARTS }
+            }
+            CommandRef::Compact { revision, by_leader } => {
+                let variant = if by_leader { COMPACT_BY_LEADER } else { COMPACT_BY_CLIENT };
+                Parts { kind: COMPACT, variant, argument: revision, ..NO_PARTS }
+            }
+            CommandRef::Expire => Parts { kind: EXPIRE, ..NO_PARTS },
+            CommandRef::JumpAhead { number } => {
+                Parts { kind: BUMP_REVISION, argument: number, ..NO_PARTS }
+            }
+            CommandRef::KeepPlace { reader, revision } => {
+                Parts { kind: COMMIT_OFFSET, argument: revision, key: reader, ..NO_PARTS }
+            }
+            CommandRef::SessionOpen { ttl_ms, nonce, label } => {
+                *number = nonce.to_le_bytes();
+                let value = number.as_slice();
+                Parts { kind: SESSION_OPEN, argument: ttl_ms, key: label, value, ..NO_PARTS }
+            }
+            CommandRef::SessionClose { session } => {
+                Parts { kind: SESSION_CLOSE, argument: session, ..NO_PARTS }
+            }
+            CommandRef::SessionExpire { session, generation } => {
+                let value = eight_bytes(number, generation);
+                Parts { kind: SESSION_EXPIRE, argument: session, value, ..NO_PARTS }
+            }
+            CommandRef::LockAcquire { name: key, others: value, terms, wait } => {
+                let variant = match wait {
+                    Wait::Try => WAIT_TRY,
+                    Wait::Queue => WAIT_QUEUE,
+                };
+                let argument = terms.to_word();
+                Parts { kind: LOCK_ACQUIRE, variant, argument, key, value, ..NO_PARTS }
+            }
+            CommandRef::LockRevoke { name, token } => {
+                Parts { kind: LOCK_REVOKE, argument: token, key: name, ..NO_PARTS }
+            }
+            CommandRef::LockRelease { name, token } => {
+                Parts { kind: LOCK_RELEASE, argument: token, key: name, ..NO_PARTS }
+            }
+            CommandRef::LockCancel { name, session, sequence } => {
+                let value = eight_bytes(number, sequence);
+                Parts { kind: LOCK_CANCEL, argument: session, key: name, value, ..NO_PARTS }
+            }
+        }
+    }
+
+    fn of_compare_and_set(
+        key: &'a [u8],
+        expect: ExpectRef<'a>,
+        value: Option<&'a [u8]>,
+    ) -> Parts<'a> {
+        let (variant, argument, appendix): (u8, u64, &[u8]) = match expect {
+            ExpectRef::Absent => (EXPECT_ABSENT, 0, &[]),
+            ExpectRef::Value(expected) => (EXPECT_VALUE, expected.len() as u64, expected),
+            ExpectRef::Revision(revision) => (EXPECT_REVISION, revision, &[]),
+        };
+        let with_value = if value.is_some() { WITH_VALUE } else { 0 };
+        Parts {
+            kind: COMPARE_AND_SET,
+            variant: variant | with_value,
+            argument,
+            key,
+            value: value.unwrap_or_default(),
+            appendix,
+        }
+    }
+
+    #[inline]
+    fn encoded_bytes(&self) -> usize {
+        let parts = self.key.len() + self.value.len() + self.appendix.len();
+        (COMMAND_HEADER_BYTES + parts).next_multiple_of(COMMAND_ALIGN_BYTES)
+    }
+
+    /// Builds the command from its raw fields. Returns `None` for an unknown kind or variant.
+    #[inline]
+    pub(super) fn to_command(&self) -> Option<CommandRef<'a>> {
+        let Parts { argument, key, value, appendix, .. } = *self;
+        let command = match (self.kind, self.variant) {
+            (PUT, 0) => CommandRef::Put { key, value },
+            (DELETE, 0) => CommandRef::Delete { key },
+            (DELETE_RANGE, RANGE_OPEN) => CommandRef::DeleteRange { start: key, end: None },
+            (DELETE_RANGE, RANGE_BOUNDED) => {
+                CommandRef::DeleteRange { start: key, end: Some(value) }
+            }
+            (COMPARE_AND_SET, variant) => {
+                let expect = match variant & !WITH_VALUE {
+                    EXPECT_ABSENT => ExpectRef::Absent,
+                    EXPECT_VALUE => ExpectRef::Value(appendix),
+                    EXPECT_REVISION => ExpectRef::Revision(argument),
+                    _ => return None,
+                };
+                let value = (variant & WITH_VALUE != 0).then_some(value);
+                CommandRef::CompareAndSet { key, expect, value }
+            }
+            (TRANSACTION, 0) => CommandRef::Transaction { operations: appendix },
+            (COMPACT, variant @ (COMPACT_BY_CLIENT | COMPACT_BY_LEADER)) => {
+                let by_leader = variant == COMPACT_BY_LEADER;
+                CommandRef::Compact { revision: argument, by_leader }
+            }
+            (EXPIRE, 0) => CommandRef::Expire,
+            (BUMP_REVISION, 0) => CommandRef::JumpAhead { number: argument },
+            (COMMIT_OFFSET, 0) => CommandRef::KeepPlace { reader: key, revision: argument },
+            (SESSION_OPEN, 0) => {
+                let nonce = u128::from_le_bytes(value.try_into().ok()?);
+                CommandRef::SessionOpen { ttl_ms: argument, nonce, label: key }
+            }
+            (SESSION_CLOSE, 0) => CommandRef::SessionClose { session: argument },
+            (SESSION_EXPIRE, 0) => {
+                let generation = u64::from_le_bytes(value.try_into().ok()?);
+                CommandRef::SessionExpire { session: argument, generation }
+            }
+            (LOCK_ACQUIRE, variant @ (WAIT_TRY | WAIT_QUEUE)) => {
+                let wait = if variant == WAIT_TRY { Wait::Try } else { Wait::Queue };
+                let terms = LockTerms::from_word(argument);
+                CommandRef::LockAcquire { name: key, others: value, terms, wait }
+            }
+            (LOCK_REVOKE, 0) => CommandRef::LockRevoke { name: key, token: argument },
+            (LOCK_RELEASE, 0) => CommandRef::LockRelease { name: key, token: argument },
+            (LOCK_CANCEL, 0) => {
+                let sequence = u64::from_le_bytes(value.try_into().ok()?);
+                CommandRef::LockCancel { name: key, session: argument, sequence }
+            }
+            _ => return None,
+        };
+        Some(command)
+    }
+
+    /// Returns whether encoding `command` reproduces these fields, which proves that unused fields
+    /// are empty.
+    pub(super) fn is_canonical(&self, command: &CommandRef<'a>) -> bool {
+        let mut number = [0; 16];
+        let again = Parts::of(command, &mut number);
+        self.argument == again.argument
+            && self.key.len() == again.key.len()
+            && self.value.len() == again.value.len()
+            && self.appendix.len() == again.appendix.len()
+    }
+}
+
+fn eight_bytes(number: &mut [u8; 16], value: u64) -> &[u8] {
+    let (low, _) = number.split_first_chunk_mut::<8>().expect("8 is less than 16");
+    *low = value.to_le_bytes();
+    low.as_slice()
+}
+
+/// The raw fields of a command, with its origin and principal.
+pub(super) struct RawCommand<'a> {
+    pub(super) parts: Parts<'a>,
+    pub(super) origin: Origin,
+    pub(super) user: u64,
+    pub(super) credential: Credential,
+    pub(super) value_checksum: u32,
+}
+
+/// Reads the raw fields of the next command. Returns `None` if its lengths are inconsistent or its
+/// padding is not zero.
+#[inline]
+pub(super) fn decode_parts<'a>(reader: &mut Reader<'a>) -> Option<RawCommand<'a>> {
+    let mut command = *reader;
+    let bytes = command.u32()? as usize;
+    let kind = command.u8()?;
+    let (kind, has_principal) = (kind & !HAS_PRINCIPAL, kind & HAS_PRINCIPAL != 0);
+    let variant = command.u8()?;
+    let key_bytes = usize::from(command.u16()?);
+    let value_bytes = command.u32()? as usize;
+    let value_checksum = command.u32()?;
+    let origin = Origin {
+        session: command.u64()?,
+        sequence: command.u64()?,
+        lowest_unanswered: command.u64()?,
+    };
+    let argument = command.u64()?;
+    let has_appendix = kind == TRANSACTION || is_value_compared(kind, variant);
+    let appendix_bytes = if has_appendix { usize::try_from(argument).ok()? } else { 0 };
+    let key = command.take(key_bytes)?;
+    let value = command.take(value_bytes)?;
+    let appendix = command.take(appendix_bytes)?;
+    let parts = Parts { kind, variant, argument, key, value, appendix };
+    let padding = parts.encoded_bytes() - COMMAND_HEADER_BYTES - key_bytes - value_bytes;
+    let padding = command.take(padding - appendix_bytes)?;
+    let (user, credential) =
+        if has_principal { read_principal(&mut command)? } else { (0, Credential::NONE) };
+    let principal_bytes = if has_principal { PRINCIPAL_BYTES } else { 0 };
+    let sound =
+        parts.encoded_bytes() + principal_bytes == bytes && padding.iter().all(|&byte| byte == 0);
+    *reader = command;
+    sound.then_some(RawCommand { parts, origin, user, credential, value_checksum })
+}
+
+/// Reads the user ID and credential that [`set_principal`] appended.
+fn read_principal(command: &mut Reader<'_>) -> Option<(u64, Credential)> {
+    let (user, credential) = (command.u64()?, Credential(command.u64()?));
+    (user != 0).then_some((user, credential))
+}
+
+/// Returns the kind, variant and length of the next command.
+pub(super) fn peek_command(bytes: &[u8]) -> Option<(u8, u8, usize)> {
+    let mut reader = Reader::new(bytes);
+    let (bytes, kind, variant) = (reader.u32()? as usize, reader.u8()?, reader.u8()?);
+    (bytes > 0).then_some((kind & !HAS_PRINCIPAL, variant, bytes))
+}
+
+pub(super) fn is_value_compared(kind: u8, variant: u8) -> bool {
+    kind == COMPARE_AND_SET && variant & EXPECT_MASK == EXPECT_VALUE
+}

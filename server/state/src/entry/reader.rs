@@ -1,0 +1,196 @@
+//! Validates entries and iterates over their commands.
+
+use super::decoded::{DecodedCommand, check_command, decode_command};
+use super::error::EntryError;
+use super::layout::{
+    COMPACT, DELETE_RANGE, EXPIRE, SESSION_CLOSE, SESSION_EXPIRE, TRANSACTION, is_value_compared,
+    peek_command,
+};
+use super::{COMMAND_HEADER_BYTES, ENTRY_HEADER_BYTES, ENTRY_VERSION};
+use crate::bytes_reader::length_u32;
+use crate::codec::Reader;
+use crate::command::CommandRef;
+use crate::keys::DeleteSet;
+use crate::level::FIRST_LEVEL;
+
+/// A fully validated entry.
+#[derive(Clone, Copy, Debug)]
+pub struct EntryReader<'a> {
+    time_ms: u64,
+    level: u16,
+    count: u32,
+    commands: &'a [u8],
+}
+
+/// The origin of a compaction.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Compaction {
+    /// The leader enforces the retention limits.
+    Automatic,
+    /// A client named a revision.
+    Requested,
+}
+
+impl<'a> EntryReader<'a> {
+    /// Validates a whole entry: lengths, command types, limits and value checksums.
+    pub fn open(payload: &'a [u8]) -> Result<EntryReader<'a>, EntryError> {
+        let entry = EntryReader::open_header(payload)?;
+        entry.check(|_| {}).map(|()| entry)
+    }
+
+    /// Like [`EntryReader::open`], but also returns the commands, so that they are decoded only
+    /// once.
+    pub(crate) fn decode(
+        payload: &'a [u8],
+    ) -> Result<(EntryReader<'a>, Vec<DecodedCommand<'a>>), EntryError> {
+        let entry = EntryReader::open_header(payload)?;
+        let count_max = payload.len() / COMMAND_HEADER_BYTES;
+        let mut commands = Vec::with_capacity(count_max.min(entry.count as usize));
+        entry.check(|decoded| commands.push(decoded))?;
+        Ok((entry, commands))
+    }
+
+    /// Validates the commands in order and passes each to `take`.
+    fn check(&self, mut take: impl FnMut(DecodedCommand<'a>)) -> Result<(), EntryError> {
+        let mut reader = Reader::new(self.commands);
+        for position in 0..self.count {
+            let key_offset = self.next_key_offset(reader);
+            take(check_command(&mut reader, position, key_offset)?);
+        }
+        match reader.remaining() {
+            0 => Ok(()),
+            bytes => Err(EntryError::Trailing { bytes }),
+        }
+    }
+
+    /// Returns the payload offset of the key of the command at `reader`'s position.
+    fn next_key_offset(&self, reader: Reader<'_>) -> usize {
+        ENTRY_HEADER_BYTES + self.commands.len() - reader.remaining() + COMMAND_HEADER_BYTES
+    }
+
+    fn open_header(payload: &'a [u8]) -> Result<EntryReader<'a>, EntryError> {
+        let mut reader = Reader::new(payload);
+        let cut = || EntryError::Header { bytes: payload.len() };
+        let version = reader.u16().ok_or_else(cut)?;
+        if version != ENTRY_VERSION {
+            return Err(EntryError::Version { found: version });
+        }
+        let level = reader.u16().ok_or_else(cut)?;
+        let count = reader.u32().ok_or_else(cut)?;
+        let time_ms = reader.u64().ok_or_else(cut)?;
+        let commands = reader.take(reader.remaining()).unwrap_or_default();
+        match (level, count) {
+            (FIRST_LEVEL, 0) => Err(EntryError::Empty),
+            (FIRST_LEVEL, _) | (_, 0) => Ok(EntryReader { time_ms, level, count, commands }),
+            _ => Err(EntryError::Form { position: 0, kind: 0, variant: 0 }),
+        }
+    }
+
+    /// Returns the leader's time when it created the entry, in milliseconds.
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    /// Returns the new feature level if the entry raises it.
+    pub fn raises_to(&self) -> Option<u16> {
+        (self.level > FIRST_LEVEL).then_some(self.level)
+    }
+
+    /// Returns the number of commands: at least one, or zero if the entry raises the feature level.
+    pub fn count(&self) -> u32 {
+        self.count
+    }
+
+    /// Iterates over the commands in order.
+    pub fn commands(&self) -> impl Iterator<Item = DecodedCommand<'a>> + use<'a> {
+        let (entry, mut reader) = (*self, Reader::new(self.commands));
+        let next = move |_| {
+            let key_offset = entry.next_key_offset(reader);
+            decode_command(&mut reader, key_offset).expect("`open` has validated every command")
+        };
+        (0..self.count).map(next)
+    }
+
+    /// Returns the position of the first command that cannot be applied at the first feature level.
+    pub(crate) fn first_needing_history(&self) -> Option<u32> {
+        let is_it = |DecodedCommand { command, user, .. }: DecodedCommand<'_>| {
+            let is_harmless = matches!(
+                command,
+                CommandRef::Compact { .. } | CommandRef::JumpAhead { .. } | CommandRef::Expire
+            );
+            user != 0 || command.level() > FIRST_LEVEL && !is_harmless
+        };
+        let first = self.commands().position(is_it);
+        first.map(length_u32)
+    }
+
+    /// Iterates over the commands of an unvalidated entry that may compare values. Stops at
+    /// malformed bytes, which applying the entry will report.
+    pub(crate) fn comparing(
+        payload: &'a [u8],
+    ) -> impl Iterator<Item = DecodedCommand<'a>> + use<'a> {
+        let may_compare = |kind, variant| kind == TRANSACTION || is_value_compared(kind, variant);
+        EntryReader::select(payload, may_compare)
+    }
+
+    /// Whether an entry compacts the history, and if so, whether a client requested that.
+    pub fn compaction(payload: &'a [u8]) -> Option<Compaction> {
+        let compactions = EntryReader::select(payload, |kind, _| kind == COMPACT);
+        let kind = |decoded: DecodedCommand<'_>| {
+            if decoded.command.is_leader_only() {
+                Compaction::Automatic
+            } else {
+                Compaction::Requested
+            }
+        };
+        compactions.map(kind).max()
+    }
+
+    /// Iterates over the key sets that an unvalidated entry deletes outside of transactions.
+    /// `time_ms` is the cluster time before the entry. Stops at malformed bytes.
+    pub(crate) fn delete_set(
+        payload: &'a [u8],
+        time_ms: u64,
+    ) -> impl Iterator<Item = DeleteSet<'a>> + use<'a> {
+        let removes =
+            |kind, _| matches!(kind, DELETE_RANGE | EXPIRE | SESSION_CLOSE | SESSION_EXPIRE);
+        let now_ms = time_ms.max(time_of(payload));
+        EntryReader::select(payload, removes).filter_map(move |decoded| {
+            if decoded.command == CommandRef::Expire {
+                return Some(DeleteSet::expired(now_ms));
+            }
+            if let CommandRef::DeleteRange { start, end } = decoded.command {
+                return Some(DeleteSet::Range(start, end));
+            }
+            let (CommandRef::SessionClose { session } | CommandRef::SessionExpire { session, .. }) =
+                decoded.command
+            else {
+                return None;
+            };
+            Some(DeleteSet::of_session(session))
+        })
+    }
+
+    /// Decodes only the commands whose kind and variant `is_wanted` accepts, and skips the others.
+    fn select(
+        payload: &'a [u8],
+        is_wanted: impl Fn(u8, u8) -> bool,
+    ) -> impl Iterator<Item = DecodedCommand<'a>> {
+        let mut rest = EntryReader::open_header(payload).map_or(&[][..], |entry| entry.commands);
+        std::iter::from_fn(move || {
+            loop {
+                let (kind, variant, bytes) = peek_command(rest)?;
+                let (command, after) = rest.split_at_checked(bytes)?;
+                rest = after;
+                if is_wanted(kind, variant) {
+                    return decode_command(&mut Reader::new(command), 0);
+                }
+            }
+        })
+    }
+}
+
+/// Returns the leader's time in an entry's header, in milliseconds, or 0 if the header is invalid.
+pub fn time_of(payload: &[u8]) -> u64 {
+    EntryReader::open_header(payload).map_or(0, |entry| entry.time_ms)
+}
