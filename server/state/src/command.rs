@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use protocol::{LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
-use crate::consumers::CONSUMER_NAME_BYTES_MAX;
 use crate::level::{FIRST_LEVEL, HISTORY_LEVEL};
 
 /// The maximum length of a key, lock name or session label, in bytes.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 /// The maximum length of a value, in bytes. A server may be configured with a lower limit.
 pub const VALUE_BYTES_MAX: usize = 8 << 20;
+/// The maximum length of a consumer's name, in bytes.
+pub const CONSUMER_NAME_BYTES_MAX: usize = 255;
 /// The minimum TTL of a session, in milliseconds. A shorter requested TTL is raised to it.
 pub const SESSION_TTL_MS_MIN: u64 = 1_000;
 /// The maximum TTL of a session, in milliseconds. A longer requested TTL is lowered to it.
@@ -20,6 +21,9 @@ pub const NUMBER_MAX: u64 = 1 << 62;
 /// The size of a session's deduplication window: the number of usable sequence numbers, starting at
 /// the lowest unanswered one.
 pub const SESSION_WINDOW: u64 = 1_024;
+
+/// The alignment of commands within an entry, and of operations within a transaction.
+pub const COMMAND_ALIGN_BYTES: usize = 16;
 
 /// Identifies a request by its session and sequence number.
 ///

@@ -9,8 +9,6 @@ use crate::outcome::Outcome;
 
 /// The maximum number of consumers. A listing returns all of them in one response.
 pub const CONSUMERS_MAX: usize = 1_000;
-/// The maximum length of a consumer's name, in bytes.
-pub const CONSUMER_NAME_BYTES_MAX: usize = 255;
 
 /// The offset of each consumer, by name.
 #[derive(Clone, Default)]

@@ -7,6 +7,8 @@
 //! An entry that raises the feature level consists of the header only.
 #![deny(clippy::indexing_slicing)]
 
+use crate::command::COMMAND_ALIGN_BYTES;
+
 mod builder;
 mod decoded;
 mod error;
@@ -23,8 +25,6 @@ pub use reader::{Compaction, EntryReader, time_of};
 pub const ENTRY_VERSION: u16 = 1;
 /// The size of the entry header, which precedes the first command.
 pub const ENTRY_HEADER_BYTES: usize = 16;
-/// The alignment of commands within an entry.
-pub const COMMAND_ALIGN_BYTES: usize = 16;
 /// The size of the command header, which precedes the key.
 pub const COMMAND_HEADER_BYTES: usize = 48;
 

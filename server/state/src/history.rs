@@ -23,7 +23,7 @@ use crate::item::{Item, hash_key};
 use crate::key::Key;
 use crate::keys::SlotBytes;
 use crate::mutant::{self, Mutant};
-use crate::snapshot::records;
+use crate::record_size;
 
 #[derive(Clone)]
 pub(crate) struct History {
@@ -105,7 +105,7 @@ impl Superseded {
             let bytes = item.footprint(key);
             self.slots.add(location, bytes);
             self.slot_bytes += bytes;
-            self.located_bytes += records::located_bytes(item.value.bytes());
+            self.located_bytes += record_size::located_bytes(item.value.bytes());
         }
     }
 
@@ -114,7 +114,7 @@ impl Superseded {
             let bytes = item.footprint(key);
             self.slots.subtract(location, bytes);
             self.slot_bytes -= bytes;
-            self.located_bytes -= records::located_bytes(item.value.bytes());
+            self.located_bytes -= record_size::located_bytes(item.value.bytes());
         }
     }
 }
@@ -230,7 +230,7 @@ impl History {
             self.tombstones.insert(key.as_slice(), after.clone());
         }
         let change = Change { key, before, after };
-        self.encoded_bytes += records::change_bytes_max(&change);
+        self.encoded_bytes += record_size::change_bytes_max(&change);
         self.changes.push(change);
     }
 
@@ -238,7 +238,7 @@ impl History {
     /// item.
     pub(crate) fn undo(&mut self) -> (Key, Option<Item>) {
         let change = self.changes.pop();
-        self.encoded_bytes -= records::change_bytes_max(&change);
+        self.encoded_bytes -= record_size::change_bytes_max(&change);
         let Change { key, before, after } = change;
         if after.is_absent() {
             self.tombstones.remove(key.as_slice());
@@ -307,7 +307,7 @@ impl History {
             {
                 self.tombstones.remove(first.key.as_slice());
             }
-            self.encoded_bytes -= records::change_bytes_max(first);
+            self.encoded_bytes -= record_size::change_bytes_max(first);
             self.changes.drop_first();
         }
         while self.meta_runs.get(1).is_some_and(|second| second.revision <= self.kept_from) {

@@ -10,10 +10,10 @@ use crate::deferred_drop::DeferredDrop;
 use crate::expiry_index::ExpiryIndex;
 use crate::hash::ItemHash;
 use crate::item::{Item, NewValue, hash_key};
+use crate::record_size;
 #[cfg(any(test, feature = "simulated"))]
 use crate::self_check::BitFlip;
 use crate::self_check::{CheckStatus, Pass};
-use crate::snapshot::records;
 use crate::value::ValueRef;
 
 /// Returns the exclusive end of the range of keys with this prefix, or `None` if the range is
@@ -99,18 +99,18 @@ impl SlotBytes {
 impl Totals {
     fn add(&mut self, key: &[u8], hash: ItemHash, item: &Item) {
         self.hash = self.hash.wrapping_add(item.hash(hash));
-        self.encoded_bytes += records::item_bytes(key.len(), item);
+        self.encoded_bytes += record_size::item_bytes(key.len(), item);
         if let Some(location) = item.location() {
-            self.located_bytes += records::located_bytes(item.value.bytes());
+            self.located_bytes += record_size::located_bytes(item.value.bytes());
             self.live.add(location, item.footprint(key));
         }
     }
 
     fn subtract(&mut self, key: &[u8], hash: ItemHash, item: &Item) {
         self.hash = self.hash.wrapping_sub(item.hash(hash));
-        self.encoded_bytes -= records::item_bytes(key.len(), item);
+        self.encoded_bytes -= record_size::item_bytes(key.len(), item);
         if let Some(location) = item.location() {
-            self.located_bytes -= records::located_bytes(item.value.bytes());
+            self.located_bytes -= record_size::located_bytes(item.value.bytes());
             self.live.subtract(location, item.footprint(key));
         }
     }

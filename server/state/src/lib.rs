@@ -37,6 +37,7 @@ pub mod mutant;
 mod operation;
 mod outcome;
 mod rbac;
+mod record_size;
 mod restore;
 mod self_check;
 mod session;
@@ -49,15 +50,14 @@ mod value;
 pub use budget::{ApplyBudget, Progress};
 pub use changes::ChangeRef;
 pub use command::{
-    Command, CommandError, CommandRef, Expect, ExpectRef, KEY_BYTES_MAX, LockTerms, NUMBER_MAX,
-    Origin, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX, Wait,
-    encode_lock_names,
+    COMMAND_ALIGN_BYTES, CONSUMER_NAME_BYTES_MAX, Command, CommandError, CommandRef, Expect,
+    ExpectRef, KEY_BYTES_MAX, LockTerms, NUMBER_MAX, Origin, SESSION_TTL_MS_MAX,
+    SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX, Wait, encode_lock_names,
 };
-pub use consumers::{CONSUMER_NAME_BYTES_MAX, CONSUMERS_MAX};
+pub use consumers::CONSUMERS_MAX;
 pub use deferred_drop::DeferredDrop;
-pub use entry::Compaction;
 pub use entry::{
-    COMMAND_ALIGN_BYTES, COMMAND_HEADER_BYTES, DecodedCommand, ENTRY_HEADER_BYTES, ENTRY_VERSION,
+    COMMAND_HEADER_BYTES, Compaction, DecodedCommand, ENTRY_HEADER_BYTES, ENTRY_VERSION,
     EntryBuilder, EntryError, EntryReader, NewItem, encode_command, encode_command_ref,
     encode_raise, open_command, set_principal, strip_credential, time_of,
 };

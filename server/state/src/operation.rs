@@ -14,8 +14,7 @@ use protocol::{
 
 use crate::bytes_reader::length_u32;
 use crate::codec::Reader;
-use crate::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::entry::COMMAND_ALIGN_BYTES;
+use crate::command::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::item::INLINE_BYTES_MAX;
 
 /// The size of the operation header, which precedes the key.

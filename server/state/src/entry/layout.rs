@@ -4,10 +4,12 @@ use std::borrow::Cow;
 
 use bytes::{BufMut, BytesMut};
 
-use super::{COMMAND_ALIGN_BYTES, COMMAND_HEADER_BYTES};
+use super::COMMAND_HEADER_BYTES;
 use crate::bytes_reader::length_u32;
 use crate::codec::Reader;
-use crate::command::{Command, CommandRef, ExpectRef, LockTerms, Origin, Wait};
+use crate::command::{
+    COMMAND_ALIGN_BYTES, Command, CommandRef, ExpectRef, LockTerms, Origin, Wait,
+};
 use crate::rbac::Credential;
 
 /// The offset of the kind byte within a command.

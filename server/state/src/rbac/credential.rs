@@ -4,8 +4,8 @@
 //! revoked earlier in the log. The node that holds the connection cannot decide that, because its
 //! state may lag.
 
-use super::super::hash::{Domain, ItemHash, low_word};
 use super::record::Record;
+use crate::hash::{Domain, ItemHash, low_word};
 
 /// Identifies a credential. It is derived from keys and revisions, and reveals no secret.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]

@@ -10,12 +10,12 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 
-use super::super::codec::Reader;
-use super::super::keys::KeysChunk;
-use super::super::snapshot::records::{Kind, Problem};
 use super::OUT_OF_ORDER;
 use super::items::{DecodedItem, Values, check_revisions, decode_item};
 use crate::bytes_reader::length_u32;
+use crate::codec::Reader;
+use crate::keys::KeysChunk;
+use crate::snapshot::records::{Kind, Problem};
 
 /// The size of the chunk that a worker decodes at a time.
 const CHUNK_BYTES: usize = 1 << 20;

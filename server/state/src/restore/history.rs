@@ -6,11 +6,11 @@ use std::hash::{BuildHasher, RandomState};
 
 use hashbrown::HashTable;
 
-use super::super::history::{History, MetaRun, RevisionMeta};
-use super::super::item::Item;
-use super::super::key::Key;
-use super::super::keys::Keys;
-use super::super::snapshot::records::{HistoryBounds, Problem};
+use crate::history::{History, MetaRun, RevisionMeta};
+use crate::item::Item;
+use crate::key::Key;
+use crate::keys::Keys;
+use crate::snapshot::records::{HistoryBounds, Problem};
 
 pub(super) struct HistoryBuilder {
     history: History,

@@ -5,18 +5,19 @@ use std::collections::VecDeque;
 
 use engine::Location;
 
-use super::super::codec::Reader;
-use super::super::command::{KEY_BYTES_MAX, SESSION_WINDOW};
-use super::super::history::RevisionMeta;
-use super::super::item::{INLINE_BYTES_MAX, Item, VersionWord};
-use super::super::key::Key;
-use super::super::session::{CachedResponse, Session};
-use super::super::snapshot::records::{
-    ITEM_HEADER_BYTES, Kind, LOCATION_BYTES, Problem, RESPONSE_BYTES, SESSION_HEADER_BYTES,
-    TOO_LONG, USER_BYTES, VALUE_EMBEDDED, VALUE_LOCATED, VALUE_NEWEST,
-};
-use super::super::value::{Digest, Stored, ValueRef};
 use super::COUNTER_MAX;
+use crate::codec::Reader;
+use crate::command::{KEY_BYTES_MAX, SESSION_WINDOW};
+use crate::history::RevisionMeta;
+use crate::item::{INLINE_BYTES_MAX, Item, VersionWord};
+use crate::key::Key;
+use crate::record_size::{ITEM_HEADER_BYTES, LOCATION_BYTES};
+use crate::session::{CachedResponse, Session};
+use crate::snapshot::records::{
+    Kind, Problem, RESPONSE_BYTES, SESSION_HEADER_BYTES, TOO_LONG, USER_BYTES, VALUE_EMBEDDED,
+    VALUE_LOCATED, VALUE_NEWEST,
+};
+use crate::value::{Digest, Stored, ValueRef};
 
 /// The limit for restored versions. No real key reaches it, and a higher version could overflow its
 /// 48 bits.

@@ -4,14 +4,14 @@
 use protocol::LockMode;
 use smallvec::SmallVec;
 
-use super::super::codec::Reader;
-use super::super::command::{KEY_BYTES_MAX, LockTerms};
-use super::super::key::Key;
-use super::super::lock::{Claim, Holder, Lock, Locks, Queue, Waiter};
-use super::super::session::Sessions;
-use super::super::snapshot::records::{CLAIM_BYTES, Framing, Problem, V2_WAITER_BYTES};
 use super::COUNTER_MAX;
 use super::items::LENGTH_MISMATCH;
+use crate::codec::Reader;
+use crate::command::{KEY_BYTES_MAX, LockTerms};
+use crate::key::Key;
+use crate::lock::{Claim, Holder, Lock, Locks, Queue, Waiter};
+use crate::session::Sessions;
+use crate::snapshot::records::{CLAIM_BYTES, Framing, Problem, V2_WAITER_BYTES};
 
 /// The part of a lock record that precedes its claims.
 struct Header<'a> {

@@ -4,11 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use super::super::history::RevisionMeta;
-use super::super::item::Item;
-use super::super::snapshot::records::{
-    Framing, Kind, encode_item, encode_newest, encode_revision_meta, located_bytes,
-};
+use crate::history::RevisionMeta;
+use crate::item::Item;
+use crate::record_size::located_bytes;
+use crate::snapshot::records::{Framing, Kind, encode_item, encode_newest, encode_revision_meta};
 
 /// The progress of a snapshot download since the last call of [`ReceivedPrefix::take`].
 #[derive(Debug, Default)]

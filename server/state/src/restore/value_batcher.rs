@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 
 use engine::{Location, ValueBatch, value_footprint};
 
-use super::super::history::RevisionMeta;
-use super::super::item::{INLINE_BYTES_MAX, Item};
-use super::super::key::Key;
-use super::super::snapshot::records::{Framing, Kind};
-use super::super::value::ValueRef;
 use super::items::DecodedItem;
 use super::received::ReceivedPrefix;
+use crate::history::RevisionMeta;
+use crate::item::{INLINE_BYTES_MAX, Item};
+use crate::key::Key;
+use crate::snapshot::records::{Framing, Kind};
+use crate::value::ValueRef;
 
 pub(super) struct ValueBatcher {
     batch_bytes_max: usize,

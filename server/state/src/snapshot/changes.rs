@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 
 use engine::tree::Tree;
 
-use super::super::changes::{Change, Changes};
-use super::super::history::{History, MetaRun, MetaRuns};
-use super::super::item::Item;
 use super::records::{self, Framing, Kind};
+use crate::changes::{Change, Changes};
+use crate::history::{History, MetaRun, MetaRuns};
+use crate::item::Item;
 
 /// A point-in-time copy of the history, and the position of the stream in it.
 #[derive(Clone, Default)]

@@ -5,10 +5,9 @@
 use bytes::Bytes;
 use engine::{Location, ValueRequest};
 
-use super::super::codec::Reader;
-use super::records::{
-    Counts, Framing, Header, ITEM_HEADER_BYTES, RecordExtent, VALUE_EMBEDDED, VALUE_LOCATED,
-};
+use super::records::{Counts, Framing, Header, RecordExtent, VALUE_EMBEDDED, VALUE_LOCATED};
+use crate::codec::Reader;
+use crate::record_size::ITEM_HEADER_BYTES;
 
 /// A piece of an expanded snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -4,18 +4,19 @@
 //! with its kind and length, so a reader can skip it without decoding it. In version 2, the kind
 //! follows from the header's counts, and the length from the record's fields.
 
-use super::super::changes::Change;
-use super::super::codec::Reader;
-use super::super::command::{KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
-use super::super::consumers::CONSUMER_NAME_BYTES_MAX;
-use super::super::history::RevisionMeta;
-use super::super::item::{INLINE_BYTES_MAX, Item};
-use super::super::key::Key;
-use super::super::lock::{Claim, Holder, Lock, Waiter};
-use super::super::session::Session;
-use super::super::value::ValueRef;
 use crate::bytes_reader::length_u32;
+use crate::codec::Reader;
+use crate::command::{CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
+use crate::history::RevisionMeta;
+use crate::item::Item;
+use crate::key::Key;
+use crate::lock::{Claim, Holder, Lock, Waiter};
 use crate::mutant::{self, Mutant};
+use crate::record_size::{
+    ITEM_HEADER_BYTES, LOCATION_BYTES, PREFIX_BYTES, REVISION_META_BYTES_MAX,
+};
+use crate::session::Session;
+use crate::value::ValueRef;
 
 /// The format version of a snapshot with history.
 pub const SNAPSHOT_VERSION: u32 = 3;
@@ -28,7 +29,6 @@ const HEADER_BYTES_MIN: usize = 112;
 const HISTORY_BOUNDS_BYTES: usize = 24;
 /// The header's checksum and a zero `u32`.
 const HEADER_END_BYTES: usize = 8;
-const PREFIX_BYTES: usize = 8;
 pub(crate) const SESSION_HEADER_BYTES: usize = 56;
 pub(crate) const RESPONSE_BYTES: usize = 32;
 /// The size of a lock header in version 2, which includes the lock's only holder.
@@ -37,10 +37,6 @@ pub(crate) const V2_WAITER_BYTES: usize = 24;
 pub(crate) const LOCK_HEADER_BYTES: usize = 28;
 /// The size of an encoded holder or waiter.
 pub(crate) const CLAIM_BYTES: usize = 40;
-pub(crate) const ITEM_HEADER_BYTES: usize = 48;
-pub(crate) const LOCATION_BYTES: usize = 8;
-/// The size of a revision metadata record that includes a user ID.
-const REVISION_META_BYTES_MAX: usize = 16;
 pub(crate) const CONSUMER_HEADER_BYTES: usize = 8;
 
 /// Value encoding in an item record: the value follows the key.
@@ -494,31 +490,4 @@ pub(crate) fn lock_bytes(framing: Framing, name: &[u8], lock: &Lock) -> u64 {
         Framing::Prefixed => LOCK_HEADER_BYTES + (holders + waiters) * CLAIM_BYTES,
     };
     (others + name.len()) as u64
-}
-
-/// Returns the size of an item's record in a checkpoint, without the prefix.
-pub(crate) fn item_bytes(key: usize, item: &Item) -> u64 {
-    let value = match item.value.to_ref() {
-        ValueRef::Inline(bytes) => bytes.len(),
-        ValueRef::At(_) => LOCATION_BYTES,
-    };
-    (ITEM_HEADER_BYTES + key + value) as u64
-}
-
-/// Returns an upper bound on the size of a change in a checkpoint, including the records that may
-/// precede it. The bound does not depend on where the values are stored.
-pub(crate) fn change_bytes_max(change: &Change) -> u64 {
-    const PREFIXES_BYTES: usize = 3 * PREFIX_BYTES + REVISION_META_BYTES_MAX;
-    let key = change.key.as_slice().len();
-    let bytes = |item: &Item| match item.value.bytes() as usize {
-        bytes if bytes > INLINE_BYTES_MAX => ITEM_HEADER_BYTES + key + LOCATION_BYTES,
-        bytes => ITEM_HEADER_BYTES + key + bytes,
-    };
-    (PREFIXES_BYTES + bytes(&change.before) + bytes(&change.after)) as u64
-}
-
-/// Returns the bytes that a value in the log adds to its record when a checkpoint is expanded.
-pub(crate) fn located_bytes(value_bytes: u32) -> u64 {
-    const _: () = assert!(INLINE_BYTES_MAX >= LOCATION_BYTES);
-    u64::from(value_bytes) - LOCATION_BYTES as u64
 }
