@@ -1,5 +1,8 @@
-//! A cursor that decodes little-endian primitives from untrusted bytes. It checks every length
-//! before use.
+//! Decodes little-endian primitives from untrusted bytes, and checks every length before use.
+//!
+//! `Cursor` does the bounds checks and returns `Option`, for decoders that have their own error
+//! types. [`Reader`] wraps it, and names the field that failed in a [`Malformed`] error.
+#![deny(clippy::indexing_slicing)]
 
 use thiserror::Error;
 
@@ -16,43 +19,83 @@ pub fn length_u32(length: usize) -> u32 {
     u32::try_from(length).expect("size limits keep lengths below 4 GiB")
 }
 
-/// A cursor over bytes that may be truncated at any point.
+/// A cursor over untrusted bytes. Each method returns `None` if too few bytes remain.
+#[derive(Clone, Copy)]
+pub(crate) struct Cursor<'a> {
+    bytes: &'a [u8],
+}
+
+impl<'a> Cursor<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Cursor<'a> {
+        Cursor { bytes }
+    }
+
+    pub(crate) fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn take(&mut self, count: usize) -> Option<&'a [u8]> {
+        let (taken, rest) = self.bytes.split_at_checked(count)?;
+        self.bytes = rest;
+        Some(taken)
+    }
+
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (taken, rest) = self.bytes.split_first_chunk::<N>()?;
+        self.bytes = rest;
+        Some(*taken)
+    }
+
+    pub(crate) fn u8(&mut self) -> Option<u8> {
+        self.array().map(u8::from_le_bytes)
+    }
+
+    pub(crate) fn u16(&mut self) -> Option<u16> {
+        self.array().map(u16::from_le_bytes)
+    }
+
+    pub(crate) fn u32(&mut self) -> Option<u32> {
+        self.array().map(u32::from_le_bytes)
+    }
+
+    pub(crate) fn u64(&mut self) -> Option<u64> {
+        self.array().map(u64::from_le_bytes)
+    }
+
+    pub(crate) fn u128(&mut self) -> Option<u128> {
+        self.array().map(u128::from_le_bytes)
+    }
+}
+
+/// A cursor over untrusted bytes whose errors name the field that failed to decode.
 pub struct Reader<'a> {
-    rest: &'a [u8],
+    cursor: Cursor<'a>,
 }
 
 impl<'a> Reader<'a> {
     /// Creates a cursor at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
-        Reader { rest: bytes }
+        Reader { cursor: Cursor::new(bytes) }
     }
 
     /// Reads the next `count` bytes.
     pub fn bytes(&mut self, count: usize, what: &'static str) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self.rest.split_at_checked(count).ok_or(Malformed { what })?;
-        self.rest = rest;
-        Ok(taken)
+        self.cursor.take(count).ok_or(Malformed { what })
     }
 
     /// Returns the number of unread bytes.
     pub fn remaining(&self) -> usize {
-        self.rest.len()
+        self.cursor.remaining()
     }
 
     /// Fails if unread bytes remain.
     pub fn finish(&self, what: &'static str) -> Result<(), Malformed> {
-        if self.rest.is_empty() { Ok(()) } else { Err(Malformed { what }) }
-    }
-
-    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], Malformed> {
-        let (taken, rest) = self.rest.split_first_chunk().ok_or(Malformed { what })?;
-        self.rest = rest;
-        Ok(*taken)
+        if self.remaining() == 0 { Ok(()) } else { Err(Malformed { what }) }
     }
 
     /// Reads one byte.
     pub fn u8(&mut self, what: &'static str) -> Result<u8, Malformed> {
-        self.array::<1>(what).map(|[byte]| byte)
+        self.cursor.u8().ok_or(Malformed { what })
     }
 
     /// Reads one byte that must be 0 or 1.
@@ -66,22 +109,22 @@ impl<'a> Reader<'a> {
 
     /// Reads a little-endian `u16`.
     pub fn u16(&mut self, what: &'static str) -> Result<u16, Malformed> {
-        self.array(what).map(u16::from_le_bytes)
+        self.cursor.u16().ok_or(Malformed { what })
     }
 
     /// Reads a little-endian `u32`.
     pub fn u32(&mut self, what: &'static str) -> Result<u32, Malformed> {
-        self.array(what).map(u32::from_le_bytes)
+        self.cursor.u32().ok_or(Malformed { what })
     }
 
     /// Reads a little-endian `u64`.
     pub fn u64(&mut self, what: &'static str) -> Result<u64, Malformed> {
-        self.array(what).map(u64::from_le_bytes)
+        self.cursor.u64().ok_or(Malformed { what })
     }
 
     /// Reads a little-endian `u128`.
     pub fn u128(&mut self, what: &'static str) -> Result<u128, Malformed> {
-        self.array(what).map(u128::from_le_bytes)
+        self.cursor.u128().ok_or(Malformed { what })
     }
 
     /// Reads a UTF-8 string with a `u16` length prefix.

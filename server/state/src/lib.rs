@@ -17,7 +17,6 @@ mod authorizer;
 mod budget;
 pub mod bytes_reader;
 mod changes;
-mod codec;
 mod command;
 mod compare;
 mod consumers;

@@ -12,8 +12,7 @@ use protocol::{
     SEQUENTIAL_VALUE_BYTES_MAX,
 };
 
-use crate::bytes_reader::length_u32;
-use crate::codec::Reader;
+use crate::bytes_reader::{Cursor, length_u32};
 use crate::command::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::item::INLINE_BYTES_MAX;
 
@@ -185,7 +184,7 @@ impl<'a> Operations<'a> {
 
     /// Splits off the first operation. Returns `None` if it is truncated or has an unknown type.
     fn split_first(self) -> Option<(LocatedOperation<'a>, Operations<'a>)> {
-        let header = Header::read(&mut Reader::new(self.bytes))?;
+        let header = Header::read(&mut Cursor::new(self.bytes))?;
         let (own, after) = self.split_at(header.bytes.into())?;
         let (_, body) = own.split_at(OPERATION_HEADER_BYTES as u64)?;
         let (key, rest) = body.split_at(header.key_bytes.into())?;
@@ -201,7 +200,7 @@ impl<'a> Operations<'a> {
         let parts = Parts::of(operation).bytes();
         let padding = self.bytes.get(OPERATION_HEADER_BYTES + parts..header.bytes as usize);
         let is_list = matches!(operation, Operation::If { .. });
-        Header::read(&mut Reader::new(self.bytes)) == Some(header)
+        Header::read(&mut Cursor::new(self.bytes)) == Some(header)
             && padding.is_some_and(|padding| is_list || padding.iter().all(|byte| *byte == 0))
     }
 
@@ -424,7 +423,7 @@ impl Header {
         }
     }
 
-    fn read(reader: &mut Reader<'_>) -> Option<Header> {
+    fn read(reader: &mut Cursor<'_>) -> Option<Header> {
         let header = Header {
             bytes: reader.u32()?,
             kind: reader.u8()?,

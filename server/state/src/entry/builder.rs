@@ -6,7 +6,7 @@ use protocol::{Condition, TRANSACTION_ORDERED_MAX};
 use super::decoded::decode_command;
 use super::layout::{TRANSACTION, peek_command};
 use super::{ENTRY_HEADER_BYTES, ENTRY_VERSION};
-use crate::codec::Reader;
+use crate::bytes_reader::Cursor;
 use crate::level::FIRST_LEVEL;
 use crate::operation::{ConditionRef, Operations};
 
@@ -44,7 +44,7 @@ impl EntryBuilder {
     /// Appends one command that [`encode_command`](super::encode_command) has encoded.
     pub fn push(&mut self, encoded_command: &[u8]) {
         assert!(self.bytes.len() >= ENTRY_HEADER_BYTES, "`begin` must be called before `push`");
-        let stated = Reader::new(encoded_command).u32().map(|bytes| bytes as usize);
+        let stated = Cursor::new(encoded_command).u32().map(|bytes| bytes as usize);
         assert_eq!(stated, Some(encoded_command.len()), "`push` takes exactly one encoded command");
         self.bytes.put_slice(encoded_command);
         self.count += 1;
@@ -100,7 +100,7 @@ pub fn encode_raise(now_ms: u64, level: u16) -> Bytes {
 /// Returns the operations of an encoded command if it is a transaction.
 fn operations_of(encoded_command: &[u8]) -> Option<Operations<'_>> {
     peek_command(encoded_command).filter(|(kind, ..)| *kind == TRANSACTION)?;
-    Some(decode_command(&mut Reader::new(encoded_command), 0)?.operations())
+    Some(decode_command(&mut Cursor::new(encoded_command), 0)?.operations())
 }
 
 /// Counts the less-than and greater-than comparisons of single values. Each one loads the stored

@@ -4,7 +4,7 @@ use protocol::{Condition, Relation};
 
 use super::error::EntryError;
 use super::layout::{LOCK_ACQUIRE, Parts, RawCommand, WAIT_TRY, decode_parts};
-use crate::codec::Reader;
+use crate::bytes_reader::Cursor;
 use crate::command::{CommandRef, ExpectRef, Origin};
 use crate::hash::{Domain, ItemHash};
 use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
@@ -99,7 +99,7 @@ impl<'a> DecodedCommand<'a> {
 /// Decodes and validates a single command that [`encode_command`](super::encode_command) has encoded, such as one
 /// forwarded by a peer.
 pub fn open_command(encoded: &[u8]) -> Result<DecodedCommand<'_>, EntryError> {
-    let mut reader = Reader::new(encoded);
+    let mut reader = Cursor::new(encoded);
     let decoded = check_command(&mut reader, 0, 0)?;
     match reader.remaining() {
         0 => Ok(decoded),
@@ -110,7 +110,7 @@ pub fn open_command(encoded: &[u8]) -> Result<DecodedCommand<'_>, EntryError> {
 /// Decodes and validates the next command.
 #[inline]
 pub(super) fn check_command<'a>(
-    reader: &mut Reader<'a>,
+    reader: &mut Cursor<'a>,
     position: u32,
     key_offset: usize,
 ) -> Result<DecodedCommand<'a>, EntryError> {
@@ -135,7 +135,7 @@ pub(super) fn check_command<'a>(
 
 /// Decodes a command without validating it.
 pub(super) fn decode_command<'a>(
-    reader: &mut Reader<'a>,
+    reader: &mut Cursor<'a>,
     key_offset: usize,
 ) -> Option<DecodedCommand<'a>> {
     let RawCommand { parts, origin, user, credential, value_checksum } = decode_parts(reader)?;

@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use bytes::{BufMut, BytesMut};
 
 use super::COMMAND_HEADER_BYTES;
-use crate::bytes_reader::length_u32;
-use crate::codec::Reader;
+use crate::bytes_reader::{Cursor, length_u32};
 use crate::command::{
     COMMAND_ALIGN_BYTES, Command, CommandRef, ExpectRef, LockTerms, Origin, Wait,
 };
@@ -305,7 +304,7 @@ pub(super) struct RawCommand<'a> {
 /// Reads the raw fields of the next command. Returns `None` if its lengths are inconsistent or its
 /// padding is not zero.
 #[inline]
-pub(super) fn decode_parts<'a>(reader: &mut Reader<'a>) -> Option<RawCommand<'a>> {
+pub(super) fn decode_parts<'a>(reader: &mut Cursor<'a>) -> Option<RawCommand<'a>> {
     let mut command = *reader;
     let bytes = command.u32()? as usize;
     let kind = command.u8()?;
@@ -338,14 +337,14 @@ pub(super) fn decode_parts<'a>(reader: &mut Reader<'a>) -> Option<RawCommand<'a>
 }
 
 /// Reads the user ID and credential that [`set_principal`] appended.
-fn read_principal(command: &mut Reader<'_>) -> Option<(u64, Credential)> {
+fn read_principal(command: &mut Cursor<'_>) -> Option<(u64, Credential)> {
     let (user, credential) = (command.u64()?, Credential(command.u64()?));
     (user != 0).then_some((user, credential))
 }
 
 /// Returns the kind, variant and length of the next command.
 pub(super) fn peek_command(bytes: &[u8]) -> Option<(u8, u8, usize)> {
-    let mut reader = Reader::new(bytes);
+    let mut reader = Cursor::new(bytes);
     let (bytes, kind, variant) = (reader.u32()? as usize, reader.u8()?, reader.u8()?);
     (bytes > 0).then_some((kind & !HAS_PRINCIPAL, variant, bytes))
 }

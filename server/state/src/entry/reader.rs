@@ -7,8 +7,7 @@ use super::layout::{
     peek_command,
 };
 use super::{COMMAND_HEADER_BYTES, ENTRY_HEADER_BYTES, ENTRY_VERSION};
-use crate::bytes_reader::length_u32;
-use crate::codec::Reader;
+use crate::bytes_reader::{Cursor, length_u32};
 use crate::command::CommandRef;
 use crate::keys::DeleteSet;
 use crate::level::FIRST_LEVEL;
@@ -52,7 +51,7 @@ impl<'a> EntryReader<'a> {
 
     /// Validates the commands in order and passes each to `take`.
     fn check(&self, mut take: impl FnMut(DecodedCommand<'a>)) -> Result<(), EntryError> {
-        let mut reader = Reader::new(self.commands);
+        let mut reader = Cursor::new(self.commands);
         for position in 0..self.count {
             let key_offset = self.next_key_offset(reader);
             take(check_command(&mut reader, position, key_offset)?);
@@ -64,12 +63,12 @@ impl<'a> EntryReader<'a> {
     }
 
     /// Returns the payload offset of the key of the command at `reader`'s position.
-    fn next_key_offset(&self, reader: Reader<'_>) -> usize {
+    fn next_key_offset(&self, reader: Cursor<'_>) -> usize {
         ENTRY_HEADER_BYTES + self.commands.len() - reader.remaining() + COMMAND_HEADER_BYTES
     }
 
     fn open_header(payload: &'a [u8]) -> Result<EntryReader<'a>, EntryError> {
-        let mut reader = Reader::new(payload);
+        let mut reader = Cursor::new(payload);
         let cut = || EntryError::Header { bytes: payload.len() };
         let version = reader.u16().ok_or_else(cut)?;
         if version != ENTRY_VERSION {
@@ -103,7 +102,7 @@ impl<'a> EntryReader<'a> {
 
     /// Iterates over the commands in order.
     pub fn commands(&self) -> impl Iterator<Item = DecodedCommand<'a>> + use<'a> {
-        let (entry, mut reader) = (*self, Reader::new(self.commands));
+        let (entry, mut reader) = (*self, Cursor::new(self.commands));
         let next = move |_| {
             let key_offset = entry.next_key_offset(reader);
             decode_command(&mut reader, key_offset).expect("`open` has validated every command")
@@ -183,7 +182,7 @@ impl<'a> EntryReader<'a> {
                 let (command, after) = rest.split_at_checked(bytes)?;
                 rest = after;
                 if is_wanted(kind, variant) {
-                    return decode_command(&mut Reader::new(command), 0);
+                    return decode_command(&mut Cursor::new(command), 0);
                 }
             }
         })

@@ -12,8 +12,7 @@ use parking_lot::Mutex;
 
 use super::OUT_OF_ORDER;
 use super::items::{DecodedItem, Values, check_revisions, decode_item};
-use crate::bytes_reader::length_u32;
-use crate::codec::Reader;
+use crate::bytes_reader::{Cursor, length_u32};
 use crate::keys::KeysChunk;
 use crate::snapshot::records::{Kind, Problem};
 
@@ -160,7 +159,7 @@ fn work(waiting: &Mutex<Receiver<Job>>, done: &Sender<(u64, DecodedChunk)>) {
 
 fn decode(job: &Job) -> DecodedChunk {
     let mut chunk = KeysChunk::new(job.first_key, job.bounds.recent_from);
-    let mut reader = Reader::new(&job.bytes);
+    let mut reader = Cursor::new(&job.bytes);
     while let Some(length) = reader.u32() {
         let number = job.first_key + chunk.count;
         let record = reader.take(length as usize).expect("a chunk contains only complete records");

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use engine::Location;
 
 use super::COUNTER_MAX;
-use crate::codec::Reader;
+use crate::bytes_reader::Cursor;
 use crate::command::{KEY_BYTES_MAX, SESSION_WINDOW};
 use crate::history::RevisionMeta;
 use crate::item::{INLINE_BYTES_MAX, Item, VersionWord};
@@ -41,7 +41,7 @@ pub(super) fn check_revisions(item: &Item, revision: u64) -> Result<(), Problem>
 }
 
 pub(super) fn decode_session(record: &[u8]) -> Result<(u64, Session), Problem> {
-    let mut reader = Reader::new(record);
+    let mut reader = Cursor::new(record);
     let (id, mut session, label_bytes, responses) =
         read_session_header(&mut reader).ok_or(LENGTH_MISMATCH)?;
     if label_bytes > KEY_BYTES_MAX || responses as u64 > SESSION_WINDOW {
@@ -61,7 +61,7 @@ pub(super) fn decode_session(record: &[u8]) -> Result<(u64, Session), Problem> {
     Ok((id, session))
 }
 
-fn read_session_header(reader: &mut Reader<'_>) -> Option<(u64, Session, usize, usize)> {
+fn read_session_header(reader: &mut Cursor<'_>) -> Option<(u64, Session, usize, usize)> {
     let before = reader.remaining();
     let id = reader.u64()?;
     let session = Session {
@@ -84,7 +84,7 @@ fn decode_window(
     responses: &[u8],
 ) -> Result<VecDeque<Option<CachedResponse>>, Problem> {
     let mut window = VecDeque::new();
-    let mut reader = Reader::new(responses);
+    let mut reader = Cursor::new(responses);
     while let Some((sequence, words)) = read_response(&mut reader) {
         let place = sequence.checked_sub(lowest).filter(|place| *place < SESSION_WINDOW);
         let place = place.ok_or("a cached response has an out-of-range sequence number")?;
@@ -100,13 +100,13 @@ fn decode_window(
     Ok(window)
 }
 
-fn read_response(reader: &mut Reader<'_>) -> Option<(u64, [u64; 3])> {
+fn read_response(reader: &mut Cursor<'_>) -> Option<(u64, [u64; 3])> {
     Some((reader.u64()?, [reader.u64()?, reader.u64()?, reader.u64()?]))
 }
 
 /// Decodes the time and user of a run of revisions.
 pub(super) fn decode_revision_meta(record: &[u8]) -> Result<RevisionMeta, Problem> {
-    let mut reader = Reader::new(record);
+    let mut reader = Cursor::new(record);
     let ms = reader.u64().ok_or(LENGTH_MISMATCH)?;
     let user = match reader.remaining() {
         0 => 0,
@@ -148,7 +148,7 @@ pub(super) fn decode_item(
     record: &[u8],
     values: Values,
 ) -> Result<DecodedItem<'_>, Problem> {
-    let mut reader = Reader::new(record);
+    let mut reader = Cursor::new(record);
     let ItemRecord { key_bytes, value_bytes, checksum, form, mut item } =
         read_item_header(&mut reader).ok_or(LENGTH_MISMATCH)?;
     item.value = Stored::Missing(Digest::new(value_bytes, checksum).ok_or(TOO_LONG)?);
@@ -178,7 +178,7 @@ pub(super) fn decode_item(
                 && value_bytes > INLINE_BYTES_MAX
                 && rest.len() == LOCATION_BYTES =>
         {
-            let location = Reader::new(rest).u64().and_then(Location::from_u64);
+            let location = Cursor::new(rest).u64().and_then(Location::from_u64);
             let location = location.filter(|location| location.slot() < SLOTS_MAX);
             item.value.set_storage(ValueRef::At(location.ok_or("its location is invalid")?));
             Ok(DecodedItem { key, item, value: &[] })
@@ -201,7 +201,7 @@ struct ItemRecord {
     item: Item,
 }
 
-fn read_item_header(reader: &mut Reader<'_>) -> Option<ItemRecord> {
+fn read_item_header(reader: &mut Cursor<'_>) -> Option<ItemRecord> {
     let before = reader.remaining();
     let record = ItemRecord {
         key_bytes: reader.u32()? as usize,

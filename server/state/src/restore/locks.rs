@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use super::COUNTER_MAX;
 use super::items::LENGTH_MISMATCH;
-use crate::codec::Reader;
+use crate::bytes_reader::Cursor;
 use crate::command::{KEY_BYTES_MAX, LockTerms};
 use crate::key::Key;
 use crate::lock::{Claim, Holder, Lock, Locks, Queue, Waiter};
@@ -23,7 +23,7 @@ struct Header<'a> {
 }
 
 pub(super) fn decode_lock(framing: Framing, record: &[u8]) -> Result<(Key, Lock), Problem> {
-    let mut reader = Reader::new(record);
+    let mut reader = Cursor::new(record);
     let header = match framing {
         Framing::Unprefixed => read_v2_header(&mut reader),
         Framing::Prefixed => read_header(&mut reader),
@@ -61,7 +61,7 @@ pub(super) fn decode_lock(framing: Framing, record: &[u8]) -> Result<(Key, Lock)
     Ok((Key::new(name), Lock::new(held, queue)))
 }
 
-fn read_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
+fn read_header<'a>(reader: &mut Cursor<'a>) -> Option<Header<'a>> {
     let name_bytes = reader.u32()? as usize;
     let (holders, waiters) = (reader.u32()? as usize, reader.u32()? as usize);
     let (next_ticket, closed_until_ms) = (reader.u64()?, reader.u64()?);
@@ -70,7 +70,7 @@ fn read_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
 }
 
 /// Reads a version 2 lock header, which includes the lock's only holder.
-fn read_v2_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
+fn read_v2_header<'a>(reader: &mut Cursor<'a>) -> Option<Header<'a>> {
     let (name_bytes, waiters) = (reader.u32()? as usize, reader.u32()? as usize);
     let claim = Claim { session: reader.u64()?, sequence: reader.u64()? };
     let holder = Holder { claim, token: reader.u64()?, terms: LockTerms::PLAIN, since_ms: 0 };
@@ -85,7 +85,7 @@ fn read_v2_header<'a>(reader: &mut Reader<'a>) -> Option<Header<'a>> {
 }
 
 /// Reads a claim, its token or ticket, its terms, and the time at which it was granted or queued.
-fn read_claim(reader: &mut Reader<'_>, framing: Framing) -> Option<(Claim, u64, LockTerms, u64)> {
+fn read_claim(reader: &mut Cursor<'_>, framing: Framing) -> Option<(Claim, u64, LockTerms, u64)> {
     let claim = Claim { session: reader.u64()?, sequence: reader.u64()? };
     let number = reader.u64()?;
     if framing == Framing::Unprefixed {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use engine::{Location, ValueRequest};
 
 use super::records::{Counts, Framing, Header, RecordExtent, VALUE_EMBEDDED, VALUE_LOCATED};
-use crate::codec::Reader;
+use crate::bytes_reader::Cursor;
 use crate::record_size::ITEM_HEADER_BYTES;
 
 /// A piece of an expanded snapshot.
@@ -101,7 +101,7 @@ impl Expander {
 
 fn put_item(record: &[u8], extent: RecordExtent, pieces: &mut Vec<Piece>) -> Option<u64> {
     let (prefix, item) = record.split_at_checked(extent.prefix_bytes)?;
-    let mut reader = Reader::new(item);
+    let mut reader = Cursor::new(item);
     let key_bytes = reader.u32()? as usize;
     let (value_bytes, checksum, form) = (reader.u32()?, reader.u32()?, reader.u32()?);
     if form != VALUE_LOCATED {
@@ -111,7 +111,7 @@ fn put_item(record: &[u8], extent: RecordExtent, pieces: &mut Vec<Piece>) -> Opt
     let (_, after) = after.split_at_checked(4)?;
     let (middle, location) = after.split_at_checked(ITEM_HEADER_BYTES - 16 + key_bytes)?;
     let key = middle.get(ITEM_HEADER_BYTES - 16..)?;
-    let location = Location::from_u64(Reader::new(location).u64()?)?;
+    let location = Location::from_u64(Cursor::new(location).u64()?)?;
     let mut bytes = 0;
     if let Some((kind, _)) = prefix.split_first_chunk::<4>() {
         let whole = u32::try_from(ITEM_HEADER_BYTES + key_bytes).ok()?.checked_add(value_bytes)?;

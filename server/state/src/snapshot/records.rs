@@ -4,8 +4,7 @@
 //! with its kind and length, so a reader can skip it without decoding it. In version 2, the kind
 //! follows from the header's counts, and the length from the record's fields.
 
-use crate::bytes_reader::length_u32;
-use crate::codec::Reader;
+use crate::bytes_reader::{Cursor, length_u32};
 use crate::command::{CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
 use crate::history::RevisionMeta;
 use crate::item::Item;
@@ -175,7 +174,7 @@ impl Header {
 
     /// Decodes the header at the start of `bytes`. Returns `None` if it is incomplete.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Option<Header>, HeaderError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = Cursor::new(bytes);
         let Some((magic, version)) = reader.take(MAGIC.len()).zip(reader.u32()) else {
             return Ok(None);
         };
@@ -204,7 +203,7 @@ impl Header {
     }
 }
 
-fn read_header(reader: &mut Reader<'_>, version: u32) -> Option<Header> {
+fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
     let (level, consumers) = (reader.u16()?, reader.u16()?);
     let mut header = Header {
         level,
@@ -283,7 +282,7 @@ impl Framing {
             let found = unprefixed_bytes(expected, bytes)?;
             return Ok(found.map(|bytes| RecordExtent { kind: expected, prefix_bytes: 0, bytes }));
         }
-        let mut reader = Reader::new(bytes);
+        let mut reader = Cursor::new(bytes);
         let Some((kind, bytes)) = reader.u32().zip(reader.u32()) else { return Ok(None) };
         let kind = Kind::from_u32(kind).ok_or("it has an unknown kind")?;
         let is_next = kind == expected
@@ -350,7 +349,7 @@ impl Counts {
 
 /// Returns the length of a version 2 record, or `None` if its length fields are incomplete.
 fn unprefixed_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> {
-    let field = |at: usize| Reader::new(bytes.get(at..)?).u32().map(|length| length as usize);
+    let field = |at: usize| Cursor::new(bytes.get(at..)?).u32().map(|length| length as usize);
     let found = match kind {
         Kind::Session => {
             let lengths = field(SESSION_HEADER_BYTES - 8).zip(field(SESSION_HEADER_BYTES - 4));
