@@ -90,6 +90,10 @@ impl Changes {
     }
 
     pub(crate) fn push(&mut self, change: Change) {
+        debug_assert!(
+            self.last().is_none_or(|last| last.revision() <= change.revision()),
+            "revisions must not decrease along the change list"
+        );
         let has_room = |chunk: &Chunk| chunk.changes.len() < CHUNK_CHANGES;
         if !self.chunks.back().is_some_and(has_room) {
             let changes = Arc::new(Vec::with_capacity(CHUNK_CHANGES));

@@ -36,6 +36,7 @@ impl ExpiryIndex {
     ///
     /// Requires: `end` does not encode `Expiry::Never`.
     pub(crate) fn insert(&mut self, end: u64, key: &[u8]) {
+        debug_assert_ne!(end, Expiry::Never.to_word(), "only expiring keys are indexed");
         self.0.insert(&index_key(end, key), ());
     }
 

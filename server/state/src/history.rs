@@ -122,6 +122,10 @@ impl Superseded {
 impl History {
     /// Creates an empty history whose oldest readable revision is `floor`.
     pub(crate) fn new(floor: u64, kept_from: u64) -> History {
+        assert!(
+            kept_from == floor || kept_from == floor + 1,
+            "changes start at the floor or after it"
+        );
         History {
             floor,
             kept_from,
@@ -280,9 +284,11 @@ impl History {
     /// Makes the revisions below `revision` unreadable and their changes eligible for trimming. The
     /// revision `newest` always stays readable. Returns the new floor.
     pub(crate) fn compact(&mut self, revision: u64, newest: u64) -> u64 {
+        assert!(revision <= newest + 1, "compaction cannot pass the next revision");
         self.kept_from = self.kept_from.max(revision);
         self.first_kept = self.changes.first_of(self.kept_from);
         self.floor = self.floor.max(revision.min(newest));
+        debug_assert!(self.kept_from == self.floor || self.kept_from == self.floor + 1);
         self.floor
     }
 

@@ -67,6 +67,7 @@ const VERSION_BITS: u32 = 48;
 
 impl VersionWord {
     pub(crate) fn new(version: u64, sub_revision: u64) -> VersionWord {
+        debug_assert!(version >> VERSION_BITS == 0 && sub_revision >> (64 - VERSION_BITS) == 0);
         VersionWord(version | sub_revision << VERSION_BITS)
     }
 

@@ -476,6 +476,7 @@ impl KeysChunk {
     ///
     /// Requires: `key` sorts after all keys in the chunk.
     pub(crate) fn push(&mut self, key: &[u8], item: Item) {
+        debug_assert!(self.accepts(key), "keys must be added in ascending order");
         if self.count == 0 {
             self.first.extend_from_slice(key);
         }

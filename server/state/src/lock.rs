@@ -431,9 +431,10 @@ impl Locks {
     pub(crate) fn end_delays(&mut self, now_ms: u64) -> Vec<LockGrant> {
         let mut names = Names::new();
         while self.next_delay_end_ms().is_some_and(|ms| ms <= now_ms)
-            && let Some((_, name)) = self.closed.pop_first()
+            && let Some((until_ms, name)) = self.closed.pop_first()
         {
             self.change(&name, |lock| {
+                debug_assert_eq!(lock.queue().closed_until_ms, until_ms);
                 lock.queue_mut().closed_until_ms = 0;
                 0
             });
@@ -615,6 +616,11 @@ impl Locks {
 /// Adds a holder and returns its separate hash. That is 0 for the first holder, which is hashed
 /// with the lock.
 fn add_holder(lock: &mut Lock, name: &[u8], holder: Holder) -> u128 {
+    debug_assert!(
+        lock.holders.last().is_none_or(|last| last.token < holder.token)
+            || mutant::is(Mutant::TokenRepeats),
+        "the tokens of a lock's holders must ascend"
+    );
     lock.holders.push(holder);
     if lock.holders.len() > 1 { hash_holder(name, holder) } else { 0 }
 }

@@ -59,6 +59,7 @@ impl Pass {
         items: impl Iterator<Item = (&'a [u8], I)>,
         weigh: impl Fn(&[u8], I) -> Option<(u128, usize)>,
     ) -> CheckStatus {
+        assert!(weight_max > 0, "a step must verify at least one item");
         let mut weight = 0;
         for (key, item) in items {
             if weight >= weight_max {

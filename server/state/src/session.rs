@@ -325,6 +325,7 @@ impl Sessions {
         }
         let before = session.window[position].replace(response);
         assert_eq!(before, None, "a command is executed once");
+        debug_assert!(session.window.len() as u64 <= SESSION_WINDOW);
         let hash = hash_response(origin.session, origin.sequence, response);
         self.sum.add(&key_of(origin.session), hash);
     }
@@ -372,6 +373,7 @@ impl Sessions {
     ///
     /// Requires: no session with this ID exists.
     pub(crate) fn restore(&mut self, id: u64, session: Session) {
+        debug_assert!((1..=self.opened).contains(&id), "session IDs come from the counter");
         self.sum.add(&key_of(id), session.hash_with_window(id));
         if session.nonce != 0 {
             self.nonces.insert(session.nonce, id);

@@ -120,6 +120,8 @@ impl State {
                 return Ok(Progress::Part);
             }
         }
+        debug_assert!(self.resolved.is_empty() && self.withdrawn.is_empty());
+        debug_assert!(self.incremental_delete.is_none(), "a delete ends within its entry");
         self.applied_index = index;
         Ok(Progress::Whole)
     }
@@ -129,6 +131,7 @@ impl State {
     /// Requires: `index` is greater than [`State::applied_index`].
     pub fn set_applied_index(&mut self, index: u64) {
         assert!(index > self.applied_index, "the applied index must increase");
+        assert!(!self.is_within_entry(), "a partially applied entry cannot be skipped");
         self.applied_index = index;
     }
 

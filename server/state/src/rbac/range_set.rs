@@ -35,6 +35,7 @@ impl RangeSet {
             }
             true
         });
+        debug_assert!(self.0.is_sorted_by(|a, b| a.end.as_ref().is_some_and(|end| *end < b.start)));
     }
 
     /// Returns whether a range contains `name`.
