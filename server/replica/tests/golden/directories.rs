@@ -7,7 +7,7 @@ use bytes::Bytes;
 use state::{Command, Origin, Outcome, SESSION_WINDOW, State};
 
 use crate::contents::{Contents, Set};
-use crate::nodes::KnownNodes;
+use crate::nodes::Nodes;
 use crate::sha256::sha256;
 
 #[test]
@@ -31,7 +31,7 @@ fn changed_members_with_history() {
 
 fn check(name: &str) {
     let set = Set::unpack(name);
-    let mut nodes = KnownNodes::of(&set);
+    let mut nodes = Nodes::of(&set);
     nodes.start_all();
     let leader = nodes.leader();
     nodes.catch_up();
@@ -47,7 +47,7 @@ fn check(name: &str) {
     check_hashes(&nodes);
 }
 
-fn check_contents(nodes: &mut KnownNodes, id: u64, contents: &Contents) {
+fn check_contents(nodes: &mut Nodes, id: u64, contents: &Contents) {
     let digits = |key: &Bytes| {
         key.iter().fold(String::new(), |mut text, byte| {
             write!(text, "{byte:02x}").expect("writing to a string cannot fail");
@@ -67,7 +67,7 @@ fn check_contents(nodes: &mut KnownNodes, id: u64, contents: &Contents) {
     }
 }
 
-fn check_hashes(nodes: &KnownNodes) {
+fn check_hashes(nodes: &Nodes) {
     let hashes = nodes.ids().into_iter().map(|id| nodes.read(id, State::hash));
     let hashes: Vec<u128> = hashes.collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
@@ -80,7 +80,7 @@ fn check_hashes(nodes: &KnownNodes) {
 
 /// Checks that the holding sessions can release their locks, and that each lock passes to its
 /// oldest waiter.
-fn check_lock_handoff(nodes: &mut KnownNodes, leader: u64, contents: &Contents) {
+fn check_lock_handoff(nodes: &mut Nodes, leader: u64, contents: &Contents) {
     for (name, (token, waiters)) in &contents.locks {
         let Some(token) = *token else { continue };
         let name = Bytes::copy_from_slice(name.as_bytes());

@@ -6,18 +6,18 @@ use replica::peer_message::PeerMessage;
 use state::{Command, FIRST_LEVEL, HISTORY_LEVEL, Origin, Outcome, SUPPORTED_LEVEL, State};
 
 use crate::contents::Set;
-use crate::nodes::KnownNodes;
+use crate::nodes::Nodes;
 
 const NEXT_LEVEL: u16 = HISTORY_LEVEL;
 
 /// Restarts a node as a release that supports feature levels up to `supported`.
-fn restart(nodes: &mut KnownNodes, id: u64, supported: u16) {
+fn restart(nodes: &mut Nodes, id: u64, supported: u16) {
     nodes.kill(id);
     nodes.start(id, |replica| replica.support_levels_upto(supported));
 }
 
 /// Checks that the cluster accepts a write, then gives the leader time to raise the feature level.
-fn put(nodes: &mut KnownNodes) {
+fn put(nodes: &mut Nodes) {
     let leader = nodes.leader();
     let (key, value) = (Bytes::from("key"), Bytes::from("value"));
     let put = nodes.propose(leader, Origin::NONE, &Command::Put { key, value });
@@ -26,13 +26,13 @@ fn put(nodes: &mut KnownNodes) {
     nodes.catch_up();
 }
 
-fn levels(nodes: &KnownNodes) -> Vec<u16> {
+fn levels(nodes: &Nodes) -> Vec<u16> {
     nodes.ids().into_iter().map(|id| nodes.read(id, State::level)).collect()
 }
 
 #[test]
 fn level_rises_after_last_upgrade_and_then_rejects_older_releases() {
-    let mut nodes = KnownNodes::of(&Set::unpack("6152b35/plain"));
+    let mut nodes = Nodes::of(&Set::unpack("6152b35/plain"));
     for id in nodes.ids() {
         nodes.start(id, |replica| replica.support_levels_upto(FIRST_LEVEL));
     }
@@ -72,7 +72,7 @@ fn level_rises_after_last_upgrade_and_then_rejects_older_releases() {
 /// Covers a node that was offline during the upgrade or has just joined.
 #[test]
 fn outdated_node_learns_the_level_from_a_peer_before_the_log() {
-    let mut nodes = KnownNodes::of(&Set::unpack("6152b35/plain"));
+    let mut nodes = Nodes::of(&Set::unpack("6152b35/plain"));
     nodes.start_all();
     nodes.catch_up();
     let level = SUPPORTED_LEVEL + 1;

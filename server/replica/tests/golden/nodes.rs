@@ -59,7 +59,7 @@ struct Running {
 }
 
 /// The nodes of a set, running or stopped.
-pub(crate) struct KnownNodes {
+pub(crate) struct Nodes {
     disks: BTreeMap<u64, SimDisk>,
     running: BTreeMap<u64, Running>,
     /// The errors with which nodes have stopped.
@@ -69,9 +69,9 @@ pub(crate) struct KnownNodes {
     requests: u64,
 }
 
-impl KnownNodes {
+impl Nodes {
     /// Creates the disks of all nodes without starting any.
-    pub(crate) fn of(set: &Set) -> KnownNodes {
+    pub(crate) fn of(set: &Set) -> Nodes {
         let disk = |(id, files): (u64, Vec<(String, Vec<u8>)>)| {
             let disk = SimDisk::new(id, SimFaults::none());
             for (path, bytes) in &files {
@@ -81,7 +81,7 @@ impl KnownNodes {
         };
         let disks = set.nodes().into_iter().map(disk).collect();
         let (running, stopped) = (BTreeMap::new(), BTreeMap::new());
-        KnownNodes { disks, running, stopped, now_us: 0, starts: 0, requests: 0 }
+        Nodes { disks, running, stopped, now_us: 0, starts: 0, requests: 0 }
     }
 
     pub(crate) fn ids(&self) -> Vec<u64> {
@@ -127,10 +127,7 @@ impl KnownNodes {
     }
 
     /// Steps until `probe` returns `Some`. Panics after one minute of simulated time.
-    pub(crate) fn run_until<T>(
-        &mut self,
-        mut probe: impl FnMut(&mut KnownNodes) -> Option<T>,
-    ) -> T {
+    pub(crate) fn run_until<T>(&mut self, mut probe: impl FnMut(&mut Nodes) -> Option<T>) -> T {
         for _ in 0..60_000 {
             if let Some(found) = probe(self) {
                 return found;
