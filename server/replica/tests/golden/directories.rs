@@ -3,12 +3,12 @@
 
 use std::fmt::Write;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use state::{Command, Origin, Outcome, SESSION_WINDOW, State};
 
 use crate::contents::{Contents, Set};
 use crate::nodes::Nodes;
-use crate::sha256::sha256;
 
 #[test]
 fn opens_three_initial_members_of_6152b35_after_a_crash() {
@@ -48,14 +48,8 @@ fn check(name: &str) {
 }
 
 fn check_contents(nodes: &mut Nodes, id: u64, contents: &Contents) {
-    let digits = |key: &Bytes| {
-        key.iter().fold(String::new(), |mut text, byte| {
-            write!(text, "{byte:02x}").expect("writing to a string cannot fail");
-            text
-        })
-    };
     let items = nodes.items(id).into_iter().map(|(key, value, [created, changed, version])| {
-        (digits(&key), sha256(&value), created, changed, version)
+        (hex(&key), hex(digest(&SHA256, &value).as_ref()), created, changed, version)
     });
     let items: Vec<_> = items.collect();
     assert!(items == contents.keys, "node {id} has different keys or values");
@@ -65,6 +59,13 @@ fn check_contents(nodes: &mut Nodes, id: u64, contents: &Contents) {
         let found = lock.map(|lock| (Some(lock.token), lock.waiters)).unwrap_or_default();
         assert_eq!(found, (*token, *waiters), "lock {name} on node {id}");
     }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        write!(text, "{byte:02x}").expect("writing to a string cannot fail");
+        text
+    })
 }
 
 fn check_hashes(nodes: &Nodes) {

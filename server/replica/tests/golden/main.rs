@@ -5,4 +5,3 @@ mod contents;
 mod directories;
 mod levels;
 mod nodes;
-mod sha256;
