@@ -1,4 +1,4 @@
-"""One node alone, and the load generator: what the scripts here that measure a single node share."""
+"""A single node and the load generator, shared by the single-node measurement scripts."""
 
 import json
 import os
@@ -13,7 +13,7 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 
 def build(binary: str, package: str) -> str:
-    """The path of a binary of the release build."""
+    """Builds a binary in release mode and returns its path."""
     command = ["cargo", "build", "--release", "-p", package, "--bin", binary, "--message-format", "json-render-diagnostics"]
     built = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
     messages = [json.loads(line) for line in built.splitlines()]
@@ -21,7 +21,7 @@ def build(binary: str, package: str) -> str:
 
 
 class Node:
-    """One node alone; its log and its data lie in `work`."""
+    """A single-node cluster. Its log output and data are stored in `work`."""
 
     def __init__(self, work: str, port: int, flags: Sequence[str] = ()) -> None:
         self.program, self.bench = build("holdfast", "holdfast-server"), build("holdfast-bench", "bench")
@@ -31,7 +31,7 @@ class Node:
         os.makedirs(work, exist_ok=True)
 
     def start(self, group: str | None = None) -> None:
-        """In a control group, if the path of its `cgroup.procs` is given."""
+        """Starts the node, inside a cgroup if `group` is the path of its `cgroup.procs`."""
         serve = [self.program, "serve", "--id", "1", "--data", f"{self.work}/data", "--listen", self.endpoint]
         serve += ["--peer-listen", f"127.0.0.1:{self.port + 10}", *self.flags]
         if group is not None:
@@ -58,7 +58,7 @@ class Node:
             return lines.read()
 
     def wait_until_serving(self, seconds: float = 300) -> float:
-        """Until a linearizable read is answered; how long that took."""
+        """Waits until the node serves a linearizable read, and returns the elapsed seconds."""
         began = time.monotonic()
         while time.monotonic() < began + seconds:
             if self.running().poll() is not None:
@@ -88,7 +88,7 @@ class Node:
         return found
 
     def resident_mib(self) -> tuple[int, int]:
-        """Now, and at most."""
+        """The node's current and peak resident memory in MiB."""
         with open(f"/proc/{self.running().pid}/status") as lines:
             fields = dict(line.split(":", 1) for line in lines)
         now, most = (int(fields[name].split()[0]) // 1024 for name in ("VmRSS", "VmHWM"))

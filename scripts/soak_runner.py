@@ -14,7 +14,7 @@ from pathlib import Path
 
 # The exit code with which a script says that it cannot run on this machine.
 CANNOT_RUN = 77
-# What a step prints about the things that it did not exercise.
+# The lines with which a step reports what it did not exercise.
 GAP = re.compile(r"^(?:coverage gap|skipped): (.*)", re.MULTILINE)
 # A failure in the log of a step that was stopped before it could exit.
 FAILURE = re.compile(r"^test .* FAILED$|^seed \d+ failed|^(?:FAIL|FAILED|ERROR): |  EXPECTED |^finding: ", re.MULTILINE)

@@ -1,4 +1,4 @@
-"""A three-node cluster on this machine, for the scripts beside this file. It runs the release build unless told otherwise."""
+"""A local three-node cluster for the scripts in this directory. It runs the release build by default."""
 
 import json
 import os
@@ -39,7 +39,7 @@ def free_base_port() -> int:
 
 
 class Cluster:
-    """Founded by three nodes with these flags. Its data lies under target/ and goes with it."""
+    """Three nodes bootstrapped with the given flags. Their data is stored under target/ and deleted on exit."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class Cluster:
         self.program = program or build("holdfast", "holdfast-server")
         self.bench = bench or build("holdfast-bench", "bench")
         self.base_port, self.flags = base_port, list(flags)
-        # What the nodes run.
+        # The binary that nodes are started with.
         self.release = release or self.program
         self.endpoints = ",".join(f"127.0.0.1:{base_port + node}" for node in (1, 2, 3))
         parent = os.path.join(ROOT, "target")
@@ -77,7 +77,7 @@ class Cluster:
         shutil.rmtree(self.work)
 
     def start(self, node: int, flags: Sequence[str] | None = None) -> None:
-        """With these flags from now on, or with those that it had."""
+        """Starts a node. `flags` replace its extra flags from now on; by default it keeps the previous ones."""
         if flags is not None:
             self.own_flags[node] = list(flags)
         peers = ",".join(f"{peer}=127.0.0.1:{self.base_port + 10 + peer}" for peer in (1, 2, 3))
@@ -119,13 +119,13 @@ class Cluster:
             return log.read()
 
     def ask(self, *arguments: str) -> Any:
-        """What a command answers in JSON; None if it fails."""
+        """Runs a CLI command and returns its parsed JSON output, or None if it fails."""
         command = [self.program, *arguments, "--endpoints", self.endpoints, "-o", "json", *self.client_flags]
         done = subprocess.run(command, check=False, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         return json.loads(done.stdout) if done.returncode == 0 else None
 
     def leader(self) -> int:
-        """Waits until all three agree on one."""
+        """Waits until all three nodes respond and exactly one leads, and returns the leader."""
         for _ in range(600):
             nodes = self.ask("status") or []
             leaders = [node["node"] for node in nodes if node.get("role") == "leader"]
@@ -140,12 +140,12 @@ class Cluster:
         subprocess.run(fill, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=True)
 
     def load(self, *flags: str) -> subprocess.Popen[str]:
-        """A load generator that runs; `report` waits for its end."""
+        """Starts the load generator. `report` waits for it to finish."""
         load = [self.bench, "run", "--target", "holdfast", "--endpoints", self.endpoints, "--json", *flags]
         return subprocess.Popen(load, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
 
 
 def report(load: subprocess.Popen[str]) -> dict[str, Any]:
-    """What a load generator says in its last line."""
+    """Waits for the load generator and parses the JSON report in its last line."""
     found: dict[str, Any] = json.loads(load.communicate()[0].splitlines()[-1])
     return found

@@ -18,7 +18,7 @@ from three_nodes import WAIT_S, wait_for
 
 SESSION_TTL_S = 20
 KEY_TTL_S = 2.0
-# Between two requests of a worker, so that the load leaves the nodes enough CPU.
+# The pause between a worker's requests, which leaves the nodes enough CPU.
 PACE_S = 0.02
 
 

@@ -1,21 +1,22 @@
 ----------------------------- MODULE Membership -----------------------------
 (***************************************************************************)
-(* Joint consensus as holdfast does it: a membership is in force from the  *)
-(* moment its entry is in a log, and no longer when it is cut away.        *)
+(* Joint consensus as holdfast implements it: a membership is in force as  *)
+(* soon as its entry is in a log, and reverts if that entry is truncated.  *)
 (*                                                                         *)
-(* Disks are left out: what a node says is durable when it is said, which  *)
-(* is what Replication.tla is about.  So a crash takes the role alone, and *)
-(* a node may leave that unused.  Messages are facts, as there.            *)
+(* Disks are not modelled: all state is durable before a message is sent,  *)
+(* which Replication.tla checks. A crash would only reset the role, which  *)
+(* is equivalent to the node taking no step. Messages are kept forever, as *)
+(* in Replication.tla.                                                     *)
 (***************************************************************************)
 EXTENDS Naturals, Sequences, FiniteSets
 
 CONSTANTS
     Node,
     None,
-    First,         \* the voters that the cluster was founded with
-    Targets,       \* sets of voters that somebody may want
+    First,         \* the initial voters
+    Targets,       \* the voter sets that an operator may request
     MaxTerm, MaxLog,
-    Off            \* rules that are switched off
+    Off            \* the disabled rules
 
 VARIABLES term, vote, role, log, won, sent, asked, granted, acked, commit
 vars == <<term, vote, role, log, won, sent, asked, granted, acked, commit>>
@@ -27,19 +28,19 @@ Max(S) == CHOOSE m \in S : \A s \in S : s <= m
 Holds(rule) == rule \notin Off
 
 -----------------------------------------------------------------------------
-(* in: the voters; out: those of the membership before, while it is joint. *)
+(* in: the voters; out: the previous voters, during joint consensus.       *)
 Stable(voters) == [in |-> voters, out |-> {}]
 IsJoint(m) == m.out # {}
 
 Entry(t, by, m) == [t |-> t, by |-> by, m |-> m]
-NoChange == Stable({})                      \* of an entry that is no membership
+NoChange == Stable({})                      \* marks a non-membership entry
 Changes(entries) == {i \in DOMAIN entries : entries[i].m # NoChange}
 
-(* In force with this log.                                                 *)
+(* The membership in force for a log.                                      *)
 Membership(entries) ==
     IF Changes(entries) = {} THEN Stable(First) ELSE entries[Max(Changes(entries))].m
 
-(* Where it came from.                                                     *)
+(* The index of the entry that contains the membership in force.           *)
 Since(entries) == Max({0} \union Changes(entries))
 
 HasMajority(S, voters) == 2 * Cardinality(S \intersect voters) > Cardinality(voters)
@@ -51,7 +52,7 @@ SameTerm(a, b, i) == i <= Len(a) /\ i <= Len(b) /\ a[i].t = b[i].t
 Matched(entries, t) == Max({0} \union {i \in 1..Min(Len(entries), Len(sent[t])) : SameTerm(entries, sent[t], i)})
 
 -----------------------------------------------------------------------------
-(* A node that is not in its own membership does not stand.                *)
+(* A node campaigns only if it is a voter in its own membership.           *)
 Stand(n) ==
     \E t \in Term :
         /\ t > term[n]
@@ -65,7 +66,7 @@ Stand(n) ==
         /\ granted' = granted \union {<<t, n, n>>}
         /\ UNCHANGED <<log, won, sent, acked, commit>>
 
-(* Whoever is asked votes, whatever it believes to be.                     *)
+(* A node votes even if it does not believe that it is a voter.            *)
 Vote(n) ==
     \E request \in asked :
         LET last == IF log[n] = <<>> THEN 0 ELSE log[n][Len(log[n])].t IN
@@ -91,7 +92,7 @@ Win(n) ==
     /\ sent' = [sent EXCEPT ![term[n]] = log[n]]
     /\ UNCHANGED <<term, vote, log, asked, granted, acked, commit>>
 
-(* An entry of a leader arrives, or a probe that tells what matches.       *)
+(* A follower receives an entry, or a probe that establishes the match.    *)
 Receive(n) ==
     \E t \in Term :
         /\ t >= term[n] /\ won[t] # <<>> /\ won[t][1] # n
@@ -117,7 +118,8 @@ Propose(n, m) ==
 
 CommitIndex(n) == commit[term[n]]
 
-(* Asked for: the membership in force is committed, and not joint.         *)
+(* A change starts only if the current membership is committed and is not  *)
+(* joint.                                                                  *)
 Change(n) ==
     \E voters \in Targets :
         LET now == Membership(log[n]) IN
@@ -126,7 +128,8 @@ Change(n) ==
         /\ Holds("an own entry is committed") => CommitIndex(n) > 0
         /\ Propose(n, IF Holds("joint") THEN [in |-> voters, out |-> now.in] ELSE Stable(voters))
 
-(* Follows from a joint membership that is committed, whoever proposed it. *)
+(* Any leader leaves a committed joint membership, whichever leader        *)
+(* proposed it.                                                            *)
 Leave(n) ==
     LET now == Membership(log[n]) IN
     /\ role[n] = "leader" /\ IsJoint(now)

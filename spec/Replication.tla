@@ -1,29 +1,28 @@
 ---------------------------- MODULE Replication ----------------------------
 (***************************************************************************)
-(* The Raft core of holdfast with fixed membership: what is durable, what  *)
-(* may be said, and what a damaged or doubtful node may do.  docs/internals/raft.md, *)
-(* section "The model", tells what was found with it.                      *)
+(* The Raft core of holdfast with a fixed membership: what must be durable *)
+(* before a message is sent, and what a node with corrupt entries or       *)
+(* possible data loss (in doubt) may do. spec/README.md has the results.   *)
 (*                                                                         *)
-(* Every change of a node's disk is one write in a queue.  The disk takes  *)
-(* them one at a time, in order (Persist), and a crash loses the queue: so *)
-(* a crash keeps any prefix, whether or not the node had heard of it.      *)
-(* What a node believes of itself (own) is its disk with the queue on top. *)
+(* Every change to a node's disk is one write in a queue. The disk applies *)
+(* writes one at a time, in order (Persist), and a crash loses the queue.  *)
+(* A crash therefore keeps any prefix, whether or not the node was         *)
+(* notified of it. A node's in-memory state (own) is its disk with the     *)
+(* queue applied.                                                          *)
 (*                                                                         *)
-(* A message, once sent, may arrive any number of times, late, in any      *)
-(* order, or never.  So a message is kept as a fact for ever, and only in  *)
-(* as far as it says more than the facts that are there:                   *)
-(*   sent[t]     the log of the leader of term t as far as it may be known *)
-(*               to others; an append is any piece of it                   *)
-(*   asked       requests for votes                                        *)
-(*   granted     votes that were given                                     *)
+(* A sent message may be duplicated, delayed, reordered or lost. Messages  *)
+(* are therefore kept forever, in summarized form:                         *)
+(*   sent[t]     the log of the leader of term t, as far as other nodes    *)
+(*               may know it; an append is any part of it                  *)
+(*   asked       vote requests                                             *)
+(*   granted     granted votes                                             *)
 (*   acked[t][n] the highest index n has acknowledged to the leader of t   *)
-(* What may be said is said at once: whoever does not receive it cannot    *)
-(* tell the difference.                                                    *)
+(* A node sends a message as soon as it may, because a delayed send is     *)
+(* indistinguishable from a delayed delivery.                              *)
 (*                                                                         *)
-(* Left out: pre-votes, stickiness, check-quorum and all else that only    *)
-(* keeps a node from doing what is safe to do; reads; snapshots; the       *)
-(* commit index of followers, which is a leader's and follows from what    *)
-(* matches.                                                                *)
+(* Not modelled: pre-vote, leader stickiness, check-quorum and other rules *)
+(* that only forbid safe actions; reads; snapshots; and a follower's       *)
+(* commit index, which derives from the leader's and the match index.      *)
 (***************************************************************************)
 EXTENDS Naturals, Sequences, FiniteSets
 
@@ -34,22 +33,22 @@ CONSTANTS
     MaxLog,        \* entries in a log, barriers not counted
     MaxCrash,      \* crashes that keep all that was durable
     MaxDamage,     \* durable entries that become unreadable
-    Damages,       \* what is left of them, some of {"known", "unknown"}
-    MaxLoss,       \* crashes that lose something durable and cannot tell
-    SoundRule,     \* when doubt ends: "never", "barrier", or a rule that does not do
-    Off            \* rules that are switched off
+    Damages,       \* whether their term is known: a subset of {"known", "unknown"}
+    MaxLoss,       \* crashes that lose an unknown amount of durable data
+    SoundRule,     \* when doubt ends: "never", "barrier", or a weaker rule to refute
+    Off            \* the disabled rules
 
 VARIABLES
-    disk,          \* of each node: term, vote, log
-    queue,         \* of each node: the writes on their way to its disk
-    own,           \* of each node: disk with queue on top
+    disk,          \* per node: term, vote, log
+    queue,         \* per node: the writes in flight
+    own,           \* per node: the disk with the queue applied
     role,
-    doubt,         \* nodes that do not know what they may have promised
-    won,           \* of each term: who was elected, in order
+    doubt,         \* the nodes that may have lost votes or acknowledgements
+    won,           \* per term: the elected nodes, in order
     sent, asked, granted, acked,
-    commit,        \* of each term: the commit index of its leader
+    commit,        \* per term: the leader's commit index
     crashes, damages, losses,
-    slip           \* a promise was made for an entry that cannot be read
+    slip           \* whether an unreadable entry was acknowledged
 
 vars == <<disk, queue, own, role, doubt, won, sent, asked, granted, acked, commit,
           crashes, damages, losses, slip>>
@@ -62,7 +61,7 @@ Max(S) == CHOOSE m \in S : \A s \in S : s <= m
 Holds(rule) == rule \notin Off
 
 (***************************************************************************)
-(* Which node may stand in which term; a configuration may narrow it.      *)
+(* Which node may campaign in which term. A configuration may restrict it. *)
 (***************************************************************************)
 MayStand(n, t) == TRUE
 MayLose(n) == TRUE
@@ -70,10 +69,10 @@ MayLose(n) == TRUE
 -----------------------------------------------------------------------------
 (* Entries, logs, writes.                                                  *)
 
-(* t: term; by: who proposed it, so that two entries of one term and index *)
-(* that should be the same can differ; ends: whose doubt a barrier ends;   *)
-(* state: "ok", or unreadable with its term "known" or "unknown".  The     *)
-(* term of an unreadable entry that is unknown is never looked at.         *)
+(* t: the term. by: the proposer, so that two entries with the same term   *)
+(* and index can differ. ends: for a barrier, the node whose doubt it      *)
+(* ends. state: "ok", or unreadable with its term "known" or "unknown". An *)
+(* unknown term is never read.                                             *)
 Entry(t, by, ends) == [t |-> t, by |-> by, ends |-> ends, state |-> "ok"]
 SameEntry(e, f) == e.t = f.t /\ e.by = f.by /\ e.ends = f.ends
 IsKnown(e) == e.state # "unknown"
@@ -87,8 +86,8 @@ SameTerm(log, other, i) ==
 HardState(t, v) == [kind |-> "hard state", t |-> t, v |-> v]
 Append1(e)      == [kind |-> "entry", e |-> e]
 Cut(i)          == [kind |-> "cut", i |-> i]                     \* keeps 1..i
-Replace(i, e)   == [kind |-> "replace", i |-> i, e |-> e]        \* a cut to i - 1 and an entry in one
-Repair(i, e)    == [kind |-> "repair", i |-> i, e |-> e]         \* touches nothing but i
+Replace(i, e)   == [kind |-> "replace", i |-> i, e |-> e]        \* truncates to i - 1 and appends, atomically
+Repair(i, e)    == [kind |-> "repair", i |-> i, e |-> e]         \* changes only entry i
 
 Written(d, w) ==
     CASE w.kind = "hard state" -> [d EXCEPT !.term = w.t, !.vote = w.v]
@@ -100,8 +99,8 @@ Written(d, w) ==
 RECURSIVE After(_, _)
 After(d, q) == IF q = <<>> THEN d ELSE After(Written(d, Head(q)), Tail(q))
 
-(* The last index up to which this log is on this disk, can be read, and   *)
-(* will not be taken away by a write that is on its way.                   *)
+(* The last index up to which the log is on disk, is readable, and will    *)
+(* not be truncated by a queued write.                                     *)
 DurableIndex(d, q, log) ==
     LET kept == {q[k].i : k \in {k \in DOMAIN q : q[k].kind = "cut"}}
                 \union {q[k].i - 1 : k \in {k \in DOMAIN q : q[k].kind = "replace"}}
@@ -117,7 +116,7 @@ DurableIndex(d, q, log) ==
 Matched(log, t) == Max({0} \union {i \in 1..Min(Len(log), Len(sent[t])) : SameTerm(log, sent[t], i)})
 
 -----------------------------------------------------------------------------
-(* What a node says follows from its disk and its queue.  Every step of a  *)
+(* A node's messages derive from its disk and its queue. Every step of a   *)
 (* node ends with Become.                                                  *)
 
 Become(n, d, q, o, r, in_doubt) ==
@@ -163,7 +162,8 @@ Persist(n) ==
 -----------------------------------------------------------------------------
 (* Elections.                                                              *)
 
-(* In the term after its own, or after one that it has heard of.           *)
+(* A node campaigns in the term after its own, or after a term that it has *)
+(* heard of.                                                               *)
 Stand(n) ==
     \E t \in Term :
         /\ t > own[n].term /\ MayStand(n, t)
@@ -192,8 +192,8 @@ Vote(n) ==
         /\ Write(n, <<HardState(request.t, request.c)>>, "follower")
         /\ UNCHANGED <<doubt, won, sent, commit, budget>>
 
-(* Of a leader.  To hear of a newer term in another way only keeps a node   *)
-(* from what it could do.                                                  *)
+(* A node adopts a leader's newer term. Learning a newer term in any other *)
+(* way would only disable actions.                                         *)
 Adopt(n) ==
     \E t \in Term :
         /\ t > own[n].term /\ won[t] # <<>>
@@ -215,7 +215,7 @@ Win(n) ==
 -----------------------------------------------------------------------------
 (* Replication.                                                            *)
 
-(* Sent at once, before it is on the leader's own disk.                    *)
+(* The leader sends an entry before it is durable locally.                 *)
 ProposeEntry(n, e) ==
     /\ sent' = [sent EXCEPT ![e.t] = Append(@, e)]
     /\ Write(n, <<Append1(e)>>, "leader")
@@ -226,9 +226,9 @@ Propose(n) ==
     /\ Cardinality({i \in DOMAIN own[n].log : ~IsBarrier(own[n].log[i])}) < MaxLog
     /\ ProposeEntry(n, Entry(own[n].term, n, None))
 
-(* One entry of the leader's arrives.  Whether more come with it makes no  *)
-(* difference: they are written one after another all the same.  One that  *)
-(* is here already and cannot be read is RepairEntry's.                    *)
+(* A follower receives one entry. Batches need no modelling, because their *)
+(* entries are written one by one. RepairEntry handles an entry that is    *)
+(* present but unreadable.                                                 *)
 Receive(n) ==
     LET t == own[n].term
         log == own[n].log
@@ -272,8 +272,8 @@ Commit(n) ==
     /\ UNCHANGED <<disk, queue, own, role, doubt, won, sent, asked, granted, acked, budget, slip>>
 
 -----------------------------------------------------------------------------
-(* Crashes, damage, repair.  A crash that loses no write takes nothing but *)
-(* the role, and a node may leave that unused.                             *)
+(* Crashes, corruption and repair. A crash that loses no write only resets *)
+(* the role, which is equivalent to the node taking no step.               *)
 
 Crash(n) ==
     /\ crashes < MaxCrash
@@ -283,8 +283,8 @@ Crash(n) ==
     /\ Become(n, disk[n], <<>>, disk[n], "follower", n \in doubt')
     /\ UNCHANGED <<won, sent, commit, damages, losses>>
 
-(* The term of the last entry is known in any case: the header that proves *)
-(* that a later frame was there says so.                                   *)
+(* The term of the last entry is always known: it is in the header that    *)
+(* proves that a later frame existed.                                      *)
 Damage(n) ==
     /\ damages < MaxDamage
     /\ \E i \in DOMAIN disk[n].log, s \in Damages :
@@ -295,8 +295,8 @@ Damage(n) ==
     /\ damages' = damages + 1
     /\ UNCHANGED <<queue, role, doubt, won, sent, asked, granted, acked, commit, crashes, losses, slip>>
 
-(* From any peer that has the entry: found by its term, or by what follows *)
-(* it.                                                                     *)
+(* Any peer that has the entry can repair it. The entry is identified by   *)
+(* its term, or by a matching later entry.                                 *)
 RepairEntry(n) ==
     LET log == own[n].log IN
     \E i \in DOMAIN log, t \in Term :
@@ -309,10 +309,10 @@ RepairEntry(n) ==
         /\ UNCHANGED <<doubt, won, commit, budget>>
 
 -----------------------------------------------------------------------------
-(* Doubt.                                                                  *)
+(* Recovery from possible data loss (doubt).                               *)
 
-(* The newest frames were durable, rotted, and look torn.  What is lost is *)
-(* any tail of the log and any newer term and vote.                        *)
+(* The newest frames were durable, but are corrupt and look like a torn    *)
+(* write. The node loses any tail of its log, and any newer term and vote. *)
 Lose(n) ==
     /\ losses < MaxLoss /\ MayLose(n)
     /\ \E keep \in 0..Len(disk[n].log), t \in 0..disk[n].term, v \in {None, disk[n].vote} :
@@ -325,7 +325,7 @@ Lose(n) ==
     /\ losses' = losses + 1
     /\ UNCHANGED <<won, sent, commit, crashes, damages>>
 
-(* A leader that hears of the doubt writes an entry that names it.         *)
+(* A leader appends a barrier entry that names a node in doubt.            *)
 Bar(n) ==
     \E d \in doubt \ {n} :
         /\ role[n] = "leader" /\ SoundRule \in {"barrier", "barred"}
@@ -338,26 +338,26 @@ IsSound(n) ==
         IsLed == t > 0 /\ t = own[n].term /\ won[t] # <<>>
         Follows(i) == i > 0 => i <= durable /\ SameTerm(disk[n].log, sent[t], i)
     IN  CASE SoundRule = "never" -> FALSE
-        \* Durable past an entry that was proposed after the loss and is committed without n.
+        \* n durably holds a barrier that was proposed after the loss and committed without n.
           [] SoundRule = "barrier" ->
                 \E s \in Term : \E i \in 1..commit[s] :
                     sent[s][i].ends = n /\ i <= durable /\ SameTerm(disk[n].log, sent[s], i)
-        \* Durable past such an entry, committed or not.
+        \* n durably holds its barrier, committed or not.
           [] SoundRule = "barred" ->
                 \E s \in Term : \E i \in DOMAIN sent[s] :
                     sent[s][i].ends = n /\ i <= durable /\ SameTerm(disk[n].log, sent[s], i)
-        \* It has heard a leader.
+        \* n has heard from a leader.
           [] SoundRule = "heard" -> IsLed
-        \* It has all that the leader has.
+        \* n has the leader's whole log.
           [] SoundRule = "level" -> IsLed /\ Follows(Len(sent[t]))
-        \* It has all that the leader has committed, and that is something of the leader's own term.
+        \* n has all entries that the leader has committed, including one of the leader's term.
           [] SoundRule = "committed" -> IsLed /\ commit[t] > 0 /\ Follows(commit[t])
-        \* Likewise, the leader was elected without it, and the entry is committed without it.
+        \* As "committed", and both the election and the commit had a quorum without n.
           [] SoundRule = "without" ->
                 /\ IsLed /\ commit[t] > 0 /\ Follows(commit[t])
                 /\ {m \in Node \ {n} : <<t, m, won[t][1]>> \in granted} \in Quorums
                 /\ {m \in Node \ {n} : m = won[t][1] \/ acked[t][m] >= commit[t]} \in Quorums
-        \* The leader is still followed by a quorum without n, and n has all that the leader has.
+        \* A quorum without n still follows the leader, and n has the leader's whole log.
           [] SoundRule = "round" ->
                 /\ IsLed /\ Follows(Len(sent[t]))
                 /\ role[won[t][1]] = "leader" /\ own[won[t][1]].term = t
@@ -385,8 +385,8 @@ Init ==
     /\ crashes = 0 /\ damages = 0 /\ losses = 0
     /\ slip = FALSE
 
-(* What follows from answers is concluded at once: later is as if they had *)
-(* come later.                                                             *)
+(* Elections and commits conclude as soon as a quorum has replied.         *)
+(* Concluding later is equivalent to the replies arriving later.           *)
 Concludes == \E n \in Node : Win(n) \/ Commit(n)
 IsConcluded == \A n \in Node : ~HasWon(n) /\ ~HasCommitted(n)
 
@@ -402,7 +402,7 @@ Next == Concludes \/ (IsConcluded /\ \E n \in Node : Acts(n))
 Spec == Init /\ [][Next]_vars
 
 -----------------------------------------------------------------------------
-(* What must hold.                                                         *)
+(* Invariants.                                                             *)
 
 OwnIsDiskAndQueue == \A n \in Node : own[n] = After(disk[n], queue[n])
 
@@ -410,14 +410,15 @@ ElectionSafety == \A t \in Term : Len(won[t]) <= 1
 
 VoteOnce == \A g, h \in granted : g[1] = h[1] /\ g[2] = h[2] => g[3] = h[3]
 
-(* Each vote is on the disk of who gave it, unless that has been lost.     *)
+(* Each vote is on the voter's disk, unless data was lost.                 *)
 VotesAreDurable ==
     \A g \in granted : LET d == disk[g[2]] IN
         \/ g[2] \in doubt \/ losses > 0
         \/ d.term > g[1]
         \/ d.term = g[1] /\ d.vote = g[3]
 
-(* Each acknowledgement of a node's term is on its disk, with the term.    *)
+(* Entries acknowledged in a node's current term are on its disk, and so   *)
+(* is that term.                                                           *)
 AcksAreDurable ==
     \A t \in Term, n \in Node : LET d == disk[n] IN
         \/ acked[t][n] = 0
@@ -428,37 +429,39 @@ AcksAreDurable ==
 
 PromisesAreReadable == ~slip
 
-(* Disks and leaders' logs: the same term at the same index means the same *)
-(* log up to there.  All that a crash can leave is a disk of another state.*)
+(* On disks and in leaders' logs, the same term at the same index implies  *)
+(* the same log up to that index. Anything that a crash can leave is the   *)
+(* disk of another reachable state.                                        *)
 LogMatching ==
     LET logs == {disk[n].log : n \in Node} \union {sent[t] : t \in Term}
     IN  \A a, b \in logs : \A i \in 1..Min(Len(a), Len(b)) :
             a[i].t = b[i].t => \A j \in 1..i : SameEntry(a[j], b[j])
 
-(* Every leader has what leaders before it have committed.                 *)
+(* Every leader has the entries that earlier leaders committed.            *)
 LeaderCompleteness ==
     \A s, t \in Term :
         s < t /\ won[t] # <<>> =>
             \A i \in 1..commit[s] : i <= Len(sent[t]) /\ SameEntry(sent[s][i], sent[t][i])
 
-(* Nothing committed is ever another entry.                                *)
+(* No two different entries are committed at the same index.               *)
 StateMachineSafety ==
     \A s, t \in Term : \A i \in 1..Min(commit[s], commit[t]) : SameEntry(sent[s][i], sent[t][i])
 
 Has(n, t, i) == i <= Len(disk[n].log) /\ SameEntry(disk[n].log[i], sent[t][i])
 
-(* What is committed is on the disks of a quorum: nobody takes it away.    *)
+(* A committed entry stays on the disks of a quorum.                       *)
 CommittedIsHeld ==
     \A t \in Term : \A i \in 1..commit[t] :
         {n \in Node : Has(n, t, i) \/ n \in doubt} \in Quorums
 
-(* And can be read there, but for the damage that was done.                *)
+(* A committed entry is readable on a quorum, except for injected          *)
+(* corruption.                                                             *)
 CommittedIsReadable ==
     \A t \in Term : \A i \in 1..commit[t] :
         LET readable == {n \in Node : n \in doubt \/ (Has(n, t, i) /\ IsRead(disk[n].log[i]))}
         IN  2 * (damages + Cardinality(readable)) > Cardinality(Node)
 
-(* A repair puts back what was there and changes nothing else.             *)
+(* A repair restores the original entry and changes nothing else.          *)
 RepairIsExact ==
     \A n \in Node : \A k \in DOMAIN queue[n] :
         queue[n][k].kind = "repair" =>
@@ -468,8 +471,8 @@ RepairIsExact ==
             IN  /\ w.i <= Len(d.log) /\ SameEntry(d.log[w.i], w.e)
                 /\ Len(e.log) = Len(d.log)
 
-(* Not a rule: a configuration uses it to show that a leader can hold an   *)
-(* entry that nobody can give it.                                          *)
+(* Not a real invariant: one configuration violates it to show that a      *)
+(* leader can hold an entry that no node can repair.                       *)
 LeaderCanBeRepaired ==
     \A n \in Node : role[n] = "leader" =>
         \A i \in DOMAIN own[n].log :

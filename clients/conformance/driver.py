@@ -35,7 +35,7 @@ class Driver:
         return driver
 
     def call(self, request: Json) -> asyncio.Future[Json]:
-        """Sends a request. The result is the reply, with either `result` or `error`."""
+        """Sends a request. The future resolves to the reply, which has either `result` or `error`."""
         assert self._process.stdin
         call, reply = next(self._ids), asyncio.get_running_loop().create_future()
         if self._reading.done():

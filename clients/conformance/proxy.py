@@ -55,7 +55,7 @@ class Connection:
         self.node = node
         self.client = client
         self.is_silent = False
-        """Nothing passes in either direction, not even the end of the connection."""
+        """Whether the proxy drops all traffic in both directions, including the close of the connection."""
         self.unanswered: dict[int, Request] = {}
 
 
@@ -64,7 +64,7 @@ class Proxy:
 
     def __init__(self, nodes: Sequence[str], tls: Optional[ssl.SSLContext] = None) -> None:
         self.addresses: list[str] = []
-        """Where the client reaches each node."""
+        """The address at which the client reaches each node."""
         self.requests: Counter[str] = Counter()
         self.reply_to_lose: Optional[tuple[int, str]] = None
         """The kind of the next reply to drop, and the fault that follows."""
@@ -117,7 +117,7 @@ class Proxy:
         return any(request.name == "waiting_watch" for request in self._unanswered())
 
     def latency_max(self) -> float:
-        """The longest time in seconds that a node took for a request that does not wait."""
+        """The longest time in seconds that a node took to answer a non-blocking request."""
         for request in self._unanswered():
             self._measure(request)
         return self._latency_max
@@ -167,7 +167,7 @@ class Proxy:
                 replies.cancel()
                 node_writer.close()
         except (OSError, asyncio.CancelledError):
-            pass  # The node is down, or the run is over.
+            pass  # The node is down, or the run has ended.
         finally:
             for request in connection.unanswered.values():
                 self._measure(request)

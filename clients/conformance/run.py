@@ -38,7 +38,7 @@ ATTEMPTS_MAX = 5
 
 
 class Suite:
-    """What all runs share: one three-node cluster and the proxy's certificate."""
+    """The resources that all runs share: one three-node cluster and the proxy's certificate."""
 
     def __init__(self, program: str, directory: Path, is_verbose: bool) -> None:
         self.shared = Cluster(program, directory, 3)

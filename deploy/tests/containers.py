@@ -74,7 +74,7 @@ class Network:
 
 
 class Volume:
-    """A small file system of its own, so that it can really be full."""
+    """A small dedicated file system, so that a test can really fill it."""
 
     SIZE = "512m"
 

@@ -120,7 +120,7 @@ class Pod:
     probes: int = 0
     failures_in_a_row: int = 0
     times_unready: int = 0
-    """How often it lost its readiness."""
+    """How many times the pod went from ready to unready."""
 
 
 class Kubelet:

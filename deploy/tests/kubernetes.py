@@ -151,7 +151,7 @@ def lagging_pod(cluster: Cluster) -> None:
     cluster.must("member", "transfer", "1")
     cluster.volume(3).remove_free_space()
 
-    # The node has allocated slots in advance, which it uses up first.
+    # The node first uses up its preallocated log files.
     def lags() -> bool:
         cluster.must("put", next(cluster.keys), "-", stdin=VALUE)
         return not cluster.kubelet.pods[3].is_ready

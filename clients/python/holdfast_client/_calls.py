@@ -1,4 +1,4 @@
-"""What clients and sessions can do with keys, as flows."""
+"""Key-value operations of clients and sessions, implemented as flows."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ Expected = Union[None, int, str, bytes]
 
 
 class Reads:
-    """Reads of keys."""
+    """Reads, and the other requests that need no session."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
 
     def get(self, key: Text, revision: int, consistency: Consistency, timeout: Optional[float]) -> Flow[Optional[Item]]:
-        # Nodes of the first release know only the newest revision.
+        # Nodes of release 0.1.0 support only `Get`, which reads the newest revision.
         get = messages.GetAt(consistency, revision, key) if revision else messages.Get(consistency, key)
         got = yield from self._core.call(lambda: get, self._core.until(timeout), messages.Got)
         return got.item
@@ -59,7 +59,7 @@ class Reads:
 
 
 class Writes:
-    """Writes of keys, outside of a session."""
+    """Writes without a session. `SessionState` overrides `write` to add deduplication."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -122,12 +122,12 @@ def _condition(key: Text, expected: Expected) -> Condition:
 
 
 class Stream(Generic[T]):
-    """Things that come in pages. The clients make iterators of it."""
+    """A paginated result. The threaded and asyncio clients wrap it in an iterator."""
 
     def __init__(self, core: Core, timeout: Optional[float]) -> None:
         self.ready: deque[T] = deque()
         self.revision = 0
-        """The revision that is read; 0 before the first page if none was named."""
+        """The revision being read; 0 before the first page if the caller specified none."""
         self._core = core
         self._timeout = timeout
 
@@ -136,12 +136,15 @@ class Stream(Generic[T]):
         return [self.ready.popleft()] if self.ready else []
 
     def fetch(self) -> Flow[bool]:
-        """Gets the next ones ready; false if there are no more. After an error it can be called again and skips nothing."""
+        """Fetches the next page into `ready`. Returns `False` if there are no more items.
+
+        After an error, calling it again resumes without skipping an item.
+        """
         raise NotImplementedError
 
 
 class RangeStream(Stream[RangeItem]):
-    """The keys of a range, all of one revision however long they are read."""
+    """The keys of a range. All pages are read at one revision, however long the iteration takes."""
 
     def __init__(self, core: Core, timeout: Optional[float], scan: messages.Scan) -> None:
         super().__init__(core, timeout)
@@ -170,7 +173,7 @@ class RangeStream(Stream[RangeItem]):
 
 
 class HistoryStream(Stream[KeyChange]):
-    """What a key was, from the newest change to the oldest."""
+    """The retained versions of a key, newest first."""
 
     def __init__(self, core: Core, timeout: Optional[float], history: messages.History) -> None:
         super().__init__(core, timeout)

@@ -1,7 +1,7 @@
-"""The client for threads.
+"""The blocking, thread-safe client.
 
-A method makes a flow and has its runner run it. With the runner of `holdfast_client.aio` that is a coroutine, so the
-client for tasks has the same methods, and says only that they are awaited. So each returns what its runner returns.
+Each method builds a flow and passes it to the runner. The runner of `holdfast_client.aio` returns a coroutine, so the asyncio
+client reuses these methods and only declares them as awaitable. Every method must therefore return the runner's result unchanged.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""How the types of the protocol are written and read, derived from the annotations of a message's fields.
+"""Encodes and decodes protocol types. Each codec is derived from the annotations of a message's fields.
 
-A `NamedTuple` is its fields in order, an `Optional` a byte and perhaps a value, a `Sequence` a list, an `IntEnum` a
-byte, and any other `Union` the place of a member in it and then that member. So a message reads like its row in the
-document. Lengths are held against the bytes that are there before anything is made of them.
+A `NamedTuple` is its fields in order, an `Optional` is a presence byte and the value if present, a `Sequence` is a count and its
+items, and an `IntEnum` is one byte. Any other `Union` is the index of the member type followed by the value. A message class
+therefore mirrors its row in docs/reference/protocol.md. Lengths are checked against the remaining bytes before anything is
+allocated.
 """
 
 from __future__ import annotations
@@ -13,11 +14,11 @@ from typing import Annotated, Any, Callable, NamedTuple, Optional, Union, get_ar
 
 
 class Malformed(ValueError):
-    """Bytes that are no message."""
+    """The bytes are not a valid message."""
 
 
 class Reader:
-    """Takes the fields of a body one by one."""
+    """A cursor over the bytes of a message body."""
 
     __slots__ = ("_at", "_body")
 
@@ -39,7 +40,7 @@ class Reader:
 
 
 class Codec(NamedTuple):
-    """How one type is written and read."""
+    """The encoder and decoder of one type."""
 
     write: Callable[[bytearray, Any], None]
     read: Callable[[Reader], Any]
@@ -67,7 +68,7 @@ i64 = Annotated[int, _integer(8, signed=True)]
 
 
 def to_bytes(given: Union[str, bytes]) -> bytes:
-    """What the caller means by a key, a value or a name: text stands for its UTF-8."""
+    """Converts a key, value or name to bytes. A `str` is encoded as UTF-8."""
     if isinstance(given, str):
         return given.encode()
     if isinstance(given, (bytes, bytearray, memoryview)):
@@ -125,7 +126,7 @@ def _list(inner: Codec) -> Codec:
         for value in values:
             inner.write(out, value)
 
-    # An item has one byte at least, so a count that lies ends with the body, not with the memory.
+    # Every item takes at least one byte, so a bogus count hits the end of the body before it exhausts memory.
     return Codec(write, lambda reader: tuple(inner.read(reader) for _ in range(reader.take_number(4))))
 
 
@@ -172,7 +173,7 @@ def _record(record: Any) -> Codec:
 
 
 def codec_of(hint: Any) -> Codec:
-    """The codec of a type that is written as an annotation."""
+    """Returns the cached codec for a type annotation."""
     if hint not in _CODECS:
         _CODECS[hint] = _derive(hint)
     return _CODECS[hint]

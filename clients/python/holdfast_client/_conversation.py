@@ -1,4 +1,4 @@
-"""One connection without its socket: what to send, whose answer has come, and what a broken connection means."""
+"""The sans-I/O state of one connection: outgoing bytes, matching of responses to requests, and failure detection."""
 
 from __future__ import annotations
 
@@ -13,34 +13,34 @@ VERSION_MIN = 1
 VERSION_MAX = 3
 
 GREETING_BYTES_MAX = 4096
-"""Of a body before the handshake is done."""
+"""The limit on a message body until the handshake is complete."""
 FIELDS_BYTES = 4096
-"""What a body may hold besides keys and values."""
+"""The allowance in a message body for fields other than keys and values."""
 PAGE_BYTES = 1_052_672
-"""Of the body of a reply that is a page."""
+"""The limit on the body of a paginated response."""
 
 QUIET_SECONDS = 0.5
-"""A node that owes an answer and has not moved a byte for so long is asked whether it is there."""
+"""The client pings a node that has a request outstanding and has transferred no bytes for this long."""
 QUIET_SECONDS_MAX = 5.0
-"""Each time that it is, it is left alone for twice as long: a lock or an event may take hours."""
+"""The ping interval doubles after each ping, up to this limit, because a lock or watch may wait for hours."""
 DEAD_SECONDS = 1.5
-"""One that has not moved a byte for so long since then is given up."""
+"""The client closes the connection if the node transfers no bytes for this long after a ping."""
 
 
 class Conversation:
-    """Every request gets exactly one answer: the node's, or an `Error` that says what is known without it."""
+    """Every request gets exactly one response: the node's, or a local `Error` that states whether it may have taken effect."""
 
     def __init__(self, address: str, client: str, cluster_id: Optional[int], now: float, login: bytes = b"") -> None:
         self.address = address
         self.welcome: Optional[Welcome] = None
         self.ended: Optional[Error] = None
-        """Why nothing more can be asked here."""
+        """The error that closed the connection, or `None` while it is open."""
         self.outgoing = bytearray()
-        """What the node is to get next. Whoever has the connection takes from the front."""
+        """The bytes waiting to be sent. The owner of the socket removes them from the front."""
         self.answers: dict[int, Any] = {}
-        """By the id of the request, until somebody takes them."""
+        """The responses by request ID, until the caller collects them."""
         self._owed: dict[int, bool] = {}
-        """The requests without an answer, and whether anybody waits for it."""
+        """Maps the ID of each outstanding request to whether a caller is waiting for its response."""
         self._last_id = 0
         self._moved_at = now
         self._probed_at: Optional[float] = None
@@ -51,11 +51,11 @@ class Conversation:
         self.greeting_id = self._send(hello._replace(data=hello.data + login))
 
     def ask(self, request: Body, now: float) -> int:
-        """Sends a request; its answer comes under the id that this returns. What cannot be sent is answered at once."""
+        """Queues a request and returns its ID. A request that cannot be sent gets an error response immediately."""
         refusal = self.ended or self._refusal(request)
         if refusal is None:
             if not self._owed:
-                # Until now the node had nothing to say.
+                # The connection was idle, so the node's silence counts only from now.
                 self.moved(now)
             self._quiet = QUIET_SECONDS
             return self._send(request)
@@ -64,17 +64,17 @@ class Conversation:
         return self._last_id
 
     def forget(self, request_id: int) -> None:
-        """Nobody waits for this answer any more."""
+        """Discards the response to a request whose caller has stopped waiting."""
         self.answers.pop(request_id, None)
         if request_id in self._owed:
             self._owed[request_id] = False
 
     def owed(self) -> int:
-        """How many answers are to come."""
+        """The number of outstanding requests."""
         return len(self._owed)
 
     def receive(self, data: bytes, now: float) -> None:
-        """Takes what has arrived. No bytes are the end of the connection."""
+        """Processes received bytes. Empty `data` means that the node closed the connection."""
         self.moved(now)
         if not data:
             self.end("the node closed the connection")
@@ -86,12 +86,12 @@ class Conversation:
             self.end(str(fault), Code.BAD_FRAME)
 
     def end(self, reason: str, code: Code = Code.UNAVAILABLE) -> None:
-        """The connection is no good any more."""
-        # A request is sent only after the greeting, so before that none can have been done.
+        """Marks the connection as failed, and fails all outstanding requests."""
+        # Requests are sent only after the handshake, so before it none can have taken effect.
         self._end(Error(code, Certainty.UNKNOWN if self.welcome else Certainty.NOT_DONE, f"{self.address}: {reason}"))
 
     def moved(self, now: float) -> None:
-        """The node has sent or taken bytes: it is there."""
+        """Records that the node sent or accepted bytes, which shows that it is alive."""
         self._moved_at, self._probed_at = now, None
 
     def is_silent_since(self, time: float) -> bool:
@@ -99,13 +99,13 @@ class Conversation:
         return self._moved_at <= time
 
     def check_at(self) -> float:
-        """When to call `check`, if nothing moves until then."""
+        """The time at which to call `check` if there is no traffic until then."""
         if not self._owed or self.welcome is None:
-            return float("inf")  # Who connects has a limit for that.
+            return float("inf")  # The connect timeout covers the handshake.
         return self._moved_at + self._quiet if self._probed_at is None else self._probed_at + DEAD_SECONDS
 
     def check(self, now: float) -> None:
-        """Asks a silent node that owes an answer whether it is there, and gives up one that was asked in vain."""
+        """Pings a silent node that has a request outstanding, and fails the connection if an earlier ping went unanswered."""
         if now < self.check_at():
             return
         if self._probed_at is not None:
@@ -137,7 +137,7 @@ class Conversation:
 
     def _take(self, request_id: int, message: Any) -> None:
         if request_id == 0 and isinstance(message, Error):
-            # It is about all requests: a node that stops cleanly has done none of those that it owes.
+            # This error applies to all outstanding requests. A node that shuts down cleanly has executed none of them.
             self._end(message)
         elif request_id not in self._owed:
             raise Malformed(f"received a response with unknown request ID {request_id}")
@@ -157,7 +157,7 @@ class Conversation:
 
     def _end(self, reason: Error) -> None:
         if self.ended is None:
-            # What is asked from here on is not sent.
+            # Later requests are never sent, so they certainly do not take effect.
             self.ended = reason._replace(certainty=Certainty.NOT_DONE)
             self.answers.update((request_id, reason) for request_id, wanted in self._owed.items() if wanted)
             self._owed.clear()

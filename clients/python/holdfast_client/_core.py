@@ -20,7 +20,7 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 ROSTER_SECONDS = 3.0
-"""How long a call waits to learn of the other nodes."""
+"""How long a call waits for the addresses of the other nodes."""
 CLOSE_SECONDS_MIN = 1.0
 """The shortest default timeout for closing one session when the client is closed."""
 CLOSE_CONCURRENCY = 16
@@ -29,13 +29,13 @@ PAUSE_SECONDS_MIN = 0.02
 PAUSE_SECONDS_MAX = 0.5
 
 TRY_AGAIN = range(Code.NOT_LEADER, Code.TOO_MANY_REQUESTS + 1)
-"""Whatever was not done for these reasons may be sent again."""
+"""A request that certainly did not take effect is retried after these errors."""
 TRY_ELSEWHERE = (Code.UNSUPPORTED_VERSION, Code.WRONG_CLUSTER, Code.UNAUTHENTICATED)
-"""Final, once every node says so."""
+"""These errors are final only once every node has returned one."""
 FOUND_BY_DOING = (Code.NOT_HOLDER, Code.TOKEN_PASSED, Code.LIMIT_DIFFERS, Code.CONDITION_FAILED, Code.NOT_A_COUNTER)
-"""Refusals that are true of all attempts."""
+"""Errors that result from executing the request. They prove that no earlier attempt took effect either."""
 RELAYED_SECONDS = 60.0
-"""So long nobody tries again whether the leader answers."""
+"""How long requests are forwarded through a follower before the client tries the leader's address again."""
 UNREACHABLE_SECONDS = 10.0
 """How long the client avoids a leader's address after an attempt to connect there timed out."""
 SLOW_CONNECT_SECONDS = 1.0
@@ -58,22 +58,23 @@ WITHOUT_EFFECT = (
     messages.LockAcquire,
     messages.LockClaim,
 )
-"""Nobody has to know whether these were done. An acquire that fails is withdrawn, a session without an owner ends."""
+"""Requests whose outcome never needs to be reported as unknown. A failed acquire is withdrawn, and an orphaned session expires.
+"""
 
 
 def then(flow: Flow[S], make: Callable[[S], T]) -> Flow[T]:
-    """A flow that comes to what is made of another one's result."""
+    """A flow that applies `make` to the result of another flow."""
     return make((yield from flow))
 
 
 def immediately(function: Callable[[], T]) -> Flow[T]:
-    """A flow without steps."""
+    """A flow that calls `function` and has no steps."""
     yield from ()
     return function()
 
 
 class Attempts:
-    """What the failed attempts of one call have shown."""
+    """What one call has learned from its failed attempts."""
 
     def __init__(self) -> None:
         self.failures = 0
@@ -110,14 +111,14 @@ class Attempts:
 
 
 class Core:
-    """What all calls of a client share."""
+    """The state that all calls of a client share."""
 
     def __init__(self, endpoints: Sequence[str], timeout: float, cluster_id: Optional[int], random: Random) -> None:
         self.now = 0.0
-        """The time of the step that is taken."""
+        """The time of the current step, set by the runner."""
         self.timeout = timeout
         self.cluster_id = cluster_id
-        """The cluster that this client belongs to: the given one, or the first that has answered."""
+        """The cluster that this client accepts: the configured one, or the first one that responded."""
         self.random = random
         self.caller: Callable[[], object] = lambda: None
         """Identifies the current thread or task. Set by the runner."""
@@ -126,7 +127,7 @@ class Core:
         self.stopped = False
         """Set when `end` is complete."""
         self.closing = Signal()
-        """Ends every `Wait`."""
+        """Wakes every `Wait` when the client closes."""
         self.sessions: dict[SessionState, None] = {}
         """The sessions that may still exist in the cluster, oldest first."""
         self.guards: dict[object, object] = {}
@@ -136,23 +137,23 @@ class Core:
         self.can_spawn = True
         """False while the runner cannot start background flows."""
         self._unreachable: dict[str, float] = {}
-        """Until when each address is avoided."""
+        """The time until which each address is avoided."""
         self._endpoints = tuple(endpoints)
         self._nodes = list(endpoints)
-        """Every address that is known."""
+        """All known node addresses."""
         self._target = endpoints[0]
-        """Whom calls go to."""
+        """The address to which requests are sent."""
         self._relayed_until = 0.0
-        """Until then nodes are to have their leader do what is asked of them: its own address did not answer."""
+        """Until this time, requests ask the node to forward them to the leader, whose own address was unreachable."""
         self._roster_of: Optional[str] = None
-        """Who has told the addresses."""
+        """The node from which the addresses were last requested."""
 
     def until(self, timeout: Optional[float]) -> float:
-        """When a call that begins now has to end."""
+        """The deadline of a call that starts now."""
         return self.now + (self.timeout if timeout is None else timeout)
 
     def welcomed(self, welcome: Welcome) -> None:
-        """A node has greeted this client."""
+        """Records the cluster ID from a node's handshake response."""
         if self.cluster_id is None:
             self.cluster_id = welcome.cluster_id
 
@@ -201,14 +202,14 @@ class Core:
             logging.getLogger(__package__).warning(message, len(self.sessions), failures[0])
 
     def call(self, build: Callable[[], Any], until: float, *expected: type[T]) -> Flow[T]:
-        """The answer to what `build` makes anew for each attempt."""
+        """Sends a request with retries and returns its response. `build` creates the request for each attempt."""
         answer, _ = yield from self.exchange(build, until, *expected)
         return answer
 
     def exchange(
         self, build: Callable[[], Any], until: float, *expected: type[T], cancel: Optional[Signal] = None
     ) -> Flow[tuple[T, float]]:
-        """The same, with the time when the request that was answered was sent."""
+        """Like `call`, but also returns the time at which the successful attempt was sent."""
         began, attempts = self.now, Attempts()
         answer: Any = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
         while True:
@@ -262,7 +263,7 @@ class Core:
         return self.now < self._unreachable.get(address, 0.0)
 
     def _turn_from(self, address: str, answer: Error, attempts: Attempts, was_relayed: bool) -> None:
-        """Chooses another node, unless an earlier failure has done so."""
+        """Chooses the next node to try, unless a concurrent call has already switched nodes."""
         leader = answer.leader
         if leader and not was_relayed and (attempts.rules_out(leader) or self._is_avoided(leader.address)):
             # This client cannot reach the leader directly, but the node that answered can.
@@ -277,13 +278,13 @@ class Core:
             self._target = self._nodes[place % len(self._nodes)]
 
     def _pause(self, failures: int, answer: Error) -> float:
-        """None until every node was tried; then longer with each round."""
+        """The delay before a retry: none until every node has been tried, then exponential backoff with jitter."""
         rounds = failures // len(self._nodes)
         pause = min(PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN * 2 ** min(rounds, 10)) if rounds else 0.0
         return max(pause * (1 + self.random.random()) / 2, (answer.retry_after_ms or 0) / 1000)
 
     def _learn_nodes(self, address: str, until: float) -> Flow[None]:
-        """Asks whoever serves for the others, to go on with them when it is gone, and for the leader."""
+        """Asks the node that responded for the leader and for the other nodes' addresses, which failover needs."""
         if self._roster_of == address or self.closed:
             return
         self._roster_of = address
@@ -305,13 +306,13 @@ def _is_refusal(answer: Error) -> bool:
 
 
 def _may_repeat(message: Any) -> bool:
-    """Whether it does no harm, or is done once, however often it is sent."""
+    """Whether the request is safe to resend: it is idempotent, or its session deduplicates it."""
     origin: Optional[messages.Origin] = getattr(message, "origin", None)
     return origin is None or origin.session != 0
 
 
 def _failure(message: Any, answer: Error, doubtful: bool) -> HoldfastError:
-    """What the answer to the last attempt says of all of them."""
+    """The exception for a failed call, given its last error and whether an earlier attempt may have taken effect."""
     if isinstance(message, WITHOUT_EFFECT):
         return error_of(answer._replace(certainty=Certainty.NOT_DONE))
     if doubtful and answer.certainty is Certainty.NOT_DONE and answer.code not in FOUND_BY_DOING:

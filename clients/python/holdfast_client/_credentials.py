@@ -1,4 +1,4 @@
-"""Whom a client trusts, and what it shows of itself: certificates for TLS, a password or a token."""
+"""TLS configuration and credentials: CA and client certificates, and a password or token."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Path = Union[None, str, "os.PathLike[str]"]
 
 PASSWORD = 1
 TOKEN = 2
-"""The tags of what a hello carries."""
+"""The extension tags for credentials in the `Hello` message."""
 
 VERIFY_X509_PARTIAL_CHAIN = 0x80000
 """The `ssl` module of Python 3.9 lacks this constant."""
@@ -33,10 +33,10 @@ class _Token(NamedTuple):
 
 
 class Credentials:
-    """Files are PEM. They are read anew when they have changed, for the connections that are made from then on."""
+    """A client's PEM files and login. Changed files are reloaded for new connections."""
 
     def __init__(self, cacert: Path, cert: Path, key: Path, user: Optional[str], password: Optional[str], token: Optional[str]) -> None:
-        """What is not given comes from the environment, as for the command line."""
+        """Missing arguments default to the same environment variables as in the CLI."""
         self._cacert = cacert or os.environ.get("HOLDFAST_CACERT") or None
         self._cert = cert or os.environ.get("HOLDFAST_CERT") or None
         self._key = key or os.environ.get("HOLDFAST_KEY") or None
@@ -51,7 +51,7 @@ class Credentials:
         self.context()
 
     def context(self) -> Optional[ssl.SSLContext]:
-        """What a connection needs to speak TLS; none if it speaks without."""
+        """The TLS context for a new connection, or `None` if TLS is off."""
         if not self._cacert:
             return None
         try:
@@ -60,7 +60,7 @@ class Credentials:
             if self._context is None or stamp != self._stamp:
                 self._context, self._stamp = self._read(), stamp
         except OSError:
-            # The files are replaced one after the other: until they fit, the old ones do. SSLError is an OSError.
+            # The files are replaced one by one, so keep the old context until they match. `SSLError` is an `OSError`.
             if self._context is None:
                 raise
         return self._context
@@ -75,7 +75,7 @@ class Credentials:
         return context
 
     def login(self, address: str) -> bytes:
-        """What the hello to a node carries. Without TLS only nodes on this machine are told."""
+        """The credentials for the `Hello` to a node. Without TLS, they are sent only to loopback addresses."""
         if not self._cacert and not _is_on_this_machine(address):
             return b""
         try:
@@ -143,7 +143,7 @@ def _is_on_this_machine(address: str) -> bool:
 
 
 def code_of(problem: Optional[BaseException]) -> Code:
-    """Whether a connection has failed because its two sides do not trust each other."""
+    """The error code for a failed connection: `UNAUTHENTICATED` if TLS failed, otherwise `UNAVAILABLE`."""
     if isinstance(problem, ssl.SSLError) and not isinstance(problem, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):
         return Code.UNAUTHENTICATED
     return Code.UNAVAILABLE

@@ -1,4 +1,4 @@
-"""Drafts: reads of one revision, and writes that are stored only if nothing that was read has changed."""
+"""Optimistic transactions: reads at one revision, and writes that commit only if nothing that was read has changed."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ T = TypeVar("T")
 
 
 class DraftState:
-    """A draft without its client.
+    """The state of an optimistic transaction, shared by the threaded and asyncio clients.
 
-    After an exception the application may repeat either the failed call or its whole read-modify-write loop. Neither may apply a
+    After an exception the application may retry either the failed call or its whole read-modify-write loop. Neither may apply a
     change twice or drop it silently.
     """
 
     _revision: int
-    """That of all reads; 0 before the first."""
+    """The revision of all reads; 0 before the first read."""
     _is_spoiled: bool
     """Whether a failed read discarded part of this round. The commit then fails, in case the application repeated only that read."""
 
@@ -34,7 +34,7 @@ class DraftState:
         self._writes = writes
         self._timeout = core.timeout if timeout is None else timeout
         self._until: Optional[float] = None
-        """When the last try has to succeed; none before the first read."""
+        """The deadline for retrying conflicts; `None` before the first read."""
         self._tries = 0
         self._unsettled: list[Operation] = []
         """The transaction of a commit that raised. It is sent again only if the very next call is another commit."""
@@ -63,7 +63,7 @@ class DraftState:
         while (yield from self._checked(stream.fetch())):
             pass
         self._revision = stream.revision
-        # The first finds keys that are new, the others those that are gone.
+        # The range condition detects new and modified keys; the per-key conditions detect deleted keys.
         self._read(ModRevision(keys) < self._revision + 1)
         for key, item in stream.ready:
             self._read(ModRevision(key) == item.mod_revision)
@@ -72,7 +72,7 @@ class DraftState:
         return {key: value for key, value in sorted(found.items()) if value is not None}
 
     def write(self, key: Text, value: Optional[Text], life: int = 0) -> None:
-        """Sets a key, or deletes it."""
+        """Buffers a put, or a delete if `value` is `None`."""
         self._unsettled = []
         key = to_bytes(key)
         self._written[key] = Delete(key) if value is None else Put(key, to_bytes(value), life)
@@ -147,7 +147,10 @@ class DraftState:
         self._seen[condition] = None
 
     def _begin_time(self) -> float:
-        """When no further try begins. It cuts no call short: whether a commit was done would be unknown."""
+        """Starts the retry deadline if necessary, and returns it.
+
+        The deadline never interrupts a call, because that would leave the outcome of a commit unknown.
+        """
         if self._until is None:
             self._until = self._core.until(self._timeout)
         return self._until

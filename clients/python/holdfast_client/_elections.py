@@ -1,4 +1,4 @@
-"""Elections, as section 6 of docs/reference/protocol.md has them: a lock and a key of one name."""
+"""Leader election, built from a lock and a key with the same name (docs/reference/protocol.md, section 6)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ._watches import WatchStream
 from .errors import Code, Compacted, ConditionFailed, error_of
 
 KEY_PREFIX = b"elections/"
-"""Before an election's name in its key, so that an election overwrites no key that somebody has put."""
+"""The prefix of an election's key, which keeps elections from overwriting application keys."""
 
 
 class Leader(NamedTuple):
@@ -34,15 +34,15 @@ class Leader(NamedTuple):
 
 
 class LeadershipState(LockState):
-    """The lead of an election: the lock, and the key while it is held."""
+    """A candidacy in an election: the lock, plus the election key while the lock is held."""
 
     def __init__(self, core: Core, name: bytes, value: Text, session: SessionState, wait: Optional[float]) -> None:
         super().__init__(core, Claim((name,)), session, session.ttl, wait)
         self._value = value
         self._revision = 0
-        """That of the last change of the key."""
+        """The revision of this leader's last update of the election key."""
         self._is_unheard = False
-        """Whether the last change goes on in the background."""
+        """Whether the last update has an unknown outcome and is being retried in the background."""
         self._heard = Signal()
         self._resigned: set[object] = set()
         """The threads or tasks that resigned before the end of their `with` block."""
@@ -74,20 +74,20 @@ class LeadershipState(LockState):
         return (yield from self._change(session, lambda: put, timeout))
 
     def _give_back(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[None]:
-        # The other way round the key could outlive the lead.
+        # Delete the key before releasing the lock, so that the key cannot outlive the leadership.
         try:
             yield from self._take_back(session, token, timeout)
         except ConditionFailed:
-            pass  # The key is another one's. So is the lock, which says so.
+            pass  # Another leader owns the key, and so the lock. The release below reports that.
         yield from super()._give_back(session, token, timeout)
 
     def _give_up(self, session: SessionState, token: int) -> Flow[None]:
-        # Better a key that the next leader replaces than a lead that nobody can take.
+        # Release the lock even if the delete fails: a stale key is better than a leadership that stays taken.
         yield from quietly(self._take_back(session, token, session.ttl))
         yield from super()._give_up(session, token)
 
     def _take_back(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[int]:
-        """Deletes the key if this is still the leader, or if the key still says so although somebody has freed the lock."""
+        """Deletes the election key if this candidate still leads, or if its lock was revoked but the key is unchanged."""
         name = self.names[0]
 
         def delete() -> list[Operation]:
@@ -98,7 +98,7 @@ class LeadershipState(LockState):
         return (yield from self._change(session, delete, timeout))
 
     def _change(self, session: SessionState, change: Callable[[], Sequence[Operation]], timeout: Optional[float]) -> Flow[int]:
-        """Changes the key, once it is known what came of the last change: that could take effect after this one."""
+        """Updates the election key. Waits for the outcome of the previous update, which could otherwise take effect later."""
         until = self._core.until(timeout)
         while self._is_unheard and self._core.now < until and session.state() is not State.LOST:
             yield Wait(until, self._heard)
@@ -128,7 +128,7 @@ class LeadershipState(LockState):
 
 
 class LeaderStream(Stream[Optional[Leader]]):
-    """Who leads, one after the other; none while nobody does."""
+    """The successive leaders of an election, with `None` while there is no leader."""
 
     def __init__(self, core: Core, timeout: Optional[float], name: Text) -> None:
         super().__init__(core, timeout)
@@ -139,11 +139,11 @@ class LeaderStream(Stream[Optional[Leader]]):
         try:
             events = yield from self._events.next(None)
         except Compacted:
-            # Nobody has asked for so long that what happened meanwhile is forgotten.
+            # The caller fell so far behind that the events were compacted. Restart from the current leader.
             self._events = self._begin()
             events = yield from self._events.next(None)
         self.revision = self._events.revision
-        # Without events the election has no key when the watch begins.
+        # A mirror delivers no events if the election key does not exist when it starts.
         self.ready.extend([_leader(event) for event in events] or [None])
         return True
 
@@ -152,7 +152,7 @@ class LeaderStream(Stream[Optional[Leader]]):
 
 
 def _leader(event: Event) -> Optional[Leader]:
-    """A key that does not end with a session is nobody's."""
+    """The leader that an event announces. A key that is not attached to a session names no leader."""
     if event.item is None or not 0 < event.item.end < TIMED:
         return None
     return Leader(event.item.value, event.item.end, event.revision)

@@ -1,4 +1,4 @@
-"""Frames: a message to bytes, and bytes that arrive in pieces to messages."""
+"""Framing: encodes messages as frames, and decodes frames from a byte stream."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ MAGIC = b"HFD"
 LAYOUT_VERSION = 1
 HEADER = struct.Struct("<3sBIIBBHQ")
 RELAYED = 1
-"""The flag of a request that a node may relay."""
+"""The header flag that allows a follower to forward the request to the leader."""
 RELAYED_SINCE = 3
-"""The protocol version whose nodes know it."""
+"""The first protocol version that supports forwarding."""
 CHECKED_FROM = 8
-"""The checksum covers the bytes before itself and those from here on."""
+"""The checksum covers the header bytes before the checksum field, and everything from this offset on."""
 
 EXTENSIBLE = (Hello, Welcome, Error)
 
@@ -29,19 +29,19 @@ class Frame(NamedTuple):
 
 
 class Body(NamedTuple):
-    """A message that is ready to be sent, on any connection and more than once."""
+    """An encoded message, which can be sent on any connection and more than once."""
 
     name: str
     kind: int
     since: int
-    """The protocol version that it needs."""
+    """The lowest protocol version that supports the message."""
     data: bytes
     is_relayed: bool = False
-    """Whether a node that does not lead is to have its leader do it."""
+    """Whether a follower should forward the request to the leader."""
 
 
 def encode_body(message: Any, is_relayed: bool = False) -> Body:
-    """Raises `TypeError` or `ValueError` for what is no message."""
+    """Encodes a message. Raises `TypeError` or `ValueError` for an invalid field."""
     data = bytearray()
     record = type(message)
     codec_of(record).write(data, message)
@@ -55,14 +55,14 @@ def encode_frame(request_id: int, body: Body) -> bytes:
 
 
 class FrameReader:
-    """Finds the frames in what arrives. Raises `Malformed` for a fault; nothing can be found behind one."""
+    """Splits a byte stream into frames. Raises `Malformed` for an invalid frame, after which the stream is unusable."""
 
     def __init__(self, body_bytes_max: int) -> None:
         self.body_bytes_max = body_bytes_max
         self._arrived = bytearray()
 
     def receive(self, data: bytes) -> Iterator[Frame]:
-        """The frames that are complete with these bytes."""
+        """Buffers `data` and yields every complete frame."""
         self._arrived += data
         while len(self._arrived) >= HEADER.size:
             head = bytes(self._arrived[: HEADER.size])

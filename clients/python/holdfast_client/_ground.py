@@ -1,4 +1,4 @@
-"""What both clients stand on: the clock, where the nodes are, and how sockets are set."""
+"""Helpers shared by the threaded and asyncio clients: the clock, endpoint parsing and socket options."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Optional, Union
 ENDPOINTS_VARIABLE = "HOLDFAST_ENDPOINTS"
 DEFAULT_ENDPOINTS = "127.0.0.1:7400"
 CONNECT_SECONDS = 3.0
-"""How long a node may take until it has greeted, while there are others to ask."""
+"""The limit on connecting to one node, including the handshake, so that time remains to try other nodes."""
 UNSENT_BYTES = 64 * 1024
 TCP_NOTSENT_LOWAT: Optional[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 """Interpreters built against old headers, such as those of conda-forge, lack the constant although the kernel has the option."""
@@ -23,13 +23,13 @@ Endpoints = Union[None, str, Sequence[str]]
 
 
 def now() -> float:
-    """Seconds that also pass while the machine sleeps: a session does not live longer for that."""
+    """Monotonic seconds that include system suspend, because a session's TTL keeps running during it."""
     clock = getattr(time, "CLOCK_BOOTTIME", None)
     return time.monotonic() if clock is None else time.clock_gettime(clock)
 
 
 def endpoints_of(given: Endpoints) -> list[str]:
-    """A list, or text with commas; what is not given comes from the environment, as for the command line."""
+    """Parses a list or a comma-separated string of endpoints. The default comes from the environment, as in the CLI."""
     if given is None:
         given = os.environ.get(ENDPOINTS_VARIABLE) or DEFAULT_ENDPOINTS
     endpoints = [endpoint.strip() for endpoint in (given.split(",") if isinstance(given, str) else given)]
@@ -42,7 +42,7 @@ def endpoints_of(given: Endpoints) -> list[str]:
 
 
 def place_of(endpoint: str) -> tuple[str, int]:
-    """Host and port. An IPv6 address stands in brackets."""
+    """Splits an endpoint into host and port. An IPv6 address is written in brackets."""
     host, _, port = endpoint.rpartition(":")
     if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
         raise ValueError(f"endpoint `{endpoint}` is not host:port")
@@ -50,7 +50,7 @@ def place_of(endpoint: str) -> tuple[str, int]:
 
 
 def prepare(connected: socket.socket) -> None:
-    """Sends at once, and has the socket take no more than the line does: so its room shows whether the node is there."""
+    """Disables Nagle's algorithm and limits unsent data, so that progress in sending shows that the node is alive."""
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if TCP_NOTSENT_LOWAT is not None:
         with suppress(OSError):  # Some sandboxes do not implement the option.
@@ -58,5 +58,5 @@ def prepare(connected: socket.socket) -> None:
 
 
 def seconds_until(until: float) -> Optional[float]:
-    """As functions that wait want it: none is for ever."""
+    """Converts a deadline to a timeout in seconds, or to `None` for no deadline."""
     return None if until == float("inf") else max(0.0, until - now())

@@ -1,4 +1,4 @@
-"""What clients, iterators, drafts, sessions and locks do without asking the cluster: the same for threads and tasks."""
+"""Base classes with the methods that send no request, shared by the threaded and asyncio clients."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class Handle(Generic[S]):
-    """What a program holds: a state of the core, and who runs its flows."""
+    """An object that the application holds: a piece of state, and the runner that executes its flows."""
 
     def __init__(self, runner: Any, state: S) -> None:
         self._runner = runner
@@ -33,10 +33,10 @@ class Handle(Generic[S]):
 
 
 class ClientHandle(Handle[Writes]):
-    """How a client begins."""
+    """The constructor of both clients."""
 
     _running: Any
-    """The class of its runner."""
+    """The runner class: threaded or asyncio."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class ClientHandle(Handle[Writes]):
 
 
 class ItemsHandle(Handle[Stream[T]]):
-    """What is known of things that come in pages."""
+    """The properties of a paginated iterator."""
 
     @property
     def revision(self) -> int:
@@ -89,7 +89,7 @@ class ItemsHandle(Handle[Stream[T]]):
 
 
 class WatcherHandle(ItemsHandle[Event]):
-    """What is known of a watch."""
+    """The properties of a watcher."""
 
     _state: WatchStream
 
@@ -110,7 +110,7 @@ class WatcherHandle(ItemsHandle[Event]):
 
 
 class DraftHandle(Handle[DraftState]):
-    """Writes of a draft."""
+    """The buffered writes of an optimistic transaction."""
 
     def put(self, key: Text, value: Text, *, ttl: Optional[float] = None) -> None:
         """Buffers a put until `commit`. With a `ttl` the key expires that many seconds after the commit; otherwise it is permanent."""
@@ -122,7 +122,7 @@ class DraftHandle(Handle[DraftState]):
 
 
 class SessionHandle(Handle[SessionState]):
-    """What is known of a session."""
+    """The properties and listeners of a session."""
 
     @property
     def id(self) -> int:
@@ -149,7 +149,7 @@ class SessionHandle(Handle[SessionState]):
 
 
 class LockHandle(Handle[LockState]):
-    """What is known of a lock."""
+    """The properties of a lock or a leadership."""
 
     @property
     def name(self) -> bytes:
@@ -176,5 +176,5 @@ def life_of(ttl: Optional[float]) -> int:
 
 
 def giving_back(error: Optional[BaseException]) -> AbstractContextManager[object]:
-    """For the end of a `with`: an error that ends it is not covered by another one."""
+    """Suppresses a cleanup error at the end of a `with` block if it would mask the block's own exception."""
     return suppress(HoldfastError) if error else nullcontext()

@@ -1,4 +1,4 @@
-"""Locks, held or not, without a client around them."""
+"""Lock state and flows, shared by the threaded and asyncio clients."""
 
 from __future__ import annotations
 
@@ -25,23 +25,23 @@ OPEN_SECONDS_MIN = 1.0
 
 
 class Claim(NamedTuple):
-    """Locks that are taken at once, and how they are held."""
+    """A set of locks that are acquired atomically, with their mode and lock delay."""
 
     names: tuple[bytes, ...]
     mode: int = 0
-    """As it travels: 0 beside nobody, 1 beside all who share the lock, otherwise so many in all."""
+    """The wire encoding: 0 is exclusive, 1 is shared, and any other value is the number of semaphore permits."""
     delay_ms: int = 0
 
     @classmethod
     def of(cls, names: tuple[Text, ...], shared: bool, limit: int, delay: float) -> Claim:
-        """What a caller asks for. The nodes would not see these faults: 0 and 1 have other meanings there."""
+        """Validates the caller's arguments. A node cannot do this, because limits 0 and 1 encode other modes on the wire."""
         check(1 <= limit <= LIMIT_MAX, f"semaphore limit must be between 1 and 100,000, got {limit}")
         check(not shared or limit == 1, f"shared=True cannot be combined with limit={limit}")
         check(0 <= delay <= DELAY_SECONDS_MAX, f"lock delay must be between 0 and 3,600 s, got {delay:g} s")
         return cls(tuple(to_bytes(name) for name in names), 1 if shared else limit if limit > 1 else 0, round(delay * 1000))
 
     def message(self, origin: Origin, wait_ms: int) -> Any:
-        # Nodes of the first release know only this one.
+        # Nodes of release 0.1.0 support only `LockAcquire`.
         if self == Claim(self.names[:1]):
             return messages.LockAcquire(origin, self.names[0], wait_ms)
         return messages.LockClaim(origin, self.names, self.mode, self.delay_ms, wait_ms)
@@ -78,7 +78,7 @@ class LockState:
         self._is_guest = session is not None
         self._ttl = ttl
         self._wait = wait
-        """How long `enter` waits."""
+        """How many seconds `enter` waits; `None` for no limit."""
         self._holds: list[Hold] = []
         """The current user of this object, followed by the waiting users."""
         self._turn = Signal()
@@ -100,12 +100,15 @@ class LockState:
             self._core.guards[hold] = guard(lambda: self._abandon(hold))
 
     def release(self, timeout: Optional[float]) -> Flow[None]:
-        """Once this has ended others can have the lock. An error says that it was not held until now, or may be held on for a while."""
+        """Releases the locks, so that other clients can acquire them when the flow returns.
+
+        An error means that the locks were lost earlier, or that they may stay held for a while.
+        """
         token, session, hold, until = self.held(), self.holder(), self._holds[0], self._core.until(timeout)
         yield Undo(lambda: self._abandon(hold))
         try:
             hold.is_releasing = True
-            # The end of its own session would do, but not say that the lock had been revoked.
+            # Closing a private session would also release the lock, but would not report that it was revoked.
             yield from self._give_back(session, token, timeout)
             if not self._is_guest:
                 yield from quietly(session.close(until - self._core.now))
@@ -167,7 +170,7 @@ class LockState:
         return False
 
     def _request(self, hold: Hold, until: float, give_up: float) -> Flow[bool]:
-        """A waiter has nothing to lose: if its private session expires, it queues again in a new one."""
+        """Sends the acquire. If a private session expires while it waits, it queues again in a new session."""
         core = self._core
         open_until = min(core.until(None), max(until, core.now + OPEN_SECONDS_MIN) if core.now < until else give_up)
         while True:

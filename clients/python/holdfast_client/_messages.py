@@ -1,4 +1,4 @@
-"""The messages of the protocol: their fields stand here as in the tables of docs/reference/protocol.md, in the same order."""
+"""The protocol messages. Their fields match the tables of docs/reference/protocol.md, in the same order."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ._types import Consistency, EventKind, Item, Items, KeyChange, KeyRange, Ke
 M = TypeVar("M", bound=type)
 
 KINDS: dict[int, type] = {}
-"""Every message by the number of its kind."""
+"""The message classes by kind number."""
 
 _NUMBERS: dict[type, tuple[int, int]] = {}
 
@@ -33,7 +33,7 @@ def kind_of(message: type) -> int:
 
 
 def since(message: Any) -> int:
-    """The protocol version that it needs."""
+    """The lowest protocol version that supports the message."""
     if isinstance(message, LockRelease) and message.origin == NO_SESSION:
         return 3
     return _NUMBERS[type(message)][1]
@@ -106,7 +106,7 @@ class ChangedAt(NamedTuple):
 Expect = Union[Absent, HasValue, ChangedAt]
 
 
-# From the client.
+# Requests.
 
 
 @_message(0x01)
@@ -307,7 +307,7 @@ class Locks(NamedTuple):
     limit: u32
 
 
-# From the node.
+# Responses.
 
 
 @_message(0x81)

@@ -1,4 +1,4 @@
-"""What the runners for threads and for asyncio have in common."""
+"""The base class of the threaded and asyncio runners."""
 
 from __future__ import annotations
 

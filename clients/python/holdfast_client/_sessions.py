@@ -1,4 +1,4 @@
-"""Sessions, without a client around them."""
+"""Session state and flows, shared by the threaded and asyncio clients."""
 
 from __future__ import annotations
 
@@ -23,9 +23,12 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 WINDOW = 1024
-"""A sequence stays below the lowest unanswered one plus this."""
+"""A sequence number must stay below the lowest unanswered sequence number plus this."""
 RESERVED = 64
-"""So many of them are kept for what gives back: others wait for it, and behind an acquire that waits the window does not move on."""
+"""Sequence numbers reserved for releases and deletes, which other clients may be waiting for.
+
+A queued acquire keeps the window from advancing, so other writes could otherwise use all of it.
+"""
 FOREVER_MS = 2**64 - 1
 TTL_SECONDS_MIN = 1.0
 TTL_SECONDS_MAX = 86_400.0
@@ -74,7 +77,7 @@ class Listener:
 
 
 class SessionState(Writes):
-    """A session at the cluster: its writes take effect once."""
+    """A session. The cluster deduplicates its writes, so each takes effect at most once."""
 
     def __init__(self, core: Core, session: int, ttl: float, heard: float) -> None:
         super().__init__(core)
@@ -86,7 +89,7 @@ class SessionState(Writes):
         self._process = current_process()
         """Only this process may use the session: a forked child would reuse its sequence numbers."""
         self._heard = heard
-        """When the last request was sent that the cluster has answered as one of a session that lives."""
+        """The send time of the last request whose response confirmed that the session is alive."""
         self._told = State.SAFE
         self._last_sequence = 0
         self._unanswered: dict[Request, int] = {}
@@ -99,7 +102,7 @@ class SessionState(Writes):
 
     @classmethod
     def open(cls, core: Core, ttl: float, label: Text, timeout: Optional[float]) -> Flow[SessionState]:
-        """Opens a session, which is kept alive in the background from then on."""
+        """Opens a session and starts its keep-alives in the background."""
         check(TTL_SECONDS_MIN <= ttl <= TTL_SECONDS_MAX, f"session ttl must be between 1 and 86,400 s, got {ttl:g} s")
         open = messages.SessionOpen(core.random.getrandbits(128), round(ttl * 1000), label)
         opened, sent = yield from core.exchange(lambda: open, core.until(timeout), messages.SessionOpened)
@@ -122,14 +125,14 @@ class SessionState(Writes):
         return State.JEOPARDY if silence >= self.ttl * 2 / 3 else State.SAFE
 
     def ends_at(self) -> float:
-        """When the session is lost if nothing is heard until then."""
+        """The time at which the session is lost unless a keep-alive is acknowledged first."""
         return self._heard + self.ttl
 
     def wait(self, state: State, timeout: Optional[float]) -> Flow[bool]:
-        """Waits until the session is in this state, or can be no more; whether it is."""
+        """Waits until the session is in `state`, is lost, or the timeout expires. Returns whether it is in `state`."""
         until = float("inf") if timeout is None else self._core.until(timeout)
         while self.state() not in (state, State.LOST) and self._core.now < until:
-            # The keep-alive passes these times, too, but perhaps later.
+            # Wake at the state transitions directly, because the keep-alive flow may notice them late.
             changes = [self._heard + self.ttl * 2 / 3, self.ends_at()]
             next_change = min(time for time in changes if time > self._core.now)
             yield Wait(min(until, next_change), self._changed)
@@ -172,7 +175,7 @@ class SessionState(Writes):
         expected: type[T],
         go_on: Optional[Callable[[Flow[T]], object]] = None,
     ) -> Flow[T]:
-        """`go_on` is given the rest if this ends before it is known whether the write took effect."""
+        """Sends a deduplicated write. If the call ends with the outcome unknown, passes `go_on` a flow that keeps retrying."""
         until, request, write = self._core.until(timeout), Request(), build(NO_SESSION)
         try:
             origin = yield from self._next_origin(request, until, 0 if _gives_back(write) else RESERVED)
@@ -198,7 +201,7 @@ class SessionState(Writes):
         origin = yield from self._next_origin(request, min(give_up, core.until(None)), RESERVED)
 
         def build() -> Any:
-            # The remaining time; 0 would only try.
+            # Send the remaining wait, at least 1 ms, because 0 means try-lock.
             return claim.message(origin, 0 if is_try else max(1, round(min((until - core.now) * 1000, FOREVER_MS))))
 
         answer: Any = None
@@ -228,7 +231,7 @@ class SessionState(Writes):
         yield from self.write(lambda origin: messages.LockRelease(origin, name, token), timeout, messages.LockReleased)
 
     def lost(self) -> SessionLost:
-        """What to raise once it is."""
+        """The exception to raise once the session is lost."""
         if not self._process.is_current():
             problem = f"the session belongs to process {self._process.pid} and cannot be used after a fork; open one in this process"
             return SessionLost(problem, Code.SESSION_EXPIRED)
@@ -253,7 +256,7 @@ class SessionState(Writes):
             raise
 
     def _repeat(self, request: Request, message: Any, *expected: type[T]) -> Flow[T]:
-        """Sends a request again, under its sequence, until it is answered or the session has ended."""
+        """Resends a request with the same sequence number until it gets a response or the session ends."""
         try:
             while True:
                 try:
@@ -290,7 +293,7 @@ class SessionState(Writes):
             self._window.notify()
 
     def _keep_alive(self) -> Flow[None]:
-        """Runs in the background as long as the session lives."""
+        """Sends keep-alives in the background until the session ends."""
         core, keep_alive, due = self._core, messages.SessionKeepAlive(self.id), self._heard + self.ttl / 3
         while self.state() is not State.LOST:
             if core.now < due:
@@ -334,14 +337,14 @@ class SessionState(Writes):
 
 
 def _gives_back(write: Any) -> bool:
-    """Whether others may wait for it."""
+    """Whether the write only releases a lock or deletes keys, so that other clients may be waiting for it."""
     if isinstance(write, messages.Transaction):
         return not any(map(stores, write.operations))
     return isinstance(write, messages.LockRelease)
 
 
 def quietly(flow: Flow[object]) -> Flow[None]:
-    """For the background: what fails there ends with its session."""
+    """Runs a background cleanup flow and ignores its errors. Whatever it leaves behind expires with the session."""
     try:
         yield from flow
     except HoldfastError:

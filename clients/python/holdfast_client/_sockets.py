@@ -1,4 +1,4 @@
-"""Connections for threads: each carries one request at a time, and waits in a pool between two of them."""
+"""Connections for the threaded client. Each carries one request at a time, and is pooled while idle."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ READ_BYTES = 256 * 1024
 TIMER_SLACK_SECONDS = 0.02
 """A socket timeout may fire this much early by the clock of `now`."""
 IDLE_MAX = 16
-"""Connections that wait for work, for each node."""
+"""The limit on idle connections per node."""
 
 
 def _connect(address: str, until: float) -> socket.socket:
-    """A socket to the first address of a node that takes one. Each may use an equal part of the time that is left."""
+    """Connects to the first of a node's addresses that accepts. Each address gets an equal share of the remaining time."""
     found = _look_up(*place_of(address), until)
     problem = OSError("the host name resolved to no addresses")
     for tried, place in enumerate(found):
@@ -38,7 +38,7 @@ def _connect(address: str, until: float) -> socket.socket:
 
 
 def _look_up(host: str, port: int, until: float) -> list[tuple[str, int]]:
-    """The addresses of a host. A name server that is slow or dead keeps nobody beyond the time that is left."""
+    """Resolves a host name. A slow or dead DNS server cannot delay the caller beyond the deadline."""
     answers: queue.SimpleQueue[Union[list[Any], Exception]] = queue.SimpleQueue()
 
     def ask() -> None:
@@ -50,7 +50,7 @@ def _look_up(host: str, port: int, until: float) -> list[tuple[str, int]]:
     try:
         found: Union[list[Any], Exception] = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
-        # Nothing can stop a look-up, so it has a thread of its own.
+        # A DNS lookup cannot be cancelled, so it runs in its own thread.
         try:
             _thread.start_new_thread(ask, ())
         except RuntimeError:  # Python 3.12 starts no threads in exit handlers.
@@ -65,7 +65,7 @@ def _look_up(host: str, port: int, until: float) -> list[tuple[str, int]]:
 
 
 class Connection:
-    """A socket and what is said on it. Not for two threads at once."""
+    """A socket and its protocol state. Not thread-safe."""
 
     def __init__(self, address: str, client: str, cluster_id: Optional[int], until: float, credentials: Credentials) -> None:
         """Raises `OSError` if the node cannot be reached."""
@@ -78,10 +78,10 @@ class Connection:
             self._socket = tls.wrap_socket(self._socket, server_hostname=place_of(address)[0])
         self._talk = Conversation(address, client, cluster_id, now(), credentials.login(address))
         self._was_full = False
-        """Whether the socket has not taken all that it was given."""
+        """Whether the last send left bytes unsent."""
 
     def greet(self, until: float) -> Any:
-        """The node's `Welcome`, or an `Error`."""
+        """Completes the handshake. Returns the node's `Welcome`, or an `Error`."""
         return self._answer(self._talk.greeting_id, until)
 
     def ask(self, request: Body, until: float) -> Any:
@@ -91,11 +91,11 @@ class Connection:
         return self._talk.ended is not None
 
     def owes_nothing(self) -> bool:
-        """Whether the node has answered all. Whoever gave up waiting, or was interrupted, leaves an answer that would come later."""
+        """Whether the connection is open and has no outstanding request. A caller that timed out or was interrupted leaves one."""
         return self._talk.ended is None and not self._talk.owed()
 
     def is_usable(self) -> bool:
-        """Whether another request can be sent. Takes what has arrived meanwhile, which may be the end."""
+        """Whether another request can be sent. First reads any pending bytes, which may show that the node closed the connection."""
         self._socket.setblocking(False)
         while self._talk.ended is None:
             try:
@@ -135,7 +135,7 @@ class Connection:
         return talk.answers.pop(request_id)
 
     def _move(self, seconds: float) -> None:
-        """Sends or receives some bytes, if that can be done in this time."""
+        """Sends or receives some bytes, waiting at most `seconds`."""
         talk, began = self._talk, now()
         try:
             self._socket.settimeout(max(0.001, seconds))
@@ -145,7 +145,7 @@ class Connection:
             sent = self._socket.send(talk.outgoing)
             del talk.outgoing[:sent]
             if self._was_full:
-                # Only the node can have made this room.
+                # The send buffer was full, so the node must have accepted bytes.
                 talk.moved(now())
             self._was_full = bool(talk.outgoing)
         except OSError as problem:
@@ -199,7 +199,7 @@ class Pool:
             self._put_back(ask.address, connection, is_reusable and not any(signal.was_notified for signal in signals))
 
     def close(self) -> None:
-        """Ends all connections, also those that wait for an answer."""
+        """Closes all connections, including those with a request in flight."""
         self._closed.notify()
         self._close_idle()
 

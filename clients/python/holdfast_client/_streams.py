@@ -1,4 +1,4 @@
-"""Connections for tasks: each carries many requests at once."""
+"""Connections for the asyncio client. Each multiplexes many requests."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def wait_until(future: asyncio.Future[Any], until: float) -> None:
 
 
 class Connection(asyncio.Protocol):
-    """A transport and what is said on it."""
+    """An asyncio transport and its protocol state."""
 
     def __init__(self, talk: Conversation) -> None:
         self.talk = talk
@@ -44,7 +44,7 @@ class Connection(asyncio.Protocol):
         self._is_retired = False
 
     async def ask(self, request: Body, sent: float, until: float) -> Any:
-        """The answer. Whoever is cancelled leaves the connection as it is."""
+        """Sends a request and returns its response. Cancelling the caller leaves the connection usable."""
         if not self._writable.is_set():
             try:
                 await asyncio.wait_for(self._writable.wait(), seconds_until(until))
@@ -59,7 +59,7 @@ class Connection(asyncio.Protocol):
         answer = self._waiting[request_id] = asyncio.get_running_loop().create_future()
         try:
             if self._moving is None:
-                # All that is asked in this turn of the loop leaves at once.
+                # Batch all requests of this event-loop iteration into one write.
                 self._moving = asyncio.get_running_loop().call_soon(self._move)
             await wait_until(answer, until)
             if answer.done():
@@ -78,7 +78,9 @@ class Connection(asyncio.Protocol):
             self.close()
 
     def has_room(self) -> bool:
-        """Whether another request may be sent here. Older nodes count those that wait for locks, so half is left free."""
+        """Whether the connection can take another request. Half of the window stays free, because older nodes count blocked
+        acquires.
+        """
         welcome = self.talk.welcome
         is_open = self.talk.ended is None and not self._is_retired
         return welcome is not None and is_open and self.talk.owed() < welcome.inflight_requests_max // 2
@@ -116,7 +118,7 @@ class Connection(asyncio.Protocol):
         self._writable.set()
 
     def _move(self) -> None:
-        """Sends what there is to send, and hands out what was answered."""
+        """Writes pending bytes, delivers responses, and schedules the next liveness check."""
         self._moving = None
         # uvloop raises on a write to a closing transport.
         if self.talk.outgoing and not self._transport.is_closing():
@@ -145,7 +147,7 @@ class Connection(asyncio.Protocol):
 
 
 class Connections:
-    """Those of a client: one for each node, and another where one is full."""
+    """A client's connections: one per node, and more when a connection's request window is full."""
 
     def __init__(self, client: str, credentials: Credentials) -> None:
         self._client = client
@@ -200,7 +202,7 @@ class Connections:
                 return Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
             if making is None:
                 making = self._making[ask.address] = asyncio.create_task(self._connect(ask.address, cluster_id))
-            # All who want this connection wait for it, so it does not end with one of them.
+            # Callers share this connection attempt, so one caller's timeout must not cancel it.
             await wait_until(making, ask.until)
             if not making.done():
                 return Unreachable(Code.TIMEOUT, Certainty.NOT_DONE, f"{ask.address}: timed out connecting")

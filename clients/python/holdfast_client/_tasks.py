@@ -37,7 +37,7 @@ class Job:
 
 
 class Runner(Running):
-    """Runs the flows of one core, any number at once."""
+    """Runs any number of a client's flows concurrently on an event loop."""
 
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
         super().__init__(core, name, credentials)

@@ -31,7 +31,7 @@ WAIT_SECONDS_MAX = 86_400.0
 
 
 class Runner(Running):
-    """Runs the flows of one core, any number at once."""
+    """Runs any number of a client's flows concurrently on threads."""
 
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
         super().__init__(core, name, credentials)

@@ -1,6 +1,6 @@
-"""The operations and conditions of transactions, and what operations come to.
+"""The operations, conditions and results of transactions.
 
-The place of a type in a union is its number in the protocol.
+A type's position in its union is its tag in the protocol.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Relation(IntEnum):
-    """How what is stored compares to what is given."""
+    """The comparison of a stored value (left) with a given value (right)."""
 
     EQUAL = 0
     NOT_EQUAL = 1
@@ -115,7 +115,7 @@ class Value:
 
 
 class _Number:
-    """A number that every key of a range has; 0 where there is no key."""
+    """Builds conditions on a numeric property of every key in a range. The property is 0 for a missing key."""
 
     _condition: type[Any]
 
@@ -275,7 +275,7 @@ Operation = Union[If, Require, Put, Delete, Add, Read, PutSequential, Advance]
 
 
 def stores(operation: Operation) -> bool:
-    """Whether it may store something, if it is carried out."""
+    """Whether the operation may write a value."""
     if isinstance(operation, If):
         return any(map(stores, (*operation.then, *operation.otherwise)))
     return not isinstance(operation, (Require, Delete, Read))

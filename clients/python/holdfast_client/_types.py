@@ -1,4 +1,4 @@
-"""What callers give and get: keys and ranges, items, events."""
+"""Public data types: keys, ranges, items and events."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ EVERYTHING = Filter()
 
 
 class Scan(NamedTuple):
-    """A read of many keys, as it travels."""
+    """The wire form of a range read."""
 
     consistency: Consistency
     revision: u64
@@ -97,7 +97,7 @@ class Scan(NamedTuple):
 
 
 TIMED = 1 << 63
-"""Set in the life of a key that ends some milliseconds after it was put, and in an item's end that is a time."""
+"""The flag that marks a `life` as a TTL in milliseconds, and an item's `end` as an expiry time."""
 
 
 def lasting(seconds: float) -> int:
@@ -170,7 +170,7 @@ class Event(NamedTuple):
 
 
 class ReaderPlace(NamedTuple):
-    """The stored position of a change feed reader: it has processed all changes up to `revision`."""
+    """The stored position of a change feed consumer: it has processed all changes up to `revision`."""
 
     name: bytes
     revision: u64

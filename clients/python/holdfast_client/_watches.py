@@ -17,7 +17,7 @@ from ._types import EVERYTHING, Consistency, Event, Moment, Order
 from .errors import Code, Compacted, HoldfastError
 
 WAIT_SECONDS = 30.0
-"""A node answers after this time at the latest."""
+"""The longest time for which a node holds a long poll."""
 POLL_SECONDS = 0.1
 """The polling interval while no background thread can be started."""
 
@@ -32,15 +32,15 @@ class LongPoll:
 
 
 class WatchStream(Stream[Event]):
-    """The events of a watch, over whichever node: each request begins where the answer before it has ended."""
+    """The events of a watch. Each request resumes from the previous response's position, so any node can serve it."""
 
     def __init__(self, core: Core, timeout: Optional[float], watch: messages.Watch) -> None:
         super().__init__(core, timeout)
         self._watch = watch
         self._before = watch.after
-        """Where the events that are ready begin."""
+        """The position before the first event in `ready`."""
         self._keys: Optional[RangeStream] = None
-        """What a mirror has to tell before the changes."""
+        """The initial keys that a mirror must deliver before any change."""
         self._batches = 0
         """The number of replies with events so far. A reply is stale if this number changed while its request was outstanding."""
         self._poll: Optional[LongPoll] = None
@@ -48,12 +48,12 @@ class WatchStream(Stream[Event]):
         self._closed = Signal()
 
     def open(self) -> Flow[WatchStream]:
-        """Fixes where the watch begins, so that whatever happens from now on is told."""
+        """Fixes the watch's start position, so that every later change is delivered."""
         yield from self._read(wait=False)
         return self
 
     def mirror(self) -> WatchStream:
-        """Begins with the keys as they are."""
+        """Makes the watch deliver the current keys first."""
         scan = messages.Scan(Consistency.LINEARIZABLE, 0, self._watch.keys, Order.ASCENDING, 0, self._watch.keys_only, EVERYTHING)
         self._keys = RangeStream(self._core, self._timeout, scan)
         return self
@@ -64,10 +64,10 @@ class WatchStream(Stream[Event]):
         self._changed.notify()
 
     def upto(self) -> Optional[Moment]:
-        """Up to where everything was taken; none while a mirror tells the keys."""
+        """The position up to which all events were consumed; `None` while a mirror delivers its initial keys."""
         if not self.ready or self._before is None:
             return None if self.ready or self._keys else self._watch.after
-        # Of the next revision some events may have been taken. Better twice than never.
+        # Some events of the next revision may have been consumed. Redelivering them is better than skipping the rest.
         return max(self._before, Moment(self.ready[0].revision - 1))
 
     def fetch(self) -> Flow[bool]:
@@ -78,7 +78,9 @@ class WatchStream(Stream[Event]):
         return not self._closed.was_notified
 
     def next(self, wait: Optional[float]) -> Flow[list[Event]]:
-        """What comes next, together; nothing if nothing has happened in this time, and where a mirror finds no keys."""
+        """Returns the next batch of events. It is empty after `wait` seconds without a change, or if a mirror starts with no
+        keys.
+        """
         until = float("inf") if wait is None else self._core.now + wait
         while self._keys and not self.ready and not self._closed.was_notified:
             if (yield from self._read_keys(self._keys)):

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 else:
 
     def _awaited(method, kind=None):
-        """The same method: what it returns comes from the runner, and that of this client is awaited."""
+        """Wraps a method of the threaded client as a coroutine function. The asyncio runner makes its result awaitable."""
 
         @functools.wraps(method)
         async def awaited(*arguments, **options):
@@ -55,7 +55,7 @@ else:
         return awaited
 
     def _giving(method, kind):
-        """The same method, which gives what the class of this client names."""
+        """Reuses a method of the threaded client unchanged. `kind` is its asyncio return type, for type checkers."""
         return method
 
 

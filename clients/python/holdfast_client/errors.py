@@ -134,7 +134,7 @@ _TYPES: dict[int, type[HoldfastError]] = {
 
 
 def error_of(answer: Error) -> HoldfastError:
-    """The exception for what a node has answered."""
+    """Converts an error response to an exception."""
     unknown = answer.certainty is Certainty.UNKNOWN
     kind = OutcomeUnknown if unknown else _TYPES.get(answer.code, HoldfastError)
     code = Code(answer.code) if answer.code in set(Code) else answer.code
@@ -143,6 +143,6 @@ def error_of(answer: Error) -> HoldfastError:
 
 
 def check(is_valid: bool, problem: str) -> None:
-    """For what a caller asks: refuses it as a node would."""
+    """Rejects an invalid argument with the error code that a node would use."""
     if not is_valid:
         raise HoldfastError(problem, Code.BAD_REQUEST)

@@ -21,23 +21,23 @@ OF_EVERY_NODE = {m.Hello: WELCOME, m.Status: m.Error(500, m.Certainty.NOT_DONE, 
 
 
 class Node:
-    """Answers with what a function makes of each request; with silence if that is nothing.
+    """Responds to each request with the result of `answer`, or stays silent if that is `None`.
 
-    Two answers are one for the request, and one for an earlier request that has none.
+    If `answer` returns a pair, the second element responds to the oldest unanswered request.
     """
 
     def __init__(self, answer: Callable[[Any], Any]) -> None:
         self.answer = answer
         self.connections = 0
         self.hung_up = threading.Event()
-        """Set when it has closed a connection, which it does after an answer if `hangs_up` is set."""
+        """Set when the node has closed a connection, which it does after responding to a put if `hangs_up` is set."""
         self.hangs_up = False
         self.reads_slowly = False
         self.dead_connections = 0
         """The number of initial connections that drop all requests, as if a firewall had forgotten them."""
         self.dropped: list[Any] = []
         self._listener = socket.socket()
-        # What is sent to it waits at the sender, not here.
+        # A small receive buffer keeps unread data queued at the sender.
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * 1024)
         self._listener.bind(("127.0.0.1", 0))
         self._listener.listen(256)
@@ -63,7 +63,7 @@ class Node:
         with connection, suppress(ConnectionError):
             while data := connection.recv(16 * 1024):
                 if self.reads_slowly:
-                    time.sleep(0.015)  # So slow is the line.
+                    time.sleep(0.015)  # Simulates a slow network.
                 for request_id, request in reader.receive(data):
                     if number <= self.dead_connections:
                         self.dropped.append(request)
@@ -73,7 +73,7 @@ class Node:
                         unanswered.append(request_id)
                         continue
                     for answered, message in zip([request_id, *unanswered], answer if type(answer) is tuple else [answer]):
-                        # In two pieces, the first of which is no whole header.
+                        # Split the frame inside its header, to exercise reassembly.
                         frame = encode_frame(answered, encode_body(message))
                         connection.sendall(frame[:9])
                         connection.sendall(frame[9:])

@@ -1,4 +1,4 @@
-"""Plays the cluster for a core: no sockets, and the time is what the script says."""
+"""Runs flows against scripted responses, without sockets and with a simulated clock."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def advance(flow: Flow[Any], outcome: Any = None) -> Any:
 
 
 class Script:
-    """What each request is answered with, in order, and what was asked."""
+    """Feeds a core scripted responses in order, and records its requests."""
 
     def __init__(self, *endpoints: str) -> None:
         self.core = Core(endpoints or ("a:1", "b:1", "c:1"), 5.0, None, Random(1))
@@ -45,7 +45,7 @@ class Script:
         """Whether spawned flows run, to their end, as soon as the played flow waits."""
 
     def play(self, flow: Flow[T], answers: Iterable[Answer]) -> T:
-        """Runs a flow to its end; it must ask for each answer of a list, and for no more than there are."""
+        """Runs a flow to completion. It must not need more responses than given, and must use all of them if they are a list."""
         left, outcome = iter(answers), None
         while True:
             try:

@@ -1,4 +1,4 @@
-"""What the tests share: a cluster of three real nodes, and the package from the checkout."""
+"""Shared test setup: a cluster of three real nodes, and the package from the checkout."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 ROOT = os.path.dirname(os.path.dirname(PACKAGE))
 GOLDEN = os.path.join(ROOT, "protocol", "tests", "golden")
 PATIENCE = 30.0
-"""How many seconds a cluster may take for anything before a test fails."""
+"""How many seconds any cluster operation may take before a test fails."""
 
-# Tests of tasks run in the debug mode of asyncio, which reports each slow step: a busy machine has many.
+# asyncio tests run in debug mode, which logs every slow step, and a busy machine has many.
 logging.getLogger("asyncio").setLevel(logging.ERROR)
 
 sys.path.insert(0, PACKAGE)
 
 from holdfast_client import _conversation, _locks
 
-# The nodes here end, but none hangs: one that is silent has no processor.
+# These tests kill nodes but never hang them, so a silent node is only starved of CPU.
 _conversation.DEAD_SECONDS = PATIENCE
 _locks.REPLY_GRACE_SECONDS = _locks.OPEN_SECONDS_MIN = PATIENCE
 
@@ -63,7 +63,7 @@ def program_environment() -> dict[str, str]:
 
 
 class Cluster:
-    """Three nodes on a loopback address that belongs to this process, so that clusters never meet."""
+    """Three nodes on a loopback address derived from the process ID, so that concurrent test runs do not collide."""
 
     def __init__(self) -> None:
         self.program = os.environ.get("HOLDFAST") or os.path.join(ROOT, "target", "debug", "holdfast")
@@ -87,7 +87,7 @@ class Cluster:
     def start(self, node: int) -> None:
         peers = ",".join(f"{peer}={self.address}:{19510 + peer}" for peer in (1, 2, 3))
         serve = [self.program, "serve", "--id", str(node), "--peers", peers, "--listen", self.endpoint(node)]
-        # On a busy machine a node may be silent for a while, and a leader that changes leaves writes unknown.
+        # A long election timeout avoids leader changes on a busy machine, which would leave writes with unknown outcomes.
         serve += ["--data", f"{self.data}/{node}", "--election-timeout-ms", "700"]
         with open(f"{self.data}/log{node}", "a") as log:
             self.nodes[node] = subprocess.Popen(serve, stdout=log, stderr=log)
@@ -97,14 +97,14 @@ class Cluster:
         self.nodes[node].wait()
 
     def leader(self) -> int:
-        """Who leads, as soon as all running nodes say the same."""
+        """Waits until all running nodes agree on the leader, and returns it."""
         leaders: set[Any] = set()
         while len(leaders) != 1 or None in leaders:
             leaders = {node.get("leader") for node in self.ask("status") if node["reachable"]}
         return int(leaders.pop())
 
     def ask(self, *arguments: str) -> Any:
-        """What a command of the program answers in JSON."""
+        """Runs a CLI command and returns its parsed JSON output."""
         command = [self.program, *arguments, "--endpoints", ",".join(self.endpoints), "-o", "json"]
         return json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
 
@@ -117,7 +117,7 @@ class Cluster:
 
 @functools.cache
 def cluster() -> Cluster:
-    """The one that all tests share. It ends with them."""
+    """The cluster that all tests share. It is stopped at exit."""
     started = Cluster()
     atexit.register(started.stop)
     return started

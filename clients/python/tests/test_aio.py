@@ -1,4 +1,4 @@
-"""The client for asyncio on a real cluster."""
+"""The asyncio client against a real cluster."""
 
 from __future__ import annotations
 

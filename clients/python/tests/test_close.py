@@ -43,14 +43,14 @@ class Close(unittest.TestCase):
         return m.LockNotAcquired() if isinstance(request, m.LockAcquire) else m.Pong()
 
     def test_close_ends_all_sessions_however_long_they_take_together(self) -> None:
-        # Sessions were closed one at a time within one second in total, and the rest stayed open.
+        # Regression: sessions were closed one at a time within one second in total, and the rest stayed open.
         self.delay = 0.05
         with Client(self.node.endpoint, timeout=PATIENCE) as client:
             sessions = {client.session().id for _ in range(40)}
         self.assertEqual(self.closed, sessions)
 
     def test_close_completes_a_close_that_began_in_the_background(self) -> None:
-        # Such a session counted as closed, and its request was cut off.
+        # Regression: a session that was closing in the background counted as closed, and its request was cut off.
         self.delay = -1
         with Client(self.node.endpoint, timeout=PATIENCE) as client:
             self.assertFalse(client.lock("job").acquire(timeout=0))
@@ -76,7 +76,7 @@ class Waiters(unittest.TestCase):
         wait_for(lambda: self.observer.lock_state(name).waiters == 4, "the waiters to queue")
 
     def test_close_fails_waiting_threads_and_leaves_nothing_behind(self) -> None:
-        # Waiters were granted the lock of the closed holder, or queued again in new sessions.
+        # Regression: waiters were granted the lock of the closed holder, or queued again in new sessions.
         with ThreadPoolExecutor(4) as pool, Client(cluster().endpoints, timeout=PATIENCE) as client:
             client.lock("close/threads", ttl=600).acquire()
             waiters = [pool.submit(client.lock("close/threads", ttl=600).acquire) for _ in range(4)]
@@ -86,7 +86,7 @@ class Waiters(unittest.TestCase):
         self.assertEqual(list(self.observer.locks("close/threads")), [])
 
     def test_close_fails_waiting_tasks_and_leaves_nothing_behind(self) -> None:
-        # Waiters were granted the lock of the closed holder, or queued again in new sessions.
+        # Regression: waiters were granted the lock of the closed holder, or queued again in new sessions.
         async def main() -> list[object]:
             async with aio.Client(cluster().endpoints, timeout=PATIENCE) as client:
                 await client.lock("close/tasks", ttl=600).acquire()
@@ -105,7 +105,7 @@ class Exit(unittest.TestCase):
         self.addCleanup(self.client.close)
 
     def run_program(self, program: str) -> str:
-        """Returns its standard error."""
+        """Runs a Python program and returns its standard error."""
         prelude = "import atexit, threading, holdfast_client as h\nh._exit.EXIT_SECONDS_MAX = h._conversation.DEAD_SECONDS = 30\n"
         command = [sys.executable, "-c", prelude + program]
         return subprocess.run(command, env=program_environment(), capture_output=True, text=True, timeout=3 * PATIENCE, check=False).stderr
@@ -135,7 +135,7 @@ asyncio.run(client.lock("exit/asyncio", ttl=600).acquire())
                 self.assertEqual(self.held("unsafe exit"), [b"unsafe exit"])
 
     def test_exit_handler_can_lock_and_write(self) -> None:
-        # Python 3.12.1 starts no threads in exit handlers, and the keep-alive raised RuntimeError.
+        # Regression: Python 3.12.1 starts no threads in exit handlers, and the keep-alive raised RuntimeError.
         self.client.delete("handler")
         errors = self.run_program("""
 @atexit.register
@@ -146,7 +146,7 @@ def say_goodbye():
         self.assertEqual((errors, self.held("handler"), self.client.count("handler")), ("", [], 1))
 
     def test_calls_work_while_no_thread_can_be_started(self) -> None:
-        # Resolving a host name raised RuntimeError.
+        # Regression: resolving a host name raised RuntimeError.
         def refuse(*_: object) -> None:
             raise RuntimeError("can't create new thread at interpreter shutdown")
 

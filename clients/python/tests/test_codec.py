@@ -15,7 +15,7 @@ from holdfast_client._codec import Reader, codec_of
 
 class FirstUse(unittest.TestCase):
     def test_concurrent_first_use_derives_each_field_once(self) -> None:
-        # Two threads both extended the list of fields, which broke the message type for the rest of the process.
+        # Regression: two threads both extended the list of fields, which broke the message type for the rest of the process.
         class Record(NamedTuple):
             flag: bool
 

@@ -1,4 +1,4 @@
-"""How threads and tasks carry out calls, against nodes that misbehave."""
+"""How the threaded and asyncio clients handle misbehaving nodes."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Connections(unittest.TestCase):
         return node
 
     def setUp(self) -> None:
-        # Nobody has to wait for seconds until a silent node is given up.
+        # Shorten the timeouts, so that detecting a silent node does not take seconds.
         for name, seconds in (("QUIET_SECONDS", 0.05), ("DEAD_SECONDS", 0.5)):
             patch = mock.patch(f"holdfast_client._conversation.{name}", seconds)
             patch.start()
@@ -59,7 +59,7 @@ class Connections(unittest.TestCase):
             pings = itertools.count(1)
 
             def answer(request: Any, pings: Iterator[int] = pings) -> Any:
-                # The put is answered long after a silent node would have been given up.
+                # Respond to the put long after the client would have given up on a silent node.
                 if isinstance(request, m.Ping):
                     return m.Pong() if next(pings) < 5 else (m.Pong(), m.PutDone(9))
                 return None
@@ -75,7 +75,7 @@ class Connections(unittest.TestCase):
                 self.assertEqual(call([node.endpoint], "put", "city", b"x" * (1 << 20)), 9)
 
     def test_node_that_cannot_be_reached_is_named(self) -> None:
-        # Bound, but nobody listens.
+        # The port is bound but not listening.
         with socket.socket() as deaf:
             deaf.bind(("127.0.0.1", 0))
             endpoint = f"127.0.0.1:{deaf.getsockname()[1]}"
@@ -137,7 +137,7 @@ class Connections(unittest.TestCase):
         self.assertEqual(node.connections, 1)
 
     def test_dead_idle_connections_cost_one_attempt(self) -> None:
-        # After a firewall dropped the idle connections, the pool tried each of them in turn.
+        # Regression: after a firewall dropped the idle connections, the pool tried each of them in turn.
         all_connected = threading.Barrier(8)
 
         def answer(request: Any) -> Any:
@@ -154,7 +154,7 @@ class Connections(unittest.TestCase):
         self.assertLessEqual(sum(isinstance(request, m.Get) for request in node.dropped), 1)
 
     def test_asyncio_connection_that_timed_out_in_silence_is_not_reused(self) -> None:
-        # Calls with a short timeout, such as keep-alives, kept using a dead connection until its ping timed out.
+        # Regression: calls with a short timeout, such as keep-alives, kept using a dead connection until its ping timed out.
         node = self.node(lambda request: GOT if isinstance(request, m.Get) else m.Pong())
 
         async def read() -> None:
@@ -171,7 +171,7 @@ class Connections(unittest.TestCase):
 
 class Interrupts(unittest.TestCase):
     def setUp(self) -> None:
-        # What a script has started in the background ignores ctrl-C.
+        # A process that a shell script starts in the background ignores SIGINT.
         before = signal.signal(signal.SIGINT, signal.default_int_handler)
         self.addCleanup(signal.signal, signal.SIGINT, before)
 

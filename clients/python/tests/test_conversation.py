@@ -1,4 +1,4 @@
-"""One connection against scripts of bytes."""
+"""The protocol state of one connection, driven with scripted bytes."""
 
 from __future__ import annotations
 
@@ -83,10 +83,10 @@ class Conversations(unittest.TestCase):
         self.talk.check(QUIET_SECONDS)
         (ping,) = FrameReader(0).receive(bytes(self.talk.outgoing))
         self.assertEqual(type(ping.message), m.Ping)
-        # An answer to that is all that a long wait needs.
+        # A pong is enough to keep a long wait alive.
         self.talk.receive(frame(ping.request_id, m.Pong()), QUIET_SECONDS)
         self.assertFalse(self.talk.answers)
-        # Then it is left alone for twice as long.
+        # The next ping comes after twice the interval.
         self.talk.check(3 * QUIET_SECONDS)
         self.talk.check(3 * QUIET_SECONDS + DEAD_SECONDS / 2)
         self.assertIsNone(self.talk.ended)
@@ -104,7 +104,7 @@ class Conversations(unittest.TestCase):
         self.talk.outgoing.clear()
         self.talk.check(3600.0 + QUIET_SECONDS / 2)
         self.assertFalse(self.talk.outgoing)
-        # Even if this process was busy meanwhile, the node has its time from the ping on.
+        # Even if the client checks late, the node gets its full timeout from the time of the ping.
         self.talk.check(3600.0 + 2 * DEAD_SECONDS)
         self.talk.check(3600.0 + 2 * DEAD_SECONDS)
         self.assertTrue(self.talk.outgoing)
@@ -153,7 +153,7 @@ class Conversations(unittest.TestCase):
             for place in range(len(golden)):
                 damaged = golden[:place] + bytes([golden[place] ^ 0x55]) + golden[place + 1 :]
                 try:
-                    # A length that has grown waits for bytes that never come, within the limit.
+                    # A corrupted length that is still within the limit makes the reader wait for more bytes.
                     self.assertEqual(list(FrameReader(4096).receive(damaged)), [], f"{name}, byte {place}")
                 except ValueError:
                     pass

@@ -1,4 +1,4 @@
-"""What is asked again, whom, and what the caller is told."""
+"""Routing and retries: which requests are resent, to which node, and which error the caller gets."""
 
 from __future__ import annotations
 
@@ -41,18 +41,18 @@ class Repeating(unittest.TestCase):
         self.assertEqual(self.script.relayed, [False, False, False, True, True])
 
     def test_follower_behind_the_leaders_advertised_address_relays(self) -> None:
-        # Behind a load balancer the client asked the same follower again without the relay flag until the timeout.
+        # Regression: behind a load balancer the client asked the same follower again without the relay flag until the timeout.
         self.assertEqual(self.put(refusal(Code.NOT_LEADER, leader="a:1"), m.PutDone(9)), 9)
         self.assertEqual([address for address, _ in self.script.asked], ["a:1", "a:1"])
         self.assertEqual(self.script.relayed, [False, True])
 
     def test_followers_that_redirect_to_each_other_relay(self) -> None:
-        # Addresses that lead to the wrong nodes sent the client in a circle.
+        # Regression: addresses that lead to the wrong nodes sent the client in a circle.
         self.put(refusal(Code.NOT_LEADER, leader="b:1"), refusal(Code.NOT_LEADER, leader="a:1"), m.PutDone(9))
         self.assertEqual(self.script.relayed, [False, False, True])
 
     def test_follower_relays_if_the_leaders_address_rejects_the_client(self) -> None:
-        # Only a refused connection led to relaying, not a certificate that lacks the advertised address.
+        # Regression: only a refused connection led to relaying, not a certificate that lacks the advertised address.
         for code in (Code.UNAUTHENTICATED, Code.WRONG_CLUSTER, Code.UNSUPPORTED_VERSION):
             with self.subTest(code.name):
                 self.setUp()
@@ -61,7 +61,7 @@ class Repeating(unittest.TestCase):
                 self.assertEqual(self.script.relayed, [False, False, False, True])
 
     def test_rejected_login_is_reported_although_a_node_is_down(self) -> None:
-        # A revoked token ended in a timeout unless every node had rejected it.
+        # Regression: a revoked token ended in a timeout unless every node had rejected it.
         def time_out() -> m.Error:
             self.script.core.now += 5
             return Unreachable(Code.TIMEOUT, m.Certainty.NOT_DONE, "no connection in time")
@@ -71,7 +71,7 @@ class Repeating(unittest.TestCase):
         self.assertEqual(caught.exception.code, Code.UNAUTHENTICATED)
 
     def test_next_call_avoids_a_leader_that_did_not_accept_a_connection_in_time(self) -> None:
-        # Calls with a short timeout each spent all of it on connecting to the leader.
+        # Regression: calls with a short timeout each spent all of it on connecting to the leader.
         def time_out() -> m.Error:
             self.script.core.now += 5
             return Unreachable(Code.TIMEOUT, m.Certainty.NOT_DONE, "no connection in time")
@@ -96,7 +96,8 @@ class Repeating(unittest.TestCase):
         self.assertEqual(caught.exception.certainty, m.Certainty.UNKNOWN)
 
     def test_addresses_of_the_other_nodes_are_requested_again_after_a_failure(self) -> None:
-        # After one lost status reply, a client with a single endpoint never learned the others and could not fail over.
+        # Regression: after one lost status reply, a client with a single endpoint never learned the others and could not fail
+        # over.
         self.script.statuses = iter([BROKEN, BROKEN])
         self.put(m.PutDone(9))
         self.put(m.PutDone(10))

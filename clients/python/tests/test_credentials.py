@@ -63,13 +63,13 @@ class Authorities(InDirectory):
         client.do_handshake()
 
     def test_intermediate_ca_is_trusted_without_its_root(self) -> None:
-        # Before Python 3.13 this failed with "unable to get issuer certificate".
+        # Regression: before Python 3.13 this failed with "unable to get issuer certificate".
         self.issue("intermediate", "ca", "root")
         self.issue("node", "node", "intermediate")
         self.handshake("intermediate")
 
     def test_root_without_key_usage_is_trusted(self) -> None:
-        # Since Python 3.13 this failed with "CA cert does not include key usage extension".
+        # Regression: since Python 3.13 this failed with "CA cert does not include key usage extension".
         self.issue("node", "node", "root")
         self.handshake("root")
 
@@ -86,12 +86,12 @@ class SecretFiles(InDirectory):
             return Credentials(None, None, None, None, None, None).login("127.0.0.1:1")
 
     def test_token_is_trimmed_but_a_password_is_not(self) -> None:
-        # A trailing space made a valid token unknown.
+        # Regression: a trailing space made a valid token unknown.
         self.assertEqual(self.login(b" token \t\r\n"), self.login(b"token"))
         self.assertTrue(self.login(b" password \n", "app").endswith(b" password "))
 
     def test_pipe_is_read_once(self) -> None:
-        # Each connection reopened the pipe, and blocked beyond the timeout because no writer was left.
+        # Regression: each connection reopened the pipe, and blocked beyond the timeout because no writer was left.
         os.mkfifo(path := self.path("pipe"))
         threading.Thread(target=self.write, args=("pipe", b"token\n"), daemon=True).start()
         with mock.patch.dict(os.environ, HOLDFAST_USER="", HOLDFAST_TOKEN_FILE=path):
@@ -100,7 +100,7 @@ class SecretFiles(InDirectory):
                 self.assertTrue(credentials.login("127.0.0.1:1").endswith(b"token"))
 
     def test_utf_16_is_decoded_with_and_without_a_byte_order_mark(self) -> None:
-        # A file from Windows PowerShell raised UnicodeDecodeError, or its zero bytes became part of the secret.
+        # Regression: a file from Windows PowerShell raised UnicodeDecodeError, or its zero bytes became part of the secret.
         for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
             for mark in ("", "\ufeff"):
                 with self.subTest(encoding=encoding, mark=mark):

@@ -1,4 +1,4 @@
-"""Drafts after errors, and conditional writes with a TTL."""
+"""Optimistic transactions after errors, and conditional writes with a TTL."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ HUNDRED = m.Got(9, Item(2, 9, 3, 0, b"100"))
 
 
 class Errors(unittest.TestCase):
-    """The draft has read 100 from `sum` and written 90."""
+    """The transaction has read 100 from `sum` and written 90."""
 
     def setUp(self) -> None:
         self.script = Script()
@@ -32,7 +32,7 @@ class Errors(unittest.TestCase):
         self.assertRaises(Unavailable, self.script.play, flow, itertools.repeat(REFUSED))
 
     def test_loop_that_restarts_after_a_failed_commit_reads_the_stored_value(self) -> None:
-        # The draft kept its writes, so the documented retry subtracted twice.
+        # Regression: the transaction kept its writes, so the documented retry subtracted twice.
         self.fail_unavailable(self.draft.commit())
         self.assertEqual(self.script.play(self.draft.get("sum"), [HUNDRED]), b"100")
 
@@ -43,7 +43,8 @@ class Errors(unittest.TestCase):
         self.assertEqual(self.script.messages()[-1], first)
 
     def test_conflict_of_a_repeated_commit_is_unknown_if_the_first_may_be_stored(self) -> None:
-        # The repetition conflicted with its own first attempt and returned False, so the loop applied the change twice.
+        # Regression: the repetition conflicted with its own first attempt and returned False, so the loop applied the change
+        # twice.
         self.assertRaises(OutcomeUnknown, self.script.play, self.draft.commit(), [BROKEN])
         self.assertRaises(OutcomeUnknown, self.script.play, self.draft.commit(), [CONFLICT])
         self.draft.write("sum", "80")
@@ -54,20 +55,20 @@ class Errors(unittest.TestCase):
         self.assertFalse(self.script.play(self.draft.commit(), [CONFLICT]))
 
     def test_failed_read_discards_the_round(self) -> None:
-        # A loop that restarted after a failed read built on the writes of its aborted round.
+        # Regression: a loop that restarted after a failed read built on the writes of its aborted round.
         self.fail_unavailable(self.draft.get("other"))
         self.assertEqual(self.script.play(self.draft.get("sum"), [HUNDRED]), b"100")
         self.draft.write("other", "10")
         self.assertFalse(self.script.play(self.draft.commit(), []))
 
     def test_read_after_compacted_uses_the_newest_revision(self) -> None:
-        # The draft kept its compacted revision, so every retry failed.
+        # Regression: the transaction kept its compacted revision, so every retry failed.
         self.assertRaises(Compacted, self.script.play, self.draft.get("other"), [m.Error(Code.COMPACTED, m.Certainty.NOT_DONE, "gone")])
         self.script.play(self.draft.get("other"), [HUNDRED])
         self.assertEqual(self.script.messages()[-1].revision, 0)
 
     def test_commit_that_was_stored_succeeds_although_its_results_were_compacted(self) -> None:
-        # The commit raised Compacted, and callers applied the change again.
+        # Regression: the commit raised Compacted, and callers applied the change again.
         self.assertTrue(self.script.play(self.draft.commit(), [m.Error(Code.COMPACTED, m.Certainty.DONE, "gone")]))
         self.assertEqual([type(operation) for operation in self.script.messages()[-1].operations], [Require, Put])
 

@@ -74,7 +74,7 @@ class Scripted(unittest.TestCase):
             self.script.play(self.leads.release(1.0), iter(lambda: BROKEN, None))
         deleting, resigning = self.script.core.spawned
         self.script.play(deleting, [DONE])
-        # The lock is given back even if the key stays.
+        # The lock is released even if deleting the key fails.
         self.script.play(resigning, [FULL, m.LockReleased()])
 
     def test_what_has_no_answer_in_time_comes_before_what_is_proclaimed_later(self) -> None:

@@ -31,7 +31,7 @@ class EventLoops(unittest.TestCase):
         run(lock.release())
 
     def test_client_works_in_one_loop_after_another(self) -> None:
-        # The second loop reused a transport of the first: the write was stored, but raised OutcomeUnknown.
+        # Regression: the second loop reused a transport of the first: the write was stored, but raised OutcomeUnknown.
         self.check_successive_loops(asyncio.run)
 
     def test_client_works_in_one_uvloop_after_another(self) -> None:
@@ -60,7 +60,7 @@ class EventLoops(unittest.TestCase):
         asyncio.run(asyncio.wait_for(wait_for_keep_alive(), PATIENCE))
 
     def test_second_running_loop_is_refused_before_anything_is_sent(self) -> None:
-        # The call used the other thread's transport and timed out.
+        # Regression: the call used the other thread's transport and timed out.
         async def main() -> None:
             await self.client.delete("loops/refused")
             with self.assertRaisesRegex(RuntimeError, "another thread"):
@@ -70,7 +70,7 @@ class EventLoops(unittest.TestCase):
         asyncio.run(main())
 
     def test_writes_locks_and_watches_work_under_uvloop(self) -> None:
-        # uvloop rejected the argument `happy_eyeballs_delay` with a TypeError.
+        # Regression: uvloop rejected the argument `happy_eyeballs_delay` with a TypeError.
         async def main() -> None:
             async with self.client as client, client.lock("loops/uvloop", ttl=PATIENCE) as lock:
                 watcher = await client.watch("loops/key")
@@ -84,7 +84,7 @@ class EventLoops(unittest.TestCase):
 
 class IdleSessions(unittest.TestCase):
     def test_idle_sessions_add_no_work_to_a_call(self) -> None:
-        # After each step the runner evaluated the condition of every waiting flow.
+        # Regression: after each step the runner evaluated the condition of every waiting flow.
         replies = {m.Get: GOT, m.SessionOpen: m.SessionOpened(5, 1, 86_400_000), m.SessionClose: m.SessionClosed(True), m.Ping: m.Pong()}
         node = Node(lambda request: replies[type(request)])
         self.addCleanup(node.close)

@@ -1,4 +1,4 @@
-"""What the clients promise holds while the leader is killed."""
+"""The clients' guarantees hold while the leader is killed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from holdfast_client import Client, KeyRange, OutcomeUnknown, State, aio
 
 WRITERS = 4
 WRITES = 20
-"""Of each writer. The leader is killed after a third of all."""
+"""Writes per writer. The leader is killed after a third of all writes."""
 
 
 class Failover(unittest.TestCase):
@@ -34,7 +34,7 @@ class Failover(unittest.TestCase):
         self.addCleanup(cluster().start, leader)
 
     def write_while(self, leader_ends: Callable[[], None], write: Callable[[str], None]) -> None:
-        """Every thread writes its own names; the leader ends in the middle of it."""
+        """Runs writer threads with distinct keys, and stops the leader while they are writing."""
         third = threading.Semaphore(0)
 
         def run(writer: int) -> None:

@@ -49,7 +49,7 @@ class Fork(unittest.TestCase):
         self.addCleanup(self.client.close)
 
     def test_inherited_session_refuses_every_use(self) -> None:
-        # Children sent the same sequence numbers: they shared one exclusive lock and lost acknowledged writes.
+        # Regression: children sent the same sequence numbers: they shared one exclusive lock and lost acknowledged writes.
         session = self.client.session(ttl=PATIENCE)
         draft = session.draft()
         draft.put("fork/draft", "1")
@@ -66,7 +66,7 @@ class Fork(unittest.TestCase):
         session.put("fork/parent", "still works")
 
     def test_child_does_not_hold_the_lock_of_its_parent(self) -> None:
-        # A child could use the parent's token and release the parent's lock.
+        # Regression: a child could use the parent's token and release the parent's lock.
         with self.client.lock("fork/held", ttl=PATIENCE) as lock:
             for use in (lambda: lock.token, lock.release):
                 self.assertRaisesRegex(SessionLost, "fork", Child(use).result)
@@ -74,7 +74,7 @@ class Fork(unittest.TestCase):
             self.assertEqual(self.client.lock_state("fork/held").holder, (lock.session.id, lock.token))
 
     def test_close_in_a_child_leaves_the_parents_sessions_and_connections_alone(self) -> None:
-        # The child's close ended the parent's session and shut down the parent's sockets.
+        # Regression: the child's close ended the parent's session and shut down the parent's sockets.
         with ThreadPoolExecutor(1) as pool, self.client.lock("fork/close", ttl=PATIENCE) as lock:
             waiter = pool.submit(self.client.lock("fork/close", ttl=PATIENCE).acquire)
             wait_for(lambda: self.client.lock_state("fork/close").waiters, "the waiter to queue")
@@ -86,7 +86,7 @@ class Fork(unittest.TestCase):
         self.assertTrue(waiter.result())
 
     def test_child_works_although_a_thread_was_inside_the_client_at_the_fork(self) -> None:
-        # The child inherited the client's mutex in its locked state, and hung.
+        # Regression: the child inherited the client's mutex in its locked state, and hung.
         inside, forked = threading.Event(), threading.Event()
 
         class SlowText(str):
@@ -110,7 +110,7 @@ class Fork(unittest.TestCase):
         self.assertEqual((child.result(), next(watcher).revision), (revision, revision))
 
     def test_watcher_dropped_in_a_child_leaves_the_parents_long_poll_alone(self) -> None:
-        # The watcher's finalizer shut down the socket that the child shares with its parent.
+        # Regression: the watcher's finalizer shut down the socket that the child shares with its parent.
         polls: list[m.Watch] = []
 
         def answer(request: object) -> object:
@@ -130,7 +130,7 @@ class Fork(unittest.TestCase):
             connection._socket.send(b"")  # Raises BrokenPipeError after a shutdown.
 
     def test_asyncio_client_works_in_a_child_and_leaves_the_parent_alone(self) -> None:
-        # The child used the parent's transport.
+        # Regression: the child used the parent's transport.
         client, loop = aio.Client(cluster().endpoints, timeout=PATIENCE), asyncio.new_event_loop()
         self.addCleanup(loop.close)
         self.addCleanup(lambda: loop.run_until_complete(client.close()))
@@ -147,7 +147,7 @@ class Fork(unittest.TestCase):
 
 class Gunicorn(unittest.TestCase):
     def test_preloaded_workers_lose_no_write_and_share_no_lock(self) -> None:
-        # With a session at module level, 12 acknowledged additions left the counter at 3.
+        # Regression: with a session at module level, 12 acknowledged additions left the counter at 3.
         extra("gunicorn")
         with tempfile.TemporaryDirectory() as directory, socket.create_server(("127.0.0.1", 0)) as listener:
             with open(os.path.join(directory, "application.py"), "w") as file:

@@ -1,4 +1,4 @@
-"""The bytes that every client and node agree on."""
+"""Golden bytes of the protocol, shared by all clients and the server."""
 
 from __future__ import annotations
 

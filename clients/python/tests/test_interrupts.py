@@ -42,7 +42,7 @@ class Interrupts(unittest.TestCase):
             pool.submit(wait_for, lambda: not list(locks(KeyRange.prefix("interrupted/"))), "the release of all locks").result()
 
     def test_interrupt_leaks_no_lock_with_a_private_session(self) -> None:
-        # An interrupt between two steps left the lock held and its session alive.
+        # Regression: an interrupt between two steps left the lock held and its session alive.
         self.check(lambda name: self.client.lock(name, ttl=600))
 
     def test_interrupt_leaks_no_lock_of_a_shared_session(self) -> None:
@@ -53,7 +53,7 @@ class Interrupts(unittest.TestCase):
         self.check(lambda name: session.campaign(name, "a"))
 
     def test_timeout_error_from_a_signal_handler_reaches_the_caller(self) -> None:
-        # TimeoutError is an OSError, so the client took it for a network error and went on waiting.
+        # Regression: TimeoutError is an OSError, so the client took it for a network error and went on waiting.
         def time_out(*_: object) -> None:
             raise TimeoutError("time limit exceeded")
 

@@ -1,4 +1,4 @@
-"""Keys of a real cluster."""
+"""Key-value operations on a real cluster."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from holdfast_client import Client, Code, Compacted, Filter, HoldfastError, KeyR
 
 class Keys(unittest.TestCase):
     def setUp(self) -> None:
-        # One node is enough: the others are learned.
+        # One endpoint is enough: the client discovers the other nodes.
         self.client = Client(cluster().endpoint(2), timeout=PATIENCE)
         self.addCleanup(self.client.close)
         self.client.delete(KeyRange.all())

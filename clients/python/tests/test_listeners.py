@@ -29,7 +29,7 @@ class Listeners(unittest.TestCase):
         self.addCleanup(self.node.close)
 
     def test_listener_that_exits_or_blocks_does_not_silence_the_others(self) -> None:
-        # `sys.exit` in a listener ended the keep-alive thread, and later listeners were never called.
+        # Regression: `sys.exit` in a listener ended the keep-alive thread, and later listeners were never called.
         states: queue.SimpleQueue[State] = queue.SimpleQueue()
         unblocked = threading.Event()
         self.addCleanup(unblocked.set)
@@ -44,7 +44,7 @@ class Listeners(unittest.TestCase):
         self.assertIn("SystemExit", logs.output[0])
 
     def test_coroutine_listener_of_the_threaded_client_runs(self) -> None:
-        # The coroutine was created and dropped.
+        # Regression: the coroutine was created and dropped.
         states: queue.SimpleQueue[State] = queue.SimpleQueue()
 
         async def listen(state: State) -> None:
@@ -57,7 +57,7 @@ class Listeners(unittest.TestCase):
             self.assertIs(states.get(timeout=PATIENCE), State.LOST)
 
     def test_coroutine_listener_runs_and_may_close_the_client(self) -> None:
-        # The coroutine was created and dropped.
+        # Regression: the coroutine was created and dropped.
         async def main() -> None:
             client, heard = aio.Client(self.node.endpoint, timeout=PATIENCE), asyncio.get_running_loop().create_future()
 

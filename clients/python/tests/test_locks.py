@@ -167,7 +167,7 @@ class SharedObjects(unittest.TestCase):
         self.addCleanup(self.client.close)
 
     def test_two_threads_take_turns_with_one_lock_object(self) -> None:
-        # The second thread overwrote the session of the first, and the lock stayed held.
+        # Regression: the second thread overwrote the session of the first, and the lock stayed held.
         lock = self.client.lock("turns", timeout=PATIENCE, ttl=PATIENCE)
 
         def work() -> int:
@@ -207,14 +207,14 @@ class Timeouts(unittest.TestCase):
         self.assertLess(time.monotonic() - began, PATIENCE / 2)
 
     def test_timeout_covers_opening_the_session(self) -> None:
-        # The private session was opened with the timeout of the client.
+        # Regression: the private session was opened with the timeout of the client.
         with socket.socket() as deaf:
             deaf.bind(("127.0.0.1", 0))
             with Client(f"127.0.0.1:{deaf.getsockname()[1]}", timeout=PATIENCE) as client:
                 self.assert_ends_early(client.lock("a"))
 
     def test_timeout_covers_a_node_that_does_not_reply(self) -> None:
-        # The client waited for the reply for its own timeout, in addition to that of the acquire.
+        # Regression: the client waited for the reply for its own timeout, in addition to that of the acquire.
         replies = {m.SessionOpen: m.SessionOpened(5, 1, 600_000), m.SessionClose: m.SessionClosed(True), m.Ping: m.Pong()}
         node = Node(lambda request: replies.get(type(request)))
         self.addCleanup(node.close)
@@ -222,7 +222,7 @@ class Timeouts(unittest.TestCase):
             self.assert_ends_early(client.session(ttl=600).lock("a"))
 
     def test_silent_node_leaves_time_to_open_the_session_at_another(self) -> None:
-        # The first attempt used the whole timeout of the acquire.
+        # Regression: the first attempt used the whole timeout of the acquire.
         script = Script()
         opening = SessionState.open(script.core, 9.0, "test", 1.0)
         first = advance(opening)
@@ -232,7 +232,7 @@ class Timeouts(unittest.TestCase):
         self.assertNotEqual(advance(opening).address, first.address)
 
     def test_infinite_and_huge_timeouts_are_accepted(self) -> None:
-        # An infinite timeout raised OverflowError.
+        # Regression: an infinite timeout raised OverflowError.
         with Client(cluster().endpoints, timeout=PATIENCE) as client:
             for timeout in (float("inf"), 1e30):
                 self.assertTrue(client.lock(f"patient/{timeout}").acquire(timeout=timeout))
@@ -244,7 +244,7 @@ class Timeouts(unittest.TestCase):
 
 class TaskLocks(unittest.IsolatedAsyncioTestCase):
     async def test_tasks_take_turns_with_one_lock_object(self) -> None:
-        # Concurrent tasks overwrote each other's session, and the lock stayed held.
+        # Regression: concurrent tasks overwrote each other's session, and the lock stayed held.
         async with aio.Client(cluster().endpoints, timeout=PATIENCE) as client:
             lock = client.lock("task turns", timeout=PATIENCE, ttl=PATIENCE)
 

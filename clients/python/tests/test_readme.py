@@ -1,4 +1,4 @@
-"""Every example of the README runs, and prints what stands behind its `print`."""
+"""Every example in the README runs and prints what the comment after its `print` shows."""
 
 from __future__ import annotations
 

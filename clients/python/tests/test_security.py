@@ -1,4 +1,4 @@
-"""TLS and logins, against a node of their own."""
+"""TLS and authentication, against a dedicated node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from holdfast_client._credentials import Credentials
 
 
 class Secured:
-    """A node with certificates, on this port and the next."""
+    """A node with TLS that listens for clients on `port` and for peers on the next port."""
 
     def __init__(self, port: int = 19521) -> None:
         self.program = cluster().program
@@ -39,19 +39,19 @@ class Secured:
         subprocess.run([self.program, *arguments], check=True, stdout=subprocess.PIPE)
 
     def secret(self, name: str, text: str) -> str:
-        """A file with this line."""
+        """Writes `text` to a file and returns its path."""
         with open(self.file(name), "w") as file:
             file.write(f"{text}\n")
         return self.file(name)
 
     def command(self, *arguments: str) -> str:
-        """What a command of the administrator prints."""
+        """Runs a CLI command as the administrator and returns its output."""
         shown = ["--cacert", self.file("ca.crt"), "--cert", self.file("admin.crt"), "--key", self.file("admin.key")]
         command = [self.program, *arguments, "--endpoints", self.endpoint, "--timeout", f"{PATIENCE:.0f}s", *shown]
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
     def admin(self) -> dict[str, Any]:
-        """What an administrator's client is made with."""
+        """The `Client` arguments for connecting as the administrator."""
         return {"cacert": self.file("ca.crt"), "cert": self.file("admin.crt"), "key": self.file("admin.key"), "timeout": PATIENCE}
 
 
@@ -118,7 +118,7 @@ class Security(unittest.TestCase):
 
 
 class Logins(unittest.TestCase):
-    """The user `app` may read and write under `app/`, and shows no certificate."""
+    """The user `app` may read and write under `app/`, and has no client certificate."""
 
     secured: Secured
     token: str
@@ -135,7 +135,7 @@ class Logins(unittest.TestCase):
         cls.token = secured.command("user", "token", "app")
 
     def assert_is_app(self, **login: Any) -> None:
-        """Both clients may do what that user may, and no more."""
+        """Asserts that both clients have exactly the permissions of the user `app`."""
         given: dict[str, Any] = {"cacert": self.secured.file("ca.crt"), "timeout": PATIENCE, **login}
         with Client(self.secured.endpoint, **given) as client:
             client.put("app/last", self.id())

@@ -1,4 +1,4 @@
-"""Sessions and locks: the core against scripts, both clients on a real cluster."""
+"""Sessions and locks: the core against scripted responses, and both clients on a real cluster."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ JOB = Claim((b"job",))
 
 
 class Scripted(unittest.TestCase):
-    """A session 5 with a time to live of 9 seconds, opened at 1000."""
+    """Session 5 has a TTL of 9 s and was opened at time 1000."""
 
     def setUp(self) -> None:
         self.script = Script()
@@ -82,7 +82,7 @@ class Scripted(unittest.TestCase):
         with self.assertRaises(Unavailable) as caught:
             self.script.play(self.session.put("a", "2", 1.0), [])
         self.assertEqual(caught.exception.code, Code.TOO_MANY_REQUESTS)
-        # Others may wait for what this session gives back.
+        # Deletes and releases use the reserved part of the window, because other clients may be waiting for them.
         self.script.play(self.session.transaction([Delete("chief")], None), [m.TransactionDone(9, ())])
         self.script.play(self.session.release(b"other", 41, None), [m.LockReleased()])
 
@@ -120,7 +120,7 @@ class Scripted(unittest.TestCase):
 
             return answer
 
-        # Sent after 3 seconds and answered after 5: alive until 12, and from 9 on in jeopardy.
+        # The keep-alive is sent at 3 s and acknowledged at 5 s, so the session is in jeopardy from 9 s and lost at 12 s.
         self.script.play(self.keep_alive, itertools.chain([late(2)], itertools.repeat(REFUSED)))
         self.assertEqual([state for _, state in states], [State.JEOPARDY, State.LOST])
         self.assertAlmostEqual(states[0][0], 9.0)

@@ -1,4 +1,4 @@
-"""Transactions and drafts on a real cluster."""
+"""Transactions and optimistic transactions on a real cluster."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class Transactions(unittest.TestCase):
         self.assertTrue(read.more)
         self.assertEqual([(key, item.value, item.mod_revision) for key, item in read.items], [(b"job/2", b"b", done.revision)])
         self.assertEqual(deleted, DeletedCount(2))
-        # An if looks at the state before the transaction.
+        # The conditions of an `If` see the state before the transaction.
         self.assertEqual(decided, Decided(True, (Added(1),)))
 
     def test_conditions_compare_as_they_read(self) -> None:

@@ -1,4 +1,4 @@
-"""Watches: the core against scripts, both clients on a real cluster."""
+"""Watches: the core against scripted responses, and both clients on a real cluster."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ class Scripted(unittest.TestCase):
         self.assertFalse(self.script.messages()[-1].wait)
 
     def test_progress_that_arrives_after_a_timeout_is_kept(self) -> None:
-        # A timeout dropped the request, and with it the node's progress report.
+        # Regression: a timeout dropped the request, and with it the node's progress report.
         self.answer(self.start_long_poll(), m.Events(Moment(20), False, ()))
         self.assertEqual(self.stream.upto(), Moment(20))
 
@@ -93,7 +93,8 @@ class Scripted(unittest.TestCase):
         self.assertFalse(self.stream.ready)
 
     def test_retry_of_a_long_poll_does_not_wait_again(self) -> None:
-        # After a failover the second node waited its full 30 s, beyond the deadline, and the watch raised Unavailable.
+        # Regression: after a failover the second node waited its full 30 s, beyond the deadline, and the watch raised
+        # Unavailable.
         self.script.play(self.stream.fetch(), [BROKEN, m.Events(Moment(5), False, ()), m.Events(Moment(6), False, (event(6),))])
         self.assertEqual([watch.wait for watch in self.script.messages()[-3:]], [True, False, True])
 
@@ -197,7 +198,7 @@ class LongPolls(unittest.TestCase):
         return m.Events(Moment(4), False, ()) if isinstance(request, m.Watch) else m.Pong()
 
     def test_timeouts_share_one_long_poll_and_open_no_new_connections(self) -> None:
-        # Each `next` that timed out dropped its request and its connection.
+        # Regression: each `next` that timed out dropped its request and its connection.
         with Client(self.node.endpoint, timeout=PATIENCE) as client:
             watcher = client.watch("quiet")
             while not self.polls:
@@ -208,7 +209,7 @@ class LongPolls(unittest.TestCase):
             self.assertLessEqual(self.node.connections, 3)
 
     def test_cancelled_iteration_keeps_the_progress_of_its_request(self) -> None:
-        # The reply to a cancelled request was discarded, so a quiet watch fell behind until it was compacted.
+        # Regression: the reply to a cancelled request was discarded, so a quiet watch fell behind until it was compacted.
         async def cancel() -> None:
             async with aio.Client(self.node.endpoint, timeout=PATIENCE) as client:
                 watcher = await client.watch("quiet")

@@ -65,7 +65,7 @@ async function ask(path) {
   return body
 }
 
-// Bytes that are no text come as hex digits under another name.
+// The server sends bytes that are not valid UTF-8 as hex, in a field with the suffix `_hex`.
 const shown = (object, name) =>
   object[name] ?? (object[`${name}_hex`] === undefined ? '' : `0x${object[`${name}_hex`]}`)
 
@@ -76,7 +76,7 @@ const escaped = (object, name) =>
 
 const named = (text) => element('span', { text, className: 'name' })
 
-// Swedes write the year first.
+// The Swedish locale formats dates as YYYY-MM-DD.
 const when = (ms) => new Date(ms).toLocaleString('sv')
 
 function span(seconds) {
@@ -199,7 +199,7 @@ function show_plots(history) {
   plot('#latency', LINES, (point) => point.p99_us, latency, 1000)
 }
 
-// Each part is drawn when its data arrives: members and metrics wait for a leader that hangs.
+// Draw each part when its data arrives, because the members and metrics requests block while the leader hangs.
 async function overview() {
   if (!status) return
   await Promise.all([
@@ -230,10 +230,10 @@ function show_figures(metrics) {
   )
 }
 
-// Lists that go on where the last page has ended.
+// A paginated list. Each page continues after the last row of the previous one.
 
 class List {
-  // `place` says of a row how to ask for what comes behind it.
+  // `place` returns the pagination cursor for the rows after a given row.
   constructor(section, path, name, place, render) {
     Object.assign(this, { section, path, name, place, render, query: '', rows: [] })
     $('button.more', $(section))?.addEventListener('click', () => show(() => this.go_on()))
@@ -311,12 +311,12 @@ const watches = new List('#watches', '/console/watches', 'watches', undefined, (
   table('#watch-rows', ['Range start', 'Range end (exclusive)', 'Watchers'], rows.map(row), 'No watches on this node.')
 })
 
-// Which part is shown, and what keeps it from being shown.
+// Navigation and error display.
 
 const PARTS = {
   overview: { show: overview, is_live: () => true },
   keys: { show: () => keys.begin(), is_live: () => false },
-  // Who has gone on reads further down.
+  // Stop refreshing once the user has loaded more pages, because a refresh would discard them.
   locks: { show: () => locks.begin(), is_live: () => locks.rows.length <= 100 },
   sessions: { show: () => sessions.begin(), is_live: () => false },
   watches: { show: () => watches.begin(), is_live: () => true },
@@ -327,7 +327,7 @@ let silence = ''
 let problem
 
 function complain() {
-  // Most have a right to some of them alone.
+  // Most users may read only some prefixes, so suggest entering one.
   const is_named = problem instanceof Refused && $('form', $(`#${current()}`))
   const text = silence || (is_named ? `${problem.message}. Enter a prefix that you have permission to read.` : problem?.message)
   $('#problem').hidden = !text
@@ -342,7 +342,7 @@ async function show(act) {
   } catch (error) {
     found = error
   }
-  // Somebody may have turned to something else meanwhile.
+  // The user may have switched to another section during the request.
   if (part !== current()) return
   problem = found
   complain()
@@ -358,7 +358,7 @@ async function look() {
     }
     complain()
     const part = PARTS[current()]
-    // Who may not see something is not asked for a password again and again.
+    // Stop polling after an authorization error, so that the browser does not keep prompting for a password.
     if (!silence && !(problem instanceof Refused) && part.is_live()) await show(part.show)
   }
   setTimeout(look, INTERVAL_MS)
