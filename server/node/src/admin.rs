@@ -1,11 +1,11 @@
-//! HTTP for operators and the programs that watch nodes for them: `--admin-listen` and `--metrics-listen`.
+//! The HTTP servers for operators and monitoring systems: `--admin-listen` and `--metrics-listen`.
 //!
 //! ```text
-//! accept ─▶ serve: one request over any stream, within a deadline ─▶ Admin::answer: a page for a path
+//! accept ─▶ serve: one request over any stream, with a deadline ─▶ Admin::answer: path to page
 //! ```
 //!
-//! Nothing here changes anything. What a page shows comes from the replica, which puts a report together between two turns; the
-//! console asks it as a client does.
+//! Every route is read-only. Status pages use a report that the replica builds between two
+//! event-loop iterations. The console reads keys and locks through the same path as a client.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,21 +40,22 @@ pub use console::Way;
 use history::History;
 pub use http::serve;
 
-/// So many connections are served at once at each port; others wait.
+/// Maximum number of concurrent connections per listener. Further connections wait in the backlog.
 const CONNECTIONS_MAX: usize = 64;
 
-/// How long a connection may take to begin.
+/// Timeout for the TLS handshake.
 const TLS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After a failed accept: out of file descriptors passes only when connections end.
+/// Backoff after a failed accept. A process that is out of file descriptors recovers only when
+/// connections close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Which port somebody has come to.
+/// The HTTP port on which a request arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Door {
-    /// Everything there is.
+    /// `--admin-listen`: serves every route.
     Admin,
-    /// Only what anybody may see.
+    /// `--metrics-listen`: serves only health probes and metrics, which are public.
     Metrics,
 }
 
@@ -68,17 +69,17 @@ impl Door {
     }
 }
 
-/// What pages are made of.
+/// State shared by the handlers of the admin and metrics ports.
 pub struct Admin {
     phase: Arc<RwLock<Phase>>,
-    /// The replica's.
+    /// The clock that also times the replica's event loop.
     clock: Clock,
     node: metrics::Node,
     /// This node's id.
     id: u64,
-    /// Where clients reach it.
+    /// The address that this node advertises to clients.
     address: String,
-    /// Names under which the admin port is spoken to.
+    /// Host names that the admin port accepts in a `Host` header.
     names: Vec<String>,
     /// How many requests the console and the readiness checks have sent to the replica.
     questions: AtomicU64,
@@ -88,7 +89,7 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Of the node with this configuration.
+    /// Creates the handler state for the node that `config` describes.
     pub(crate) fn new(
         config: &NodeConfig,
         phase: Arc<RwLock<Phase>>,
@@ -102,13 +103,14 @@ impl Admin {
         Admin { phase, clock, node, id, address, names, questions, history, sampler }
     }
 
-    /// An id for one request. These ids count down, and the ids of connections count up.
+    /// A client id for one internal request. These ids count down from `u64::MAX`, so they never
+    /// collide with the ids of connections, which count up.
     fn next_client_id(&self) -> ClientId {
         ClientId(!self.questions.fetch_add(1, Ordering::Relaxed))
     }
 }
 
-/// Accepts for ever.
+/// Accepts and serves HTTP connections until the runtime stops.
 pub(crate) async fn accept(listener: TcpListener, port: Port, admin: Arc<Admin>, door: Door) {
     if door == Door::Admin {
         admin.sampler.call_once(|| drop(tokio::spawn(history::sample(Arc::clone(&admin)))));
@@ -144,11 +146,12 @@ pub(crate) async fn accept(listener: TcpListener, port: Port, admin: Arc<Admin>,
     }
 }
 
-/// Says what is wrong to somebody who has asked for `http:`.
+/// Responds to a plain HTTP request on a TLS port with an error that explains how to connect.
 async fn refuse_plain(mut stream: TcpStream) -> io::Result<()> {
     const ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\nthis port requires HTTPS and a client certificate; use `curl --cacert FILE --cert FILE --key FILE https://...`\n";
     stream.write_all(ANSWER).await?;
     stream.shutdown().await?;
-    // What was asked has to be read, or the answer is lost with the connection.
+    // Drain the request. Closing a socket with unread data resets the connection, and the client
+    // could lose the response.
     timeout(TLS_TIMEOUT, copy(&mut stream.take(16 << 10), &mut sink())).await?.map(|_| ())
 }

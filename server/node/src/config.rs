@@ -1,9 +1,9 @@
-//! The configuration of one node: defaults, then a file, then the environment, then flags.
+//! The configuration of one node, layered from defaults, a file, the environment and flags, in
+//! increasing precedence.
 //!
-//! Every setting is one row of [`SETTINGS`]; its flag, its key in the file and its environment
-//! variable are the same name in three spellings. A value that cannot be is an error wherever it
-//! stands, even where a stronger layer overrides it. What comes out has been checked as a whole:
-//! whoever gets a [`NodeConfig`] from here may rely on the rules of [`NodeConfig::conflicts`].
+//! Every setting is one row of [`SETTINGS`]. Its flag, file key and environment variable are three
+//! spellings of one name. An invalid value is an error in any layer, even if a later layer
+//! overrides it. A loaded [`NodeConfig`] satisfies all rules of [`NodeConfig::conflicts`].
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -37,23 +37,23 @@ pub use variables::unknown_variables;
 
 const MIB: u64 = 1 << 20;
 
-/// The most nodes of a cluster.
+/// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 9;
 
-/// Which way the log goes to the disk.
+/// The I/O backend for the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum IoBackend {
-    /// `io_uring` where the kernel permits it, else plain system calls.
+    /// `io_uring` if the kernel permits it, otherwise plain system calls.
     #[default]
     Auto,
-    /// `io_uring`; the node does not start without it.
+    /// `io_uring`. The node fails to start if it is unavailable.
     Uring,
     /// Plain system calls.
     Syscall,
 }
 
 impl IoBackend {
-    /// The same in the engine's words.
+    /// Converts to the engine's equivalent type.
     pub fn backend(self) -> Backend {
         match self {
             IoBackend::Auto => Backend::Auto,
@@ -86,13 +86,13 @@ impl std::fmt::Display for IoBackend {
     }
 }
 
-/// How the lines of the log are written.
+/// The format of log messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One object a line, for programs.
+    /// One JSON object per line.
     Json,
 }
 
@@ -117,99 +117,107 @@ impl std::fmt::Display for LogFormat {
     }
 }
 
-/// Everything that one node is told.
+/// The complete configuration of one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeConfig {
-    /// Its id in the cluster; not 0.
+    /// The node's id in the cluster. Never 0.
     pub id: u64,
-    /// Where clients connect, `host:port`.
+    /// The `host:port` to listen on for clients.
     pub listen: String,
-    /// Where peers connect, `host:port`.
+    /// The `host:port` to listen on for peers.
     pub peer_listen: String,
-    /// Where operators ask for health, metrics and status over HTTP, `host:port`; nowhere if it is not set.
+    /// The `host:port` of the HTTP server for health, metrics, status and the console. `None`
+    /// disables the server.
     pub admin_listen: Option<String>,
-    /// The same for what anybody may see: health and metrics.
+    /// The `host:port` of the HTTP server that serves only health and metrics. `None` disables the
+    /// server.
     pub metrics_listen: Option<String>,
-    /// The address of `listen` as clients reach it, `host:port`; told to them and to the peers.
+    /// The `host:port` at which clients reach this node. It is advertised to clients and peers.
     pub advertise: String,
-    /// The data directory; created if it is not there.
+    /// The data directory. It is created if it does not exist.
     pub data: PathBuf,
-    /// The peer addresses of all members by id, this node's included; empty for a cluster of one.
+    /// The peer addresses of all members by id, including this node. Empty for a single-node
+    /// cluster.
     pub peers: BTreeMap<u64, String>,
-    /// Waits to be let into a cluster instead of founding one with `peers`.
+    /// Whether to wait to be added to an existing cluster instead of bootstrapping one with
+    /// `peers`.
     pub join: bool,
-    /// Its certificates; without them everything is plain.
+    /// The TLS configuration. `None` makes every port plain TCP.
     pub tls: Option<TlsConfig>,
-    /// It may listen to other machines without TLS.
+    /// Whether the node may listen on non-loopback addresses without TLS.
     pub insecure: bool,
-    /// Which way the log goes to the disk.
+    /// The I/O backend for the log.
     pub io: IoBackend,
-    /// The longest value it takes, in bytes; 1 B to 8 MiB.
+    /// Maximum size of a value, from 1 B to 8 MiB.
     pub value_bytes_max: usize,
-    /// A checkpoint is due after this much log, in bytes, or twice the last checkpoint if that is more.
+    /// Amount of log written between checkpoints. If twice the size of the last checkpoint is
+    /// larger, that is the interval.
     pub checkpoint_interval_bytes: u64,
-    /// The size of one slot of the log, in bytes; whole MiB, 1 MiB to 1 GiB.
+    /// The size of one log file: a multiple of 1 MiB, from 1 MiB to 1 GiB.
     pub slot_bytes: u64,
-    /// What the data directory may have, in bytes; 0 is what the file system has.
+    /// Storage quota for the data directory. 0 means no quota.
     pub space_bytes_max: u64,
-    /// How much history a leader keeps; all of it without limits.
+    /// Limits for automatic compaction of the MVCC history. `None` retains all history.
     pub history: Option<HistoryLimits>,
-    /// Durable writes in flight at once; 1 to 64.
+    /// Maximum number of concurrent durable writes, from 1 to 64.
     pub inflight_frames_max: usize,
-    /// Memory for the newest frames of the log.
+    /// Size of the cache for the newest frames of the log.
     pub recent_bytes_max: usize,
-    /// Values that were read from the disk are kept in memory up to this size, in bytes; 0 keeps none.
+    /// Size of the cache for values that were read from disk. 0 disables the cache.
     pub cache_bytes_max: usize,
-    /// Slots are cleaned while less than this much of those that hold nothing but values is live, in hundredths; 0 is never.
+    /// Garbage collection runs while live data is below this percentage of the log files that are
+    /// kept only for their values. 0 disables garbage collection.
     pub clean_below_percent: u8,
-    /// What the cleaner copies in a second when nobody writes, in bytes.
+    /// Rate at which garbage collection copies live values on an idle node.
     pub clean_bytes_per_second: u64,
-    /// How fast what nobody reads is read through for damage, in bytes a second; 0 is not at all.
+    /// Rate at which the scrubber checks stored data for corruption. 0 disables the scrubber.
     pub scrub_bytes_per_second: u64,
-    /// Client connections at once.
+    /// Maximum number of concurrent client connections.
     pub connections_max: usize,
-    /// What all clients together may hold in memory, in bytes: requests in flight and answers that they have not taken.
+    /// Memory budget for all clients together: in-flight requests and unread responses.
     pub client_bytes_max: u64,
-    /// A request that takes so long is logged; zero is none.
+    /// Requests that take at least this long are logged. Zero disables the slow request log.
     pub slow_request: Duration,
-    /// How the log is written.
+    /// The format of log messages.
     pub log_format: LogFormat,
-    /// How often raft's clock ticks, in milliseconds.
+    /// The Raft tick interval.
     pub tick_ms: u64,
-    /// A leader speaks to every peer at least this often, in milliseconds.
+    /// The interval between a leader's heartbeats to each peer.
     pub heartbeat_ms: u64,
-    /// The leader answers reads without asking the others again for as long as they have promised not to elect another one.
+    /// Whether the leader serves reads under a lease, without a quorum round trip, while its
+    /// followers have promised not to elect another leader.
     pub lease_reads: bool,
-    /// T in milliseconds: a follower without a leader waits for a time drawn from [T, 2T) and then stands for election.
+    /// The base election timeout. A follower starts an election after a randomized period of at
+    /// least this length without a message from the leader.
     pub election_timeout_ms: u64,
-    /// Threads that serve clients; 0 is by the number of cores.
+    /// Number of threads that serve clients. 0 means one per core, up to 8.
     pub client_threads: usize,
-    /// How long the replica's thread waits without sleeping after something has arrived, in microseconds.
+    /// How long the replica thread busy-polls after an input arrives, before it sleeps.
     pub spin_us: u64,
-    /// Threads that decode the checkpoint at a start; 0 is by the number of cores.
+    /// Number of threads that decode the checkpoint at startup. 0 means one per core, up to 8.
     pub recovery_threads: usize,
 }
 
-/// The certificates of a node.
+/// The TLS configuration of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsConfig {
-    /// What it shows to clients.
+    /// The certificate and key that the node presents to clients.
     pub identity: IdentityFiles,
-    /// The authorities that sign for clients.
+    /// The CA certificates that verify clients.
     pub ca: PathBuf,
-    /// What it shows to the other nodes.
+    /// The certificate and key that the node presents to peers.
     pub peer_identity: IdentityFiles,
-    /// The authorities that sign for nodes.
+    /// The CA certificates that verify peers.
     pub peer_ca: PathBuf,
-    /// Whether its ports also take connections without TLS.
+    /// Whether the node's ports also accept connections without TLS.
     pub takes_both: bool,
     /// Whether certificates that fail verification are used anyway.
     pub allows_invalid: bool,
 }
 
 impl TlsConfig {
-    /// The files with what this node shows to others. Those of the authorities are not among them: a node trusts an
-    /// authority whatever its dates are, so one that has ended keeps nobody out.
+    /// The certificate files that this node presents. CA files are excluded: a node trusts a CA
+    /// regardless of its validity period, so an expired CA breaks no connection.
     pub fn shown(&self) -> Vec<PathBuf> {
         let mut files = vec![self.identity.cert.clone(), self.peer_identity.cert.clone()];
         files.dedup();
@@ -218,10 +226,10 @@ impl TlsConfig {
 }
 
 impl NodeConfig {
-    /// Puts a configuration together and checks it.
+    /// Loads and validates a configuration.
     ///
-    /// `file` is the TOML file, if there is one; `env` answers what an environment variable holds
-    /// (empty counts as not set); `flags` are pairs of a flag without its dashes and its value.
+    /// `file` is the optional TOML file. `env` looks up an environment variable; an empty value
+    /// counts as unset. `flags` are pairs of a flag name, without its dashes, and its value.
     pub fn load(
         file: Option<&Path>,
         env: impl Fn(&str) -> Option<OsString>,
@@ -232,7 +240,7 @@ impl NodeConfig {
 }
 
 impl Loaded {
-    /// The same, with where each value comes from.
+    /// Like [`NodeConfig::load`], but also records the origin of each value.
     pub fn from_places(
         file: Option<&Path>,
         env: impl Fn(&str) -> Option<OsString>,
@@ -249,13 +257,14 @@ impl Loaded {
             if let Some(text) = value.to_str() {
                 layers.take(setting, Origin::Variable, text);
             } else {
-                // Read as well as may be, a path would be that of another directory.
+                // Reject the value, because a lossy conversion of a path would name a different
+                // directory.
                 let (value, allowed) = (value.to_string_lossy(), "valid UTF-8".to_owned());
                 layers.refuse(setting, &Origin::Variable, &value, allowed);
             }
         }
         for (flag, value) in flags {
-            let setting = Setting::by_flag(flag).expect("flags are made from the same table");
+            let setting = Setting::by_flag(flag).expect("flags are generated from SETTINGS");
             layers.take(setting, Origin::Flag, value);
         }
         layers.finish()
@@ -263,7 +272,7 @@ impl Loaded {
 }
 
 impl NodeConfig {
-    /// Where the other nodes reach this one.
+    /// The address at which peers reach this node.
     pub fn peer_address(&self) -> &str {
         self.peers.get(&self.id).unwrap_or(&self.peer_listen)
     }

@@ -1,16 +1,18 @@
-//! File descriptors: how many this process may have, and how many of them clients may take.
+//! Divides the limit on open files between clients and the rest of the node.
 //!
-//! A log that cannot open its next slot or checkpoint ends the node, so clients never get all.
+//! A node stops if it cannot open its next log file or checkpoint, so clients must never exhaust
+//! the limit.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What clients leave to the log, the peers and the refusals: a quarter of all, within these.
+/// A quarter of the limit is reserved for the log, peers and rejected connections, clamped to
+/// `RESERVE_MIN..=RESERVE_MAX`.
 const RESERVE_MIN: u64 = 256;
 const RESERVE_MAX: u64 = 4096;
 
-/// As many clients as are wanted, or as many as the limit of open files leaves room for.
+/// Returns `wanted`, reduced with a warning if the limit on open files is too low.
 ///
-/// The soft limit, usually 1,024, is raised to the hard one first.
+/// First raises the soft limit, usually 1,024, to the hard limit.
 pub(crate) fn connections_max(wanted: usize) -> usize {
     let Some(limit) = raised_limit() else { return wanted };
     let allowed = share_of_clients(limit).min(wanted);
@@ -23,13 +25,14 @@ pub(crate) fn connections_max(wanted: usize) -> usize {
     allowed
 }
 
-/// The same without a word, and the limit if there is one: what a node would come to that is started like this process.
+/// The connection limit that a node would get with this process's resource limits, and the hard
+/// limit on open files, if any. Changes no limit and logs nothing.
 pub fn connections_allowed(wanted: usize) -> (usize, Option<u64>) {
     let limit = getrlimit(Resource::Nofile).maximum;
     (limit.map_or(wanted, |limit| share_of_clients(limit).min(wanted)), limit)
 }
 
-/// How many files may be open; `None` is no limit.
+/// Raises the soft limit on open files and returns the limit in effect. `None` means unlimited.
 fn raised_limit() -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: maximum, maximum };

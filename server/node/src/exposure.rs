@@ -1,27 +1,28 @@
-//! Whether a node would let everybody in who reaches its ports.
+//! Checks whether a node would be reachable from other machines without TLS.
 //!
-//! One that listens to other machines without TLS does, and has to be told so with `--insecure`. Only what began with a release
-//! that had no TLS goes on as it was, with a warning, and so does a node that joins others: they have decided for it.
+//! Such a node starts only with `--insecure`. Two cases get a warning instead: a data directory
+//! created by a release without TLS, and a node that joins an existing cluster, which has already
+//! made this choice.
 
 use engine::disk::offline::OfflineDisk;
 use replica::membership::LocalMembership;
 
 use crate::config::{NodeConfig, is_local};
 
-/// What to do about it.
+/// The result of the check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Exposure {
-    /// Nobody gets in unasked.
+    /// Every port that needs protection is on loopback or requires TLS.
     None,
-    /// It starts, and says this.
+    /// The node starts, and logs this warning.
     Warned(String),
-    /// It does not start.
+    /// The node refuses to start, for this reason.
     Refused(String),
 }
 
-/// Looks at where a node is to listen, and at how its directory began.
+/// Checks the listen addresses against the TLS settings and the history of the data directory.
 pub fn judge(config: &NodeConfig) -> Exposure {
-    // What `--metrics-listen` shows is for anybody.
+    // `--metrics-listen` serves only public data.
     let open: Vec<String> = config
         .listeners()
         .into_iter()
@@ -48,7 +49,8 @@ pub fn judge(config: &NodeConfig) -> Exposure {
     }
 }
 
-/// Whether the directory is that of a cluster from before there was TLS.
+/// Whether the data directory belongs to a cluster that was exempt from the TLS requirement, and
+/// has never enforced TLS.
 fn began_without_tls(config: &NodeConfig) -> bool {
     let Ok(disk) = OfflineDisk::open(&config.data, |_| {}) else { return false };
     let Ok(meta) = engine::read_meta(disk, &config.data) else { return false };
@@ -73,7 +75,9 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let data = ("data", data.path().to_str().unwrap());
         assert_eq!(judge(&config(&[data])), Exposure::None);
-        let Exposure::Refused(why) = judge(&config(&[data, OPEN])) else { panic!("it is open") };
+        let Exposure::Refused(why) = judge(&config(&[data, OPEN])) else {
+            panic!("the port is open without TLS")
+        };
         assert!(why.contains("without TLS: --listen 10.0.0.1:7400 would be reachable"), "{why}");
         assert!(matches!(judge(&config(&[data, OPEN, ("insecure", "true")])), Exposure::Warned(_)));
         let [cert, key, ca] = CERTIFICATES;

@@ -1,8 +1,9 @@
-//! The way of the log to stderr: lines are queued, and a thread of its own writes them.
+//! Non-blocking log output: lines are queued, and a dedicated thread writes them to stderr.
 //!
-//! Whoever reads stderr may stop doing so: a pipe whose reader hangs, a terminal after ctrl-S, a file on a dead mount. A
-//! write would wait then, and with it whoever logs, the replica first of all. So nobody waits here: what the queue has no
-//! room for is dropped and counted, and the count is told at that place once lines can be written again.
+//! A write to stderr can block: on a pipe whose reader hangs, a terminal after ctrl-S, or a file on
+//! a dead mount. That would stall any thread that logs, including the replica. So lines that do not
+//! fit in the queue are dropped and counted. When writes resume, a notice with the count appears
+//! where the lines are missing.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::borrow::Cow;
@@ -25,35 +26,35 @@ use crate::config::LogFormat;
 
 mod journal;
 
-/// Lines that wait to be written, in bytes: some 8,000 of them.
+/// Maximum size of the queue, about 8,000 lines.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
-/// How long the end of the process waits for somebody who does not read.
+/// How long an exiting process waits for the queue to drain.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Takes lines and never waits for whoever reads them.
+/// A log writer that never blocks.
 #[derive(Clone, Debug)]
 pub struct LogOutput(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Of the lines that are written here and not by whoever logs.
+    /// The format of the messages that this module generates itself.
     format: LogFormat,
     /// Whether the output is the systemd journal.
     is_journal: bool,
     queue: Mutex<Queue>,
-    /// Something is there to be written.
+    /// Signalled when the queue has something to write.
     filled: Condvar,
-    /// All of it has been.
+    /// Signalled when the writer thread has drained the queue.
     settled: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
     lines: Vec<u8>,
-    /// Lines that came after those and found no room.
+    /// Number of lines that were dropped after `lines` filled up.
     dropped: u64,
-    /// The thread writes what it has taken.
+    /// Whether the writer thread is still writing a batch that it took from the queue.
     is_writing: bool,
 }
 
@@ -71,7 +72,7 @@ pub fn filter() -> Result<EnvFilter, String> {
 }
 
 impl LogOutput {
-    /// Writes to stderr from now on.
+    /// Starts the thread that writes to stderr.
     pub fn to_stderr(format: LogFormat) -> io::Result<LogOutput> {
         LogOutput::start(io::stderr().as_fd().try_clone_to_owned()?, format)
     }
@@ -85,7 +86,8 @@ impl LogOutput {
         Ok(output)
     }
 
-    /// Queues what must not be dropped: the last words of a process. Then waits until all is written, but not for long.
+    /// Queues the final message of the process, ignoring the size limit. Then waits up to
+    /// `SETTLE_TIMEOUT` for the queue to drain.
     pub fn end_with(&self, text: &str) {
         let object = || object("ERROR", text.trim_end());
         let is_object = self.0.format == LogFormat::Json && !text.is_empty();
@@ -97,7 +99,8 @@ impl LogOutput {
         self.0.settled.wait_while_for(&mut queue, is_unsettled, SETTLE_TIMEOUT);
     }
 
-    /// A panic goes this way, too: one that waited for its message to be read would keep the process from ending.
+    /// Routes panic messages through the queue. A panic that blocked on stderr would keep the
+    /// process from exiting.
     pub fn take_panics(&self) {
         let output = self.clone();
         std::panic::set_hook(Box::new(move |panic| {
@@ -141,11 +144,12 @@ impl Write for EventWriter {
     }
 }
 
-/// Each write is one line, or several.
+/// Each write must contain one or more complete lines.
 impl Write for LogOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut queue = self.0.queue.lock();
-        // After one that was dropped all are, until the thread has taken the count: so it is told in its place.
+        // After one dropped line, drop all until the writer thread has taken the count. The notice
+        // then appears exactly where the lines are missing.
         if queue.dropped > 0 || queue.lines.len() + line.len() > QUEUE_BYTES_MAX {
             queue.dropped += 1;
         } else {
@@ -161,7 +165,7 @@ impl Write for LogOutput {
 }
 
 impl Shared {
-    /// Marks lines with their level, if the output is the journal.
+    /// Prefixes lines with their priority if the output is the systemd journal.
     fn at_level<'a>(&self, level: Level, lines: &'a [u8]) -> Cow<'a, [u8]> {
         if self.is_journal { journal::with_priority(level, lines).into() } else { lines.into() }
     }
@@ -171,7 +175,7 @@ impl Shared {
         loop {
             let (lines, dropped) = self.take();
             for line in lines.split_inclusive(|byte| *byte == b'\n') {
-                // A full disk may have space again later.
+                // Keep going after an error, because a full disk may have space again later.
                 lost += u64::from(write_line(file, line).is_err());
             }
             lost += dropped;
@@ -184,7 +188,7 @@ impl Shared {
         }
     }
 
-    /// Waits for lines.
+    /// Waits for output, then takes the queued lines and the number of dropped lines.
     fn take(&self) -> (Vec<u8>, u64) {
         let mut queue = self.queue.lock();
         queue.is_writing = false;
@@ -197,7 +201,7 @@ impl Shared {
     }
 }
 
-/// Waits as long as it takes, also where others have made the file one that does not.
+/// Writes a whole line, blocking even if another process has made the file non-blocking.
 fn write_line(mut file: &File, mut line: &[u8]) -> io::Result<()> {
     while !line.is_empty() {
         match file.write(line) {
@@ -213,7 +217,7 @@ fn write_line(mut file: &File, mut line: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// In the form of the lines around it.
+/// The notice about dropped lines, in the configured log format.
 fn notice(lost: u64, format: LogFormat) -> String {
     let text = format!("{lost} log lines were dropped: the log output was blocked or out of space");
     match format {
@@ -222,7 +226,7 @@ fn notice(lost: u64, format: LogFormat) -> String {
     }
 }
 
-/// The same for programs.
+/// Formats a message as one JSON log line.
 fn object(level: &str, text: &str) -> String {
     let object = json!({
         "timestamp": now(), "level": level, "message": text, "target": "holdfast"
@@ -232,7 +236,7 @@ fn object(level: &str, text: &str) -> String {
 
 fn now() -> String {
     let mut now = String::new();
-    // Without a time a line is still worth reading.
+    // On failure, the line is written without a timestamp.
     SystemTime.format_time(&mut Writer::new(&mut now)).ok();
     now
 }
@@ -253,7 +257,7 @@ mod tests {
         format!("{number:0>999}\n")
     }
 
-    /// Whoever logged waited for the reader, and the whole node with it.
+    /// Logging blocked when stderr was not read, which stalled the whole node.
     #[test]
     fn lines_that_nobody_reads_are_dropped_and_counted_where_they_are_missing() {
         let (mut output, reader) = output();
@@ -288,7 +292,7 @@ mod tests {
         assert_eq!(&read, b"first\nlast\n");
     }
 
-    /// What a program reads must stay an object a line, also where it is not written by whoever logs.
+    /// JSON output must stay one object per line, including the messages that bypass `tracing`.
     #[test]
     fn last_words_and_notices_are_objects_where_lines_are() {
         let (mut reader, writer) = pipe().unwrap();

@@ -1,4 +1,4 @@
-//! A whole node: listeners, founding, the replica's thread, and how it all ends.
+//! Runs a node: binds the listeners, starts the replica thread, and shuts both down.
 
 use std::fmt;
 use std::io;
@@ -56,110 +56,110 @@ mod turns;
 use listeners::{Listeners, look_up};
 use spin::Spin;
 
-/// How long a stopping node lets its connections write their last answers.
+/// How long a stopping node waits for its connections to write their last responses.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a node did not start, or stopped by itself.
+/// Why a node failed to start, or stopped without a shutdown request.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// A port is in use, or the address is not this machine's.
+    /// A port is in use, or the address does not belong to this machine.
     #[error("cannot listen on {address} ({flag}): {source}")]
     Listen {
-        /// The address.
+        /// The listen address.
         address: String,
-        /// Where it was configured.
+        /// The flag that set the address.
         flag: &'static str,
-        /// Why.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// Nobody knows the name.
+    /// The host name of a listen address cannot be resolved.
     #[error("{flag} {address}: cannot resolve the host name: {source}")]
     Resolve {
-        /// The address.
+        /// The listen address.
         address: String,
-        /// Where it was configured.
+        /// The flag that set the address.
         flag: &'static str,
-        /// Why.
+        /// The resolver's error.
         source: io::Error,
     },
-    /// Other machines could not connect, and nothing would tell why.
+    /// A listen address resolves to loopback, so remote peers would silently fail to connect.
     #[error(
         "{flag} {address} resolves to the loopback address {found}, which no other machine can \
          reach"
     )]
     Loopback {
-        /// The address.
+        /// The listen address.
         address: String,
-        /// Where it was configured.
+        /// The flag that set the address.
         flag: &'static str,
-        /// What the name stands for.
+        /// The loopback address that the host name resolves to.
         found: IpAddr,
     },
-    /// A file with a certificate, a key or an authority.
+    /// A certificate, key or CA file cannot be loaded.
     #[error(transparent)]
     Certificate(#[from] FileError),
-    /// The log, on opening.
+    /// The log cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The chosen way to the disk.
+    /// The configured I/O backend cannot be started.
     #[error(transparent)]
     Disk(#[from] OpenDiskError),
-    /// What makes this node a member, in META.
+    /// The membership record in the `META` file cannot be decoded.
     #[error("invalid META file in {path}: {source}")]
     LocalMembership {
         /// The data directory.
         path: PathBuf,
-        /// Why.
+        /// The decoding error.
         source: Malformed,
     },
-    /// The configuration names other members than founded the cluster, and nobody has joined it since.
+    /// `--peers` differs from the initial membership, although the membership has never changed.
     #[error(
         "--peers lists nodes {configured}, but this node's cluster was bootstrapped with nodes \
          {founded}; list exactly the members of the cluster"
     )]
     OtherPeers {
-        /// The ids of the configuration.
+        /// The node ids in `--peers`.
         configured: Ids,
-        /// The ids of the founding membership.
+        /// The node ids of the initial membership.
         founded: Ids,
     },
-    /// A member cannot be reached.
+    /// A member has no known peer address.
     #[error("the peer address of node {id} is unknown; add it to --peers")]
     NoAddress {
-        /// The member.
+        /// The member's id.
         id: u64,
     },
-    /// `member force-new-cluster` was cut off between its steps.
+    /// `member force-new-cluster` was interrupted and must be run again.
     #[error("the conversion of {path} to a single-node cluster was interrupted")]
     CutOff {
         /// The data directory.
         path: PathBuf,
     },
-    /// The cluster does not let this node in.
+    /// The cluster rejected this node.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The replica ended.
+    /// The replica failed.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// An entry with the largest value must fit a quarter of a slot.
+    /// An entry with the largest value does not fit in a quarter of a log file.
     #[error(
         "values of up to {value_bytes_max} bytes do not fit in log files of {slot_bytes} bytes: \
          set --slot-bytes to more than four times --value-bytes-max, leaving space for headers, or \
          lower --value-bytes-max"
     )]
     SlotTooSmall {
-        /// The configured slots.
+        /// The configured log file size.
         slot_bytes: u64,
-        /// The configured values.
+        /// The configured maximum value size.
         value_bytes_max: usize,
     },
-    /// The operating system refused a thread, a runtime or randomness.
+    /// The operating system failed to provide a thread, a runtime or random bytes.
     #[error("cannot start: {0}")]
     System(#[from] io::Error),
 }
 
-/// Labels of nodes, in order.
+/// Node ids in ascending order, displayed as a comma-separated list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ids(pub Vec<u64>);
 
@@ -170,8 +170,8 @@ impl fmt::Display for Ids {
     }
 }
 
-/// Runs a node until it is asked to stop or cannot go on. A replica whose state is wrong is followed by another one, which
-/// loads it anew.
+/// Runs a node until a shutdown is requested or a fatal error occurs. If the in-memory state fails
+/// verification, the replica restarts and reloads the state from disk.
 pub fn run(config: &NodeConfig, stop: Stop) -> Result<(), NodeError> {
     run_with(config, &Ports::open(config)?, stop)
 }
@@ -251,7 +251,7 @@ fn run_as(
     }
 }
 
-/// One replica's life: its thread, and what the main thread has in common with it.
+/// One run of the replica: its thread, and the channels that the main thread shares with it.
 struct Life {
     clients: Arc<Clients>,
     inbox: Arc<Inbox>,
@@ -261,22 +261,24 @@ struct Life {
     thread: Thread,
 }
 
-/// The replica's thread. It outlasts the replica: its links and clients have their last words to say.
+/// The replica's thread. It outlives the replica, so that peer links and client connections can
+/// flush their last messages.
 struct Thread {
     handle: JoinHandle<()>,
-    /// Dropped to end it.
+    /// Dropping this sender lets the thread exit.
     running: oneshot::Sender<()>,
 }
 
-/// The log of a replica that has ended, and after it the lock of its directory. They go last: a disk that stands still keeps
-/// the thread waiting, and nobody is to wait for an answer meanwhile.
+/// The log of a stopped replica and the lock on its directory, dropped in that order. They are
+/// dropped last, because a hung disk can block the drop, and no client must be waiting for a
+/// response by then.
 #[derive(Default)]
 struct Directory {
     engine: Option<Engine<AnyDisk>>,
     lock: Option<DirLock>,
 }
 
-/// What a replica has left.
+/// The outcome of one run of the replica, and the resources that are still to be closed.
 struct Lived {
     clients: Arc<Clients>,
     thread: Thread,
@@ -313,20 +315,20 @@ impl Life {
         let ((ends, ended), (running, released)) = (oneshot::channel(), oneshot::channel());
         let handle = spawn("holdfast-replica", move || {
             let mut directory = Directory::default();
-            // If the main thread is gone, the process is ending.
+            // The send fails only if the main thread is gone, and then the process is exiting.
             ends.send(runtime.block_on(replica.run(&mut directory))).ok();
             runtime.block_on(async {
                 yield_now().await;
                 released.await.ok();
             });
-            // The links end with it.
+            // Dropping the runtime closes the peer links.
             drop(runtime);
             drop(directory);
         })?;
         Ok(Life { clients, inbox, stops, events, ended, thread: Thread { handle, running } })
     }
 
-    /// Returns when the replica has ended, by itself or because that was asked for.
+    /// Waits until the replica stops, either because of an error or after a shutdown request.
     async fn run(
         self,
         stopping: &mut (impl Future<Output = io::Result<()>> + Unpin),
@@ -336,20 +338,21 @@ impl Life {
             result = &mut ended => (result, false),
             asked = stopping => {
                 asked?;
-                // It waits for its directory, or for the other founders, or it takes turns.
+                // Signal all three places where the thread may be waiting: the directory lock, the
+                // bootstrap and the event loop.
                 stops.store(true, Ordering::Relaxed);
                 events.send(PeerEvent::Stop).ok();
                 inbox.push(Input::Stop);
                 (ended.await, true)
             }
         };
-        let result = result.expect("the replica's thread says how it has ended unless it panics");
+        let result = result.expect("the replica thread sends its result unless it panics");
         Ok(Lived { clients, thread, is_asked, result })
     }
 }
 
 impl Lived {
-    /// What the next replica starts with, if there is to be one.
+    /// The reload history for the next run, or `None` if the replica is not to be restarted.
     fn renewals(&self) -> Option<StateReloads> {
         match &self.result {
             Err(NodeError::Replica(ReplicaError::Quarantined { renewals, .. })) => {
@@ -359,7 +362,8 @@ impl Lived {
         }
     }
 
-    /// Ends all connections. A state that was to be loaded anew is loaded by the next start.
+    /// Closes all connections and joins the thread. A quarantined state is not an error, because
+    /// the next run reloads it.
     fn close(self, runtime: &Runtime) -> Result<(), NodeError> {
         let result = match self.result {
             Err(NodeError::Replica(ReplicaError::Quarantined { .. })) => Ok(()),
@@ -394,9 +398,9 @@ fn clients_runtime(config: &NodeConfig) -> io::Result<Runtime> {
         .build()
 }
 
-/// What the replica's thread starts with.
+/// Everything that the replica thread needs to start.
 struct Starter {
-    /// The node is asked to stop.
+    /// Set when a shutdown is requested.
     stops: Arc<AtomicBool>,
     config: NodeConfig,
     ports: Ports,
@@ -406,21 +410,22 @@ struct Starter {
     events: mpsc::UnboundedSender<PeerEvent>,
     heard: mpsc::UnboundedReceiver<PeerEvent>,
     inbox: Arc<Inbox>,
-    /// Known once the log's options are.
+    /// The largest entry that the log accepts. 0 until the engine's options are computed.
     entry_bytes_max: u32,
-    /// From the replicas before this one.
+    /// The state reloads of earlier runs in this process.
     renewals: StateReloads,
-    /// The same for all replicas of this process.
+    /// One clock serves all runs of the replica in this process.
     clock: Clock,
 }
 
 impl Starter {
-    /// Opens, founds, recovers, serves. Returns when asked to stop, or with the reason why it cannot go on.
+    /// Opens the log, joins or bootstraps the cluster, loads the state and serves. Returns after a
+    /// shutdown request or a fatal error.
     async fn run(mut self, directory: &mut Directory) -> Result<(), NodeError> {
         notify::tell(Stage::Starting, "opening the log");
         let path = self.config.data.clone();
         let locked = DirLock::acquire_with(&path, &mut |wait| {
-            // At first often, then ever less.
+            // Warn at exponentially growing intervals.
             if wait.seconds.is_power_of_two() {
                 tracing::warn!("{wait}");
             }
@@ -473,14 +478,16 @@ impl Starter {
             self.events.clone(),
         );
         if !self.stops.load(Ordering::Relaxed) {
-            // Each task also dials, but a peer is only ever dialled by one of them.
+            // Each of these tasks also starts dial tasks, but there is at most one dial task per
+            // peer.
             for listener in self.peers {
                 tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(listener)?));
             }
         }
         *self.phase.write() = Phase::Founding(Arc::clone(&founder));
-        // From here on clients are answered, if only with what this node waits for. The first nodes of a cluster wait for
-        // each other: whoever starts one after the other would wait for ever if this were not enough.
+        // Report readiness now, although clients may only learn what the node is waiting for.
+        // Initial members wait for each other, so a service manager that starts them one at a time
+        // would otherwise wait forever.
         notify::tell(Stage::Ready, waits_for(&founder.lock()));
         let Some(charter) =
             become_member(&mut engine, &self.config, &links, &mut self.heard).await?
@@ -507,7 +514,7 @@ impl Starter {
                  bootstrap a new cluster if it loses its data"
             );
         }
-        // Until now there was nobody to take turns.
+        // Record a first iteration, so that the liveness probe does not count startup as a stall.
         counters.requests.turn(self.clock.now());
         let shared = Arc::new(Shared {
             inbox: self.inbox,
@@ -528,7 +535,8 @@ impl Starter {
         *self.phase.write() = Phase::Serving(Arc::clone(&shared));
         notify::tell(Stage::Ready, "serving; `holdfast status` shows the cluster");
         let spin = Spin::new(self.config.spin_us);
-        // As a task it takes its place behind the links that have something for it.
+        // The event loop is a spawned task, so that it is scheduled after the links that have input
+        // for it.
         let turns =
             tokio::spawn(turns::drive(Box::new(replica), shared, completed, spin, self.clock));
         let (result, engine) =
@@ -556,7 +564,7 @@ impl Starter {
 
 const LOADING: &str = "loading the state";
 
-/// What comes next for a node whose log is open, for its service manager.
+/// The status text for the service manager once the log is open: what the node waits for next.
 fn waits_for(founder: &MembershipGate) -> &'static str {
     if founder.view().is_some() {
         LOADING
@@ -568,21 +576,21 @@ fn waits_for(founder: &MembershipGate) -> &'static str {
     }
 }
 
-/// What makes this node a member, if it is one.
+/// Decodes the membership record in `META`. `None` if this node is not a member yet.
 fn charter_of(engine: &Engine<AnyDisk>) -> Result<Option<LocalMembership>, Malformed> {
     let stored = &engine.meta().application;
     if stored.is_empty() { Ok(None) } else { LocalMembership::decode(stored).map(Some) }
 }
 
-/// A member without an address would never be linked, and nothing would be sent to it. And where nobody has joined or
-/// left, another list than the founders' is a mistake.
+/// Validates `--peers` against the membership. Every member needs an address, or it would never be
+/// linked. If the membership has never changed, `--peers` must list exactly the initial members.
 fn check_peers(
     config: &NodeConfig,
     charter: &LocalMembership,
     founder: &MembershipGate,
     membership: &Membership,
 ) -> Result<(), NodeError> {
-    // One in doubt has lost what it knew of members that came later.
+    // A recovering node may have lost the entries that added later members.
     let is_founder = charter.admitted == LogIndex(0) && charter.doubt.is_none();
     if *membership == charter.founding.membership() && is_founder {
         let mut configured: Vec<u64> = config.peers.keys().copied().collect();
@@ -603,20 +611,21 @@ fn check_peers(
     nowhere.next().map_or(Ok(()), |id| Err(NodeError::NoAddress { id: id.0 }))
 }
 
-/// The durable charter of this node, waiting for the peers if need be; `None` when asked to stop.
+/// Returns this node's durable membership record, and first waits for the peers if it has none.
+/// Returns `None` after a shutdown request.
 async fn become_member(
     engine: &mut Engine<AnyDisk>,
     config: &NodeConfig,
     links: &Links,
     heard: &mut mpsc::UnboundedReceiver<PeerEvent>,
 ) -> Result<Option<LocalMembership>, NodeError> {
-    // The founder was made of it: it can be read.
+    // The record cannot be malformed here, because the `MembershipGate` was built from it.
     if let Ok(Some(charter)) = charter_of(engine) {
         let is_strict = config.tls.as_ref().is_some_and(|tls| !tls.takes_both);
         if charter.is_guarded || !is_strict {
             return Ok(Some(charter));
         }
-        // It has been switched to TLS, and does not go back because somebody forgets the flags.
+        // The node now enforces TLS. Record that, so that a start without the TLS flags is refused.
         let charter = LocalMembership { is_guarded: true, ..charter };
         engine.set_application_meta(charter.encode()).map_err(ReplicaError::from)?;
         return Ok(Some(charter));
@@ -640,7 +649,7 @@ async fn become_member(
             Some(PeerEvent::Stop) | None => return Ok(None),
         },
     };
-    // Whoever joins others without TLS does as they do.
+    // A node that joins a cluster without TLS inherits that cluster's exemption.
     let is_guarded = config.tls.is_some() || !config.join;
     let charter = LocalMembership { is_guarded, ..charter };
     engine.set_application_meta(charter.encode()).map_err(ReplicaError::from)?;
@@ -665,22 +674,23 @@ fn engine_options(config: &NodeConfig) -> io::Result<engine::Options> {
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         space_bytes_max: config.space_bytes_max,
         marked_kind: Some(MEMBERSHIP_KIND),
-        // With peers, damaged entries are repaired; alone there is nobody to ask.
+        // Corrupt entries can be repaired only from peers, so a single node refuses to open its
+        // log.
         on_damage: if config.peers.len() > 1 { OnDamage::HandUp } else { OnDamage::Refuse },
         seed: [u64::from_le_bytes(random()?), u64::from_le_bytes(random()?)],
         ..engine::Options::default()
     })
 }
 
-/// Threads that decode a checkpoint beside the one that reads it.
+/// The number of threads that decode a checkpoint, in addition to the thread that reads it.
 fn recovery_threads(config: &NodeConfig) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if config.recovery_threads == 0 { cores.min(8) } else { config.recovery_threads }
 }
 
-/// The largest entry that the log takes and that the largest value fits.
+/// The largest entry that the log accepts. Fails if the largest value does not fit in it.
 fn entry_bytes_max(config: &NodeConfig, options: &engine::Options) -> Result<u32, NodeError> {
-    /// The largest key, and the headers of a command and an entry.
+    /// Allowance for the largest key and the headers of a command and an entry.
     const AROUND_VALUE_BYTES: usize = 8 << 10;
     let default_max = raft::Config::new(NodeId(config.id)).entry_bytes_max;
     let (slot_bytes, value_bytes_max) = (config.slot_bytes, config.value_bytes_max);
@@ -728,7 +738,7 @@ mod tests {
 
     use super::*;
 
-    /// A config of a cluster of one on ports that the system chooses.
+    /// The configuration of a single-node cluster on ephemeral ports.
     fn config(data: &Path) -> NodeConfig {
         let flags = [
             ("data", data.display().to_string()),
@@ -740,8 +750,8 @@ mod tests {
         NodeConfig { listen: any.clone(), peer_listen: any, ..config }
     }
 
-    /// The request came while nobody could take it yet: it was lost, the replica started, and the
-    /// main thread waited for its end for ever.
+    /// A shutdown request during startup was lost, so the main thread waited forever for the
+    /// replica.
     #[test]
     fn node_that_is_asked_to_stop_while_its_log_opens_stops() {
         let data = tempfile::tempdir().unwrap();
@@ -754,7 +764,7 @@ mod tests {
         join(node).unwrap();
     }
 
-    /// What connections share, as soon as the node serves a state that is not wrong.
+    /// Waits until the node serves a state that is not quarantined.
     fn serving(phase: &RwLock<Phase>) -> Arc<Shared> {
         loop {
             if let Phase::Serving(shared) = &*phase.read()
@@ -805,7 +815,7 @@ mod tests {
         join(node).unwrap();
     }
 
-    /// Without an address for a member a founded node started as usual and never sent it a word.
+    /// A node without an address for a member started normally and never contacted that member.
     #[test]
     fn founded_node_whose_peers_are_not_the_members_does_not_start() {
         let data = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
-//! What a service manager is told of a node: systemd's protocol, a datagram for each message.
+//! Sends status notifications to systemd (the `sd_notify` protocol), one datagram per message.
 //!
-//! Without `$NOTIFY_SOCKET`, which systemd sets for units with `Type=notify`, nothing is sent.
+//! Nothing is sent unless `$NOTIFY_SOCKET` is set, as it is for units with `Type=notify`.
 
 use std::ffi::OsStr;
 use std::io;
@@ -11,21 +11,21 @@ use std::time::Duration;
 
 const VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// A manager that does not read must not hold up a node for longer.
+/// Bounds the delay from a service manager that does not read its socket.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How far a node is.
+/// The lifecycle stage that a node reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
-    /// Whoever has asked for its start still waits.
+    /// The node is starting, and the service manager is still waiting for it.
     Starting,
-    /// It can be asked.
+    /// The node responds to requests.
     Ready,
-    /// It has been asked to end.
+    /// A shutdown was requested.
     Stopping,
 }
 
-/// Tells the stage, and in plain words what the node does.
+/// Reports the stage and a human-readable status to the service manager.
 pub(crate) fn tell(stage: Stage, status: &str) {
     let Some(socket) = std::env::var_os(VARIABLE).filter(|socket| !socket.is_empty()) else {
         return;

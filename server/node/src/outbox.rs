@@ -1,4 +1,4 @@
-//! The replica's outbox in production: queues that the peer and client tasks empty.
+//! The replica's outbox in production: queues that the peer and client tasks drain.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub struct NetworkOutbox {
 }
 
 impl NetworkOutbox {
-    /// Delivers to `clients` and `links`.
+    /// Creates an outbox that delivers to `clients` and `links`.
     pub fn new(clients: Arc<Clients>, links: Arc<Links>) -> NetworkOutbox {
         let clients = ClientOutbox::new(clients);
         NetworkOutbox { clients, links, peers: BTreeMap::new(), touched_peers: Vec::new() }

@@ -1,9 +1,10 @@
-//! Links between nodes: one TCP connection a pair, dialled by the smaller label, or by whoever misses the other.
+//! Peer links: one TCP connection per pair of nodes, normally dialled by the node with the smaller
+//! id.
 //!
-//! A link begins with a hello each way, judged by the rules of `founding.rs`. Only two members of one cluster keep it; everyone
-//! else closes it and the dialler tries again. Whom a node dials follows the membership. Whoever has sent nothing for `KEEP_ALIVE_AFTER` says
-//! that it is there, as followers have nothing else to say to each other; so a link from which
-//! nothing comes for `SILENCE_MAX` is given up.
+//! A link starts with a hello in each direction, which the `MembershipGate` validates. Only two
+//! members of the same cluster keep the link; otherwise it is closed and the dialler retries. An
+//! idle link carries a keep-alive every `KEEP_ALIVE_AFTER`, because followers send each other
+//! nothing else. A link that receives nothing for `SILENCE_MAX` is closed.
 
 mod outages;
 mod queue;
@@ -43,39 +44,41 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::ports::{Dialler, Ports, host_of};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A name may have several addresses, and the first ones be dead: by how much each is tried before
-/// the next.
+/// Delay between connection attempts to the successive addresses of one host name, some of which
+/// may be dead.
 const HEAD_START: Duration = Duration::from_millis(100);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// A node that has been linked with no leader for so long looks for others, see [`DialScope`].
+/// A node that has had no link to a leader for this long dials more peers; see [`DialScope`].
 const SEARCH_AFTER: Duration = Duration::from_secs(3);
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// Peers, and strangers whose hello has not come yet; more are hung up on.
+/// Maximum number of inbound connections per listener, including those still in the handshake.
+/// Further connections are closed.
 const ACCEPTED_MAX: usize = 64;
 const READ_BYTES: usize = 256 << 10;
-// What is not copied out of a buffer keeps it: that should be a good part of it. A buffer that had to grow around the
-// first bytes of a long frame may be twice as large.
+// A payload that is not copied keeps its whole read buffer alive, so it must be a large fraction of
+// that buffer. A buffer that grew around the start of a long frame may be twice as large.
 const _: () = assert!(2 * COPIED_BYTES_MAX >= READ_BYTES);
-/// While a long frame comes in slowly, this often the replica is told that its sender is there.
+/// While a large frame arrives slowly, the replica is notified at this interval that the sender is
+/// alive.
 const PART_TOLD_EVERY: Duration = Duration::from_millis(10);
-/// One vectored write takes at most this many parts, and bytes beyond this wait for the next:
-/// heartbeats overtake them.
+/// Limits one vectored write, together with `WRITE_BYTES_TARGET`, so that heartbeats can overtake
+/// queued bulk data.
 const WRITE_PARTS_MAX: usize = 64;
 const WRITE_BYTES_TARGET: usize = 256 << 10;
 
-/// What the links tell whoever starts the node.
+/// Events for the startup code while it waits for this node to become a member.
 #[derive(Debug)]
 pub enum PeerEvent {
-    /// This node is a member now; make its charter durable, then call [`Links::become_member`].
+    /// This node has become a member. Make the record durable, then call [`Links::become_member`].
     Found(LocalMembership),
-    /// This node must not run.
+    /// The cluster rejected this node, so it must not run.
     Fatal(Refusal),
-    /// The node is asked to stop.
+    /// A shutdown was requested.
     Stop,
 }
 
-/// Why a link ended.
+/// Why a link closed or could not be established.
 #[derive(Debug, Error)]
 enum LinkError {
     #[error(transparent)]
@@ -113,25 +116,26 @@ impl From<Replaced> for LinkError {
     }
 }
 
-/// All links of a node.
+/// The peer links of one node.
 pub struct Links {
-    /// What is known of the founding; shared with whoever makes it durable.
+    /// Validates hellos and tracks the membership. Shared with the startup code, which makes the
+    /// membership durable.
     pub founder: Arc<Mutex<MembershipGate>>,
-    /// Where this node's clients reach it.
+    /// The address that this node advertises to clients.
     pub advertise: String,
-    /// Into the replica.
+    /// Receives the messages for the replica.
     pub inbox: Arc<Inbox>,
-    /// Out of the replica.
+    /// The replica's outgoing messages.
     pub queues: PeerQueues,
-    /// To whoever starts the node.
+    /// Delivers events to the startup code.
     pub events: mpsc::UnboundedSender<PeerEvent>,
     port: Port,
     dialler: Dialler,
     resolver: Resolver,
-    /// Whom some task is dialling.
+    /// The peers that have a running dial task.
     dialled: Mutex<BTreeSet<NodeId>>,
     outages: Mutex<Outages>,
-    /// The membership has changed.
+    /// Signalled when the membership may have changed.
     changed: Notify,
     next_link: AtomicU64,
     led: Mutex<Led>,
@@ -139,14 +143,14 @@ pub struct Links {
 
 #[derive(Clone, Copy, Debug)]
 struct Led {
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     by: Option<NodeId>,
-    /// When it was last linked with a leader other than itself.
+    /// When this node last had a link to a leader other than itself.
     linked: Instant,
 }
 
 impl Links {
-    /// Links of a node that nothing runs yet for.
+    /// Creates the links of a node. Nothing is dialled or accepted until [`Links::run`].
     pub fn new(
         founder: Arc<Mutex<MembershipGate>>,
         advertise: String,
@@ -171,7 +175,7 @@ impl Links {
         })
     }
 
-    /// The charter of this node is durable.
+    /// Records that this node's membership is durable.
     pub fn become_member(&self, charter: &LocalMembership) {
         self.founder.lock().become_member(charter);
         self.changed.notify_one();
@@ -183,14 +187,14 @@ impl Links {
         self.changed.notify_one();
     }
 
-    /// Who leads now, as far as this node knows.
+    /// Records the current leader, as far as this node knows.
     pub fn follows(&self, leader: Option<NodeId>) {
         self.note_leader();
         self.led.lock().by = leader;
     }
 
-    /// Remembers the time if there is a leader that this node can hear. To know one is not enough: who has no vote never gives
-    /// up the last one, even if that has removed it.
+    /// Records the time if this node has a link to its leader. Knowing a leader is not enough: a
+    /// learner never forgets its last leader, even after that leader has removed it.
     fn note_leader(&self) {
         let me = self.me();
         let mut led = self.led.lock();
@@ -211,14 +215,14 @@ impl Links {
         }
     }
 
-    /// Judges a hello; it may tell of members that this node did not know.
+    /// Validates a hello, which may reveal members that this node did not know.
     fn hear(&self, hello: &Hello) -> Result<HelloOutcome, Refusal> {
         let heard = self.founder.lock().handle_hello(hello);
         self.changed.notify_one();
         heard
     }
 
-    /// Accepts and dials until the runtime ends.
+    /// Accepts connections and starts dial tasks until the runtime stops.
     pub async fn run(self: Arc<Links>, listener: TcpListener) {
         let permits = Arc::new(Semaphore::new(ACCEPTED_MAX));
         loop {
@@ -242,13 +246,13 @@ impl Links {
         }
     }
 
-    /// See [`MembershipGate::dials`].
+    /// See [`MembershipGate::dial_targets`].
     fn dials(&self) -> Vec<NodeId> {
         let search = self.search();
         self.founder.lock().dial_targets(search, |peer| self.queues.to(peer).is_open())
     }
 
-    /// Starts a task for everybody who is to be dialled and is not yet.
+    /// Starts a dial task for every dial target that has none.
     fn dial_new(self: &Arc<Links>) {
         let mut dialled = self.dialled.lock();
         for peer in self.dials() {
@@ -258,7 +262,8 @@ impl Links {
         }
     }
 
-    /// Where a peer may be reached; empty if it is not to be dialled any more, which ends its task.
+    /// The addresses of `peer`. Empty if the peer is no longer a dial target, and then its dial
+    /// task must exit.
     fn wanted(&self, peer: NodeId) -> Vec<String> {
         let mut dialled = self.dialled.lock();
         let is_wanted = self.dials().contains(&peer);
@@ -270,8 +275,9 @@ impl Links {
     }
 
     async fn dial(self: Arc<Links>, peer: NodeId) {
-        // Of two members that dial each other the one with the smaller id does it first, and more often: where both dial at
-        // the same moment, each may keep what the other has given up, and the next time must be another one for each.
+        // When two members dial each other, the smaller id dials first and more often. If both
+        // dialled at once, each could keep the connection that the other dropped, so their retries
+        // must not stay in step.
         let is_first = peer > self.me() || self.founder.lock().is_joining();
         let (pause_min, pause_max) =
             if is_first { (RETRY_MIN, RETRY_MAX) } else { (RETRY_MAX, 2 * RETRY_MAX) };
@@ -301,14 +307,14 @@ impl Links {
             };
             tracing::debug!(%peer, address, %error, "link");
             self.report(&error);
-            // A link that lasted starts the back-off anew.
+            // A long-lived link resets the backoff.
             pause =
                 if began.elapsed() > RETRY_MAX { pause_min } else { (pause * 2).min(pause_max) };
             sleep(pause).await;
         }
     }
 
-    /// A connection to a peer that is a member as this node is.
+    /// Connects to a peer and exchanges hellos. Succeeds only if both nodes are members.
     async fn reach(
         &self,
         peer: NodeId,
@@ -337,7 +343,7 @@ impl Links {
 
     fn note_failure(&self, peer: NodeId, addresses: &[String], began: Instant, error: &LinkError) {
         if matches!(error, LinkError::Unfounded) {
-            return; // It was reached.
+            return; // The peer was reachable.
         }
         if let Some(lasts) = self.outages.lock().failed(peer, began) {
             let (address, seconds) = (addresses.join(" or "), lasts.as_secs());
@@ -382,13 +388,13 @@ impl Links {
         }
         match self.hear(&hello) {
             Ok(heard) => {
-                // The answer tells of the cluster even when the caller's link is not kept.
+                // Reply even if the link is not kept, so that the dialler learns about the cluster.
                 self.say_hello(&mut stream, hello.from.id).await?;
                 self.go_on(heard)?;
                 self.link(stream, input, hello).await
             }
             Err(refusal) if refusal.is_fatal_for(hello.from.id) => {
-                // It learns of its standing from our hello.
+                // The peer learns from this node's hello that it must not run.
                 self.say_hello(&mut stream, hello.from.id).await?;
                 Err(refusal.into())
             }
@@ -404,7 +410,7 @@ impl Links {
         self.founder.lock().me().id
     }
 
-    /// Connects to a peer and begins to speak as both want to.
+    /// Opens a connection to a peer, with TLS if both sides support it.
     async fn connect(&self, address: &str, addresses: Vec<SocketAddr>) -> io::Result<Stream> {
         let connect = async || {
             let stream = connect(addresses.clone()).await?;
@@ -417,8 +423,8 @@ impl Links {
         }
     }
 
-    /// Whoever comes with a certificate must be the node that it says it is: the certificate is for a host at which that node
-    /// is reached, or says that it is if nobody knows it yet.
+    /// Verifies that a peer's certificate is valid for one of the peer's known hosts, or, for an
+    /// unknown peer, for the host in its hello.
     fn check_certificate(&self, stream: &Stream, hello: &Hello) -> Result<(), LinkError> {
         let Some(certificate) = stream.certificate() else { return Ok(()) };
         let peer = hello.from.id;
@@ -477,7 +483,7 @@ impl Links {
     }
 
     fn tell(&self, event: PeerEvent) {
-        // Nobody listens any more once the node runs; then the event has had its effect.
+        // The receiver is gone once startup has finished, and then the event is no longer needed.
         self.events.send(event).ok();
     }
 
@@ -542,7 +548,7 @@ impl Links {
                 inputs.push(Input::Peer { from, link, message });
             }
             if !inputs.is_empty() {
-                told = Instant::now(); // A whole message says as much.
+                told = Instant::now(); // A complete message also shows that the peer is alive.
             } else if !input.is_empty() && told.elapsed() >= PART_TOLD_EVERY {
                 told = Instant::now();
                 inputs.push(Input::PeerPart { from, link });
@@ -557,7 +563,7 @@ impl Links {
     }
 }
 
-/// Connects to the first of these addresses that answers.
+/// Connects to the first of `addresses` that accepts.
 async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut attempts = JoinSet::new();
     for (address, before) in addresses.into_iter().zip(0..) {
@@ -649,7 +655,7 @@ async fn write_parts(
     Ok(())
 }
 
-/// Parts as one buffer, so that one system call writes many of them.
+/// Presents several byte slices as one buffer, for vectored writes.
 struct PartsBuf {
     parts: Vec<Bytes>,
     at: usize,
@@ -702,7 +708,7 @@ mod tests {
 
     const LOCAL: &str = "127.0.0.1:0";
 
-    /// Those of node 4, whose configuration lists nobody.
+    /// The links of node 4, which has no configured peers.
     fn links() -> Arc<Links> {
         let me = Member { id: NodeId(4), incarnation: 400 };
         let part = LocalNode { me, address: String::new(), listed: BTreeMap::new(), joins: false };
@@ -715,8 +721,9 @@ mod tests {
         Links::new(founder, String::new(), &Ports::default(), Arc::new(inbox), events)
     }
 
-    /// A learner was removed while it was away, and the others closed their links to it. It never stands, so it took the last
-    /// leader for its own, looked for nobody, and served what it had for ever.
+    /// A learner was removed while it was offline, and the members closed their links to it. A
+    /// learner never campaigns, so it kept its last leader, dialled no other node, and served stale
+    /// data forever.
     #[tokio::test(start_paused = true)]
     async fn member_looks_for_others_when_it_cannot_hear_its_leader() {
         let links = links();
@@ -732,8 +739,8 @@ mod tests {
         assert_eq!(links.search(), DialScope::Members);
     }
 
-    /// Two followers said nothing to each other, and their link was torn down and made anew every
-    /// five seconds for ever.
+    /// Two followers exchanged no messages, so their link timed out and reconnected every five
+    /// seconds.
     #[tokio::test]
     async fn link_without_messages_is_not_silent() {
         let listener = TcpListener::bind(LOCAL).await.unwrap();
@@ -752,8 +759,8 @@ mod tests {
         }
         assert_eq!(heard, expected);
     }
-    /// All nodes of a cluster had moved, and the list of its members had their old addresses, where
-    /// others were by now.
+    /// All nodes of a cluster had moved, and the member list still had their old addresses, now
+    /// used by other hosts.
     #[tokio::test]
     async fn peer_is_dialled_where_the_configuration_has_it_if_it_is_not_where_it_was() {
         let (old, new) = tokio::join!(TcpListener::bind(LOCAL), TcpListener::bind(LOCAL));
@@ -768,7 +775,7 @@ mod tests {
         let roster = founder.view().unwrap().roster.with(card);
         founder.members(LogIndex(9), &roster, roster.clone());
         let dialled = async {
-            drop(old.accept().await.unwrap()); // Whoever is there hangs up.
+            drop(old.accept().await.unwrap()); // The host at the old address closes the connection.
             let (stream, _) = new.accept().await.unwrap();
             read_hello(&mut Stream::Plain(stream), &mut BytesMut::new()).await.unwrap()
         };
@@ -778,7 +785,7 @@ mod tests {
         }
     }
 
-    /// A large entry came in slowly, and its receiver took the leader for dead.
+    /// A large entry arrived slowly, and the follower concluded that the leader was dead.
     #[tokio::test]
     async fn replica_hears_of_a_long_message_before_its_end() {
         let listener = TcpListener::bind(LOCAL).await.unwrap();

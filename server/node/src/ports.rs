@@ -1,4 +1,4 @@
-//! Who may connect to a node's ports, and how it connects to others: plain, or with certificates.
+//! The TLS settings of a node's ports and of its outgoing peer connections.
 
 use std::io;
 
@@ -7,16 +7,17 @@ use tokio::net::TcpStream;
 
 use crate::config::{NodeConfig, is_wildcard};
 
-/// What a node has of certificates, read and found sound.
+/// The loaded and verified TLS configuration for each port.
 #[derive(Clone, Debug, Default)]
 pub struct Ports {
-    /// For clients.
+    /// The client port.
     pub clients: Port,
-    /// For the other nodes.
+    /// The peer port.
     pub peers: Port,
-    /// For operators. Nobody logs in there, so in TLS each shows a certificate.
+    /// The admin port. With TLS it requires a client certificate, because most of its routes have
+    /// no login.
     pub admin: Port,
-    /// To the other nodes.
+    /// Outgoing connections to peers.
     pub dialler: Dialler,
     /// The credentials for clients and those for peers. Empty without TLS.
     pub credentials: Vec<Credentials>,
@@ -26,7 +27,7 @@ pub struct Ports {
 #[derive(Clone, Debug, Default)]
 pub struct Dialler {
     tls: Option<Connector>,
-    /// Whether a peer may do without TLS.
+    /// Whether to fall back to plain TCP for a peer without TLS.
     takes_both: bool,
 }
 
@@ -53,13 +54,13 @@ impl Ports {
 }
 
 impl Dialler {
-    /// Begins to speak on a connection to `address`. `Ok(None)`: the peer has no TLS yet, and may be spoken to without on
-    /// another connection.
+    /// Performs the TLS handshake, if TLS is configured. `Ok(None)` means that the peer has no TLS
+    /// yet, and the caller may retry on a new plain connection.
     pub async fn speak(&self, address: &str, stream: TcpStream) -> io::Result<Option<Stream>> {
         let Some(tls) = &self.tls else { return Ok(Some(Stream::Plain(stream))) };
         match tls.connect(host_of(address), stream).await {
             Ok(stream) => Ok(Some(stream)),
-            // A release without TLS hangs up on what is no frame.
+            // A node without TLS closes the connection, because a TLS hello is not a valid frame.
             Err(error) if self.takes_both && is_hung_up(&error) => Ok(None),
             Err(error) => Err(error),
         }
@@ -70,7 +71,7 @@ fn is_hung_up(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
 }
 
-/// The name or the address in `host:port` or `host`, without the brackets of IPv6.
+/// The host of `host:port` or `host`, without the brackets of an IPv6 address.
 pub fn host_of(address: &str) -> &str {
     let host = match address.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,

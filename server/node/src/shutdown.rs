@@ -1,22 +1,23 @@
-//! How a node is told to stop.
+//! Shutdown requests, from signals or from a handle.
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-/// Asks a node to stop cleanly. Dropping it asks as well.
+/// Requests a graceful shutdown of a node. Dropping the handle also requests one.
 #[derive(Debug)]
 pub struct StopHandle {
     asked: watch::Sender<bool>,
 }
 
 impl StopHandle {
-    /// Stop: answer nobody new, make durable what is queued, end.
+    /// Requests the shutdown: the node rejects new requests, makes queued writes durable, and
+    /// exits.
     pub fn stop(&self) {
         self.asked.send_replace(true);
     }
 }
 
-/// Waits for the request to stop.
+/// Waits for a shutdown request.
 #[derive(Clone, Debug)]
 pub struct Stop {
     asked: Option<watch::Receiver<bool>>,
@@ -24,28 +25,28 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// On SIGTERM or SIGINT. SIGHUP, SIGUSR1 and SIGUSR2 are told in the log and do nothing.
+    /// Stops on SIGTERM or SIGINT. SIGHUP, SIGUSR1 and SIGUSR2 are logged and ignored.
     pub fn on_signals() -> Stop {
         Stop { asked: None, signals: true }
     }
 
-    /// By the handle alone.
+    /// Stops only through the returned handle.
     pub fn manual() -> (StopHandle, Stop) {
         let (sender, receiver) = watch::channel(false);
         (StopHandle { asked: sender }, Stop { asked: Some(receiver), signals: false })
     }
 
-    /// By the handle, or on SIGTERM or SIGINT.
+    /// Stops through the returned handle, or on SIGTERM or SIGINT.
     pub fn on_signals_or_handle() -> (StopHandle, Stop) {
         let (handle, stop) = Stop::manual();
         (handle, Stop { signals: true, ..stop })
     }
 
-    /// Returns once somebody asked. Must run within a runtime whose I/O is enabled.
+    /// Waits for a shutdown request. Requires a tokio runtime with I/O enabled.
     pub async fn asked(mut self) -> std::io::Result<()> {
         let asked = async {
             match &mut self.asked {
-                // A dropped handle ends the wait, too.
+                // Dropping the handle also ends the wait.
                 Some(asked) => drop(asked.wait_for(|asked| *asked).await),
                 None => std::future::pending().await,
             }
@@ -56,7 +57,8 @@ impl Stop {
             }
             let mut terminate = signal(SignalKind::terminate())?;
             let mut interrupt = signal(SignalKind::interrupt())?;
-            // Sent by `systemctl reload`, by log rotation, by a terminal that closes. They would end the process at once.
+            // `systemctl reload`, log rotation and closing terminals send these signals. Their
+            // default action would kill the process.
             let mut hangup = signal(SignalKind::hangup())?;
             let mut user1 = signal(SignalKind::user_defined1())?;
             let mut user2 = signal(SignalKind::user_defined2())?;

@@ -1,17 +1,19 @@
-//! The last of its cluster goes on alone: from the data directory of a stopped member to a cluster of one.
+//! Disaster recovery after quorum loss: converts the data directory of a stopped member into a
+//! single-node cluster.
 //!
-//! What the log holds is applied to the end, committed or not: whatever this node knows of is kept. What others had
-//! acknowledged without it is lost, and clients may have seen it. So nothing may come again that was given out then:
-//! revisions, fencing tokens and the numbers of sessions continue far ahead, and no session goes on.
+//! The whole log is applied, including uncommitted entries. Writes that the other members committed
+//! without this node are lost, although clients may have seen them. So revisions, fencing tokens
+//! and session ids jump far ahead, to never be reused, and all sessions are closed.
 //!
-//! Three steps, each of which can be cut off and the whole be done again:
+//! The conversion has three steps. It can be interrupted at any point and run again:
 //!
-//! 1. Everything is read and applied, in memory. Where that fails, the node has its log and its cluster as before. Its
-//!    files may have changed as by any start: a half of `META` mended, a damaged checkpoint moved aside, a slot made.
-//! 2. `META` names the new cluster, in which this node counts from the entry after its log's last one on. So a node that
-//!    is started now does not lead, and [`is_cut_off`] says why.
-//! 3. A checkpoint of the new state is written at that entry. It takes the place of the log, as a snapshot does that was
-//!    received from a peer, and the old bytes are given up only behind it.
+//! 1. Read and apply the log in memory. On failure the node keeps its log and its cluster. Its
+//!    files may change as during any start: a repaired half of `META`, a corrupt checkpoint moved
+//!    aside, a new log file.
+//! 2. Write the new cluster to `META`, with this node admitted at the index after its last entry. A
+//!    node that is started in this state does not lead, and [`is_cut_off`] detects why.
+//! 3. Write a checkpoint of the new state at that index. It replaces the log, like a snapshot from
+//!    a peer. The old data is discarded only after the checkpoint is durable.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -38,86 +40,87 @@ use support::clock::Clock;
 use support::random::random;
 use thiserror::Error;
 
-/// Entries are read so many bytes at a time.
+/// Size of one batch of entries read from the log.
 const READ_BYTES: usize = 4 << 20;
 
-/// Bytes of a checkpoint that are encoded at a time.
+/// Amount of checkpoint data encoded per step.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The log wants a turn now and then, whatever happens.
+/// Maximum wait between two calls of `Engine::turn`, which must run periodically even without I/O.
 const TURN_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// Why there is no cluster of one.
+/// Why the conversion to a single-node cluster failed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum SurvivorError {
-    /// The directory.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The way to the disk.
+    /// The I/O backend cannot be started.
     #[error(transparent)]
     Disk(#[from] OpenDiskError),
-    /// The log.
+    /// A log operation failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// It never belonged to a cluster, or says so in words of another release.
+    /// The node never belonged to a cluster, or another release wrote its membership record.
     #[error("META has no cluster membership that this release can read: {0}")]
     LocalMembership(#[from] Malformed),
-    /// Nothing would be left.
+    /// The log has no entries to recover.
     #[error("the log is empty: this node has no data to recover")]
     Empty,
-    /// Only others have those entries.
+    /// Required log entries are corrupt.
     #[error(
         "log entries {first} to {last} are corrupt on this node; only another member can have \
          a copy"
     )]
     Damaged {
-        /// The first of them.
+        /// The index of the first corrupt entry.
         first: u64,
-        /// The last of them.
+        /// The index of the last corrupt entry.
         last: u64,
     },
-    /// The newest checkpoint.
+    /// The newest checkpoint cannot be loaded.
     #[error("cannot load the checkpoint: {0}")]
     Checkpoint(#[from] BodyError),
-    /// An entry, or a value that an entry compares.
+    /// An entry, or a value that the entry compares, cannot be read.
     #[error("cannot apply log entry {index}: {source}")]
     Read {
-        /// The entry.
+        /// The index of the entry.
         index: u64,
-        /// Why.
+        /// The read error.
         source: ReadError,
     },
-    /// It was written by a newer release.
+    /// An entry has an unknown kind, so a newer release wrote it.
     #[error(transparent)]
     Kind(#[from] UnknownKind),
-    /// Likewise.
+    /// An entry cannot be applied, usually because a newer release wrote it.
     #[error(transparent)]
     Apply(#[from] ApplyError),
-    /// The new state could not be written.
+    /// The checkpoint of the new state cannot be written.
     #[error("cannot write the checkpoint of the new cluster: {0}")]
     Write(#[from] CheckpointError),
-    /// No random numbers.
+    /// The operating system failed to provide random bytes.
     #[error("cannot generate random numbers: {0}")]
     Random(#[from] io::Error),
 }
 
-/// The cluster of one.
+/// A summary of the new single-node cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Survivor {
-    /// Its only member.
+    /// The id of the only member.
     pub node: u64,
-    /// Its id.
+    /// The id of the new cluster.
     pub cluster: ClusterId,
-    /// The last entry that the node had.
+    /// The index of the last entry in the old log.
     pub last: u64,
-    /// How many keys there are.
+    /// The number of keys in the store.
     pub keys: usize,
-    /// The revision from which it goes on.
+    /// The revision at which the new cluster starts.
     pub revision: u64,
 }
 
-/// Makes a cluster of one of the data of a stopped member. Blocks; `on_wait` is that of [`DirLock::acquire_with`].
+/// Converts the data directory of a stopped member into a single-node cluster. Blocks until done.
+/// `on_wait` is passed to [`DirLock::acquire_with`].
 pub fn go_on_alone(
     dir: &Path,
     on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
@@ -134,22 +137,23 @@ pub fn go_on_alone(
     })
 }
 
-/// Whether [`go_on_alone`] was ended in between: `me` founded a cluster whose state begins behind a log that ends at
-/// `last`. One that was let in, or rebuilt, and has received nothing yet has an empty log.
+/// Whether [`go_on_alone`] was interrupted: `me` is the only initial member of a cluster that
+/// starts after `last`, the end of the log. An empty log does not count, because it belongs to a
+/// node that was added or rebuilt and has received nothing yet.
 pub fn is_cut_off(charter: &LocalMembership, me: Member, last: LogIndex) -> bool {
     charter.founding.members() == [me] && last > LogIndex(0) && charter.admitted > last
 }
 
-/// A member of a new cluster, whose log is still the old one.
+/// The state after step 2: `META` names the new cluster, but the log is still the old one.
 struct Alone {
     meta: Meta,
     charter: LocalMembership,
-    /// Where the new cluster begins.
+    /// The log position at which the new cluster starts.
     at: Position,
     state: State,
 }
 
-/// The first two steps.
+/// Steps 1 and 2: applies the log in memory, then writes the new cluster to `META`.
 fn leave(dir: &Path) -> Result<Alone, SurvivorError> {
     let meta = read_meta(dir)?;
     let former = LocalMembership::decode(&meta.application)?;
@@ -175,7 +179,7 @@ fn read_meta(dir: &Path) -> Result<Meta, SurvivorError> {
     Ok(engine::read_meta(disk, dir)?)
 }
 
-/// The last entry, and the state after it.
+/// Applies the whole log. Returns the position of the last entry and the resulting state.
 fn read_all(dir: &Path, meta: &Meta) -> Result<(Position, State), SurvivorError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let mut loader = Loader::on_threads(threads);
@@ -201,13 +205,15 @@ fn read_all(dir: &Path, meta: &Meta) -> Result<(Position, State), SurvivorError>
     Ok((Position { term, ..last }, state))
 }
 
-/// Damaged entries that the state needs: what the checkpoint at `applied` holds need not be read again.
+/// The first range of corrupt entries after `applied`. The checkpoint covers the entries up to
+/// `applied`, so they are not needed.
 fn first_missing(faulty: &[FaultyRange], applied: u64) -> Option<(u64, u64)> {
     let range = faulty.iter().find(|range| range.last > applied)?;
     Some((range.first.max(applied + 1), range.last))
 }
 
-/// Claims of clients that the others have served meanwhile would stand in the way of everybody.
+/// Closes all sessions. Their clients may have released locks through the lost members, and those
+/// stale locks would block other clients.
 fn end_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
     let (mut entry, mut encoded) = (EntryBuilder::new(), BytesMut::new());
     entry.begin(state.time_ms());
@@ -220,12 +226,12 @@ fn end_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
         state.set_applied_index(index);
         return Ok(());
     }
-    // No value lies in it, so nothing will ever look for its place.
+    // The entry contains no values, so its location is never read.
     let nowhere = Location::new(0, 0);
     state.apply(index, &entry.finish(), nowhere, &LoadedValues::new(), &mut Vec::new())
 }
 
-/// The last step: writes the state down in the place of the log.
+/// Step 3: writes the checkpoint that replaces the log.
 fn replace_log(
     dir: &Path,
     meta: &Meta,
@@ -234,7 +240,7 @@ fn replace_log(
 ) -> Result<(), SurvivorError> {
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
     let mut log = Log::new(engine::open(disk, dir, options(meta)?, identity(meta))?.engine);
-    // What was being received is of the cluster that is no more.
+    // A partially received snapshot belongs to the old cluster.
     log.engine.drop_parts();
     let membership = charter.founding.membership();
     log.write_checkpoint(state, &SnapshotMeta { last: log_id_of(at), membership })?;
@@ -245,7 +251,8 @@ fn replace_log(
 fn options(meta: &Meta) -> Result<Options, SurvivorError> {
     Ok(Options {
         slot_bytes: meta.slot_bytes,
-        // The state that is read must go on to say where its values lie.
+        // Disable garbage collection, which would invalidate the value locations in the loaded
+        // state.
         clean_below_percent: 0,
         on_damage: OnDamage::HandUp,
         marked_kind: Some(MEMBERSHIP_KIND),
@@ -258,7 +265,7 @@ fn identity(meta: &Meta) -> Identity {
     Identity { node: meta.node, incarnation: meta.incarnation, log_id: meta.log_id }
 }
 
-/// An open log whose answers are waited for.
+/// A blocking wrapper around an open log.
 struct Log {
     engine: Engine<AnyDisk>,
     clock: Clock,
@@ -270,7 +277,7 @@ impl Log {
         Log { engine, clock: Clock::start(), events: Vec::new() }
     }
 
-    /// Turns until `pick` takes an event.
+    /// Drives the engine until `pick` accepts an event.
     fn until<T>(&mut self, pick: impl Fn(Event) -> Option<T>) -> Result<T, EngineError> {
         loop {
             self.engine.turn(self.clock.now().0, &mut self.events)?;
@@ -306,11 +313,12 @@ impl Log {
         }
         let loaded = self.load(state.values_to_load(payload));
         let loaded = loaded?.map_err(|source| SurvivorError::Read { index: *index, source })?;
-        let place = self.engine.location(*index).expect("what was read back lies in a frame");
+        let place =
+            self.engine.location(*index).expect("an entry read from the log has a location");
         Ok(state.apply(*index, payload, place, &loaded, &mut Vec::new())?)
     }
 
-    /// Reads values that an entry compares.
+    /// Reads the values that an entry compares.
     fn load(
         &mut self,
         wanted: Vec<ValueRequest>,
@@ -327,7 +335,7 @@ impl Log {
         Ok(values.map(|(location, value)| Ok((location, value?))).collect())
     }
 
-    /// Returns when it is durable and verified.
+    /// Writes a checkpoint, and waits until it is durable and verified.
     fn write_checkpoint(
         &mut self,
         state: &mut State,
@@ -407,7 +415,8 @@ mod tests {
         (Origin::default(), Command::Put { key, value })
     }
 
-    /// A member of three, as a `kill -9` leaves it: with a session that holds a lock, and a value that lies in the log.
+    /// Creates the directory that `kill -9` leaves of one member of three. It has a session that
+    /// holds a lock, and a value that is stored only in the log.
     fn member_of_three(dir: &Path) {
         let member = |id| Member { id: NodeId(id), incarnation: u128::from(id) };
         let founding = InitialMembership::new([1, NODE, 3].map(member).to_vec()).unwrap();
@@ -431,7 +440,7 @@ mod tests {
         log.engine.close();
     }
 
-    /// Starts the node and stops it at once.
+    /// Starts the node and stops it immediately.
     fn start(dir: &Path) -> Result<(), NodeError> {
         let peers = "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3";
         let flags = [
@@ -465,7 +474,7 @@ mod tests {
         assert!(state.grants() > 1 << 40);
         assert_eq!(state.get(b"short").unwrap().value, ValueRef::Inline(b"2"));
         let ValueRef::At(location) = state.get(b"long").unwrap().value else {
-            panic!("it is long")
+            panic!("a long value is stored in the log")
         };
         let (key, checksum) = (Bytes::from("long"), crc32fast::hash(LONG));
         let wanted = ValueRequest { location, key, value_bytes: 1000, checksum };
@@ -475,7 +484,7 @@ mod tests {
         assert_eq!(log.load(vec![wanted]).unwrap().unwrap()[&location], LONG);
     }
 
-    /// Its log was that of the old cluster, and its id that of the new one.
+    /// After an interruption, the node has the log of the old cluster and the id of the new one.
     #[test]
     fn command_that_was_cut_off_starts_no_node_and_can_be_given_again() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,43 +1,43 @@
-//! Addresses, `host:port`, checked as text: names are resolved only when they are used.
+//! Syntactic checks of `host:port` addresses. This module never resolves a name.
 
 use std::net::IpAddr;
 
-/// What an address looks like, for error messages.
+/// Describes a valid address, for error messages.
 const ALLOWED: &str = "an address `host:port` with a port from 1 to 65535";
 
-/// Checks that `text` is `host:port`; answers what an address looks like if it is not.
+/// Checks that `text` is `host:port`. On failure, returns a description of a valid address.
 ///
-/// The host is a name or an IP address, an IPv6 one in brackets.
+/// The host is a name, an IPv4 address, or an IPv6 address in brackets.
 pub fn check_address(text: &str) -> Result<String, String> {
     split(text).map_or_else(|| Err(ALLOWED.to_owned()), |_| Ok(text.to_owned()))
 }
 
-/// Whether it stands for all addresses of the machine, which nobody can connect to from elsewhere.
+/// Whether the host of `address` is `0.0.0.0` or `[::]`, which other machines cannot connect to.
 pub fn is_wildcard(address: &str) -> bool {
     let host = split(address).map_or("", |(host, _)| host);
     host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
-/// Whether it is spoken of as this machine: a loopback address, or `localhost`.
+/// Whether the host of `address` is a loopback address or `localhost`.
 pub fn is_local(address: &str) -> bool {
     let host = split(address).map_or("", |(host, _)| host);
     is_localhost(host) || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Whether the host is a name, and not that of every machine for itself.
+/// Whether the host of `address` is a name other than `localhost`.
 pub fn is_name(address: &str) -> bool {
     let host = split(address).map_or("", |(host, _)| host);
     host.parse::<IpAddr>().is_err() && !is_localhost(host)
 }
 
-/// Whether it is the name of every machine for itself.
+/// Whether `host` is `localhost` or one of its common aliases.
 pub fn is_localhost(host: &str) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let names = ["localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback"];
     names.contains(&host.as_str()) || host.ends_with(".localhost")
 }
 
-/// Every address of this machine, with the port of `address`.
+/// The wildcard address `[::]` with the port of `address`.
 pub fn wildcard_of(address: &str) -> String {
     let port = split(address).map_or(0, |(_, port)| port);
     format!("[::]:{port}")

@@ -1,4 +1,4 @@
-//! What stands in a certificate.
+//! Parses X.509 certificates and monitors their expiry.
 
 use std::fmt;
 use std::path::Path;
@@ -15,21 +15,21 @@ use crate::clock::Clock;
 /// How often an idle node checks for renewed files and updates the expiry metric.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The names of users stand in certificates behind this, as a URI.
+/// The URI scheme that prefixes a user name in a certificate's subject alternative names.
 pub const USER_SCHEME: &str = "holdfast:";
 
-/// What a certificate says.
+/// The fields of an X.509 certificate that holdfast uses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
-    /// For whom it is: the names and addresses of a node, or a user.
+    /// The subject alternative names: the host names and addresses of a node, or a user.
     pub names: Vec<String>,
-    /// Who has signed it.
+    /// The distinguished name of the issuer.
     pub issuer: String,
-    /// From when on it holds, in seconds since 1970.
+    /// The start of the validity period, in Unix seconds.
     pub begins: i64,
-    /// Until when.
+    /// The end of the validity period, in Unix seconds.
     pub ends: i64,
-    /// Whether it may sign others.
+    /// Whether this is a CA certificate.
     pub is_authority: bool,
 }
 
@@ -39,7 +39,7 @@ impl Certificate {
         Ok(Certificate::read_all(path)?.swap_remove(0))
     }
 
-    /// Reads all certificates of a PEM file, of which there is at least one.
+    /// Reads all certificates of a PEM file. The result is never empty.
     pub fn read_all(path: &Path) -> Result<Vec<Certificate>, FileError> {
         let damaged =
             || FileError { path: path.to_owned(), problem: "malformed certificate".to_owned() };
@@ -47,7 +47,7 @@ impl Certificate {
         certificates.iter().map(|it| Certificate::of(it).ok_or_else(damaged)).collect()
     }
 
-    /// How it stands with it at a time, in seconds since 1970.
+    /// The validity of the certificate at `now`, in Unix seconds.
     pub fn age(&self, now: i64) -> Age {
         if now < self.begins {
             return Age::Early;
@@ -59,12 +59,13 @@ impl Certificate {
         }
     }
 
-    /// When it should be renewed, in seconds since 1970. Lifetimes range from hours to years.
+    /// When the certificate should be renewed, in Unix seconds. The margin scales with the
+    /// lifetime, which ranges from hours to years.
     fn renewal_due(&self) -> i64 {
         self.ends - DUE_SECONDS.min((self.ends - self.begins) / 5)
     }
 
-    /// What these bytes say.
+    /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Certificate> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let extension = parsed.subject_alternative_name().ok()?;
@@ -79,25 +80,25 @@ impl Certificate {
     }
 }
 
-/// Another one is due in the last two weeks, or in the last fifth of a shorter time.
+/// Renewal is due 14 days before expiry, or in the last fifth of a shorter lifetime.
 const DUE_SECONDS: i64 = 14 * 86_400;
 
-/// How a certificate stands with the time.
+/// The validity of a certificate at some time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Age {
-    /// It does not hold yet.
+    /// The certificate is not valid yet.
     Early,
-    /// It holds for so many more seconds.
+    /// The certificate is valid.
     Good {
-        /// Until its end.
+        /// Seconds until expiry.
         left: i64,
     },
-    /// The same, and another one should be made.
+    /// The certificate is valid, but should be renewed.
     Due {
-        /// Until its end.
+        /// Seconds until expiry.
         left: i64,
     },
-    /// Nobody takes it any more.
+    /// The certificate has expired.
     Ended,
 }
 
@@ -116,7 +117,7 @@ impl fmt::Display for Age {
     }
 }
 
-/// When the first of the certificates ends that a node shows, in seconds since 1970; 0 if it shows none.
+/// The earliest expiry and renewal times among the certificates that a node presents.
 #[derive(Clone, Debug, Default)]
 pub struct FirstEnd {
     end: Arc<AtomicI64>,
@@ -124,12 +125,12 @@ pub struct FirstEnd {
 }
 
 impl FirstEnd {
-    /// When that is.
+    /// The earliest expiry, in Unix seconds. 0 without certificates.
     pub fn seconds(&self) -> i64 {
         self.end.load(Ordering::Relaxed)
     }
 
-    /// When the first of the certificates is due for renewal; 0 without certificates.
+    /// The earliest time at which a renewal is due, in Unix seconds. 0 without certificates.
     pub fn renewal_seconds(&self) -> i64 {
         self.renewal.load(Ordering::Relaxed)
     }

@@ -1,44 +1,49 @@
-//! The clock of a node: every turn of the replica gets its time from here. Network code has the runtime's own timers.
+//! The clock that supplies the time to every iteration of the replica's event loop. Network code
+//! uses the runtime's timers instead.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft::Micros;
 use rustix::time::{ClockId, clock_gettime};
 
-/// A clock that starts at zero and never goes back, and the wall clock for what people read.
+/// A monotonic clock that starts at zero, and access to the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Duration,
 }
 
 impl Clock {
-    /// Starts now.
+    /// Creates a clock whose zero is now.
     pub fn start() -> Clock {
         Clock { start: since_boot() }
     }
 
-    /// Time since the start, that in which the machine slept included: a leader that wakes must not take its lease for a
-    /// fresh one.
+    /// The time since the clock started. It includes time during which the machine was suspended,
+    /// so that a resumed leader does not trust an expired lease.
     pub fn now(&self) -> Micros {
         let elapsed = since_boot().saturating_sub(self.start);
         Micros(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// Milliseconds since 1970. Nothing depends on it but what entries carry: for people to read, for the age of old revisions,
-    /// and for when keys end by themselves and closed locks open.
-    #[expect(clippy::disallowed_methods, reason = "this is the reader of time")]
+    /// The wall clock, in Unix milliseconds. It affects replicated state only through the
+    /// timestamps in entries, which are used for display, history retention, key TTLs and lock
+    /// delays.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the only place that reads the wall clock"
+    )]
     pub fn wall_ms(&self) -> u64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The same in seconds, as certificates have it.
+    /// The wall clock in Unix seconds, the unit of certificate validity.
     pub fn wall_s(&self) -> i64 {
         i64::try_from(self.wall_ms() / 1_000).unwrap_or(i64::MAX)
     }
 }
 
-/// `Instant` stands still while the machine sleeps.
+/// Reads `CLOCK_BOOTTIME`, because `Instant` does not advance while the machine is suspended.
 fn since_boot() -> Duration {
-    clock_gettime(ClockId::Boottime).try_into().expect("the machine has booted before")
+    clock_gettime(ClockId::Boottime).try_into().expect("the time since boot is not negative")
 }

@@ -1,4 +1,5 @@
-//! JSON objects that both the command line and the admin port emit. Scripts rely on the field names.
+//! JSON objects that both the command line and the admin port emit. Scripts rely on the field
+//! names.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +8,16 @@ use protocol::{
 };
 use serde_json::{Map, Value, json};
 
-/// Those that nodes count and that an object shows under the same names.
+/// The node statistics that the status object includes under their own names.
 const FIGURES: [&str; 5] =
     ["history_revision", "history_ms", "history_changes", "state_passes", "state_renewals"];
 
 /// Whether an item's value is part of its JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Values {
-    /// It is.
+    /// The value is included.
     Shown,
-    /// It is not, as it was not asked for.
+    /// The value is omitted, because the caller did not request it.
     Left,
 }
 
@@ -93,8 +94,8 @@ pub fn claim_json(claim: &LockClaimant) -> Map<String, Value> {
     object
 }
 
-/// A node's status, or the reason why it is unreachable. `reachable` tells which fields exist.
-/// The caller fills in `lag` if it has the leader's view.
+/// A node's status, or the reason why it is unreachable. The `reachable` field determines which
+/// other fields exist. The caller fills in `lag` if it has the leader's view.
 pub fn node_json(
     (id, address): (Option<u64>, &str),
     status: Result<&NodeStatus, &str>,
@@ -159,7 +160,7 @@ fn peer(peer: &PeerStatus) -> Value {
     })
 }
 
-/// The name of a role.
+/// The lowercase name of a Raft role.
 pub fn role_name(role: Role) -> &'static str {
     match role {
         Role::Follower => "follower",
@@ -168,7 +169,8 @@ pub fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// Adds bytes as a field: `name` with a string if they are UTF-8, else `name_hex` with their hex digits.
+/// Inserts bytes as the string field `name` if they are UTF-8, and otherwise as hex digits in
+/// `name_hex`.
 pub fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_owned(), Value::from(text)),

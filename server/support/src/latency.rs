@@ -3,13 +3,13 @@
 use engine::Latencies;
 use protocol::Stat;
 
-/// The counts of latencies under names of their own, those that are not 0.
+/// One named statistic for each non-empty bucket of a histogram.
 pub fn latency_figures(name: &str, latencies: &Latencies) -> impl Iterator<Item = Stat> {
     let counts = latencies.counts().iter().enumerate().filter(|(_, count)| **count > 0);
     counts.map(move |(bucket, count)| Stat { name: latency_figure(name, bucket), value: *count })
 }
 
-/// The name of one of them: up to how many microseconds it counts.
+/// The statistic name of a bucket, which contains its upper bound in microseconds.
 pub fn latency_figure(name: &str, bucket: usize) -> String {
     Latencies::end_us(bucket).map_or_else(|| format!("{name}_more"), |us| format!("{name}_{us}us"))
 }

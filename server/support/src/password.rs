@@ -1,10 +1,10 @@
-//! How passwords are kept.
+//! Hashing of passwords and tokens.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
 
-/// What a password is held against: in the value of its user's key.
+/// An Argon2id password hash, as stored in the value of the user's key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PasswordHash {
     memory_kib: u32,
@@ -15,18 +15,19 @@ pub struct PasswordHash {
 
 impl PasswordHash {
     const VERSION: u8 = 1;
-    /// What is advised against machines that guess: 19 MiB, twice.
+    /// OWASP's recommended minimum for Argon2id: 19 MiB and two passes.
     const MEMORY_KIB: u32 = 19 << 10;
     const PASSES: u8 = 2;
 
-    /// That of a new password.
+    /// Hashes a new password.
     pub fn new(password: &str, salt: [u8; 16]) -> PasswordHash {
         let (memory_kib, passes) = (Self::MEMORY_KIB, Self::PASSES);
-        let hash = derive(password, &salt, memory_kib, passes).expect("these parameters are sound");
+        let hash =
+            derive(password, &salt, memory_kib, passes).expect("the default parameters are valid");
         PasswordHash { memory_kib, passes, salt, hash }
     }
 
-    /// As the key holds it.
+    /// Encodes the hash for storage.
     pub fn to_bytes(&self) -> Vec<u8> {
         let memory = self.memory_kib.to_le_bytes();
         [&[Self::VERSION][..], &memory, &[self.passes], &self.salt, &self.hash].concat()
@@ -39,13 +40,14 @@ impl PasswordHash {
         let (passes, rest) = rest.split_first()?;
         let (salt, rest) = rest.split_first_chunk()?;
         let memory_kib = u32::from_le_bytes(*memory);
-        // Whoever may write it could have others compute for hours.
+        // Bound the parameters, or a user who can write the hash could make a node compute for
+        // hours.
         let is_sound = *version == Self::VERSION && memory_kib <= 1 << 20 && *passes <= 16;
         let (passes, salt, hash) = (*passes, *salt, rest.try_into().ok()?);
         is_sound.then_some(PasswordHash { memory_kib, passes, salt, hash })
     }
 
-    /// Whether it is that of this password. Takes some hundredths of a second.
+    /// Verifies `password` against this hash. Takes tens of milliseconds.
     pub fn is_of(&self, password: &str) -> bool {
         let derived = derive(password, &self.salt, self.memory_kib, self.passes);
         derived.is_some_and(|derived| verify_slices_are_equal(&derived, &self.hash).is_ok())

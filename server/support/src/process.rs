@@ -1,14 +1,14 @@
-//! What the system says of this process.
+//! Resource usage of this process.
 
 use std::fs;
 
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-/// This process at one moment. What cannot be found out is 0.
+/// A sample of this process's resource usage. Values that cannot be determined are 0.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Process {
-    /// Processor time of all threads.
+    /// CPU time of all threads.
     pub cpu_seconds: f64,
     /// Resident set size.
     pub resident_bytes: u64,
@@ -25,14 +25,14 @@ impl Process {
         Process {
             cpu_seconds: std::time::Duration::try_from(cpu).unwrap_or_default().as_secs_f64(),
             resident_bytes: resident_bytes(),
-            // The look itself has one open.
+            // Subtract the descriptor that `read_dir` itself holds.
             open_files: fs::read_dir("/proc/self/fd").map_or(0, |open| open.count() as u64 - 1),
             open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         }
     }
 }
 
-/// What it has in memory.
+/// The resident set size of this process, or 0 if it is unknown.
 pub fn resident_bytes() -> u64 {
     resident_in(&fs::read_to_string("/proc/self/status").unwrap_or_default())
 }

@@ -6,7 +6,7 @@ use protocol::{Expect, Origin, Request};
 /// The client name in the hello of a probe.
 pub const CLIENT_NAME: &str = "holdfast readiness probe";
 
-/// The test write. Its condition is never true.
+/// The write that a probe sends. Its condition is never true, so it changes nothing.
 pub fn request() -> Request {
     Request::CompareAndSet {
         origin: Origin::NONE,

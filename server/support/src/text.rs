@@ -1,20 +1,21 @@
-//! The text of a file that people write, however an editor or a shell saved it.
+//! Decodes text files in the encodings that common editors and shells produce.
 
-/// The bytes are no text that can be told for certain.
+/// The encoding of a file is invalid or cannot be determined.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TextError {
-    /// Most likely of a Windows code page: which one, and so which letters, nobody can tell.
+    /// The file is not UTF-8. It probably uses a Windows code page, which cannot be detected
+    /// reliably.
     #[error(
         "line {line}: the byte {byte:#04X} is not valid UTF-8 (the file may use a Windows code \
          page); save the file as UTF-8"
     )]
     NotUtf8 {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The first that cannot be.
+        /// The first invalid byte.
         byte: u8,
     },
-    /// As from a download or a copy that was cut off.
+    /// The file looks like UTF-16 but is invalid, for example because it was truncated.
     #[error(
         "the file starts with a UTF-16 byte order mark but is not valid UTF-16; save the file as \
          UTF-8"
@@ -22,9 +23,10 @@ pub enum TextError {
     NotUtf16,
 }
 
-/// UTF-8, or UTF-16 as `>` of Windows PowerShell writes it; either with or without a byte-order mark.
+/// Decodes UTF-8, or UTF-16 as written by `>` in Windows PowerShell. A byte order mark is optional.
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
-    // Such a file begins with an ASCII character: where its other half is, is the order.
+    // Without a byte order mark, assume that the file starts with an ASCII character. The position
+    // of its zero byte gives the UTF-16 byte order.
     match bytes {
         [0xEF, 0xBB, 0xBF, rest @ ..] => decode_utf8(rest),
         [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
@@ -35,7 +37,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     }
 }
 
-/// A carriage return that came with a value would overwrite the message.
+/// Escapes control characters for an error message, where a carriage return would overwrite the
+/// line.
 pub fn visible(value: &str) -> String {
     let shown = |letter: char| {
         if letter.is_control() { letter.escape_default().collect() } else { letter.to_string() }
@@ -86,7 +89,7 @@ mod tests {
         assert_eq!(decode(b"").as_deref(), Ok(""));
     }
 
-    /// "Stream did not contain valid UTF-8" named neither the place nor what to do.
+    /// The error "stream did not contain valid UTF-8" gave neither the position nor a remedy.
     #[test]
     fn code_page_is_refused_with_the_line_and_the_byte() {
         let windows = b"id = 1\ndata = '/d\xE4t\xE4'\n";

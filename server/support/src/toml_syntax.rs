@@ -1,18 +1,18 @@
-//! What is wrong with a file that is not TOML, for people who have never heard of that.
+//! Explains TOML syntax errors to users who do not know TOML.
 
 use toml::de::Error;
 
-/// The number of the line, from 1 on, that has this byte.
+/// The number of the line that contains byte offset `at`, starting at 1.
 pub fn line_at(text: &str, at: usize) -> usize {
     text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1
 }
 
-/// One mistake a line, with the line and what would be right.
+/// Returns at most one error per line: the line number, and a message with a suggested fix.
 pub fn mistakes(text: &str, errors: &[Error]) -> Vec<(usize, String)> {
     let mut mistakes: Vec<(usize, String)> = Vec::new();
     for error in errors {
         let line = line_at(text, error.span().map_or(0, |span| span.start));
-        // What follows on the same line is most often only bewilderment about the first.
+        // Further errors on the same line are usually consequences of the first.
         if mistakes.iter().all(|(known, _)| *known != line) {
             let shown = text.lines().nth(line - 1).unwrap_or("").trim();
             mistakes.push((
@@ -25,7 +25,7 @@ pub fn mistakes(text: &str, errors: &[Error]) -> Vec<(usize, String)> {
     mistakes
 }
 
-/// What is most likely meant, or else the words of the parser.
+/// Suggests a fix for a common mistake, or falls back to the parser's message.
 fn advice(line: &str, error: &Error) -> String {
     let value = line.split_once('=').map_or("", |(_, value)| value.trim());
     let is_foreign_space = |letter: char| letter.is_whitespace() && !letter.is_ascii();

@@ -1,21 +1,21 @@
-//! Numbers with units, as people write them.
+//! Parses sizes and durations with units.
 
 use std::time::Duration;
 
 const BYTE_UNITS: [(&str, u64); 4] =
     [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("", 1)];
 
-/// From the longest suffix, as `s` ends `ms` too.
+/// `ms` must precede `s`, because the first matching suffix is used.
 const TIME_UNITS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// A size: a whole number of bytes, or of KiB, MiB or GiB when that follows it.
+/// Parses a size: an integer, optionally followed by `KiB`, `MiB` or `GiB`.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     parse(text, &BYTE_UNITS)
         .ok_or_else(|| "a size in bytes, such as 65536, 64KiB, 256MiB or 1GiB".to_owned())
 }
 
-/// A time: a whole number and its unit, `ms`, `s`, `m`, `h` or `d`.
+/// Parses a duration: an integer followed by `ms`, `s`, `m`, `h` or `d`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     parse(text, &TIME_UNITS)
         .map(Duration::from_millis)

@@ -1,7 +1,8 @@
-//! The console: a page that shows a node and its cluster in a browser, and the answers to what that page asks.
+//! The web console: its static files, and the JSON endpoints that its script calls.
 //!
-//! Its reader sees what he may: keys and locks by the rights of whoever has shown a certificate or logs in, sessions and watches as an
-//! administrator. Everything is as this node has it, so that a node which has lost the others can be looked at, too.
+//! Keys and locks are subject to the permissions of the user, who authenticates with a client
+//! certificate or an `Authorization` header. Sessions and watches require an administrator. All
+//! reads are local and may be stale, so that an operator can also inspect a partitioned node.
 
 use std::sync::Arc;
 
@@ -34,28 +35,28 @@ const PAGE: &str = include_str!("console/index.html");
 const STYLE: &str = include_str!("console/style.css");
 const SCRIPT: &str = include_str!("console/script.js");
 
-/// One answer lists no more than that.
+/// Maximum number of rows in one response.
 const ROWS_MAX: usize = 100;
-/// So much of a value is shown.
+/// The console truncates values to this size.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// What somebody shows who asks.
+/// The credentials and the transport of one HTTP request.
 #[derive(Debug, Default)]
 pub(super) struct Visitor {
     pub(super) certificate: Option<Certificate>,
-    /// The header of that name.
+    /// The value of the `Authorization` header.
     pub(super) authorization: Option<String>,
-    /// How he has come.
+    /// Determines whether passwords and tokens are accepted.
     pub(super) way: Way,
 }
 
-/// How somebody has come to the port.
+/// How an HTTP client is connected to the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Way {
-    /// From this machine, without TLS.
+    /// From a loopback address, without TLS.
     #[default]
     Local,
-    /// From another one, without TLS: everybody between can read along.
+    /// From another machine, without TLS. The traffic can be intercepted.
     Open,
     /// With TLS.
     Tls,
@@ -75,7 +76,7 @@ impl Way {
 }
 
 impl Visitor {
-    /// What he logs in with, if he does.
+    /// Parses the `Authorization` header, if there is one.
     fn login(&self) -> Result<Option<Login>, Error> {
         let Some(said) = &self.authorization else { return Ok(None) };
         if self.way == Way::Open {
@@ -96,7 +97,7 @@ impl Visitor {
     }
 }
 
-/// A file of the page.
+/// The static file at `path`, if there is one.
 fn file(path: &str) -> Option<Page> {
     let (content_type, text) = match path {
         "/" => ("text/html; charset=utf-8", PAGE),
@@ -108,11 +109,11 @@ fn file(path: &str) -> Option<Page> {
 }
 
 impl Admin {
-    /// What the console has at this path.
+    /// Serves a console route. Returns `None` if `path` is not one.
     pub(super) async fn console(&self, path: &str, query: &str, visitor: &Visitor) -> Option<Page> {
         let Some(what) = path.strip_prefix("/console/") else { return file(path) };
         match what {
-            // These contain no stored data, so they need no login, like `/metrics`.
+            // These two routes expose no stored data, so they need no login, like `/metrics`.
             "history" => {
                 let history = self.history.lock().json(self.clock.now().0);
                 return Some(Page::json(StatusCode::OK, &history));
@@ -160,7 +161,7 @@ impl Admin {
         }
     }
 
-    /// Has a request answered from what this node knows.
+    /// Executes a request on this node on behalf of `caller`.
     async fn ask(
         &self,
         shared: &Arc<Shared>,
@@ -176,7 +177,7 @@ impl Admin {
         caller: Caller,
         range: KeyRange,
     ) -> Result<Value, Error> {
-        let limit = u32::try_from(ROWS_MAX).expect("it is small");
+        let limit = u32::try_from(ROWS_MAX).expect("ROWS_MAX fits in u32");
         let scan =
             Scan { consistency: Consistency::Stale, keys_only: true, limit, ..Scan::new(range) };
         let response = self.ask(shared, caller, Request::Scan(scan)).await?;
@@ -206,7 +207,7 @@ impl Admin {
         caller: Caller,
         range: KeyRange,
     ) -> Result<Value, Error> {
-        let limit = u32::try_from(ROWS_MAX).expect("it is small");
+        let limit = u32::try_from(ROWS_MAX).expect("ROWS_MAX fits in u32");
         let locks = Request::Locks { consistency: Consistency::Stale, range, limit };
         let Response::Locks { now_ms, locks, more } = self.ask(shared, caller, locks).await? else {
             return Err(other());
@@ -216,7 +217,7 @@ impl Admin {
     }
 }
 
-/// As much of a value as is shown; text ends behind a letter.
+/// Truncates a value for display. UTF-8 text is cut at a character boundary.
 fn beginning(value: &Bytes) -> Bytes {
     let end = match std::str::from_utf8(value) {
         Ok(text) => text.floor_char_boundary(VALUE_BYTES_MAX),
@@ -225,7 +226,7 @@ fn beginning(value: &Bytes) -> Bytes {
     value.slice(..end)
 }
 
-/// Sessions with higher numbers than this.
+/// Lists the sessions whose ids are greater than `after`.
 fn sessions(shared: &Shared, after: u64) -> Value {
     let state = shared.state.read();
     let mut rest = state.sessions_after(after);
@@ -241,7 +242,7 @@ fn sessions(shared: &Shared, after: u64) -> Value {
     json!({ "sessions": sessions, "more": rest.next().is_some() })
 }
 
-/// Which keys the clients of this node watch, and how many watch the same.
+/// Lists the key ranges that this node's clients watch, with the number of watches on each.
 async fn watches(shared: &Shared) -> Result<Value, Error> {
     let (to, watches) = oneshot::channel();
     shared.inbox.push(Input::Watches(to));
@@ -261,13 +262,14 @@ async fn watches(shared: &Shared) -> Result<Value, Error> {
     Ok(json!({ "watches": rows, "more": watches.len() > ROWS_MAX }))
 }
 
-/// Nobody is asked for a password where others could read it.
+/// The error for a login over an unencrypted remote connection. It is not a 401, so that a browser
+/// does not prompt for a password.
 fn read_along() -> Error {
     let message = "login without TLS is allowed only from the node's own host, because the password would cross the network unencrypted";
     Error::not_done(ErrorCode::PermissionDenied, message)
 }
 
-/// An answer to something else, which the state does not give.
+/// The error for a response whose type does not match the request, which would be a bug.
 fn other() -> Error {
     Error::not_done(ErrorCode::Internal, "the node returned an unexpected response type")
 }
@@ -315,7 +317,8 @@ mod tests {
         assert_eq!(beginning(&Bytes::from(vec![0xff; 1 << 20])).len(), VALUE_BYTES_MAX);
     }
 
-    /// A page that loads something from elsewhere shows nothing behind a firewall, and tells others who looks at it.
+    /// An external resource would fail to load behind a firewall, and would reveal the console's
+    /// users to a third party.
     #[test]
     fn page_needs_nothing_from_elsewhere() {
         for text in [PAGE, STYLE, SCRIPT] {

@@ -14,7 +14,7 @@ use service::counters::Class;
 use super::Admin;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Four minutes.
+/// Four minutes of samples.
 const SAMPLES_MAX: usize = 240;
 
 /// The request classes in the order of [`Class::ALL`], then durable log writes.

@@ -1,14 +1,15 @@
-//! Who the admin port is taken for.
+//! Protects the admin port against DNS rebinding.
 //!
-//! A page on the web can have a browser ask this node, by a name of its own that it has mean the node's address meanwhile. The
-//! browser then takes the node's answer for one of that page. It names the page's host in its request, though.
+//! A malicious web page can point its own domain name at this node's address. The browser then
+//! treats the node's responses as same-origin. The `Host` header still carries the attacker's
+//! domain, so the node rejects host names that it does not know.
 
 use std::net::IpAddr;
 
 use crate::config::is_localhost;
 use crate::ports::host_of;
 
-/// Whether a `Host` header means this node: by an address, as the machine that asks, or by one of these names.
+/// Whether a `Host` header refers to this node: an IP address, `localhost`, or one of `names`.
 pub(super) fn is_known(header: &str, names: &[String]) -> bool {
     let host = host_of(header);
     let is_address = host.parse::<IpAddr>().is_ok();

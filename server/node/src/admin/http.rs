@@ -1,4 +1,4 @@
-//! One HTTP request over one stream.
+//! Serves one HTTP request over one stream.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,19 +25,19 @@ use super::pages::Page;
 use super::stream::Stream;
 use super::{Admin, Door, Way, host};
 
-/// From the first byte of a connection to its last.
+/// Maximum lifetime of an HTTP connection.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// What a request may have: its first line and its headers together in bytes, and the headers in number.
+/// Maximum size of the request line and the headers together.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 64;
 
-/// A page has only what comes from this port, and is part of no other.
+/// Content Security Policy: a page may load resources only from this port, and may not be framed.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Answers one request, and ends the connection: who watches a node asks every few seconds, and must not hold a place meanwhile.
-/// An error is for the log only.
+/// Serves one request and closes the connection. Monitoring systems poll every few seconds, and
+/// must not occupy a connection slot in between. The caller only logs an error.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     (way, certificate): (Way, Option<Certificate>),
@@ -50,7 +50,8 @@ pub async fn serve(
     });
     let mut http = Builder::new();
     http.keep_alive(false).header_read_timeout(None);
-    // Probes such as `nc -N` close their sending side after the request, and still read the response.
+    // Probes such as `nc -N` close their sending side after the request, and still read the
+    // response.
     http.half_close(true);
     http.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
     let served = timeout(DEADLINE, http.serve_connection(Stream(stream), service)).await;
@@ -78,7 +79,9 @@ async fn answer(
     if ![Method::GET, Method::HEAD].contains(request.method()) {
         let text = "method not allowed: this port is read-only and accepts only GET and HEAD";
         let mut response = respond(Page::refusal(StatusCode::METHOD_NOT_ALLOWED, text));
-        response.headers_mut().insert(ALLOW, "GET, HEAD".parse().expect("it is plain text"));
+        response
+            .headers_mut()
+            .insert(ALLOW, "GET, HEAD".parse().expect("the header value is ASCII"));
         return response;
     }
     let uri = request.uri();
@@ -98,13 +101,13 @@ fn respond(page: Page) -> Response<Whole> {
         .header(REFERRER_POLICY, "no-referrer")
         .header(X_CONTENT_TYPE_OPTIONS, "nosniff");
     if page.status == StatusCode::UNAUTHORIZED {
-        // A browser asks its user then.
+        // This header makes a browser prompt for a user name and password.
         response = response.header(WWW_AUTHENTICATE, "Basic realm=\"holdfast\", charset=\"UTF-8\"");
     }
     response.body(Whole(Some(page.text.into()))).expect("all parts are constants")
 }
 
-/// A body that is there.
+/// A response body that is entirely in memory.
 struct Whole(Option<Bytes>);
 
 impl Body for Whole {
@@ -141,7 +144,7 @@ mod tests {
     use crate::config::NodeConfig;
     use crate::metrics::Node;
 
-    /// What a node that opens its log answers to these bytes.
+    /// Sends `request` to a node that is still opening its log, and returns the response.
     async fn ask(door: Door, request: &str) -> (io::Result<()>, String) {
         let flags = [("admin-listen", "db-1.example.org:7420".to_owned())];
         let config = NodeConfig::load(None, |_| None, &flags).unwrap();
@@ -178,13 +181,13 @@ mod tests {
         let (_, answer) = ask(Door::Metrics, &get("/metrics", "probe")).await;
         assert!(answer.contains("\nholdfast_ready 0\n"), "{answer}");
         assert!(answer.contains("\nholdfast_connections_max 7\n"), "{answer}");
-        assert!(!answer.contains("holdfast_keys"), "nobody knows that yet: {answer}");
+        assert!(!answer.contains("holdfast_keys"), "the key count is not known yet: {answer}");
         let (_, answer) = ask(Door::Admin, &get("/status", "localhost")).await;
         assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
         assert!(answer.contains("\"error\":\"this node is opening its log\""), "{answer}");
     }
 
-    /// A page on the web could have had a browser read from a node behind a firewall, by a name that means its address.
+    /// With DNS rebinding, a web page could make a browser read from a node behind a firewall.
     #[tokio::test]
     async fn admin_port_answers_under_its_own_names_alone() {
         for (host, status) in [("db-1.example.org:7420", 200), ("10.0.0.1", 200), ("evil.org", 421)]

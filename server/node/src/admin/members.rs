@@ -1,8 +1,8 @@
 //! `/console/members`: the role and the replication lag of every member.
 //!
-//! Only the leader tracks replication, so a follower relays the request to it. Without the leader's
-//! view the page lists the members that this node knows, without their lag, so that an operator can
-//! still inspect an isolated node.
+//! Only the leader tracks replication, so a follower forwards the request to it. Without the
+//! leader's view the page lists the members that this node knows, without their lag, so that an
+//! operator can still inspect an isolated node.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use super::pages::Page;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
-    /// Needs no login, like `/status`, which shows the same lag on the leader.
+    /// Serves `/console/members`. It needs no login, because `/status` shows the same lag on the
+    /// leader.
     pub(super) async fn members(&self) -> Page {
         if let Ok(Some(members)) = timeout(LEADER_TIMEOUT, self.members_from_leader()).await {
             return Page::json(StatusCode::OK, &leader_view(&members));
@@ -79,7 +80,7 @@ fn leader_view(members: &Members) -> Value {
     json!({ "source": "leader", "members": members.members.iter().map(member).collect::<Vec<_>>() })
 }
 
-/// `connected` refers to this node's own connections.
+/// The member list without the leader's data. `connected` refers to this node's own connections.
 fn local_view(status: &NodeStatus, address: &str) -> Value {
     let leader = status.leader.as_ref().map(|leader| leader.node);
     let peers = status.peers.iter().map(|peer| {

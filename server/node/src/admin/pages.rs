@@ -1,4 +1,4 @@
-//! What there is to see at which path.
+//! Routes a request path to its page.
 
 use std::time::Duration;
 
@@ -16,13 +16,14 @@ use crate::metrics::{self, Snapshot};
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// A replica that has not answered by then does not serve anybody.
+/// A replica that takes longer than this to produce a report is considered unresponsive.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A replica takes a turn with every tick of its clock, a second at most. One that has taken none for so long hangs.
+/// The event loop runs at least once per Raft tick, which is at most 1 s. A loop that has not run
+/// for this long is considered hung.
 const TURN_US_MAX: u64 = 10_000_000;
 
-/// What somebody gets to see.
+/// An HTTP response: status, content type and body.
 pub(super) struct Page {
     pub(super) status: StatusCode,
     pub(super) content_type: &'static str,
@@ -38,14 +39,14 @@ impl Page {
         Page::new(status, JSON, format!("{value}\n"))
     }
 
-    /// Why there is nothing to see.
+    /// A plain-text error page.
     pub(super) fn refusal(status: StatusCode, why: &str) -> Page {
         Page::new(status, TEXT, format!("{why}\n"))
     }
 }
 
 impl Admin {
-    /// The page at this path. Everything that the metrics port shows is for anybody.
+    /// Serves `path`. The routes of the metrics port need no authentication.
     pub(super) async fn answer(
         &self,
         door: Door,
@@ -78,7 +79,8 @@ impl Admin {
         }
     }
 
-    /// Whether a restart would help: only if the replica hangs. One that opens its log or waits for others gets on.
+    /// The liveness probe. It fails only if the event loop hangs, because a restart does not help a
+    /// node that is opening its log or waiting for peers.
     fn livez(&self) -> Page {
         let last = self.node.counters.requests.last_turn();
         let silent_us = self.clock.now().0.saturating_sub(last.0);

@@ -32,7 +32,8 @@ impl Admin {
             }
         };
         checks.extend(report.checks.iter().cloned());
-        // A read needs no disk space. After any other failure the barrier could add nothing.
+        // Reads need no disk space, so a failed `disk` check does not skip the barrier. Any other
+        // failure already explains why the node is not ready.
         let can_read = checks.iter().all(|check| check.problem.is_none() || check.name == "disk");
         if can_read && !self.passes_read_barrier().await {
             let (name, problem) = if report.status.role == Role::Leader {

@@ -1,4 +1,4 @@
-//! A stream of tokio as hyper reads and writes it.
+//! Adapts a tokio stream to hyper's I/O traits.
 
 use std::io;
 use std::pin::Pin;
@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// More arrives with the next read.
+/// Maximum size of one read.
 const READ_BYTES: usize = 2 << 10;
 
 pub(super) struct Stream<S>(pub(super) S);

@@ -1,4 +1,5 @@
-//! `docs/reference/configuration.md` lists every setting as the help does. `HOLDFAST_REWRITE_GOLDEN=1` writes the list anew.
+//! Checks that `docs/reference/configuration.md` matches the table of settings.
+//! `HOLDFAST_REWRITE_GOLDEN=1` regenerates the list.
 
 use std::path::{Path, PathBuf};
 
@@ -7,13 +8,14 @@ use super::{NodeConfig, SETTINGS, Setting};
 const BEGIN: &str = "<!-- settings: written by the tests -->\n";
 const END: &str = "<!-- end of settings -->\n";
 
-/// One line for each setting.
+/// A Markdown table with one row per setting.
 fn table() -> String {
     let mut table = "| flag | default | what it does |\n| --- | --- | --- |\n".to_owned();
     for setting in SETTINGS {
         let value = if setting.value_name.is_empty() { "" } else { " " };
         let flag = format!("--{}{value}{}", setting.flag, setting.value_name);
-        let help = setting.help.split(" [default: ").next().expect("there is always a first part");
+        let help =
+            setting.help.split(" [default: ").next().expect("split yields at least one item");
         let line = [format!("`{flag}`"), setting.default_text().to_owned(), help.to_owned()];
         let cells = line.map(|cell| cell.replace('|', "\\|"));
         table.extend(["| ", &cells.join(" | "), " |\n"]);
@@ -25,13 +27,13 @@ fn table() -> String {
 fn document_lists_every_setting_as_the_help_does() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let text = std::fs::read_to_string(&path).unwrap();
-    let (before, rest) = text.split_once(BEGIN).expect("the list begins there");
-    let (listed, after) = rest.split_once(END).expect("the list ends there");
+    let (before, rest) = text.split_once(BEGIN).expect("the start marker exists");
+    let (listed, after) = rest.split_once(END).expect("the end marker exists");
     if std::env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
         let text = [before, BEGIN, &table(), END, after].concat();
         return std::fs::write(&path, text).unwrap();
     }
-    assert_eq!(listed, table(), "HOLDFAST_REWRITE_GOLDEN=1 writes it anew");
+    assert_eq!(listed, table(), "HOLDFAST_REWRITE_GOLDEN=1 regenerates the list");
 }
 
 fn root() -> PathBuf {
@@ -46,7 +48,7 @@ fn load(text: &str) -> NodeConfig {
     NodeConfig::load(Some(&path), |_| None, &[]).unwrap()
 }
 
-/// An example that is refused teaches nothing.
+/// Every TOML example in the documentation must load without errors.
 #[test]
 fn examples_of_the_documents_are_configurations() {
     for page in ["reference/configuration.md", "operations/deploy.md"] {

@@ -1,4 +1,4 @@
-//! What a node is told in the end, as a file that tells another one the same.
+//! Renders the effective configuration, as JSON or as a TOML file that reproduces it.
 
 use std::fmt::Write;
 
@@ -10,7 +10,7 @@ use super::settings::{SETTINGS, Setting};
 use super::{Loaded, NodeConfig};
 
 impl Loaded {
-    /// All settings as a TOML file, each with a comment that says where it comes from.
+    /// All settings as a TOML file, each with a comment that names its origin.
     pub fn to_file(&self) -> String {
         let mut text = format!("# Effective configuration of node {}.\n\n", self.config.id);
         for setting in SETTINGS.iter().filter(|setting| setting.flag != "peers") {
@@ -21,7 +21,7 @@ impl Loaded {
             put(&mut text, &line, &self.origin(setting));
         }
         if !self.config.peers.is_empty() {
-            let peers = Setting::by_flag("peers").expect("it is a setting");
+            let peers = Setting::by_flag("peers").expect("peers is in SETTINGS");
             put(&mut text, "\n[peers]", &self.origin(peers));
             for (id, address) in &self.config.peers {
                 put(&mut text, &format!("{id} = {}", literal(address)), "");
@@ -37,7 +37,8 @@ impl Loaded {
                 _ if setting.flag == "peers" => json!(self.config.peers),
                 Some(words) if setting.value_name.is_empty() => json!(words == "true"),
                 None if setting.value_name.is_empty() => json!(false),
-                // The type depends on the setting, so that a size is a string with or without a unit.
+                // The type depends on the setting, so that a size is a string with or without a
+                // unit.
                 Some(words) if matches!(setting.value_name, "N" | "MS") => {
                     json!(words.parse::<u64>().ok())
                 }
@@ -57,7 +58,8 @@ impl Loaded {
         settings.filter_map(pair).collect::<Vec<_>>().join(" ")
     }
 
-    /// A value as its flag takes it; none if it is a default that no word stands for.
+    /// A setting's value in flag syntax. `None` if the setting has a default that no value
+    /// expresses.
     fn words(&self, setting: &Setting) -> Option<String> {
         let given = self.given.get(setting.flag).map(|given| given.value.clone());
         given.or_else(|| default_words(&self.config, setting.flag))
@@ -71,10 +73,11 @@ impl Loaded {
 
 fn put(text: &mut String, line: &str, origin: &str) {
     let mark = if origin.is_empty() { "" } else { " # " };
-    writeln!(text, "{line}{mark}{origin}").expect("a string takes everything");
+    writeln!(text, "{line}{mark}{origin}").expect("writing to a string cannot fail");
 }
 
-/// What a setting that nobody gave has come to. One that is missing here is shown in the words of its help.
+/// The effective value of an unset setting. For a setting that is not listed here, the caller shows
+/// the default from the help text.
 fn default_words(config: &NodeConfig, flag: &str) -> Option<String> {
     Some(match flag {
         "id" => config.id.to_string(),
@@ -107,14 +110,14 @@ fn default_words(config: &NodeConfig, flag: &str) -> Option<String> {
     })
 }
 
-/// In the largest unit in which it is whole.
+/// Formats a size in the largest unit that divides it evenly.
 fn size(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     let unit = units.iter().find(|(shift, _)| bytes > 0 && bytes.is_multiple_of(1 << shift));
     unit.map_or_else(|| bytes.to_string(), |(shift, name)| format!("{}{name}", bytes >> shift))
 }
 
-/// The words of a flag as TOML has them.
+/// Converts a value in flag syntax to a TOML literal.
 fn literal(words: &str) -> String {
     let number = words.parse::<i64>().ok().filter(|number| number.to_string() == words);
     match (number, words) {
@@ -144,7 +147,7 @@ mod tests {
         (path.display().to_string(), loaded)
     }
 
-    /// A line of what is written.
+    /// Asserts that `text` contains `line` as a whole line.
     #[track_caller]
     fn has(text: &str, line: &str) {
         assert!(text.lines().any(|known| known == line), "`{line}` is not in:\n{text}");
@@ -179,7 +182,8 @@ mod tests {
         }
     }
 
-    /// It would be shown as if nobody knew what it is.
+    /// A setting that is missing from `default_words` would be rendered as a comment, without its
+    /// value.
     #[test]
     fn default_of_every_setting_that_has_one_is_shown_as_a_value() {
         let (_, loaded) = load("", &[], &[]);

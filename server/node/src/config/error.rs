@@ -1,71 +1,71 @@
-//! What can be wrong with a configuration.
+//! Configuration errors.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use support::text::visible;
 
-/// One mistake. All are the caller's, found before anything was started.
+/// One error in a configuration. These are user errors, detected before the node starts.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// A value that its setting does not take.
+    /// A setting has an invalid value.
     #[error("{origin}: `{}` is not {allowed}", visible(value))]
     Value {
         /// The flag, the environment variable, or the key with its file and line.
         origin: String,
-        /// What stands there.
+        /// The invalid value.
         value: String,
-        /// What could stand there.
+        /// A description of the valid values.
         allowed: String,
     },
-    /// A key that no setting has.
+    /// The file contains a key that is not a setting.
     #[error("{}, line {line}: unknown key `{}`{}", path.display(), visible(key), if_meant(meant.as_ref()))]
     UnknownKey {
-        /// The file.
+        /// The configuration file.
         path: PathBuf,
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The key.
+        /// The unknown key.
         key: String,
-        /// The setting whose key is most like it, unless the key has a section of its own.
+        /// The most similar valid key. `None` if the unknown key is a section header.
         meant: Option<String>,
     },
-    /// A setting below `[peers]`, which takes everything up to the end of the file.
+    /// A setting appears after `[peers]`, so TOML treats it as part of that table.
     #[error(
         "{}, line {line}: `{key}` is in the [peers] table, which may contain only nodes; move it \
          above [peers]", path.display()
     )]
     BelowPeers {
-        /// The file.
+        /// The configuration file.
         path: PathBuf,
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The key.
+        /// The misplaced key.
         key: String,
     },
-    /// A file that cannot be read.
+    /// The configuration file cannot be read.
     #[error("--config {}: {source}", path.display())]
     Read {
-        /// The file.
+        /// The configuration file.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// A file that is not TOML.
+    /// The configuration file is not valid TOML.
     #[error("--config {}: invalid TOML: {message}", path.display())]
     Syntax {
-        /// The file.
+        /// The configuration file.
         path: PathBuf,
-        /// Where and what.
+        /// The line number and a description of the error.
         message: String,
     },
-    /// Settings that are fine alone and do not fit together.
+    /// Individually valid settings conflict with each other.
     #[error("{0}")]
     Conflict(String),
 }
 
-/// Everything that is wrong with a configuration: one thing at least, a line each.
+/// All errors in a configuration. Never empty. Displays one error per line.
 #[derive(Debug)]
 pub struct Mistakes(pub Vec<ConfigError>);
 

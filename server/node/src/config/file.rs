@@ -1,4 +1,4 @@
-//! The configuration file: TOML, one key per setting.
+//! Parses the configuration file: TOML, with one key per setting.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use super::variables::nearest;
 const ALLOWED: &str =
     "an integer, a string, a boolean or, for peers, a table that maps IDs to addresses";
 
-/// Reads the file at `path` into the layers.
+/// Reads the file at `path` into `layers`.
 pub(super) fn apply(path: &Path, layers: &mut Layers) {
     let syntax = |message| ConfigError::Syntax { path: path.to_owned(), message };
     let text = match std::fs::read(path).map(|bytes| text::decode(&bytes)) {
@@ -24,7 +24,7 @@ pub(super) fn apply(path: &Path, layers: &mut Layers) {
         Ok(Err(error)) => return layers.lose(syntax(error.to_string())),
         Err(source) => return layers.lose(ConfigError::Read { path: path.to_owned(), source }),
     };
-    // The line ends of old Macs, which TOML does not know.
+    // TOML does not accept the CR line endings of classic Mac OS.
     let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
     let (table, errors) = DeTable::parse_recoverable(&text);
     let errors = toml_syntax::mistakes(&text, &errors);
@@ -36,7 +36,7 @@ pub(super) fn apply(path: &Path, layers: &mut Layers) {
     entries.sort_by_key(|(key, _)| key.span().start);
     for (key, value) in entries {
         let line = line_at(&text, key.span().start);
-        // What is left of a broken line was not meant.
+        // Ignore whatever the parser recovered from a line with a syntax error.
         if !broken.contains(&line) {
             File { path, text: &text }.take(line, key.get_ref(), value.get_ref(), layers);
         }
@@ -78,7 +78,8 @@ impl File<'_> {
         layers.misplaced(setting, ConfigError::UnknownKey { path, line, key, meant });
     }
 
-    /// Looks at each node alone, so that a mistake is told with its own line.
+    /// Validates each entry of `[peers]` separately, so that each error has its own line number.
+    /// Returns whether all entries are valid.
     fn are_peers(
         &self,
         setting: &'static Setting,
@@ -108,7 +109,7 @@ impl File<'_> {
     }
 }
 
-/// A value as the text that a flag would have. `{1 = "a", 2 = "b"}` reads `1=a,2=b`.
+/// Converts a TOML value to flag syntax. `{1 = "a", 2 = "b"}` becomes `1=a,2=b`.
 fn as_text(value: &DeValue<'_>) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),
@@ -128,7 +129,7 @@ fn as_text(value: &DeValue<'_>) -> Option<String> {
     }
 }
 
-/// A value that no setting takes.
+/// Formats a value of an unsupported type for an error message.
 fn shown(value: &DeValue<'_>) -> String {
     match value {
         DeValue::Float(number) => number.to_string(),

@@ -1,4 +1,4 @@
-//! What the places of a configuration come to, and everything that is wrong with it.
+//! Merges the layers of a configuration and collects all of its errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,38 +7,38 @@ use super::error::{ConfigError, Mistakes};
 use super::origin::Origin;
 use super::settings::{Draft, Setting};
 
-/// A value as it was given.
+/// A value that the operator set explicitly.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Given {
-    /// Where.
+    /// Where the value was set.
     pub origin: Origin,
-    /// The words.
+    /// The value in flag syntax.
     pub value: String,
 }
 
-/// A configuration, and where its values come from.
+/// A configuration and the origins of its values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Loaded {
-    /// What a node is told.
+    /// The effective configuration.
     pub config: NodeConfig,
-    /// The settings that were given, by their flag; all others are defaults.
+    /// The explicitly set values, by flag name. All other settings have their defaults.
     pub given: BTreeMap<&'static str, Given>,
 }
 
-/// The places read so far, the weakest first.
+/// The result of merging the layers read so far, in increasing precedence.
 #[derive(Default)]
 pub(super) struct Layers {
     draft: Draft,
     given: BTreeMap<&'static str, Given>,
     mistakes: Vec<ConfigError>,
-    /// Settings of which nobody can tell what they were meant to be.
+    /// Settings whose intended value is unknown because of an error.
     unclear: BTreeSet<&'static str>,
-    /// A part of a file could not be read: any setting may have stood there.
+    /// Whether part of the file could not be read. That part may have contained any setting.
     is_partial: bool,
 }
 
 impl Layers {
-    /// Takes a value over what weaker places say.
+    /// Sets a value, overriding earlier layers.
     pub(super) fn take(&mut self, setting: &'static Setting, origin: Origin, value: &str) {
         match setting.set_in(&mut self.draft, value) {
             Ok(()) => {
@@ -49,7 +49,7 @@ impl Layers {
         }
     }
 
-    /// Notes a value that its setting does not take.
+    /// Records an invalid value for `setting`.
     pub(super) fn refuse(
         &mut self,
         setting: &'static Setting,
@@ -62,21 +62,22 @@ impl Layers {
         self.mistakes.push(ConfigError::Value { origin, value, allowed });
     }
 
-    /// Notes something that was meant for this setting.
+    /// Records an error in a key that was probably meant to be `setting`.
     pub(super) fn misplaced(&mut self, setting: Option<&'static Setting>, mistake: ConfigError) {
         self.unclear.extend(setting.map(|setting| setting.flag));
         self.mistakes.push(mistake);
     }
 
-    /// Notes something that may have been meant for any setting.
+    /// Records an error that may have hidden any setting.
     pub(super) fn lose(&mut self, mistake: ConfigError) {
         self.is_partial = true;
         self.mistakes.push(mistake);
     }
 
-    /// The configuration, checked as a whole.
+    /// Validates the configuration as a whole.
     ///
-    /// Conflicts are told as far as they are certain: a setting that was misspelt conflicts with nothing yet.
+    /// Only certain conflicts are reported. A conflict is suppressed if it involves a setting that
+    /// was invalid or misspelled.
     pub(super) fn finish(mut self) -> Result<Loaded, Mistakes> {
         let mut conflicts = Vec::new();
         let config = self.draft.finish(&mut conflicts);
@@ -95,7 +96,7 @@ impl Layers {
     }
 }
 
-/// The settings that a message speaks of. It calls them by their flags, wherever they were given.
+/// The settings that a conflict message mentions. Messages always refer to settings by flag.
 fn mentioned(message: &str) -> Vec<&'static Setting> {
     let words = message.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-');
     let mut settings: Vec<&'static Setting> = Vec::new();
@@ -107,7 +108,7 @@ fn mentioned(message: &str) -> Vec<&'static Setting> {
     settings
 }
 
-/// Where those of them stand that were given by something else than their flag.
+/// A parenthesized list of origins, for those of `settings` that were not set by a flag.
 fn places(settings: &[&'static Setting], given: &BTreeMap<&'static str, Given>) -> String {
     let place = |setting: &&'static Setting| {
         let origin = &given.get(setting.flag)?.origin;

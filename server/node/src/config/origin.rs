@@ -1,17 +1,17 @@
-//! Where the value of a setting comes from.
+//! The origin of a setting's value.
 
 use std::path::PathBuf;
 
 use super::settings::Setting;
 
-/// One of the places that a value can stand at; a later one is stronger.
+/// A source of settings. Later variants take precedence.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Origin {
     /// The configuration file.
     File {
-        /// Its path.
+        /// The path of the file.
         path: PathBuf,
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
     /// The setting's environment variable.
@@ -21,7 +21,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// The place as an error names it: where to look, and for what.
+    /// The origin for an error message. For a file, it includes the key.
     pub fn named(&self, setting: &Setting) -> String {
         match self {
             Origin::File { .. } => format!("{} in {}", setting.key(), self.place(setting)),
@@ -29,7 +29,7 @@ impl Origin {
         }
     }
 
-    /// The place alone.
+    /// The origin without the key: a file and line, a variable or a flag.
     pub fn place(&self, setting: &Setting) -> String {
         match self {
             Origin::File { path, line } => format!("{}, line {line}", path.display()),

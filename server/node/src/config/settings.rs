@@ -1,4 +1,4 @@
-//! The table of settings, and the draft that they fill.
+//! The table of settings, and the draft configuration that they fill in.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -19,55 +19,55 @@ use super::{IoBackend, LogFormat, MIB, NODES_MAX, NodeConfig};
 /// One setting of a node.
 #[derive(Debug)]
 pub struct Setting {
-    /// Its flag, without the dashes.
+    /// The flag name, without the dashes.
     pub flag: &'static str,
-    /// What its value is called in the help; empty for a switch, which its flag alone turns on.
+    /// The placeholder for the value in the help. Empty for a switch, which takes no value.
     pub value_name: &'static str,
-    /// What it does and what it is when it is not given.
+    /// The help text, which ends with the default.
     pub help: &'static str,
-    /// Parses the value into the draft; answers what is allowed if that does not work.
+    /// Parses a value into the draft. On failure, returns a description of the valid values.
     set: fn(&mut Draft, &str) -> Result<(), String>,
 }
 
 impl Setting {
-    /// The setting with this flag.
+    /// Finds a setting by its flag name.
     pub fn by_flag(flag: &str) -> Option<&'static Setting> {
         SETTINGS.iter().find(|setting| setting.flag == flag)
     }
 
-    /// The setting with this key in the file.
+    /// Finds a setting by its key in the configuration file.
     pub(super) fn by_key(key: &str) -> Option<&'static Setting> {
         SETTINGS.iter().find(|setting| setting.key() == key)
     }
 
-    /// Its key in the file.
+    /// The setting's key in the configuration file.
     pub fn key(&self) -> String {
         self.flag.replace('-', "_")
     }
 
-    /// Its environment variable.
+    /// The name of the setting's environment variable.
     pub fn env_name(&self) -> String {
         format!("HOLDFAST_{}", self.key().to_uppercase())
     }
 
-    /// Takes `value` into the draft; answers what is allowed if that does not work.
+    /// Parses `value` into `draft`. On failure, returns a description of the valid values.
     pub(super) fn set_in(&self, draft: &mut Draft, value: &str) -> Result<(), String> {
         (self.set)(draft, value)
     }
 
-    /// The same without a draft.
+    /// Validates `value` without storing it.
     pub(super) fn check(&self, value: &str) -> Result<(), String> {
         (self.set)(&mut Draft::default(), value)
     }
 
-    /// What it is when it is not given, in words.
+    /// The default as the help text describes it.
     pub fn default_text(&self) -> &'static str {
         let default = self.help.split_once(" [default: ");
         default.map_or("off", |(_, default)| default.trim_end_matches(']'))
     }
 }
 
-/// A configuration on its way: what depends on other settings is still open.
+/// A configuration under construction. Defaults that depend on other settings are not resolved yet.
 pub(super) struct Draft {
     config: NodeConfig,
     id: Option<u64>,
@@ -129,7 +129,8 @@ impl Default for Draft {
 }
 
 impl Draft {
-    /// Fills what depends on other settings, and notes where that cannot be.
+    /// Resolves the defaults that depend on other settings, and appends any conflicts to
+    /// `conflicts`.
     pub(super) fn finish(self, conflicts: &mut Vec<String>) -> NodeConfig {
         let Draft { mut config, id, peer_listen, advertise, .. } = self;
         if id.is_none() && !config.peers.is_empty() {
@@ -138,7 +139,7 @@ impl Draft {
                 "--id is required with --peers: set it to this node's ID, one of {ids}"
             ));
         }
-        // Any of them will do to look for further mistakes.
+        // Without `--id`, assume the first peer, so that validation can find further errors.
         let first = config.peers.keys().next().copied();
         config.id = id.or(first).unwrap_or(config.id);
         config.tls = self.tls.finish(conflicts);
@@ -146,13 +147,15 @@ impl Draft {
             config.peer_listen = peer_listen;
         } else if let Some(own) = config.peers.get(&config.id) {
             conflicts.extend(unreachable(own, &config));
-            // What a name means to others it need not mean here: many hosts have their own name at a loopback address.
+            // A host name may resolve differently here than on the peers: many hosts map their own
+            // name to a loopback address. So listen on all interfaces.
             config.peer_listen = if is_name(own) { wildcard_of(own) } else { own.clone() };
         }
         config.advertise = advertise.unwrap_or_else(|| config.listen.clone());
         let slot_bytes = self.slot_bytes.or_else(|| slot_bytes_of(&config.data));
         if config.space_bytes_max > 0 {
-            // Space comes back by whole slots, after checkpoints: there must be several of both before it is used up.
+            // Space is freed one log file at a time, after a checkpoint. The quota must therefore
+            // cover several log files and several checkpoint intervals.
             let part = config.space_bytes_max / 32 / MIB * MIB;
             config.slot_bytes = config.slot_bytes.min(part.max(8 * MIB));
             let interval = (config.space_bytes_max / 8).max(slot_bytes.unwrap_or(8 * MIB));
@@ -160,7 +163,7 @@ impl Draft {
         }
         let interval = self.checkpoint_interval_bytes;
         config.checkpoint_interval_bytes = interval.unwrap_or(config.checkpoint_interval_bytes);
-        // Whoever gives only the interval has asked for no size that it must not be below.
+        // If only the interval is set, shrink the default log file size to fit it.
         let fitting = config.checkpoint_interval_bytes / MIB * MIB;
         config.slot_bytes = slot_bytes.unwrap_or(config.slot_bytes.min(fitting));
         if let Some(limits) = &mut config.history
@@ -172,14 +175,14 @@ impl Draft {
     }
 }
 
-/// The size that a data directory was created with; none if there is no directory yet, or the open will say what is wrong
-/// with it.
+/// The log file size of an existing data directory. `None` if the directory does not exist or is
+/// unreadable; opening the log reports that error later.
 fn slot_bytes_of(data: &Path) -> Option<u64> {
     let disk = OfflineDisk::open(data, |_| {}).ok()?;
     engine::read_meta(disk, data).ok().map(|meta| meta.slot_bytes)
 }
 
-/// Who is spoken of as "this machine" is reached by nobody on another one.
+/// A conflict message if this node's peer address is loopback while another peer is remote.
 fn unreachable(own: &str, config: &NodeConfig) -> Option<String> {
     let elsewhere = config.peers.iter().find(|(_, address)| !is_local(address));
     let (other, _) = elsewhere.filter(|_| is_local(own))?;
@@ -191,7 +194,7 @@ fn unreachable(own: &str, config: &NodeConfig) -> Option<String> {
     ))
 }
 
-/// All settings of a node, in the order of its help.
+/// All settings of a node, in the order in which the help lists them.
 pub const SETTINGS: &[Setting] = &[
     Setting {
         flag: "id",
@@ -516,7 +519,7 @@ fn history(text: &str) -> Result<Option<HistoryLimits>, String> {
     Ok(Some(HistoryLimits { age_ms, ..HistoryLimits::default() }))
 }
 
-/// A setting that is on or off.
+/// Parses a boolean setting.
 fn switch(text: &str) -> Result<bool, String> {
     text.parse().map_err(|_| "true or false".to_owned())
 }
@@ -537,13 +540,13 @@ fn size(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, String> {
     Err(format!("a size from {} to {} bytes", allowed.start(), allowed.end()))
 }
 
-/// How much memory something may take.
+/// Parses a memory size.
 fn memory(text: &str) -> Result<usize, String> {
     usize::try_from(size(text, 0..=1 << 40)?).map_err(|error| error.to_string())
 }
 
-/// Refuses what a shell, or the program that set a variable, should have taken away: with it the path is another one, and a
-/// node that finds no data there begins an empty store.
+/// Parses a path, and rejects characters that a shell should have removed or expanded. Such a path
+/// names the wrong directory, where the node would start with an empty store.
 fn path(text: &str) -> Result<PathBuf, String> {
     let is_quoted = text.starts_with(['"', '\'']) && text.ends_with(['"', '\'']);
     let refused = if text.is_empty() {
@@ -580,7 +583,7 @@ fn peers(text: &str) -> Result<BTreeMap<u64, String>, String> {
     Ok(peers)
 }
 
-/// `1, 2, 3`.
+/// Formats items as a comma-separated list, such as `1, 2, 3`.
 pub(super) fn join<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     texts.join(", ")

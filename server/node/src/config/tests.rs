@@ -69,7 +69,7 @@ fn flags_win_over_environment_over_file_over_defaults() {
 fn every_setting_can_stand_in_file_environment_and_flags() {
     for setting in SETTINGS {
         let refused_by = |origin: &str, result: Result<NodeConfig, String>| {
-            let message = result.expect_err("no setting takes a lone comma or nothing");
+            let message = result.expect_err("every setting rejects this value");
             assert!(message.starts_with(origin), "{message}");
         };
         let is_path = matches!(setting.value_name, "DIR" | "FILE");
@@ -82,7 +82,7 @@ fn every_setting_can_stand_in_file_environment_and_flags() {
     }
 }
 
-/// A store that seems empty because it is another one.
+/// With such a path the node would use the wrong directory, and its store would appear empty.
 #[test]
 fn path_with_what_was_never_meant_to_be_in_it_is_refused() {
     let refuse = |path: &str, parts: &[&str]| {
@@ -120,7 +120,7 @@ fn file_may_be_saved_as_windows_saves_text() {
     refused(load(Some(&path), &[], &[]), &["node.toml", "line 2", "0xE4", "UTF-8"]);
 }
 
-/// The others' machines would look for the node on themselves.
+/// Remote peers would dial the loopback address on their own machines.
 #[test]
 fn loopback_address_beside_remote_peers_is_refused_unless_it_is_forwarded() {
     let peers = [("id", "1"), ("peers", "1=localhost:7410,2=10.0.0.2:7410")];
@@ -157,7 +157,7 @@ fn unknown_key_of_the_file_is_named_with_its_line_and_what_is_meant() {
     );
 }
 
-/// Each start told one mistake, and the next one the next.
+/// Each start reported only the first error, so fixing a file took several attempts.
 #[test]
 fn everything_that_is_wrong_is_told_at_once() {
     let text = "id = 0\nlisten = 'here'\nspeed = 9\nheartbeat_ms = 5\nslot_bytes = '1536KiB'\n";
@@ -175,7 +175,7 @@ fn everything_that_is_wrong_is_told_at_once() {
         let is_told = message.lines().any(|line| parts.iter().all(|part| line.contains(part)));
         assert!(is_told, "{parts:?} is not in: {message}");
     }
-    // Whether the heartbeat fits the ticks nobody can tell yet.
+    // `--tick-ms` is invalid, so a conflict with the heartbeat interval cannot be determined.
     assert!(!message.contains("--heartbeat-ms"), "{message}");
 }
 
@@ -187,7 +187,7 @@ fn conflict_names_the_places_of_its_settings() {
     );
 }
 
-/// TOML takes them for more nodes, and what was said of them was nonsense.
+/// TOML parses settings after `[peers]` as more peers, which produced a misleading error.
 #[test]
 fn settings_below_the_peers_are_told_where_to_stand() {
     let text = "id = 1\n[peers]\n1 = 'a:1'\n2 = 'b'\nlisten = '10.0.0.1:1'\n";
@@ -262,7 +262,7 @@ fn wildcard_listener_of_a_cluster_needs_an_address_for_clients() {
     let mut told = cluster.to_vec();
     told.push(("advertise", "db1.example.org:7400"));
     assert_eq!(flags(&told).unwrap().advertise, "db1.example.org:7400");
-    assert!(flags(&[("listen", "0.0.0.0:7400")]).is_ok(), "a cluster of one never redirects");
+    assert!(flags(&[("listen", "0.0.0.0:7400")]).is_ok(), "a single node never redirects");
 }
 
 #[test]
@@ -284,7 +284,8 @@ fn sizes_that_do_not_fit_together_are_refused() {
     assert!(flags(&[("value-bytes-max", "8MiB")]).is_ok());
 }
 
-/// A node whose META was damaged was told that `--checkpoint-interval-bytes` was less than a `--slot-bytes` that nobody had given.
+/// With a corrupt `META` file, a node reported that `--checkpoint-interval-bytes` was less than
+/// `--slot-bytes`, although `--slot-bytes` was not set.
 #[test]
 fn slots_of_an_unknown_size_fit_the_checkpoint_interval() {
     let slot_bytes = |given: &[_]| flags(given).unwrap().slot_bytes;
@@ -292,7 +293,7 @@ fn slots_of_an_unknown_size_fit_the_checkpoint_interval() {
     assert_eq!(slot_bytes(&[("checkpoint-interval-bytes", "2GiB")]), 64 << 20);
 }
 
-/// The first checkpoint came when the space was used up, and writes were refused until then.
+/// The first checkpoint was due only after the quota was exhausted, so writes were rejected.
 #[test]
 fn little_space_has_small_slots_and_frequent_checkpoints() {
     let sizes = |given: &[_]| {

@@ -1,4 +1,4 @@
-//! The certificates as they are given, file by file.
+//! Assembles the TLS configuration from the individual `--tls-*` settings.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use tls::IdentityFiles;
 
 use super::TlsConfig;
 
-/// What was given of them.
+/// The `--tls-*` settings as they were given.
 #[derive(Default)]
 pub(super) struct TlsFiles {
     pub(super) cert: Option<PathBuf>,
@@ -20,7 +20,7 @@ pub(super) struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// All of it, or nothing. What does not go together is added to the conflicts.
+    /// Returns the TLS configuration if it is complete. Appends inconsistencies to `conflicts`.
     pub(super) fn finish(self, conflicts: &mut Vec<String>) -> Option<TlsConfig> {
         let TlsFiles { cert, key, ca, peer_cert, peer_key, peer_ca, is_optional, allows_invalid } =
             self;

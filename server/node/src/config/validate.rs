@@ -1,4 +1,4 @@
-//! The rules that settings must keep together.
+//! Validation rules that involve several settings.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use support::address::is_wildcard;
 use super::settings::join;
 use super::{MIB, NODES_MAX, NodeConfig};
 
-/// What a frame needs besides the longest value: its header, the longest key, the entry around them.
+/// Space that a frame needs in addition to the largest value: headers and the largest key.
 const FRAME_SLACK_BYTES: u64 = 64 << 10;
 
-/// Rules that are broken, as sentences. They call settings by their flags.
+/// One message per violated rule. Messages refer to settings by flag.
 #[derive(Default)]
 struct Broken(Vec<String>);
 
@@ -23,7 +23,7 @@ impl Broken {
 }
 
 impl NodeConfig {
-    /// Everything that does not fit together: which settings, and what would.
+    /// Describes every conflict between settings, and how to resolve it.
     pub fn conflicts(&self) -> Vec<String> {
         let mut broken = Broken::default();
         self.check_peers(&mut broken);
@@ -55,7 +55,7 @@ impl NodeConfig {
         for (id, addr) in &self.peers {
             let other = seen.insert(addr, id);
             broken.require(other.is_none(), || {
-                let other = other.expect("it was there");
+                let other = other.expect("the address is a duplicate");
                 format!("--peers: nodes {other} and {id} have the same address {addr}")
             });
             broken.require(!is_wildcard(addr), || {
@@ -85,7 +85,7 @@ impl NodeConfig {
         });
     }
 
-    /// Where it listens, by flag.
+    /// The configured listen addresses, each with its flag.
     pub fn listeners(&self) -> Vec<(&'static str, &str)> {
         let always = [("--listen", &self.listen), ("--peer-listen", &self.peer_listen)];
         let admin = self.admin_listen.iter().map(|address| ("--admin-listen", address));

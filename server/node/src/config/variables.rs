@@ -1,4 +1,4 @@
-//! Environment variables that look like settings and are none.
+//! Detects `HOLDFAST_*` environment variables that are not settings, which are usually typos.
 
 use std::ffi::{OsStr, OsString};
 
@@ -6,7 +6,7 @@ use super::settings::SETTINGS;
 
 const PREFIX: &str = "HOLDFAST_";
 
-/// Those that are no settings of a node and that this program reads, or sets for the commands it starts.
+/// Variables that are not node settings, but that `holdfast` reads or sets for its child processes.
 const OTHERS: [&str; 16] = [
     "CONFIG",
     "LOG",
@@ -26,7 +26,7 @@ const OTHERS: [&str; 16] = [
     "REVISION",
 ];
 
-/// A warning for each variable that begins like ours and that nobody reads: what was meant to be set is not.
+/// Returns a warning for each `HOLDFAST_*` variable that the program does not recognize.
 pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
     let ours: Vec<String> = SETTINGS.iter().map(|setting| setting.key().to_uppercase()).collect();
     let known = || ours.iter().map(String::as_str).chain(OTHERS);
@@ -47,12 +47,12 @@ pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) 
     warnings
 }
 
-/// The word that is most likely meant by another one.
+/// The known word that is most similar to `given`.
 pub(super) fn nearest<'a>(known: impl Iterator<Item = &'a str>, given: &str) -> Option<&'a str> {
     known.min_by_key(|known| distance(known, given))
 }
 
-/// Kubernetes and Docker tell every container of services, also of those that are called `holdfast` or `holdfast-…`.
+/// Whether Kubernetes or Docker set this variable for a service named `holdfast` or `holdfast-…`.
 fn is_of_a_service(rest: &str, value: &OsStr) -> bool {
     let value = value.to_string_lossy();
     let is_port = |name: &str| name == "PORT" || name.ends_with("_PORT");
@@ -60,7 +60,7 @@ fn is_of_a_service(rest: &str, value: &OsStr) -> bool {
         let ends = |word| name.split_once(word).is_some_and(|(before, _)| is_end(before));
         ends("SERVICE_HOST") || ends("SERVICE_PORT")
     };
-    // PORT_7400_TCP, PORT_7400_TCP_ADDR
+    // Matches names such as `PORT_7400_TCP` and `PORT_7400_TCP_ADDR`.
     let is_numbered = |name: &str| {
         name.split_once("PORT_").is_some_and(|(before, after)| {
             is_end(before) && after.starts_with(|first: char| first.is_ascii_digit())
@@ -76,8 +76,8 @@ fn is_end(before: &str) -> bool {
     before.is_empty() || before.ends_with('_')
 }
 
-/// How many letters must be put in, taken out or changed (Levenshtein); what one has beyond the other costs less, as in
-/// `DATA_DIR`.
+/// The Levenshtein distance, except that a pure suffix costs half, so that `DATA_DIR` is close to
+/// `DATA`.
 fn distance(known: &str, given: &str) -> usize {
     if given.starts_with(known) || known.starts_with(given) {
         return given.len().abs_diff(known.len()) / 2;
@@ -102,7 +102,8 @@ mod tests {
         unknown_variables(variables.iter().map(|(name, value)| (name.into(), value.into())))
     }
 
-    /// `HOLDFAST_DATA_DIR` left the node with an empty store in another place.
+    /// `HOLDFAST_DATA_DIR` was silently ignored, so the node started with an empty store in the
+    /// default directory.
     #[test]
     fn variable_that_nobody_reads_is_named_with_the_one_that_is_meant() {
         for (given, meant) in [

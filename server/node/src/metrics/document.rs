@@ -1,4 +1,5 @@
-//! `docs/reference/metrics.md` lists every metric as the code has it. `HOLDFAST_REWRITE_GOLDEN=1` writes the list anew.
+//! Checks that `docs/reference/metrics.md` matches the metric list. `HOLDFAST_REWRITE_GOLDEN=1`
+//! regenerates the list.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -11,13 +12,13 @@ use super::text::seconds;
 const BEGIN: &str = "<!-- metrics: written by the tests -->\n";
 const END: &str = "<!-- end of metrics -->\n";
 
-/// What its name ends with.
+/// The unit that the metric's name ends with, if any.
 fn unit(metric: &Metric) -> &'static str {
     let name = metric.name.trim_end_matches("_total").trim_end_matches("_max");
     ["seconds", "bytes"].into_iter().find(|unit| name.ends_with(unit)).unwrap_or("")
 }
 
-/// One line for each metric, and the buckets of histograms.
+/// A Markdown table with one row per metric, followed by the histogram buckets.
 fn table() -> String {
     let mut table =
         "| metric | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |\n".to_owned();
@@ -45,16 +46,17 @@ fn table() -> String {
 fn document_lists_every_metric_as_the_code_has_it() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let text = std::fs::read_to_string(&path).unwrap();
-    let (before, rest) = text.split_once(BEGIN).expect("the list begins there");
-    let (listed, after) = rest.split_once(END).expect("the list ends there");
+    let (before, rest) = text.split_once(BEGIN).expect("the start marker exists");
+    let (listed, after) = rest.split_once(END).expect("the end marker exists");
     if std::env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
         let text = [before, BEGIN, &table(), END, after].concat();
         return std::fs::write(&path, text).unwrap();
     }
-    assert_eq!(listed, table(), "HOLDFAST_REWRITE_GOLDEN=1 writes it anew");
+    assert_eq!(listed, table(), "HOLDFAST_REWRITE_GOLDEN=1 regenerates the list");
 }
 
-/// Prometheus knows units and types by their names, and a dashboard finds nothing under a name that has changed.
+/// Prometheus conventions derive a metric's unit and type from its name, and a later rename breaks
+/// dashboards.
 #[test]
 fn names_say_what_a_metric_is() {
     for (at, metric) in METRICS.iter().enumerate() {
@@ -67,7 +69,7 @@ fn names_say_what_a_metric_is() {
     }
 }
 
-/// A metric that was renamed left an alert that never fires, and nobody notices that before it is needed.
+/// An alert on a renamed metric never fires, and the mistake goes unnoticed until an incident.
 #[test]
 fn alerts_dashboard_and_document_name_only_metrics_that_there_are() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");

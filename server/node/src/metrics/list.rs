@@ -1,4 +1,4 @@
-//! Every metric: its name, what it means, and what it is made of.
+//! The list of all metrics: each one's name, help text and source.
 
 use engine::Latencies;
 use protocol::Role;
@@ -9,38 +9,38 @@ use support::json::role_name;
 use super::Snapshot;
 use super::text::seconds;
 
-/// One metric, with one value or one for each combination of its labels.
+/// One metric, with one sample per combination of label values.
 pub(crate) struct Metric {
-    /// It ends with its unit.
+    /// The metric name, which ends with the unit.
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
-    /// The names of its labels.
+    /// The label names.
     pub(crate) labels: &'static [&'static str],
-    /// What it means, in Markdown; the first sentence has no full stop.
+    /// The help text, in Markdown, without a final period.
     pub(crate) help: &'static str,
-    /// No values while nobody knows them.
+    /// Extracts the samples. Returns none while the values are unavailable.
     pub(crate) read: fn(&Snapshot) -> Vec<Sample>,
 }
 
-/// What becomes of a metric in time.
+/// The Prometheus metric type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// It only grows, until the process ends.
+    /// Only increases during the lifetime of the process.
     Counter,
-    /// It goes up and down.
+    /// Can increase and decrease.
     Gauge,
-    /// Counts by size.
+    /// Counts observations in buckets.
     Histogram,
 }
 
-/// A value, and what the labels of its metric are for it.
+/// One value of a metric, with its label values.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Sample {
     pub(crate) labels: Vec<String>,
     pub(crate) value: Value,
 }
 
-/// A value.
+/// The value of a sample.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Value {
     Whole(u64),
@@ -86,12 +86,12 @@ fn of_each<T>(items: impl IntoIterator<Item = T>, sample: impl Fn(T) -> Sample) 
     items.into_iter().map(sample).collect()
 }
 
-/// What the replica says, once there is one.
+/// A sample from the replica's report, or none if the replica is not running yet.
 fn of_report<V: Into<Value>>(at: &Snapshot, value: fn(&Report) -> V) -> Vec<Sample> {
     of_each(&at.report, |report| Sample::from(value(report).into()))
 }
 
-/// What it counts by name.
+/// A sample from the named statistic in the replica's report.
 fn of_figure(at: &Snapshot, name: &str, value: fn(u64) -> Value) -> Vec<Sample> {
     let figures = at.report.iter().flat_map(|report| &report.figures);
     of_each(figures.filter(|figure| figure.name == name), |figure| value(figure.value).into())
@@ -103,7 +103,7 @@ fn requests(at: &Snapshot) -> Vec<Sample> {
     })
 }
 
-/// All metrics, in the order in which they are told.
+/// All metrics, in export order.
 pub(crate) const METRICS: &[Metric] = &[
     Metric {
         name: "holdfast_ready",

@@ -1,4 +1,4 @@
-//! Everything that metrics are made of, at one moment.
+//! A snapshot of all data sources for one scrape.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,38 +10,38 @@ use service::native::Budget;
 use support::certificates::FirstEnd;
 use support::process::Process;
 
-/// What stays the same while a process runs.
+/// The metric sources that live as long as the process.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) counters: Arc<ClientCounters>,
     pub(crate) budget: Arc<Budget>,
-    /// How many clients may be connected at once.
+    /// Maximum number of concurrent client connections.
     pub(crate) connections_max: usize,
     /// The data directory.
     pub(crate) data: PathBuf,
-    /// What it may have, in bytes; 0 is what the file system has.
+    /// Storage quota for the data directory. 0 means no quota.
     pub(crate) space_bytes_max: u64,
-    /// When the process began, in milliseconds since 1970.
+    /// The start time of the process, in Unix milliseconds.
     pub(crate) started_ms: u64,
-    /// When the first of its certificates ends.
+    /// The earliest expiry of the node's certificates.
     pub(crate) certificate_end: FirstEnd,
 }
 
-/// See the module's head.
+/// The inputs of all metrics at one point in time.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) node: Node,
-    /// Of the replica; none while it opens its log or founds its cluster.
+    /// The replica's report. `None` while the node opens its log or bootstraps its cluster.
     pub(crate) report: Option<Box<Report>>,
-    /// Whether it can serve.
+    /// Whether the node passes its readiness checks.
     pub(crate) is_ready: bool,
     pub(crate) process: Process,
-    /// What is left for the data directory, in bytes.
+    /// Space left for the data directory, limited by the file system and the quota.
     pub(crate) free_bytes: Option<u64>,
 }
 
 impl Snapshot {
-    /// Looks around. `report` has just come.
+    /// Samples the process and the file system, and combines them with a fresh `report`.
     pub(crate) fn take(node: Node, report: Option<Box<Report>>, is_ready: bool) -> Snapshot {
         let used_bytes = report.as_ref().map_or(0, |report| report.used_bytes);
         let free_bytes = statvfs(&node.data).ok().map(|file_system| {

@@ -1,4 +1,4 @@
-//! Metrics as Prometheus reads them.
+//! Encodes metrics in the Prometheus text format.
 
 use std::fmt::Error;
 
@@ -7,17 +7,17 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
-/// What [`text`] is.
+/// The content type of the output of [`text`].
 pub(crate) use prometheus_text::CONTENT_TYPE;
 
 use super::Snapshot;
 use super::list::{Kind, METRICS, Value};
 
-/// All metrics at one moment.
+/// Encodes all metrics of a snapshot.
 pub(crate) fn text(snapshot: Snapshot) -> String {
     let (mut registry, mut text) = (Registry::default(), String::new());
     registry.register_collector(Box::new(snapshot));
-    prometheus_text::encode(&mut text, &registry).expect("a string takes everything");
+    prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
     text
 }
 
@@ -29,7 +29,7 @@ impl Collector for Snapshot {
                 continue;
             }
             let (name, kind) = match metric.kind {
-                // The encoder adds it.
+                // The encoder appends the `_total` suffix itself.
                 Kind::Counter => (metric.name.trim_end_matches("_total"), MetricType::Counter),
                 Kind::Gauge => (metric.name, MetricType::Gauge),
                 Kind::Histogram => (metric.name, MetricType::Histogram),
@@ -71,15 +71,18 @@ fn encode(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> Result<
     }
 }
 
-/// The end of each bucket in seconds, and its count.
+/// The upper bound of each bucket in seconds, and the bucket's count.
 fn buckets(latencies: &Latencies) -> Vec<(f64, u64)> {
     let end = |bucket| Latencies::end_us(bucket).map_or(f64::INFINITY, seconds);
     let counts = latencies.counts().iter().enumerate();
     counts.map(|(bucket, count)| (end(bucket), *count)).collect()
 }
 
-/// Microseconds in the unit that Prometheus has for time.
-#[expect(clippy::cast_precision_loss, reason = "it is exact for 285 years")]
+/// Converts microseconds to seconds, the Prometheus unit of time.
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "an f64 holds up to 285 years of microseconds exactly"
+)]
 pub(super) fn seconds(us: u64) -> f64 {
     us as f64 / 1e6
 }

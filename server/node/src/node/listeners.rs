@@ -1,4 +1,4 @@
-//! Where a node listens.
+//! Resolves and binds the listen addresses of a node.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -9,13 +9,13 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::NodeError;
 use crate::config::{NodeConfig, is_local};
 
-/// Connections that wait to be accepted.
+/// Length of the kernel's queue of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
 
-/// Finds the addresses of a `host:port`.
+/// Resolves a `host:port` to socket addresses.
 pub(super) type LookUp<'a> = &'a dyn Fn(&str) -> io::Result<Vec<SocketAddr>>;
 
-/// The system's way.
+/// Resolves a `host:port` with the system resolver.
 pub(super) fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     address.to_socket_addrs().map(Iterator::collect)
 }
@@ -31,7 +31,8 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// Binds before anything is written, so that a port in use leaves no trace.
+    /// Binds all listeners. The node calls this before it writes any file, so that a port conflict
+    /// leaves nothing on disk.
     pub(super) fn bind(config: &NodeConfig, look_up: LookUp<'_>) -> Result<Listeners, NodeError> {
         let bind = |address: Option<&String>, flag: &'static str| {
             let Some(address) = address else { return Ok(Vec::new()) };
@@ -84,8 +85,9 @@ fn collide(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (covers(one, other) || covers(other, one))
 }
 
-/// What an address stands for here. Debian and Ubuntu give a host's own name to 127.0.1.1: whoever listens there is
-/// reached by nobody else, and nothing tells why.
+/// Resolves a listen address. Debian and Ubuntu map a host's own name to 127.0.1.1, which other
+/// machines cannot reach. A name that resolves only to loopback is an error if a peer is remote,
+/// and a warning otherwise.
 fn addresses(
     config: &NodeConfig,
     (address, flag): (&str, &'static str),
@@ -98,7 +100,7 @@ fn addresses(
     })?;
     let is_loopback = |found: &[SocketAddr]| found.iter().all(|at| at.ip().is_loopback());
     let is_elsewhere = |peer: &str| {
-        // One that is not known here is on another machine.
+        // A peer whose name does not resolve here is assumed to be remote.
         !is_local(peer) && look_up(peer).map_or(true, |found| !is_loopback(&found))
     };
     let mut others = config.peers.iter().filter(|(id, _)| **id != config.id);
@@ -163,7 +165,8 @@ fn is_unavailable(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
 }
 
-/// `[::]` is every address of the machine, those of IPv4 too, whatever the system's default and also where it has no IPv6.
+/// Creates a listening socket. `[::]` also covers IPv4, regardless of the system default, and falls
+/// back to `0.0.0.0` on a machine without IPv6.
 fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
     let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
     let listen = |address: SocketAddr| -> io::Result<TcpListener> {
@@ -171,7 +174,7 @@ fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
         if is_any && address.is_ipv6() {
             socket.set_only_v6(false)?;
         }
-        // Connections of an earlier process that linger keep nobody from the port.
+        // Allow binding while connections of a previous process are still in `TIME_WAIT`.
         socket.set_reuse_address(true)?;
         socket.bind(&address.into())?;
         socket.listen(BACKLOG)?;
@@ -190,9 +193,10 @@ fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
 mod tests {
     use super::*;
 
-    /// `debian` is this machine's own name, as Debian writes it into `/etc/hosts`; `twin` is the same machine.
+    /// A fake resolver. `debian` is this machine's name, mapped as in Debian's `/etc/hosts`. `twin`
+    /// is another name for this machine.
     fn hosts(address: &str) -> io::Result<Vec<SocketAddr>> {
-        let (host, port) = address.rsplit_once(':').expect("it has been checked");
+        let (host, port) = address.rsplit_once(':').expect("the address has been validated");
         let ip = match host {
             "debian" | "twin" => "127.0.1.1",
             "localhost" => "127.0.0.1",
@@ -209,7 +213,7 @@ mod tests {
         NodeConfig::load(None, |_| None, &flags).unwrap()
     }
 
-    /// What the listener of peers is bound to, or why there is none.
+    /// The addresses that the peer listener would bind, or the error message.
     fn peers_at(peers: &str, more: &[(&str, &str)]) -> Result<Vec<SocketAddr>, String> {
         let config = config(&[&[("id", "1"), ("peers", peers)], more].concat());
         addresses(&config, (&config.peer_listen, "--peer-listen"), &hosts)
@@ -220,12 +224,12 @@ mod tests {
         vec![address.parse().unwrap()]
     }
 
-    /// Every node listened on 127.0.1.1, no node reached another, and nothing said so.
+    /// Every node listened on 127.0.1.1, so no node could reach another, and nothing was logged.
     #[test]
     fn own_name_that_means_loopback_makes_no_node_deaf() {
         assert_eq!(peers_at("1=debian:7410,2=far:7410", &[]), Ok(at("[::]:7410")));
         assert_eq!(peers_at("1=debian:7410,2=nowhere:7410", &[]), Ok(at("[::]:7410")));
-        // Who says where to listen is believed.
+        // An explicit `--peer-listen` is used as it is.
         let told = [("peer-listen", "10.0.0.1:7411")];
         assert_eq!(peers_at("1=debian:7410,2=far:7410", &told), Ok(at("10.0.0.1:7411")));
         assert_eq!(peers_at("1=localhost:7410,2=localhost:7411", &[]), Ok(at("127.0.0.1:7410")));

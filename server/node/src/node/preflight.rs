@@ -34,14 +34,17 @@ pub enum Severity {
 pub struct Issue {
     /// The name of the check in the output of `doctor`.
     pub check: &'static str,
+    /// How serious the issue is.
     pub severity: Severity,
+    /// What is wrong.
     pub message: String,
-    /// What to do about it.
+    /// How the operator can fix the issue.
     pub hint: String,
 }
 
 /// The results of the checks.
 pub struct Report {
+    /// All issues found, without duplicates.
     pub issues: Vec<Issue>,
     /// The verified certificates. `None` only together with a fatal issue.
     pub ports: Option<Ports>,
@@ -58,12 +61,12 @@ impl Report {
     }
 }
 
-/// Checks the environment variables, the exposure to the network and the certificates.
+/// Checks the environment variables, the certificates, and whether ports are open without TLS.
 pub fn check(config: &NodeConfig) -> Report {
     let mut issues = Vec::new();
     let mut add = |check, severity, message: String, hint: &str| {
         let issue = Issue { check, severity, message, hint: hint.to_owned() };
-        // Clients and peers usually share their files.
+        // Skip duplicates: clients and peers usually share their certificate files.
         if !issues.contains(&issue) {
             issues.push(issue);
         }

@@ -1,8 +1,9 @@
-//! Waiting without sleeping, for a short while after something has arrived: waking a core that sleeps takes longer than much
-//! of what it is woken for.
+//! Busy-polling for a short time after an input arrives, because waking a sleeping core often takes
+//! longer than the work itself.
 //!
-//! Only time that nobody else wants is spent on it. The thread gives way at each look, and where others then keep the core,
-//! it sleeps again as it would without: one that sleeps is woken ahead of them, one that spins has to wait for its turn.
+//! Spinning uses only idle CPU time. The thread yields on every poll, and stops spinning if another
+//! thread then keeps the core. The scheduler favours a thread that wakes from sleep, whereas a
+//! spinning thread must wait for its time slice.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -11,13 +12,14 @@ use raft::Micros;
 use support::clock::Clock;
 use tokio::task::yield_now;
 
-/// If giving way takes this long, the core is not free.
+/// A yield that takes at least this long means that another thread wants the core.
 const TAKEN_US: u64 = 300;
-/// Then there is no spinning for so many times as long, which bounds what finding that out costs; and for so long at most.
+/// After a slow yield, spinning pauses for this multiple of the lost time, up to `PAUSE_US_MAX`.
+/// This bounds the cost of probing a busy core.
 const PAUSE_FACTOR: u64 = 100;
 const PAUSE_US_MAX: u64 = 1_000_000;
 
-/// When the replica's thread spins.
+/// Decides when the replica thread spins instead of sleeping.
 #[derive(Debug)]
 pub(super) struct Spin {
     lasts_us: u64,
@@ -26,12 +28,12 @@ pub(super) struct Spin {
 }
 
 impl Spin {
-    /// For so long after each arrival; 0 is never.
+    /// Spins for `lasts_us` after each input. 0 disables spinning.
     pub(super) fn new(lasts_us: u64) -> Spin {
         Spin { lasts_us, until: Micros(0), paused_until: Micros(0) }
     }
 
-    /// A client or a peer has sent something.
+    /// Records that input from a client or a peer has arrived.
     pub(super) fn arrived(&mut self, now: Micros) {
         if now >= self.paused_until {
             self.until = Micros(now.0 + self.lasts_us);
@@ -42,7 +44,8 @@ impl Spin {
         now < self.until
     }
 
-    /// Keeps the runtime looking at its sockets for as long as it is on. Never ends: something else ends the wait.
+    /// Keeps the runtime polling its sockets until the spin period ends. Never completes: the
+    /// caller selects on it together with the events that it waits for.
     pub(super) async fn run(&mut self, clock: Clock) -> Infallible {
         while let before = clock.now()
             && self.is_on(before)

@@ -1,7 +1,8 @@
-//! The replica's loop: everything that has arrived, one turn, and a wait when nothing is left.
+//! The replica's event loop: take all pending inputs, run one iteration, and wait when idle.
 //!
-//! It is one task of a runtime with one thread, and the links to peers are others. So what a peer sends is received, appended
-//! and acknowledged without waking another thread, and one wait stands for sockets, the disk and the clock.
+//! The loop and the peer links are tasks of one single-threaded runtime. A peer's message is
+//! therefore received, appended and acknowledged without waking another thread, and a single wait
+//! covers sockets, the disk and timers.
 
 use std::io::ErrorKind::WouldBlock;
 use std::pin::Pin;
@@ -24,12 +25,13 @@ use super::NodeError;
 use super::spin::Spin;
 use crate::outbox::NetworkOutbox;
 
-/// A turn of the replica that takes this long is worth a word to the operator: heartbeats wait for its end.
+/// An iteration that takes at least this long is logged, because it delays heartbeats.
 const SLOW_TURN_US: u64 = 100_000;
-/// After one such word there is no other for so long.
+/// Minimum interval between two warnings about slow iterations.
 const SLOW_TURN_PAUSE_US: u64 = 10_000_000;
 
-/// Gives the replica its turns until it has stopped. `completed` is the signal of its disk. How it has ended, and its log.
+/// Runs the event loop until the replica stops, and returns the result and the log. `completed`
+/// signals disk completions.
 pub(super) async fn drive(
     mut replica: Box<Replica<AnyDisk, NetworkOutbox>>,
     shared: Arc<Shared>,
@@ -38,7 +40,7 @@ pub(super) async fn drive(
     clock: Clock,
 ) -> (Result<(), NodeError>, Engine<AnyDisk>) {
     let result = take_turns(&mut replica, &shared, completed, spin, clock).await;
-    // Its last words leave first: a large state takes a while to be dropped.
+    // Let the links send the last messages first, because dropping a large state is slow.
     yield_now().await;
     (result, replica.into_engine())
 }
@@ -52,13 +54,13 @@ async fn take_turns(
 ) -> Result<(), NodeError> {
     #[expect(
         deprecated,
-        reason = "its successor is unsafe, and asks what a signal ensures: it owns its descriptor"
+        reason = "the replacement is unsafe; `Signal` owns its descriptor, so this call is sound"
     )]
     let completed = AsyncFd::with_interest(completed, Interest::READABLE)?;
     let (inbox, mut alarm) = (&shared.inbox, Alarm::new());
     let (mut inputs, mut warns_from) = (Vec::new(), Micros(0));
     loop {
-        // The turn looks at the disk: what was signalled until now is no reason for another one.
+        // Clear the disk's readiness: this iteration handles all completions signalled so far.
         completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
         inbox.take(&mut inputs);
         let began = clock.now();
@@ -74,7 +76,7 @@ async fn take_turns(
         }
         let due = if inbox.is_empty() { replica.rest(ended) } else { None };
         let Some(due) = due else {
-            // The links send what the turn has left them, and receive.
+            // Let the link tasks send this iteration's messages and receive new ones.
             yield_now().await;
             continue;
         };
@@ -101,7 +103,8 @@ fn warn_if_slow(began: Micros, ended: Micros, warns_from: &mut Micros) {
     }
 }
 
-/// A timer that may ring early: to set it anew for each wait costs a system call, a turn too many hardly anything.
+/// A timer that may fire early. Resetting a timer for every wait costs a system call, whereas a
+/// spurious iteration is nearly free.
 struct Alarm {
     timer: Pin<Box<Sleep>>,
     set_for: Option<Micros>,
@@ -112,7 +115,7 @@ impl Alarm {
         Alarm { timer: Box::pin(sleep(Duration::ZERO)), set_for: None }
     }
 
-    /// Rings at `due` or before.
+    /// Completes at `due` or earlier.
     async fn by(&mut self, due: Micros, now: Micros) {
         if self.set_for.is_none_or(|set_for| due < set_for) {
             self.set_for = Some(due);

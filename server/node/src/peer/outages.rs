@@ -1,4 +1,4 @@
-//! Which peers are not reached, and whether the operator has been told.
+//! Tracks unreachable peers, so that each outage is logged once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use raft::NodeId;
 use tokio::time::Instant;
 
-/// A peer that restarts is back sooner.
+/// Shorter outages, such as a peer's restart, are not logged.
 const TOLD_AFTER: Duration = Duration::from_secs(5);
 
-/// The peers to which no attempt has led since a link was there, or since this node has begun to
+/// The peers for which every dial has failed since their last link, or since this node began to
 /// dial them.
 #[derive(Debug, Default)]
 pub(super) struct Outages(BTreeMap<NodeId, Outage>);
@@ -21,8 +21,8 @@ struct Outage {
 }
 
 impl Outages {
-    /// An attempt that `began` then has failed. Returns how long the outage has lasted when that is
-    /// to be told: once.
+    /// Records a failed attempt that started at `began`. Returns the duration of the outage once,
+    /// when it should be logged.
     pub(super) fn failed(&mut self, peer: NodeId, began: Instant) -> Option<Duration> {
         let outage = self.0.entry(peer).or_insert(Outage { since: began, is_told: false });
         let lasts = outage.since.elapsed();
@@ -31,7 +31,7 @@ impl Outages {
         is_news.then_some(lasts)
     }
 
-    /// There is a link. Returns how long there was none, if that was told.
+    /// Records an established link. Returns the duration of the outage if it was logged.
     pub(super) fn linked(&mut self, peer: NodeId) -> Option<Duration> {
         let outage = self.0.remove(&peer)?;
         outage.is_told.then(|| outage.since.elapsed())
@@ -44,8 +44,7 @@ mod tests {
 
     use super::*;
 
-    /// A cluster did not come back after a restart, and no line in any log said whom its nodes did
-    /// not reach.
+    /// A cluster did not recover after a restart, and no log named the unreachable peers.
     #[tokio::test(start_paused = true)]
     async fn outage_of_some_seconds_is_told_once_and_so_is_its_end() {
         let mut outages = Outages::default();

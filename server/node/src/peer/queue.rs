@@ -15,7 +15,7 @@ struct Lanes {
     bulk: VecDeque<PeerMessage>,
 }
 
-/// Messages on their way to one peer. Heartbeats and elections overtake entries.
+/// The outgoing messages for one peer. Heartbeats and election messages overtake entries.
 #[derive(Debug, Default)]
 pub struct PeerQueue {
     lanes: Mutex<Lanes>,
@@ -23,15 +23,15 @@ pub struct PeerQueue {
 }
 
 impl PeerQueue {
-    /// From now on messages of `link` are queued, and those of any older link dropped.
+    /// Makes `link` the current link, and drops the messages of any older link.
     pub fn open(&self, link: Link) {
         *self.lanes.lock() = Lanes { link: Some(link), ..Lanes::default() };
-        // Whoever empties the queue for an older link must see that it is not current any more.
+        // Wake the sender of an older link, so that it notices that it was replaced.
         self.ready.notify_waiters();
         self.ready.notify_one();
     }
 
-    /// The link is gone. Returns whether it was the current one.
+    /// Drops the queued messages if `link` is the current link, and returns whether it was.
     pub fn close(&self, link: Link) -> bool {
         let mut lanes = self.lanes.lock();
         let current = lanes.link == Some(link);
@@ -41,17 +41,17 @@ impl PeerQueue {
         current
     }
 
-    /// Whether there is a link.
+    /// Whether the peer has a current link.
     pub fn is_open(&self) -> bool {
         self.lanes.lock().link.is_some()
     }
 
-    /// Waits until there may be something.
+    /// Waits until a message may be queued. Wake-ups can be spurious.
     pub async fn ready(&self) {
         self.ready.notified().await;
     }
 
-    /// The next message, urgent ones first; `Err` if another link has taken this one's place.
+    /// Takes the next message, urgent ones first. Fails if `link` is no longer the current link.
     pub fn pop(&self, link: Link) -> Result<Option<PeerMessage>, Replaced> {
         let mut lanes = self.lanes.lock();
         if lanes.link != Some(link) {
@@ -61,7 +61,7 @@ impl PeerQueue {
         Ok(urgent.or_else(|| lanes.bulk.pop_front()))
     }
 
-    /// Wakes the task that empties the queue.
+    /// Wakes the task that drains the queue.
     pub(crate) fn wake(&self) {
         self.ready.notify_one();
     }
@@ -72,8 +72,8 @@ impl PeerQueue {
             return;
         }
         match lane {
-            // A newer one says all that it did. Behind a long entry on a slow line there would be
-            // thousands.
+            // A newer heartbeat supersedes an older one. Without coalescing, thousands could queue
+            // behind a large entry on a slow network.
             Lane::Urgent if is_heartbeat(&message) => {
                 lanes.urgent.pop_back_if(|last| is_heartbeat(last));
                 lanes.urgent.push_back(message);
@@ -88,18 +88,18 @@ fn is_heartbeat(message: &PeerMessage) -> bool {
     matches!(message, PeerMessage::Raft(Message::Heartbeat { .. }))
 }
 
-/// The queue to each peer that there ever was.
+/// The queues of all peers. A queue is created on first use and never removed.
 #[derive(Debug, Default)]
 pub struct PeerQueues(Mutex<BTreeMap<NodeId, Arc<PeerQueue>>>);
 
 impl PeerQueues {
-    /// The one to `peer`.
+    /// The queue for `peer`.
     pub fn to(&self, peer: NodeId) -> Arc<PeerQueue> {
         Arc::clone(self.0.lock().entry(peer).or_default())
     }
 }
 
-/// Another link to the same peer is in use.
+/// The link is no longer the current link to its peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replaced;
 
@@ -115,8 +115,8 @@ mod tests {
         PeerMessage::Raft(Message::Heartbeat { term, commit, match_index, round, sent_at })
     }
 
-    /// Each read asks for a heartbeat to every peer, and a large entry on a slow line held them all
-    /// up.
+    /// Each read triggers a heartbeat to every peer, and they piled up behind a large entry on a
+    /// slow network.
     #[test]
     fn newest_heartbeat_takes_the_place_of_those_that_wait() {
         let (queue, link) = (PeerQueue::default(), Link(1));

@@ -1,8 +1,8 @@
-//! From the names of peers to their addresses.
+//! Resolves and caches the host names of peers.
 //!
-//! A look-up has a time of its own: with a silent name server it may take longer than any attempt
-//! to connect. So it runs beside the attempts, to its end, one at a time for each name, and its
-//! answer is kept. While there is no newer answer, the last one serves.
+//! With an unresponsive name server, a lookup can take longer than any connection attempt. So each
+//! lookup runs to completion in the background, at most one per name, and its result is cached. The
+//! last result is used until a newer one arrives.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,18 +16,18 @@ use thiserror::Error;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-/// A younger answer is not asked for again.
+/// A result younger than this is used without a new lookup.
 const FRESH: Duration = Duration::from_secs(1);
-/// How long a newer answer is waited for where an older one is known.
+/// How long to wait for a new result if an older one is cached.
 const NEWER_WITHIN: Duration = Duration::from_millis(200);
-/// How long the first answer is waited for at a time.
+/// How long one call waits if no result is cached.
 const FIRST_WITHIN: Duration = Duration::from_secs(5);
 
 type Answer = io::Result<Vec<SocketAddr>>;
 type Asked = Pin<Box<dyn Future<Output = Answer> + Send>>;
 type Lookup = dyn Fn(String) -> Asked + Send + Sync;
 
-/// Why there is no address.
+/// Why a name could not be resolved.
 #[derive(Debug, Error)]
 pub(super) enum ResolveError {
     #[error("cannot resolve the host name: {0}")]
@@ -36,26 +36,26 @@ pub(super) enum ResolveError {
     Pending(Duration),
 }
 
-/// See the module.
+/// A caching resolver that runs at most one lookup per name.
 pub(super) struct Resolver {
     lookup: Arc<Lookup>,
     names: Mutex<BTreeMap<String, watch::Sender<Name>>>,
 }
 
-/// What is known of one name.
+/// The cache entry for one name.
 #[derive(Debug, Default)]
 struct Name {
     addresses: Vec<SocketAddr>,
-    /// When they were told.
+    /// When `addresses` were resolved.
     told: Option<Instant>,
-    /// What the last look-up failed with.
+    /// The error of the last lookup, if it failed.
     error: Option<String>,
-    /// When the look-up under way began.
+    /// When the lookup in flight started, if there is one.
     asked: Option<Instant>,
 }
 
 impl Name {
-    /// Whether a look-up must begin now.
+    /// Marks a lookup as started if one is needed, and returns whether it is.
     fn begins(&mut self, now: Instant) -> bool {
         let is_fresh = self.told.is_some_and(|told| now - told < FRESH);
         let begins = self.asked.is_none() && !is_fresh;
@@ -80,7 +80,7 @@ impl Name {
 }
 
 impl Resolver {
-    /// Asks the system.
+    /// Creates a resolver that uses the system's name resolution.
     pub(super) fn of_system() -> Resolver {
         Resolver::new(|name| Box::pin(ask_system(name)))
     }
@@ -89,7 +89,7 @@ impl Resolver {
         Resolver { lookup: Arc::new(lookup), names: Mutex::default() }
     }
 
-    /// The addresses behind `host:port`, at least one.
+    /// Resolves `host:port` to at least one address.
     pub(super) async fn resolve(&self, name: &str) -> Result<Vec<SocketAddr>, ResolveError> {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
@@ -98,7 +98,7 @@ impl Resolver {
         let has_older = !known.borrow().addresses.is_empty();
         let patience = if has_older { NEWER_WITHIN } else { FIRST_WITHIN };
         let ended = known.wait_for(|name| name.asked.is_none());
-        // Whether it has ended is seen below.
+        // A timeout needs no handling, because the code below inspects the cache entry.
         drop(timeout(patience, ended).await);
         let name = known.borrow();
         if !name.addresses.is_empty() {
@@ -108,7 +108,7 @@ impl Resolver {
         Err(name.error.clone().map_or(ResolveError::Pending(waited), ResolveError::Failed))
     }
 
-    /// Begins a look-up if there is need for one, and none under way.
+    /// Starts a lookup unless the cached result is fresh or a lookup is in flight.
     fn look_up(&self, name: &str) -> watch::Receiver<Name> {
         let mut names = self.names.lock();
         let known = names.entry(name.to_owned()).or_default();
@@ -123,11 +123,11 @@ impl Resolver {
     }
 }
 
-/// Asks on a thread of its own: a node that stops does not wait for a name server.
+/// Resolves on a detached thread, so that shutdown never waits for a name server.
 async fn ask_system(name: String) -> Answer {
     let (answer, answered) = oneshot::channel();
     let ask = move || {
-        // Nobody waits for it if the node has stopped meanwhile.
+        // The receiver is gone if the node has stopped in the meantime.
         answer.send(name.to_socket_addrs().map(Vec::from_iter)).ok();
     };
     std::thread::Builder::new().name("holdfast-names".to_owned()).spawn(ask)?;
@@ -148,7 +148,8 @@ mod tests {
         SocketAddr::from(([10, 0, 0, last], 7410))
     }
 
-    /// The first look-up takes `first`, all later ones `later`; each gives another address.
+    /// A resolver whose first lookup takes `first`, and later lookups `later`. Each returns a new
+    /// address.
     fn resolver(first: Duration, later: Duration) -> (Arc<Resolver>, Arc<AtomicU64>) {
         let asked = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&asked);
@@ -163,9 +164,8 @@ mod tests {
         (Arc::new(Resolver::new(lookup)), asked)
     }
 
-    /// The first of two name servers was dead, so that each name took a little longer than an
-    /// attempt to connect, and each attempt asked anew: the nodes of a cluster never found each
-    /// other again.
+    /// The first of two name servers was dead, so each lookup took slightly longer than the connect
+    /// timeout. Every attempt started a new lookup, and the nodes never reconnected.
     #[tokio::test(start_paused = true)]
     async fn slow_answer_is_there_for_the_next_attempt() {
         let (resolver, asked) = resolver(FIRST_WITHIN + Duration::from_secs(1), Duration::ZERO);
@@ -209,7 +209,7 @@ mod tests {
 
     #[tokio::test]
     async fn plain_address_needs_no_name_server() {
-        let resolver = Resolver::new(|_| unreachable!("it is no name"));
+        let resolver = Resolver::new(|_| unreachable!("an IP address needs no lookup"));
         assert_eq!(resolver.resolve("10.0.0.9:7410").await.unwrap(), [address(9)]);
     }
 

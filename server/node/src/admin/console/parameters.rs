@@ -1,14 +1,14 @@
-//! What stands behind the `?` of an address.
+//! Parses the query string of a URL.
 
 use bytes::Bytes;
 use protocol::{Error, ErrorCode};
 
-/// Names and values, which may be any bytes.
+/// Decoded query parameters. Names and values are arbitrary bytes, because keys are.
 #[derive(Debug)]
 pub(super) struct Parameters(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Parameters {
-    /// Those of a query like `prefix=a%2Fb&after=a`.
+    /// Parses a query string such as `prefix=a%2Fb&after=a`.
     pub(super) fn of(query: &str) -> Parameters {
         let pairs = query.split('&').filter(|pair| !pair.is_empty());
         let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
@@ -20,7 +20,7 @@ impl Parameters {
         found.map(|(_, value)| Bytes::copy_from_slice(value))
     }
 
-    /// A number; 0 if it is not there.
+    /// The parameter `name` as an integer, or 0 if it is absent.
     pub(super) fn number(&self, name: &str) -> Result<u64, Error> {
         let Some(value) = self.bytes(name) else { return Ok(0) };
         let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
@@ -29,7 +29,7 @@ impl Parameters {
     }
 }
 
-/// The bytes that a text of an address stands for. What is no escape stands for itself.
+/// Decodes `%XX` escapes and `+`. An invalid escape is kept literally.
 fn decoded(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
