@@ -13,8 +13,6 @@ use tests::cluster::{Cluster, WAIT_TIMEOUT};
 use super::{PROGRAM, run};
 
 mod release_0_1_1;
-#[path = "../../../server/replica/tests/golden/sha256.rs"]
-mod sha256;
 
 fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)

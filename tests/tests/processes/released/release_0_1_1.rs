@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::fs;
 use std::process::Command;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use client::{
     Client, ClientOptions, Consistency, ErrorCode, Expiry, KeyRange, Login, RangeItem, Scan, Wait,
 };
@@ -13,7 +14,6 @@ use serde::Deserialize;
 use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT, clusters_dir};
 
 use super::golden;
-use super::sha256::sha256;
 use crate::{PROGRAM, run};
 
 /// Key in hexadecimal, first 16 digits of the value's SHA-256, create revision, mod revision,
@@ -179,7 +179,7 @@ async fn keys(client: &Client, endpoint: &str, revision: u64) -> Vec<Key> {
 fn describe(RangeItem { key, item }: &RangeItem) -> Key {
     #[expect(clippy::cast_precision_loss, reason = "milliseconds since 1970 are below 2^53")]
     let expiry = if let Expiry::Time(ms) = item.end() { Some(ms as f64 / 1e3) } else { None };
-    let digest = sha256(&item.value)[..16].to_owned();
+    let digest = hex(&digest(&SHA256, &item.value).as_ref()[..8]);
     (hex(key), digest, item.create_revision, item.mod_revision, item.version, expiry)
 }
 
