@@ -175,7 +175,7 @@ pub enum Command<B = Bytes> {
         /// The new value, or `None` to delete the key.
         value: Option<B>,
     },
-    /// Executes operations atomically. Requires [`HISTORY_LEVEL`](super::HISTORY_LEVEL).
+    /// Executes operations atomically. Requires [`HISTORY_LEVEL`].
     Transaction {
         /// The operations, encoded by [`encode_operations`](super::encode_operations).
         operations: B,

@@ -9,8 +9,8 @@
 //! - `kept_from` is the floor or the revision after it. All changes from that revision on are
 //!   retained, so a watch may start there. `first_kept` is the number of the first such change,
 //!   which may not exist yet.
-//! - `tombstones` has a tombstone for every absent key that was deleted since `kept_from`, and possibly
-//!   some older ones.
+//! - `tombstones` has a tombstone for every absent key that was deleted since `kept_from`, and
+//!   possibly some older ones.
 //! - `superseded` totals the values that a change in the list has overwritten or deleted.
 
 use std::collections::VecDeque;

@@ -7,7 +7,8 @@ pub const FIRST_LEVEL: u16 = 0;
 /// The feature level that enables revision history and the detection of reused sequence numbers.
 pub const HISTORY_LEVEL: u16 = 1;
 
-/// From this feature level on, a command is applied only if its [`Credential`](crate::Credential) is still valid.
+/// From this feature level on, a command is applied only if its [`Credential`](crate::Credential)
+/// is still valid.
 pub const CREDENTIAL_LEVEL: u16 = 2;
 
 /// The highest feature level that this release supports.

@@ -551,8 +551,8 @@ impl Locks {
         });
     }
 
-    /// Removes a claim from all of its locks, and returns those that have waiters. If `expired_ms` is
-    /// not 0, the holder's session expired at that time and its lock delay starts.
+    /// Removes a claim from all of its locks, and returns those that have waiters. If `expired_ms`
+    /// is not 0, the holder's session expired at that time and its lock delay starts.
     ///
     /// Requires: the claim exists.
     fn end(&mut self, claim: Claim, expired_ms: u64) -> Names {

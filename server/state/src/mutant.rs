@@ -1,7 +1,7 @@
 //! Mutation testing: deliberate one-line bugs in the state machine, the replica and the network
 //! layer, each of which the simulator or a test must catch.
 //!
-//! With the feature `mutants`, [`Mutant::choose`] or the environment variable
+//! With the feature `mutants`, `Mutant::choose` or the environment variable
 //! `HOLDFAST_SERVER_MUTANT` enables one mutant for the whole process. Without the feature, every
 //! check is `false` at compile time.
 

@@ -65,7 +65,8 @@ impl CachedResponse {
         [tag | u64::from(self.fingerprint) << 32, first, second]
     }
 
-    /// The inverse of [`CachedResponse::to_words`]. Returns `None` for words that it never produces.
+    /// The inverse of [`CachedResponse::to_words`]. Returns `None` for words that it never
+    /// produces.
     pub(crate) fn from_words([tag, first, second]: [u64; 3]) -> Option<CachedResponse> {
         let outcome = Outcome::from_words([tag & u64::from(u32::MAX), first, second])?;
         let fingerprint = u32::try_from(tag >> 32).expect("the upper half fits in a u32");

@@ -13,7 +13,8 @@ pub struct EntrySource<'a> {
     pub payload: &'a [u8],
     /// The location of `payload` in this node's log.
     pub place: Location,
-    /// The values that [`State::values_to_load`](crate::State::values_to_load) returned for this entry.
+    /// The values that [`State::values_to_load`](crate::State::values_to_load) returned for this
+    /// entry.
     pub loaded: &'a LoadedValues,
 }
 

@@ -23,8 +23,8 @@ pub struct DecodedCommand<'a> {
     pub command: CommandRef<'a>,
     /// The CRC-32 of the command's value.
     pub value_checksum: u32,
-    /// The offset of the key in the entry's payload, a multiple of [`COMMAND_ALIGN_BYTES`](crate::COMMAND_ALIGN_BYTES). The
-    /// value follows the key.
+    /// The offset of the key in the entry's payload, a multiple of
+    /// [`COMMAND_ALIGN_BYTES`](crate::COMMAND_ALIGN_BYTES). The value follows the key.
     pub key_offset: usize,
 }
 
@@ -96,8 +96,8 @@ impl<'a> DecodedCommand<'a> {
     }
 }
 
-/// Decodes and validates a single command that [`encode_command`](super::encode_command) has encoded, such as one
-/// forwarded by a peer.
+/// Decodes and validates a single command that [`encode_command`](super::encode_command) has
+/// encoded, such as one forwarded by a peer.
 pub fn open_command(encoded: &[u8]) -> Result<DecodedCommand<'_>, EntryError> {
     let mut reader = Cursor::new(encoded);
     let decoded = check_command(&mut reader, 0, 0)?;

@@ -1,5 +1,5 @@
-//! Reads of the state: keys at any retained revision, changes, consumers, sessions, locks and access
-//! control. No method here modifies the state.
+//! Reads of the state: keys at any retained revision, changes, consumers, sessions, locks and
+//! access control. No method here modifies the state.
 
 use std::sync::Arc;
 
@@ -161,8 +161,8 @@ impl State {
         self.consumers.iter().map(|(name, revision)| (name.as_slice(), revision))
     }
 
-    /// Returns the earliest cluster time at which an [`Expire`](Command::Expire) has work to do: a
-    /// key's TTL or a lock delay ends.
+    /// Returns the earliest cluster time at which an [`Expire`](crate::Command::Expire) has work to
+    /// do: a key's TTL or a lock delay ends.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let (key, lock) =
             (self.store.keys.expiry_index().first_time(), self.locks.next_delay_end_ms());

@@ -1,7 +1,7 @@
 //! A set of key or lock name ranges.
 
-/// A union of ranges. Invariant after [`RangeSet::normalize`]: the ranges are sorted, and neither touch
-/// nor overlap.
+/// A union of ranges. Invariant after [`RangeSet::normalize`]: the ranges are sorted, and neither
+/// touch nor overlap.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RangeSet(Vec<Span>);
 

@@ -178,7 +178,7 @@ fn operations() -> Vec<(Operation, Vec<Need>)> {
         Operation::If { .. }, Operation::Require(_), Operation::Put { .. }, Operation::Delete(_),
         Operation::Add { .. }, Operation::PutSequential { .. }, Operation::Advance { .. }
     ] but not [
-        // Reads are not part of the command; `connection/guard/tests.rs` covers them.
+        // Reads are not part of the command; `server/service/src/authorizer/tests.rs` covers them.
         Operation::Read(_)
     ]);
     operations
@@ -267,8 +267,8 @@ fn command_requires_each_of_its_permissions() {
         let origin = origin_of(&mut for_admin, ADMINISTRATOR);
         assert!(!is_forbidden(run(&mut for_admin, ADMINISTRATOR, origin, &command)), "{command:?}");
         if origin == Origin::NONE {
-            for nobody in [0, user + 100] {
-                assert!(is_forbidden(run(&mut all.clone(), nobody, origin, &command)));
+            for unknown_user in [0, user + 100] {
+                assert!(is_forbidden(run(&mut all.clone(), unknown_user, origin, &command)));
             }
         }
         let origin = origin_of(&mut all, user);
