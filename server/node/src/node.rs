@@ -107,7 +107,7 @@ pub enum NodeError {
     Disk(#[from] OpenDiskError),
     /// The membership record in the `META` file cannot be decoded.
     #[error("invalid META file in {path}: {source}")]
-    LocalMembership {
+    Charter {
         /// The data directory.
         path: PathBuf,
         /// The decoding error.
@@ -549,7 +549,7 @@ impl Starter {
         let meta = engine.meta();
         let charter = charter_of(engine).map_err(|source| {
             let path = self.config.data.clone();
-            NodeError::LocalMembership { path, source }
+            NodeError::Charter { path, source }
         })?;
         let listed = self.config.peers.iter();
         let part = LocalNode {

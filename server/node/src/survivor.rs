@@ -64,7 +64,7 @@ pub enum SurvivorError {
     Engine(#[from] EngineError),
     /// The node never belonged to a cluster, or another release wrote its membership record.
     #[error("META has no cluster membership that this release can read: {0}")]
-    LocalMembership(#[from] Malformed),
+    Charter(#[from] Malformed),
     /// The log has no entries to recover.
     #[error("the log is empty: this node has no data to recover")]
     Empty,
