@@ -174,7 +174,7 @@ fn show(file: &std::path::Path, format: Format) -> Result<Exit, Failure> {
         };
         output.line(&format!("names:   {what}"))?;
         output.line(&format!("issuer:  {issuer}"))?;
-        let age = certificate.age(now);
+        let age = certificate.validity(now);
         output.line(&format!("valid:   {} to {} ({age})", date(*begins), date(*ends)))?;
     }
     Ok(Exit::Done)

@@ -1,7 +1,7 @@
 //! The HTTP servers for operators and monitoring systems: `--admin-listen` and `--metrics-listen`.
 //!
 //! ```text
-//! accept ─▶ serve: one request over any stream, with a deadline ─▶ Admin::answer: path to page
+//! accept ─▶ serve: one request over any stream, with a deadline ─▶ Admin::route: path to page
 //! ```
 //!
 //! Every route is read-only. Status pages use a report that the replica builds between two
@@ -32,11 +32,11 @@ mod history;
 mod host;
 mod http;
 mod members;
-mod pages;
 mod readiness;
+mod routes;
 mod stream;
 
-pub use console::Way;
+pub use console::Transport;
 use history::History;
 pub use http::serve;
 
@@ -48,23 +48,23 @@ const TLS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Backoff after a failed accept. A process that is out of file descriptors recovers only when
 /// connections close.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The HTTP port on which a request arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Door {
+pub enum AdminPort {
     /// `--admin-listen`: serves every route.
     Admin,
     /// `--metrics-listen`: serves only health probes and metrics, which are public.
     Metrics,
 }
 
-impl Door {
+impl AdminPort {
     /// The name of the port in log lines.
     fn name(self) -> &'static str {
         match self {
-            Door::Admin => "admin",
-            Door::Metrics => "metrics",
+            AdminPort::Admin => "admin",
+            AdminPort::Metrics => "metrics",
         }
     }
 }
@@ -82,7 +82,7 @@ pub struct Admin {
     /// Host names that the admin port accepts in a `Host` header.
     names: Vec<String>,
     /// How many requests the console and the readiness checks have sent to the replica.
-    questions: AtomicU64,
+    requests_sent: AtomicU64,
     history: Mutex<History>,
     /// Starts the task that fills `history`. The admin port may have several listeners.
     sampler: Once,
@@ -99,20 +99,20 @@ impl Admin {
         let addresses = config.admin_listen.iter().chain([&config.advertise]);
         let names = addresses.map(|address| host_of(address).to_owned()).collect();
         let (id, address) = (config.id, config.advertise.clone());
-        let (questions, history, sampler) = (AtomicU64::new(0), Mutex::default(), Once::new());
-        Admin { phase, clock, node, id, address, names, questions, history, sampler }
+        let (requests_sent, history, sampler) = (AtomicU64::new(0), Mutex::default(), Once::new());
+        Admin { phase, clock, node, id, address, names, requests_sent, history, sampler }
     }
 
     /// A client id for one internal request. These ids count down from `u64::MAX`, so they never
     /// collide with the ids of connections, which count up.
     fn next_client_id(&self) -> ClientId {
-        ClientId(!self.questions.fetch_add(1, Ordering::Relaxed))
+        ClientId(!self.requests_sent.fetch_add(1, Ordering::Relaxed))
     }
 }
 
 /// Accepts and serves HTTP connections until the runtime stops.
-pub(crate) async fn accept(listener: TcpListener, port: Port, admin: Arc<Admin>, door: Door) {
-    if door == Door::Admin {
+pub(crate) async fn accept(listener: TcpListener, port: Port, admin: Arc<Admin>, kind: AdminPort) {
+    if kind == AdminPort::Admin {
         admin.sampler.call_once(|| drop(tokio::spawn(history::sample(Arc::clone(&admin)))));
     }
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
@@ -121,8 +121,8 @@ pub(crate) async fn accept(listener: TcpListener, port: Port, admin: Arc<Admin>,
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, door = door.name(), "failed to accept an HTTP connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tracing::warn!(%error, door = kind.name(), "failed to accept an HTTP connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
@@ -130,16 +130,16 @@ pub(crate) async fn accept(listener: TcpListener, port: Port, admin: Arc<Admin>,
         tokio::spawn(async move {
             let served = match timeout(TLS_TIMEOUT, port.accept(stream)).await {
                 Ok(Ok(Arrival::Taken(stream))) => {
-                    let certificate = stream.certificate().and_then(Certificate::of);
-                    let way = Way::of(&stream);
-                    serve(stream, (way, certificate), admin, door).await
+                    let certificate = stream.certificate().and_then(Certificate::parse);
+                    let transport = Transport::of_stream(&stream);
+                    serve(stream, (transport, certificate), admin, kind).await
                 }
-                Ok(Ok(Arrival::Bare(stream))) => refuse_plain(stream).await,
+                Ok(Ok(Arrival::Bare(stream))) => reject_plaintext(stream).await,
                 Ok(Err(error)) => Err(error),
                 Err(_) => Ok(()),
             };
             if let Err(error) = served {
-                tracing::debug!(%error, door = door.name(), "HTTP connection failed");
+                tracing::debug!(%error, door = kind.name(), "HTTP connection failed");
             }
             drop(permit);
         });
@@ -147,9 +147,9 @@ pub(crate) async fn accept(listener: TcpListener, port: Port, admin: Arc<Admin>,
 }
 
 /// Responds to a plain HTTP request on a TLS port with an error that explains how to connect.
-async fn refuse_plain(mut stream: TcpStream) -> io::Result<()> {
-    const ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\nthis port requires HTTPS and a client certificate; use `curl --cacert FILE --cert FILE --key FILE https://...`\n";
-    stream.write_all(ANSWER).await?;
+async fn reject_plaintext(mut stream: TcpStream) -> io::Result<()> {
+    const RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\nthis port requires HTTPS and a client certificate; use `curl --cacert FILE --cert FILE --key FILE https://...`\n";
+    stream.write_all(RESPONSE).await?;
     stream.shutdown().await?;
     // Drain the request. Closing a socket with unread data resets the connection, and the client
     // could lose the response.

@@ -25,9 +25,9 @@ mod tls_files;
 mod validate;
 mod variables;
 
-pub use error::{ConfigError, Mistakes};
+pub use error::{ConfigError, ConfigErrors};
 use layers::Layers;
-pub use layers::{Given, Loaded};
+pub use layers::{ExplicitValue, Loaded};
 pub use origin::Origin;
 pub use settings::{SETTINGS, Setting};
 pub use support::address::check_address;
@@ -218,7 +218,7 @@ pub struct TlsConfig {
 impl TlsConfig {
     /// The certificate files that this node presents. CA files are excluded: a node trusts a CA
     /// regardless of its validity period, so an expired CA breaks no connection.
-    pub fn shown(&self) -> Vec<PathBuf> {
+    pub fn presented_files(&self) -> Vec<PathBuf> {
         let mut files = vec![self.identity.cert.clone(), self.peer_identity.cert.clone()];
         files.dedup();
         files
@@ -234,18 +234,18 @@ impl NodeConfig {
         file: Option<&Path>,
         env: impl Fn(&str) -> Option<OsString>,
         flags: &[(&str, String)],
-    ) -> Result<NodeConfig, Mistakes> {
-        Loaded::from_places(file, env, flags).map(|loaded| loaded.config)
+    ) -> Result<NodeConfig, ConfigErrors> {
+        Loaded::from_sources(file, env, flags).map(|loaded| loaded.config)
     }
 }
 
 impl Loaded {
     /// Like [`NodeConfig::load`], but also records the origin of each value.
-    pub fn from_places(
+    pub fn from_sources(
         file: Option<&Path>,
         env: impl Fn(&str) -> Option<OsString>,
         flags: &[(&str, String)],
-    ) -> Result<Loaded, Mistakes> {
+    ) -> Result<Loaded, ConfigErrors> {
         let mut layers = Layers::default();
         if let Some(path) = file {
             file::apply(path, &mut layers);
@@ -255,17 +255,17 @@ impl Loaded {
                 continue;
             };
             if let Some(text) = value.to_str() {
-                layers.take(setting, Origin::Variable, text);
+                layers.set(setting, Origin::Variable, text);
             } else {
                 // Reject the value, because a lossy conversion of a path would name a different
                 // directory.
                 let (value, allowed) = (value.to_string_lossy(), "valid UTF-8".to_owned());
-                layers.refuse(setting, &Origin::Variable, &value, allowed);
+                layers.reject_value(setting, &Origin::Variable, &value, allowed);
             }
         }
         for (flag, value) in flags {
             let setting = Setting::by_flag(flag).expect("flags are generated from SETTINGS");
-            layers.take(setting, Origin::Flag, value);
+            layers.set(setting, Origin::Flag, value);
         }
         layers.finish()
     }

@@ -15,7 +15,7 @@ const RESERVE_MAX: u64 = 4096;
 /// First raises the soft limit, usually 1,024, to the hard limit.
 pub(crate) fn connections_max(wanted: usize) -> usize {
     let Some(limit) = raised_limit() else { return wanted };
-    let allowed = share_of_clients(limit).min(wanted);
+    let allowed = client_share(limit).min(wanted);
     if allowed < wanted {
         tracing::warn!(
             "--connections-max {wanted} is too high for the limit of {limit} open files (ulimit \
@@ -29,7 +29,7 @@ pub(crate) fn connections_max(wanted: usize) -> usize {
 /// limit on open files, if any. Changes no limit and logs nothing.
 pub fn connections_allowed(wanted: usize) -> (usize, Option<u64>) {
     let limit = getrlimit(Resource::Nofile).maximum;
-    (limit.map_or(wanted, |limit| share_of_clients(limit).min(wanted)), limit)
+    (limit.map_or(wanted, |limit| client_share(limit).min(wanted)), limit)
 }
 
 /// Raises the soft limit on open files and returns the limit in effect. `None` means unlimited.
@@ -42,7 +42,7 @@ fn raised_limit() -> Option<u64> {
     current
 }
 
-fn share_of_clients(limit: u64) -> usize {
+fn client_share(limit: u64) -> usize {
     let reserve = (limit / 4).clamp(RESERVE_MIN, RESERVE_MAX);
     usize::try_from(limit.saturating_sub(reserve)).unwrap_or(usize::MAX).max(1)
 }
@@ -52,8 +52,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_leave_a_reserve_whatever_the_limit() {
-        let shares = [0, 256, 300, 1024, 4096, 20_000, 1 << 20].map(share_of_clients);
+    fn descriptors_are_reserved_at_every_limit() {
+        let shares = [0, 256, 300, 1024, 4096, 20_000, 1 << 20].map(client_share);
         assert_eq!(shares, [1, 1, 44, 768, 3072, 15_904, (1 << 20) - 4096]);
     }
 

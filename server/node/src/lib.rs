@@ -6,15 +6,14 @@
 pub mod admin;
 pub mod config;
 pub mod descriptors;
-pub mod exposure;
+pub mod insecure_check;
+mod lifecycle;
 pub mod log_output;
 mod metrics;
-mod node;
 mod notify;
 pub mod outbox;
 pub mod peer;
 pub mod ports;
 pub mod shutdown;
-pub mod survivor;
 
-pub use self::node::{Ids, NodeError, preflight, run, run_with};
+pub use lifecycle::{Ids, NodeError, force_new_cluster, preflight, run, run_with};

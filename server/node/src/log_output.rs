@@ -30,7 +30,7 @@ mod journal;
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
 /// How long an exiting process waits for the queue to drain.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A log writer that never blocks.
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ struct Shared {
     /// Signalled when the queue has something to write.
     filled: Condvar,
     /// Signalled when the writer thread has drained the queue.
-    settled: Condvar,
+    drained: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -81,27 +81,27 @@ impl LogOutput {
         let is_journal = journal::is_journal(&file);
         let output = LogOutput(Arc::new(Shared { format, is_journal, ..Shared::default() }));
         let shared = Arc::clone(&output.0);
-        let main = move || shared.write_for_ever(&File::from(file));
+        let main = move || shared.run_writer(&File::from(file));
         std::thread::Builder::new().name("holdfast-log".to_owned()).spawn(main)?;
         Ok(output)
     }
 
     /// Queues the final message of the process, ignoring the size limit. Then waits up to
-    /// `SETTLE_TIMEOUT` for the queue to drain.
-    pub fn end_with(&self, text: &str) {
+    /// `DRAIN_TIMEOUT` for the queue to drain.
+    pub fn finish_with(&self, text: &str) {
         let object = || object("ERROR", text.trim_end());
         let is_object = self.0.format == LogFormat::Json && !text.is_empty();
         let text = if is_object { Cow::from(object()) } else { Cow::from(text) };
         let mut queue = self.0.queue.lock();
         queue.lines.extend_from_slice(&self.0.at_level(Level::ERROR, text.as_bytes()));
         self.0.filled.notify_one();
-        let is_unsettled = |queue: &mut Queue| queue.is_writing || !queue.is_empty();
-        self.0.settled.wait_while_for(&mut queue, is_unsettled, SETTLE_TIMEOUT);
+        let is_pending = |queue: &mut Queue| queue.is_writing || !queue.is_empty();
+        self.0.drained.wait_while_for(&mut queue, is_pending, DRAIN_TIMEOUT);
     }
 
     /// Routes panic messages through the queue. A panic that blocked on stderr would keep the
     /// process from exiting.
-    pub fn take_panics(&self) {
+    pub fn capture_panics(&self) {
         let output = self.clone();
         std::panic::set_hook(Box::new(move |panic| {
             let thread = std::thread::current();
@@ -112,7 +112,7 @@ impl LogOutput {
                 "set RUST_BACKTRACE=1 to print a backtrace\n".to_owned()
             };
             let name = thread.name().unwrap_or("(unnamed)");
-            output.end_with(&format!("thread {name} {panic}\n{backtrace}"));
+            output.finish_with(&format!("thread {name} {panic}\n{backtrace}"));
         }));
     }
 }
@@ -170,7 +170,7 @@ impl Shared {
         if self.is_journal { journal::with_priority(level, lines).into() } else { lines.into() }
     }
 
-    fn write_for_ever(&self, file: &File) {
+    fn run_writer(&self, file: &File) {
         let mut lost = 0;
         loop {
             let (lines, dropped) = self.take();
@@ -193,7 +193,7 @@ impl Shared {
         let mut queue = self.queue.lock();
         queue.is_writing = false;
         while queue.is_empty() {
-            self.settled.notify_all();
+            self.drained.notify_all();
             self.filled.wait(&mut queue);
         }
         queue.is_writing = true;
@@ -259,7 +259,7 @@ mod tests {
 
     /// Logging blocked when stderr was not read, which stalled the whole node.
     #[test]
-    fn lines_that_nobody_reads_are_dropped_and_counted_where_they_are_missing() {
+    fn dropped_lines_are_counted_at_the_gap() {
         let (mut output, reader) = output();
         let count = 3 * QUEUE_BYTES_MAX / 1000;
         for number in 0..count {
@@ -283,10 +283,10 @@ mod tests {
     }
 
     #[test]
-    fn last_words_come_out_where_somebody_reads() {
+    fn final_message_follows_the_queued_lines() {
         let (mut output, mut reader) = output();
         output.write_all(b"first\n").unwrap();
-        output.end_with("last\n");
+        output.finish_with("last\n");
         let mut read = [0; 11];
         reader.read_exact(&mut read).unwrap();
         assert_eq!(&read, b"first\nlast\n");
@@ -294,11 +294,11 @@ mod tests {
 
     /// JSON output must stay one object per line, including the messages that bypass `tracing`.
     #[test]
-    fn last_words_and_notices_are_objects_where_lines_are() {
+    fn final_message_and_notices_use_the_json_format() {
         let (mut reader, writer) = pipe().unwrap();
         let output = LogOutput::start(writer.into(), LogFormat::Json).unwrap();
-        output.end_with("error: no \"disk\"\nhint: look\n");
-        output.end_with("");
+        output.finish_with("error: no \"disk\"\nhint: look\n");
+        output.finish_with("");
         drop(output);
         let said = [
             notice(7, LogFormat::Json),
@@ -312,16 +312,16 @@ mod tests {
     }
 
     #[test]
-    fn end_of_the_process_does_not_wait_for_a_reader_that_hangs() {
+    fn exit_does_not_wait_for_a_blocked_reader() {
         let (mut output, _reader) = output();
         for number in 0..200 {
             output.write_all(line(number).as_bytes()).unwrap();
         }
-        output.end_with("last\n");
+        output.finish_with("last\n");
     }
 
     #[test]
-    fn file_that_does_not_wait_gets_every_line() {
+    fn non_blocking_file_receives_every_line() {
         let (reader, writer) = pipe().unwrap();
         rustix::io::ioctl_fionbio(&writer, true).unwrap();
         let mut output = LogOutput::start(writer.into(), LogFormat::Text).unwrap();

@@ -26,7 +26,7 @@ pub(crate) enum Stage {
 }
 
 /// Reports the stage and a human-readable status to the service manager.
-pub(crate) fn tell(stage: Stage, status: &str) {
+pub(crate) fn report(stage: Stage, status: &str) {
     let Some(socket) = std::env::var_os(VARIABLE).filter(|socket| !socket.is_empty()) else {
         return;
     };
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_reach_sockets_with_a_path_and_abstract_ones() {
+    fn notifications_reach_path_and_abstract_sockets() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn manager_that_is_gone_is_an_error_and_no_more() {
+    fn missing_socket_is_an_error() {
         assert!(send(OsStr::new("/nowhere/notify"), "READY=1\n").is_err());
     }
 }

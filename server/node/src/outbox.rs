@@ -58,7 +58,7 @@ impl Outbox for NetworkOutbox {
     }
 
     fn leader(&mut self, leader: Option<LeaderHint>) {
-        self.links.follows(leader.as_ref().map(|leader| NodeId(leader.node)));
+        self.links.set_leader(leader.as_ref().map(|leader| NodeId(leader.node)));
         self.clients.leader(leader);
     }
 

@@ -166,7 +166,7 @@ impl Links {
             events,
             port: ports.peers.clone(),
             dialler: ports.dialler.clone(),
-            resolver: Resolver::of_system(),
+            resolver: Resolver::system(),
             dialled: Mutex::default(),
             outages: Mutex::default(),
             changed: Notify::new(),
@@ -188,7 +188,7 @@ impl Links {
     }
 
     /// Records the current leader, as far as this node knows.
-    pub fn follows(&self, leader: Option<NodeId>) {
+    pub fn set_leader(&self, leader: Option<NodeId>) {
         self.note_leader();
         self.led.lock().by = leader;
     }
@@ -417,7 +417,7 @@ impl Links {
             socket::prepare(&stream)?;
             Ok::<_, io::Error>(stream)
         };
-        match self.dialler.speak(address, connect().await?).await? {
+        match self.dialler.handshake(address, connect().await?).await? {
             Some(stream) => Ok(stream),
             None => Ok(Stream::Plain(connect().await?)),
         }
@@ -728,14 +728,14 @@ mod tests {
     async fn member_looks_for_others_when_it_cannot_hear_its_leader() {
         let links = links();
         links.queues.to(NodeId(1)).open(Link(1));
-        links.follows(Some(NodeId(1)));
+        links.set_leader(Some(NodeId(1)));
         advance(2 * SEARCH_AFTER).await;
         assert_eq!(links.search(), DialScope::Nobody);
         links.queues.to(NodeId(1)).close(Link(1));
         assert_eq!(links.search(), DialScope::Nobody);
         advance(SEARCH_AFTER).await;
         assert_eq!(links.search(), DialScope::Everybody);
-        links.follows(Some(links.me()));
+        links.set_leader(Some(links.me()));
         assert_eq!(links.search(), DialScope::Members);
     }
 

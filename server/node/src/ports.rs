@@ -56,18 +56,18 @@ impl Ports {
 impl Dialler {
     /// Performs the TLS handshake, if TLS is configured. `Ok(None)` means that the peer has no TLS
     /// yet, and the caller may retry on a new plain connection.
-    pub async fn speak(&self, address: &str, stream: TcpStream) -> io::Result<Option<Stream>> {
+    pub async fn handshake(&self, address: &str, stream: TcpStream) -> io::Result<Option<Stream>> {
         let Some(tls) = &self.tls else { return Ok(Some(Stream::Plain(stream))) };
         match tls.connect(host_of(address), stream).await {
             Ok(stream) => Ok(Some(stream)),
             // A node without TLS closes the connection, because a TLS hello is not a valid frame.
-            Err(error) if self.takes_both && is_hung_up(&error) => Ok(None),
+            Err(error) if self.takes_both && is_closed_by_peer(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }
 }
 
-fn is_hung_up(error: &io::Error) -> bool {
+fn is_closed_by_peer(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
 }
 

@@ -6,34 +6,34 @@ use tokio::sync::watch;
 /// Requests a graceful shutdown of a node. Dropping the handle also requests one.
 #[derive(Debug)]
 pub struct StopHandle {
-    asked: watch::Sender<bool>,
+    requested: watch::Sender<bool>,
 }
 
 impl StopHandle {
     /// Requests the shutdown: the node rejects new requests, makes queued writes durable, and
     /// exits.
     pub fn stop(&self) {
-        self.asked.send_replace(true);
+        self.requested.send_replace(true);
     }
 }
 
 /// Waits for a shutdown request.
 #[derive(Clone, Debug)]
 pub struct Stop {
-    asked: Option<watch::Receiver<bool>>,
+    requested: Option<watch::Receiver<bool>>,
     signals: bool,
 }
 
 impl Stop {
     /// Stops on SIGTERM or SIGINT. SIGHUP, SIGUSR1 and SIGUSR2 are logged and ignored.
     pub fn on_signals() -> Stop {
-        Stop { asked: None, signals: true }
+        Stop { requested: None, signals: true }
     }
 
     /// Stops only through the returned handle.
     pub fn manual() -> (StopHandle, Stop) {
         let (sender, receiver) = watch::channel(false);
-        (StopHandle { asked: sender }, Stop { asked: Some(receiver), signals: false })
+        (StopHandle { requested: sender }, Stop { requested: Some(receiver), signals: false })
     }
 
     /// Stops through the returned handle, or on SIGTERM or SIGINT.
@@ -43,11 +43,11 @@ impl Stop {
     }
 
     /// Waits for a shutdown request. Requires a tokio runtime with I/O enabled.
-    pub async fn asked(mut self) -> std::io::Result<()> {
-        let asked = async {
-            match &mut self.asked {
+    pub async fn requested(mut self) -> std::io::Result<()> {
+        let requested = async {
+            match &mut self.requested {
                 // Dropping the handle also ends the wait.
-                Some(asked) => drop(asked.wait_for(|asked| *asked).await),
+                Some(requested) => drop(requested.wait_for(|requested| *requested).await),
                 None => std::future::pending().await,
             }
         };
@@ -77,7 +77,7 @@ impl Stop {
             }
         };
         tokio::select! {
-            () = asked => Ok(()),
+            () = requested => Ok(()),
             signalled = signalled => signalled,
         }
     }

@@ -3,7 +3,7 @@
 use engine::disk::Disk;
 use protocol::{DiskStatus, NodeStatus, PeerState, PeerStatus, Role, Stat};
 use raft::RoleKind;
-use support::latency::latency_figures;
+use support::latency::latency_stats;
 
 use crate::{Outbox, Replica};
 
@@ -56,7 +56,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             .chain([("clock_ms", self.wall_ms)])
             .chain(self.self_check.figures());
         let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });
-        figures.chain(latency_figures("disk", &self.engine.status().writes)).collect()
+        figures.chain(latency_stats("disk", &self.engine.status().writes)).collect()
     }
 
     pub(crate) fn peer_status(&self) -> Vec<PeerStatus> {

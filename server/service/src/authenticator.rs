@@ -244,7 +244,7 @@ impl Authenticator {
         let checked = tokio::task::spawn_blocking(move || {
             // It goes on also when its client has gone, and takes its turn until it is over.
             let _turn = turn;
-            hash.is_of(&password)
+            hash.verify(&password)
         });
         let checked = checked.await;
         if !checked.is_ok_and(|is_right| is_right) {
@@ -305,7 +305,7 @@ impl Stored {
         match item.value {
             ValueRef::Inline(bytes) => {
                 let revision = item.mod_revision;
-                PasswordHash::of(bytes).map(|hash| Stored { hash, revision })
+                PasswordHash::from_bytes(bytes).map(|hash| Stored { hash, revision })
             }
             ValueRef::At(_) => None,
         }

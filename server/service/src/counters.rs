@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use protocol::Stat;
-use support::latency::latency_figures;
+use support::latency::latency_stats;
 use support::process::resident_bytes;
 
 mod rate_limiter;
@@ -33,7 +33,7 @@ impl ClientCounters {
         let memory = Stat { name: "memory_bytes".to_owned(), value: resident_bytes() };
         let mut figures = vec![memory];
         for class in Class::ALL {
-            figures.extend(latency_figures(class.name(), &self.requests.latencies(class)));
+            figures.extend(latency_stats(class.name(), &self.requests.latencies(class)));
         }
         figures
     }

@@ -150,7 +150,7 @@ impl Shared {
         (id, place): (ClientId, &mut ConnectionSlot),
     ) -> Result<Caller, Error> {
         let (login, certificate) = (Login::of_hello(hello)?, stream.certificate());
-        let certificate = certificate.and_then(Certificate::of);
+        let certificate = certificate.and_then(Certificate::parse);
         let has_credential =
             login.is_some() || certificate.as_ref().is_some_and(|it| !it.names.is_empty());
         let identified = self.identify(login, certificate, matches!(stream, Stream::Tls(_))).await;

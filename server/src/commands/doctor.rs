@@ -4,10 +4,10 @@ use ctl::connect::{ConnectArgs, block_on};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs};
 use node::NodeError;
-use node::config::{Loaded, Mistakes, NodeConfig};
+use node::config::{ConfigErrors, Loaded, NodeConfig};
 use node::ports::Ports;
 use node::preflight::{self, Issue, Severity};
-use support::certificates::{self, Age};
+use support::certificates::{self, Validity};
 use support::clock::Clock;
 
 use super::serve::failure;
@@ -57,7 +57,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     let findings = match args.settings.read() {
         Ok(loaded) => examine(&loaded, &args.connect)?,
-        Err(mistakes) => config_findings(&mistakes),
+        Err(errors) => config_findings(&errors),
     };
     let mut output = Output::stdout();
     match args.output.format {
@@ -119,15 +119,15 @@ fn expiry(ports: &Ports) -> Vec<Finding> {
     for (file, position, certificate) in certificates::in_use(&ports.credentials) {
         let is_invalid =
             |it: &tls::Problem| it.error.path == file && it.severity != tls::Severity::Warning;
-        let (name, age) = (file.display(), certificate.age(now));
+        let (name, age) = (file.display(), certificate.validity(now));
         let text = match position {
             0 => format!("{name}: {age}"),
             _ => format!("{name}, certificate {}: {age}", position + 1),
         };
         match age {
             _ if problems.iter().any(is_invalid) => {}
-            Age::Good { .. } => findings.push(Finding::ok("certificate", text)),
-            Age::Due { .. } | Age::Early | Age::Ended => {
+            Validity::Good { .. } => findings.push(Finding::ok("certificate", text)),
+            Validity::Due { .. } | Validity::Early | Validity::Ended => {
                 findings.push(Finding::warning("certificate", text, ADVICE));
             }
         }
@@ -136,7 +136,7 @@ fn expiry(ports: &Ports) -> Vec<Finding> {
 }
 
 /// Reports configuration errors as findings. No other check can run without a valid configuration.
-fn config_findings(mistakes: &Mistakes) -> Vec<Finding> {
+fn config_findings(errors: &ConfigErrors) -> Vec<Finding> {
     let advice = "`holdfast serve --help` lists all settings";
-    mistakes.0.iter().map(|mistake| Finding::bad("settings", mistake.to_string(), advice)).collect()
+    errors.0.iter().map(|error| Finding::bad("settings", error.to_string(), advice)).collect()
 }

@@ -67,7 +67,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         Ok(()) => (Exit::Done, String::new()),
         Err(failure) => (failure.exit, failure.to_string()),
     };
-    log.end_with(&final_message);
+    log.finish_with(&final_message);
     Ok(exit)
 }
 
@@ -191,7 +191,7 @@ fn cannot_log(error: &dyn Error) -> Failure {
 }
 
 fn start_logging(output: &LogOutput, format: LogFormat) -> Result<(), Failure> {
-    output.take_panics();
+    output.capture_panics();
     let lines = tracing_subscriber::fmt()
         .with_env_filter(log_output::filter().map_err(Failure::usage)?)
         .with_writer(output.clone())

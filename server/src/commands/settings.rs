@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches};
 use ctl::outcome::Failure;
-use node::config::{Loaded, Mistakes, SETTINGS};
+use node::config::{ConfigErrors, Loaded, SETTINGS};
 
 /// The `--config` flag and one flag for each node setting.
 #[derive(Debug, clap::Args)]
@@ -20,15 +20,15 @@ impl ConfigArgs {
     /// Merges the configuration file, the environment and the flags. Fails with a usage error that
     /// lists every problem.
     pub fn load(&self) -> Result<Loaded, Failure> {
-        self.read().map_err(|mistakes| usage(&mistakes))
+        self.read().map_err(|errors| usage(&errors))
     }
 
     /// Like [`ConfigArgs::load`], but returns the raw errors for callers that format them
     /// differently.
-    pub fn read(&self) -> Result<Loaded, Mistakes> {
+    pub fn read(&self) -> Result<Loaded, ConfigErrors> {
         let env = |name: &str| std::env::var_os(name);
         let file = self.config.clone().or_else(|| config_file_of(env("HOLDFAST_CONFIG")));
-        Loaded::from_places(file.as_deref(), env, &self.settings.0)
+        Loaded::from_sources(file.as_deref(), env, &self.settings.0)
     }
 }
 
@@ -37,8 +37,8 @@ fn config_file_of(variable: Option<OsString>) -> Option<PathBuf> {
 }
 
 /// Formats configuration errors as a usage failure with one `error:` line each.
-fn usage(mistakes: &Mistakes) -> Failure {
-    Failure::usage(mistakes.to_string().replace('\n', "\nerror: "))
+fn usage(errors: &ConfigErrors) -> Failure {
+    Failure::usage(errors.to_string().replace('\n', "\nerror: "))
         .hint("`holdfast serve --help` lists all settings")
 }
 

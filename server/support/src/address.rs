@@ -63,14 +63,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_ip_addresses_with_a_port_are_addresses() {
+    fn names_and_ip_addresses_with_a_port_are_accepted() {
         for good in ["127.0.0.1:7400", "localhost:1", "node-1.example.org:65535", "[::1]:7400"] {
             assert_eq!(check_address(good).as_deref(), Ok(good));
         }
     }
 
     #[test]
-    fn what_is_not_host_and_port_is_refused() {
+    fn malformed_addresses_are_rejected() {
         for bad in [
             "",
             ":",
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_are_told_from_real_addresses() {
+    fn only_unspecified_addresses_are_wildcards() {
         assert!(is_wildcard("0.0.0.0:7400"));
         assert!(is_wildcard("[::]:7400"));
         assert!(!is_wildcard("127.0.0.1:7400"));

@@ -41,32 +41,32 @@ impl Certificate {
 
     /// Reads all certificates of a PEM file. The result is never empty.
     pub fn read_all(path: &Path) -> Result<Vec<Certificate>, FileError> {
-        let damaged =
+        let malformed =
             || FileError { path: path.to_owned(), problem: "malformed certificate".to_owned() };
         let certificates = tls::certificates(path)?;
-        certificates.iter().map(|it| Certificate::of(it).ok_or_else(damaged)).collect()
+        certificates.iter().map(|it| Certificate::parse(it).ok_or_else(malformed)).collect()
     }
 
     /// The validity of the certificate at `now`, in Unix seconds.
-    pub fn age(&self, now: i64) -> Age {
+    pub fn validity(&self, now: i64) -> Validity {
         if now < self.begins {
-            return Age::Early;
+            return Validity::Early;
         }
         match self.ends - now {
-            ..0 => Age::Ended,
-            left if now > self.renewal_due() => Age::Due { left },
-            left => Age::Good { left },
+            ..0 => Validity::Ended,
+            left if now > self.renewal_due() => Validity::Due { left },
+            left => Validity::Good { left },
         }
     }
 
     /// When the certificate should be renewed, in Unix seconds. The margin scales with the
     /// lifetime, which ranges from hours to years.
     fn renewal_due(&self) -> i64 {
-        self.ends - DUE_SECONDS.min((self.ends - self.begins) / 5)
+        self.ends - RENEWAL_MARGIN_SECONDS.min((self.ends - self.begins) / 5)
     }
 
     /// Parses a DER certificate. Returns `None` if it is malformed.
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<Certificate> {
+    pub fn parse(certificate: &CertificateDer<'_>) -> Option<Certificate> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let extension = parsed.subject_alternative_name().ok()?;
         let names = extension.iter().flat_map(|names| &names.value.general_names);
@@ -81,11 +81,11 @@ impl Certificate {
 }
 
 /// Renewal is due 14 days before expiry, or in the last fifth of a shorter lifetime.
-const DUE_SECONDS: i64 = 14 * 86_400;
+const RENEWAL_MARGIN_SECONDS: i64 = 14 * 86_400;
 
 /// The validity of a certificate at some time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Age {
+pub enum Validity {
     /// The certificate is not valid yet.
     Early,
     /// The certificate is valid.
@@ -102,15 +102,15 @@ pub enum Age {
     Ended,
 }
 
-impl fmt::Display for Age {
+impl fmt::Display for Validity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Age::Early => f.write_str("not valid yet"),
-            Age::Ended => f.write_str("expired"),
-            Age::Good { left } | Age::Due { left } if left < 2 * 86_400 => {
+            Validity::Early => f.write_str("not valid yet"),
+            Validity::Ended => f.write_str("expired"),
+            Validity::Good { left } | Validity::Due { left } if left < 2 * 86_400 => {
                 write!(f, "expires in {} hours", left / 3_600)
             }
-            Age::Good { left } | Age::Due { left } => {
+            Validity::Good { left } | Validity::Due { left } => {
                 write!(f, "expires in {} days", left / 86_400)
             }
         }
@@ -119,12 +119,12 @@ impl fmt::Display for Age {
 
 /// The earliest expiry and renewal times among the certificates that a node presents.
 #[derive(Clone, Debug, Default)]
-pub struct FirstEnd {
+pub struct EarliestExpiry {
     end: Arc<AtomicI64>,
     renewal: Arc<AtomicI64>,
 }
 
-impl FirstEnd {
+impl EarliestExpiry {
     /// The earliest expiry, in Unix seconds. 0 without certificates.
     pub fn seconds(&self) -> i64 {
         self.end.load(Ordering::Relaxed)
@@ -138,20 +138,20 @@ impl FirstEnd {
 
 /// Reloads changed files, publishes when the certificates in use expire, and warns once a day
 /// about those that expire soon.
-pub async fn mind(credentials: Vec<Credentials>, first_end: FirstEnd, clock: Clock) {
+pub async fn monitor(credentials: Vec<Credentials>, earliest: EarliestExpiry, clock: Clock) {
     let mut warned_on = None;
     while !credentials.is_empty() {
         let certificates = in_use(&credentials);
         let ends = certificates.iter().map(|(_, _, certificate)| certificate.ends).min();
         let due = certificates.iter().map(|(_, _, certificate)| certificate.renewal_due()).min();
-        first_end.renewal.store(due.unwrap_or(0), Ordering::Relaxed);
-        first_end.end.store(ends.unwrap_or(0), Ordering::Relaxed);
+        earliest.renewal.store(due.unwrap_or(0), Ordering::Relaxed);
+        earliest.end.store(ends.unwrap_or(0), Ordering::Relaxed);
         let now = clock.wall_s();
         let today = Some(now / 86_400);
         let has_warned = warned_on == today;
         for (file, position, certificate) in certificates {
-            let age = certificate.age(now);
-            if !matches!(age, Age::Good { .. }) && !has_warned {
+            let age = certificate.validity(now);
+            if !matches!(age, Validity::Good { .. }) && !has_warned {
                 warned_on = today;
                 tracing::warn!(file = %file.display(), intermediate = position > 0, "certificate \
                     {age}: replace the file; the node reloads it without a restart");
@@ -171,7 +171,7 @@ pub fn in_use(credentials: &[Credentials]) -> Vec<(&Path, usize, Certificate)> {
     for credentials in credentials {
         let Some(file) = credentials.file() else { continue };
         for (position, der) in credentials.in_use().iter().enumerate() {
-            let entry = Certificate::of(der).map(|certificate| (file, position, certificate));
+            let entry = Certificate::parse(der).map(|certificate| (file, position, certificate));
             all.extend(entry.filter(|entry| !all.contains(entry)));
         }
     }

@@ -9,7 +9,7 @@ use protocol::{
 use serde_json::{Map, Value, json};
 
 /// The node statistics that the status object includes under their own names.
-const FIGURES: [&str; 5] =
+const STAT_NAMES: [&str; 5] =
     ["history_revision", "history_ms", "history_changes", "state_passes", "state_renewals"];
 
 /// Whether an item's value is part of its JSON.
@@ -99,14 +99,14 @@ pub fn claim_json(claim: &LockClaimant) -> Map<String, Value> {
 pub fn node_json(
     (id, address): (Option<u64>, &str),
     status: Result<&NodeStatus, &str>,
-    figures: &BTreeMap<String, u64>,
+    stats: &BTreeMap<String, u64>,
 ) -> Value {
     let mut object = match status {
         Ok(status) => status_json(status),
         Err(error) => json!({ "reachable": false, "node": id, "error": error }),
     };
-    for name in FIGURES {
-        if let Some(value) = figures.get(name) {
+    for name in STAT_NAMES {
+        if let Some(value) = stats.get(name) {
             object[name] = Value::from(*value);
         }
     }

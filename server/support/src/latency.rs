@@ -4,12 +4,12 @@ use engine::Latencies;
 use protocol::Stat;
 
 /// One named statistic for each non-empty bucket of a histogram.
-pub fn latency_figures(name: &str, latencies: &Latencies) -> impl Iterator<Item = Stat> {
+pub fn latency_stats(name: &str, latencies: &Latencies) -> impl Iterator<Item = Stat> {
     let counts = latencies.counts().iter().enumerate().filter(|(_, count)| **count > 0);
-    counts.map(move |(bucket, count)| Stat { name: latency_figure(name, bucket), value: *count })
+    counts.map(move |(bucket, count)| Stat { name: latency_stat_name(name, bucket), value: *count })
 }
 
 /// The statistic name of a bucket, which contains its upper bound in microseconds.
-pub fn latency_figure(name: &str, bucket: usize) -> String {
+pub fn latency_stat_name(name: &str, bucket: usize) -> String {
     Latencies::end_us(bucket).map_or_else(|| format!("{name}_more"), |us| format!("{name}_{us}us"))
 }

@@ -34,7 +34,7 @@ impl PasswordHash {
     }
 
     /// The inverse of [`PasswordHash::to_bytes`].
-    pub fn of(bytes: &[u8]) -> Option<PasswordHash> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<PasswordHash> {
         let (version, rest) = bytes.split_first()?;
         let (memory, rest) = rest.split_first_chunk()?;
         let (passes, rest) = rest.split_first()?;
@@ -42,13 +42,13 @@ impl PasswordHash {
         let memory_kib = u32::from_le_bytes(*memory);
         // Bound the parameters, or a user who can write the hash could make a node compute for
         // hours.
-        let is_sound = *version == Self::VERSION && memory_kib <= 1 << 20 && *passes <= 16;
+        let is_valid = *version == Self::VERSION && memory_kib <= 1 << 20 && *passes <= 16;
         let (passes, salt, hash) = (*passes, *salt, rest.try_into().ok()?);
-        is_sound.then_some(PasswordHash { memory_kib, passes, salt, hash })
+        is_valid.then_some(PasswordHash { memory_kib, passes, salt, hash })
     }
 
     /// Verifies `password` against this hash. Takes tens of milliseconds.
-    pub fn is_of(&self, password: &str) -> bool {
+    pub fn verify(&self, password: &str) -> bool {
         let derived = derive(password, &self.salt, self.memory_kib, self.passes);
         derived.is_some_and(|derived| verify_slices_are_equal(&derived, &self.hash).is_ok())
     }

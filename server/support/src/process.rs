@@ -20,7 +20,7 @@ pub struct Process {
 
 impl Process {
     /// Samples the process.
-    pub fn look() -> Process {
+    pub fn sample() -> Process {
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         Process {
             cpu_seconds: std::time::Duration::try_from(cpu).unwrap_or_default().as_secs_f64(),
@@ -34,10 +34,10 @@ impl Process {
 
 /// The resident set size of this process, or 0 if it is unknown.
 pub fn resident_bytes() -> u64 {
-    resident_in(&fs::read_to_string("/proc/self/status").unwrap_or_default())
+    parse_resident(&fs::read_to_string("/proc/self/status").unwrap_or_default())
 }
 
-fn resident_in(status: &str) -> u64 {
+fn parse_resident(status: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.trim().parse().ok());
     kib.unwrap_or(0) * 1024
@@ -48,14 +48,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_read_from_the_status_of_a_process() {
-        assert_eq!(resident_in("VmHWM:\t  9 kB\nVmRSS:\t    2048 kB\nRssAnon:\t 1 kB\n"), 2 << 20);
-        assert_eq!(resident_in(""), 0);
+    fn resident_size_is_parsed_from_proc_status() {
+        assert_eq!(
+            parse_resident("VmHWM:\t  9 kB\nVmRSS:\t    2048 kB\nRssAnon:\t 1 kB\n"),
+            2 << 20
+        );
+        assert_eq!(parse_resident(""), 0);
     }
 
     #[test]
-    fn process_that_runs_has_memory_files_and_time() {
-        let process = Process::look();
+    fn sample_reports_cpu_memory_and_open_files() {
+        let process = Process::sample();
         assert!(process.cpu_seconds > 0.0 && process.resident_bytes > 0);
         assert!(process.open_files > 0 && process.open_files <= process.open_files_max);
     }

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_the_same_in_each_encoding_that_can_be_told() {
+    fn all_supported_encodings_decode_to_the_same_text() {
         let (little, big) = (utf16(u16::to_le_bytes), utf16(u16::to_be_bytes));
         let marked = |mark: &[u8], bytes: &[u8]| [mark, bytes].concat();
         for bytes in [
@@ -91,7 +91,7 @@ mod tests {
 
     /// The error "stream did not contain valid UTF-8" gave neither the position nor a remedy.
     #[test]
-    fn code_page_is_refused_with_the_line_and_the_byte() {
+    fn code_page_error_names_the_line_and_the_byte() {
         let windows = b"id = 1\ndata = '/d\xE4t\xE4'\n";
         let refused = decode(windows).unwrap_err();
         assert_eq!(refused, TextError::NotUtf8 { line: 2, byte: 0xE4 });
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn utf16_that_was_cut_off_is_refused() {
+    fn truncated_utf16_is_rejected() {
         let mut bytes = utf16(u16::to_le_bytes);
         bytes.pop();
         assert_eq!(decode(&bytes), Err(TextError::NotUtf16));

@@ -46,14 +46,14 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_are_not_whole_or_too_large_are_refused() {
+    fn fractional_and_oversized_sizes_are_rejected() {
         for bad in ["", "MiB", "-1", "+1", "1.5GiB", "1MB", "x", "18446744073709551615KiB"] {
             assert!(parse_bytes(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn times_need_their_unit() {
+    fn durations_require_a_unit() {
         assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(parse_duration("10s"), Ok(Duration::from_secs(10)));
         assert_eq!(parse_duration("5m"), Ok(Duration::from_mins(5)));

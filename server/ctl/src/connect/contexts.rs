@@ -92,7 +92,7 @@ fn parse(text: &str) -> Result<Table, String> {
     // TOML does not accept a bare carriage return as a line ending.
     let text = if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") };
     toml::from_str(&text).map_err(|error| {
-        let mistakes = toml_syntax::mistakes(&text, &[error]).into_iter();
+        let mistakes = toml_syntax::explain_errors(&text, &[error]).into_iter();
         let lines = mistakes.map(|(line, message)| format!("line {line}: {message}"));
         lines.collect::<Vec<_>>().join("\n")
     })

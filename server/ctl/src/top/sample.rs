@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use engine::Latencies;
 use serde_json::{Value, json};
 use support::json::role_name;
-use support::latency::latency_figure;
+use support::latency::latency_stat_name;
 use tokio::time::Instant;
 
 use crate::status::Node;
@@ -61,7 +61,8 @@ impl Sample {
 impl Rate {
     fn between(before: Option<&Stats>, now: &Stats, name: &str, seconds: f64) -> Rate {
         let counts = |figures: &Stats| -> Vec<u64> {
-            let count = |bucket| figures.get(&latency_figure(name, bucket)).copied().unwrap_or(0);
+            let count =
+                |bucket| figures.get(&latency_stat_name(name, bucket)).copied().unwrap_or(0);
             (0..Latencies::BUCKETS).map(count).collect()
         };
         let mut counts_now = counts(now);
@@ -118,7 +119,7 @@ mod tests {
     use super::*;
 
     fn figures(counts: &[(usize, u64)]) -> Stats {
-        counts.iter().map(|(bucket, count)| (latency_figure("read", *bucket), *count)).collect()
+        counts.iter().map(|(bucket, count)| (latency_stat_name("read", *bucket), *count)).collect()
     }
 
     #[test]

@@ -25,7 +25,7 @@ use tls::Stream;
 use tokio::sync::oneshot;
 
 use super::Admin;
-use super::pages::Page;
+use super::routes::Page;
 
 mod parameters;
 
@@ -42,17 +42,17 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// The credentials and the transport of one HTTP request.
 #[derive(Debug, Default)]
-pub(super) struct Visitor {
+pub(super) struct HttpClient {
     pub(super) certificate: Option<Certificate>,
     /// The value of the `Authorization` header.
     pub(super) authorization: Option<String>,
     /// Determines whether passwords and tokens are accepted.
-    pub(super) way: Way,
+    pub(super) transport: Transport,
 }
 
 /// How an HTTP client is connected to the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Way {
+pub enum Transport {
     /// From a loopback address, without TLS.
     #[default]
     Local,
@@ -62,34 +62,35 @@ pub enum Way {
     Tls,
 }
 
-impl Way {
-    pub(super) fn of(stream: &Stream) -> Way {
+impl Transport {
+    pub(super) fn of_stream(stream: &Stream) -> Transport {
         let from = stream.socket().peer_addr();
         match stream {
-            Stream::Tls(_) => Way::Tls,
+            Stream::Tls(_) => Transport::Tls,
             Stream::Plain(_) if from.is_ok_and(|from| from.ip().to_canonical().is_loopback()) => {
-                Way::Local
+                Transport::Local
             }
-            Stream::Plain(_) => Way::Open,
+            Stream::Plain(_) => Transport::Open,
         }
     }
 }
 
-impl Visitor {
+impl HttpClient {
     /// Parses the `Authorization` header, if there is one.
     fn login(&self) -> Result<Option<Login>, Error> {
-        let Some(said) = &self.authorization else { return Ok(None) };
-        if self.way == Way::Open {
-            return Err(read_along());
+        let Some(credentials) = &self.authorization else { return Ok(None) };
+        if self.transport == Transport::Open {
+            return Err(plaintext_login_error());
         }
-        let login = said.split_once(' ').and_then(|(scheme, said)| {
+        let login = credentials.split_once(' ').and_then(|(scheme, credentials)| {
             if scheme.eq_ignore_ascii_case("bearer") {
-                return Some(Login::Token(said.to_owned()));
+                return Some(Login::Token(credentials.to_owned()));
             }
-            let said =
-                Base64::decode_vec(said).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"));
-            let said = String::from_utf8(said?).ok()?;
-            let (user, password) = said.split_once(':')?;
+            let credentials = Base64::decode_vec(credentials)
+                .ok()
+                .filter(|_| scheme.eq_ignore_ascii_case("basic"));
+            let credentials = String::from_utf8(credentials?).ok()?;
+            let (user, password) = credentials.split_once(':')?;
             Some(Login::Password { user: user.to_owned(), password: password.to_owned() })
         });
         let message = "invalid Authorization header: expected `Basic` with a user and a password, or `Bearer` with a token";
@@ -110,7 +111,12 @@ fn file(path: &str) -> Option<Page> {
 
 impl Admin {
     /// Serves a console route. Returns `None` if `path` is not one.
-    pub(super) async fn console(&self, path: &str, query: &str, visitor: &Visitor) -> Option<Page> {
+    pub(super) async fn console(
+        &self,
+        path: &str,
+        query: &str,
+        http_client: &HttpClient,
+    ) -> Option<Page> {
         let Some(what) = path.strip_prefix("/console/") else { return file(path) };
         match what {
             // These two routes expose no stored data, so they need no login, like `/metrics`.
@@ -122,7 +128,7 @@ impl Admin {
             "keys" | "key" | "locks" | "sessions" | "watches" => {}
             _ => return None,
         }
-        Some(match self.look_up(what, &Parameters::of(query), visitor).await {
+        Some(match self.look_up(what, &Parameters::parse(query), http_client).await {
             Ok(value) => Page::json(StatusCode::OK, &value),
             Err(error) => Page::json(status_of(error.code), &json!({ "error": error.message })),
         })
@@ -131,32 +137,37 @@ impl Admin {
     async fn look_up(
         &self,
         what: &str,
-        asked: &Parameters,
-        visitor: &Visitor,
+        parameters: &Parameters,
+        http_client: &HttpClient,
     ) -> Result<Value, Error> {
         let starting = |why| Error::not_done(ErrorCode::Unavailable, why);
         let shared = self.phase.read().shared().map_err(starting)?;
-        let (login, certificate) = (visitor.login()?, visitor.certificate.clone());
-        let caller = shared.identify(login, certificate, visitor.way == Way::Tls).await;
+        let (login, certificate) = (http_client.login()?, http_client.certificate.clone());
+        let caller =
+            shared.identify(login, certificate, http_client.transport == Transport::Tls).await;
         let caller = caller.map_err(|error| {
-            let is_asked = error.code == ErrorCode::Unauthenticated;
-            if is_asked && visitor.way == Way::Open { read_along() } else { error }
+            let needs_login = error.code == ErrorCode::Unauthenticated;
+            if needs_login && http_client.transport == Transport::Open {
+                plaintext_login_error()
+            } else {
+                error
+            }
         })?;
-        let (prefix, after) = (asked.bytes("prefix"), asked.bytes("after"));
+        let (prefix, after) = (parameters.bytes("prefix"), parameters.bytes("after"));
         let mut range = KeyRange::prefix(prefix.unwrap_or_default());
         if let Some(after) = after {
             range.start = range.start.max([&after[..], b"\0"].concat().into());
         }
         match what {
             "keys" => self.keys(&shared, caller, range).await,
-            "key" => self.key(&shared, caller, asked.bytes("key").unwrap_or_default()).await,
+            "key" => self.key(&shared, caller, parameters.bytes("key").unwrap_or_default()).await,
             "locks" => self.locks(&shared, caller, range).await,
             _ => {
                 connection::check_admin(&shared, caller)?;
                 if what == "watches" {
                     return watches(&shared).await;
                 }
-                Ok(sessions(&shared, asked.number("after")?))
+                Ok(sessions(&shared, parameters.number("after")?))
             }
         }
     }
@@ -181,7 +192,9 @@ impl Admin {
         let scan =
             Scan { consistency: Consistency::Stale, keys_only: true, limit, ..Scan::new(range) };
         let response = self.ask(shared, caller, Request::Scan(scan)).await?;
-        let Response::Range { revision, items, more } = response else { return Err(other()) };
+        let Response::Range { revision, items, more } = response else {
+            return Err(unexpected_response());
+        };
         let item = |RangeItem { key, item }: &RangeItem| item_json(key, item, Values::Left);
         let items: Vec<Map<String, Value>> = items.iter().map(item).collect();
         Ok(json!({ "items": items, "more": more, "revision": revision }))
@@ -190,11 +203,11 @@ impl Admin {
     async fn key(&self, shared: &Arc<Shared>, caller: Caller, key: Bytes) -> Result<Value, Error> {
         let get = Request::Get { consistency: Consistency::Stale, key: key.clone() };
         let Response::Get { item, .. } = self.ask(shared, caller, get).await? else {
-            return Err(other());
+            return Err(unexpected_response());
         };
         let Some(item) = item else { return Ok(Value::Null) };
         let value_bytes = item.value.len();
-        let item = Item { value: beginning(&item.value), ..item };
+        let item = Item { value: truncated(&item.value), ..item };
         let mut object = item_json(&key, &item, Values::Shown);
         object.insert("value_bytes".to_owned(), value_bytes.into());
         object.insert("is_whole".to_owned(), (item.value.len() == value_bytes).into());
@@ -210,7 +223,7 @@ impl Admin {
         let limit = u32::try_from(ROWS_MAX).expect("ROWS_MAX fits in u32");
         let locks = Request::Locks { consistency: Consistency::Stale, range, limit };
         let Response::Locks { now_ms, locks, more } = self.ask(shared, caller, locks).await? else {
-            return Err(other());
+            return Err(unexpected_response());
         };
         let locks: Vec<Map<String, Value>> = locks.iter().map(lock_json).collect();
         Ok(json!({ "locks": locks, "more": more, "now_ms": now_ms }))
@@ -218,7 +231,7 @@ impl Admin {
 }
 
 /// Truncates a value for display. UTF-8 text is cut at a character boundary.
-fn beginning(value: &Bytes) -> Bytes {
+fn truncated(value: &Bytes) -> Bytes {
     let end = match std::str::from_utf8(value) {
         Ok(text) => text.floor_char_boundary(VALUE_BYTES_MAX),
         Err(_) => value.len().min(VALUE_BYTES_MAX),
@@ -264,13 +277,13 @@ async fn watches(shared: &Shared) -> Result<Value, Error> {
 
 /// The error for a login over an unencrypted remote connection. It is not a 401, so that a browser
 /// does not prompt for a password.
-fn read_along() -> Error {
+fn plaintext_login_error() -> Error {
     let message = "login without TLS is allowed only from the node's own host, because the password would cross the network unencrypted";
     Error::not_done(ErrorCode::PermissionDenied, message)
 }
 
 /// The error for a response whose type does not match the request, which would be a bug.
-fn other() -> Error {
+fn unexpected_response() -> Error {
     Error::not_done(ErrorCode::Internal, "the node returned an unexpected response type")
 }
 
@@ -294,12 +307,12 @@ mod tests {
 
     fn login(header: &str) -> Result<Option<Login>, ErrorCode> {
         let authorization = Some(header.to_owned());
-        let visitor = Visitor { authorization, ..Visitor::default() };
-        visitor.login().map_err(|error| error.code)
+        let http_client = HttpClient { authorization, ..HttpClient::default() };
+        http_client.login().map_err(|error| error.code)
     }
 
     #[test]
-    fn who_logs_in_does_so_as_browsers_and_scripts_do() {
+    fn basic_and_bearer_authorization_are_parsed() {
         let (user, password) = ("ada".to_owned(), "a:b é".to_owned());
         let expected = Login::Password { user, password };
         assert_eq!(login("Basic YWRhOmE6YiDDqQ=="), Ok(Some(expected)));
@@ -310,17 +323,17 @@ mod tests {
     }
 
     #[test]
-    fn text_of_a_long_value_ends_behind_a_letter() {
+    fn long_text_is_truncated_at_a_character_boundary() {
         let value = Bytes::from(format!("x{}", "é".repeat(VALUE_BYTES_MAX)));
-        let shown = beginning(&value);
+        let shown = truncated(&value);
         assert!(std::str::from_utf8(&shown).is_ok() && shown.len() == VALUE_BYTES_MAX - 1);
-        assert_eq!(beginning(&Bytes::from(vec![0xff; 1 << 20])).len(), VALUE_BYTES_MAX);
+        assert_eq!(truncated(&Bytes::from(vec![0xff; 1 << 20])).len(), VALUE_BYTES_MAX);
     }
 
     /// An external resource would fail to load behind a firewall, and would reveal the console's
     /// users to a third party.
     #[test]
-    fn page_needs_nothing_from_elsewhere() {
+    fn console_loads_no_external_resources() {
         for text in [PAGE, STYLE, SCRIPT] {
             for foreign in ["http://", "https://", "//cdn", "@import", "url(", "innerHTML"] {
                 let allowed = if foreign == "http://" { "http://www.w3.org/2000/svg" } else { "-" };

@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_answers_to_addresses_to_this_machine_and_to_its_own_names_alone() {
+    fn only_ip_addresses_localhost_and_own_names_are_known() {
         let names = ["db-1.example.org".to_owned()];
         for known in [
             "127.0.0.1:7420",

@@ -20,10 +20,10 @@ use support::certificates::Certificate;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
-use super::console::Visitor;
-use super::pages::Page;
+use super::console::HttpClient;
+use super::routes::Page;
 use super::stream::Stream;
-use super::{Admin, Door, Way, host};
+use super::{Admin, AdminPort, Transport, host};
 
 /// Maximum lifetime of an HTTP connection.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -33,20 +33,20 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 64;
 
 /// Content Security Policy: a page may load resources only from this port, and may not be framed.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// Serves one request and closes the connection. Monitoring systems poll every few seconds, and
 /// must not occupy a connection slot in between. The caller only logs an error.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    (way, certificate): (Way, Option<Certificate>),
+    (transport, certificate): (Transport, Option<Certificate>),
     admin: Arc<Admin>,
-    door: Door,
+    kind: AdminPort,
 ) -> io::Result<()> {
     let (admin, certificate) = (&*admin, &certificate);
     let service = service_fn(move |request| async move {
-        Ok::<_, Infallible>(answer(admin, door, (way, certificate.clone()), &request).await)
+        Ok::<_, Infallible>(handle(admin, kind, (transport, certificate.clone()), &request).await)
     });
     let mut http = Builder::new();
     http.keep_alive(false).header_read_timeout(None);
@@ -58,18 +58,18 @@ pub async fn serve(
     served.map_err(|_| io::ErrorKind::TimedOut)?.map_err(io::Error::other)
 }
 
-async fn answer(
+async fn handle(
     admin: &Admin,
-    door: Door,
-    (way, certificate): (Way, Option<Certificate>),
+    kind: AdminPort,
+    (transport, certificate): (Transport, Option<Certificate>),
     request: &Request<Incoming>,
-) -> Response<Whole> {
+) -> Response<FullBody> {
     let hosts = request.headers().get_all(HOST).into_iter();
     let mut hosts = hosts.map(|host| String::from_utf8_lossy(host.as_bytes()));
-    if door == Door::Admin
+    if kind == AdminPort::Admin
         && let Some(host) = hosts.find(|host| !host::is_known(host, &admin.names))
     {
-        return respond(Page::refusal(
+        return respond(Page::error(
             StatusCode::MISDIRECTED_REQUEST,
             &format!(
                 "unknown host `{host}`: use this node's IP address, or the host name in --admin-listen or --advertise"
@@ -78,7 +78,7 @@ async fn answer(
     }
     if ![Method::GET, Method::HEAD].contains(request.method()) {
         let text = "method not allowed: this port is read-only and accepts only GET and HEAD";
-        let mut response = respond(Page::refusal(StatusCode::METHOD_NOT_ALLOWED, text));
+        let mut response = respond(Page::error(StatusCode::METHOD_NOT_ALLOWED, text));
         response
             .headers_mut()
             .insert(ALLOW, "GET, HEAD".parse().expect("the header value is ASCII"));
@@ -86,31 +86,31 @@ async fn answer(
     }
     let uri = request.uri();
     let authorization = request.headers().get(AUTHORIZATION);
-    let authorization =
-        authorization.map(|said| String::from_utf8_lossy(said.as_bytes()).into_owned());
-    let visitor = Visitor { certificate, authorization, way };
-    respond(admin.answer(door, uri.path(), uri.query().unwrap_or(""), &visitor).await)
+    let authorization = authorization
+        .map(|credentials| String::from_utf8_lossy(credentials.as_bytes()).into_owned());
+    let http_client = HttpClient { certificate, authorization, transport };
+    respond(admin.route(kind, uri.path(), uri.query().unwrap_or(""), &http_client).await)
 }
 
-fn respond(page: Page) -> Response<Whole> {
+fn respond(page: Page) -> Response<FullBody> {
     let mut response = Response::builder()
         .status(page.status)
         .header(CONTENT_TYPE, page.content_type)
         .header(CACHE_CONTROL, "no-store")
-        .header(CONTENT_SECURITY_POLICY, POLICY)
+        .header(CONTENT_SECURITY_POLICY, CONTENT_POLICY)
         .header(REFERRER_POLICY, "no-referrer")
         .header(X_CONTENT_TYPE_OPTIONS, "nosniff");
     if page.status == StatusCode::UNAUTHORIZED {
         // This header makes a browser prompt for a user name and password.
         response = response.header(WWW_AUTHENTICATE, "Basic realm=\"holdfast\", charset=\"UTF-8\"");
     }
-    response.body(Whole(Some(page.text.into()))).expect("all parts are constants")
+    response.body(FullBody(Some(page.text.into()))).expect("all parts are constants")
 }
 
 /// A response body that is entirely in memory.
-struct Whole(Option<Bytes>);
+struct FullBody(Option<Bytes>);
 
-impl Body for Whole {
+impl Body for FullBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -136,7 +136,7 @@ mod tests {
     use service::counters::ClientCounters;
     use service::listener::Phase;
     use service::native::Budget;
-    use support::certificates::FirstEnd;
+    use support::certificates::EarliestExpiry;
     use support::clock::Clock;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
@@ -145,7 +145,7 @@ mod tests {
     use crate::metrics::Node;
 
     /// Sends `request` to a node that is still opening its log, and returns the response.
-    async fn ask(door: Door, request: &str) -> (io::Result<()>, String) {
+    async fn send_request(kind: AdminPort, request: &str) -> (io::Result<()>, String) {
         let flags = [("admin-listen", "db-1.example.org:7420".to_owned())];
         let config = NodeConfig::load(None, |_| None, &flags).unwrap();
         let node = Node {
@@ -155,16 +155,16 @@ mod tests {
             data: config.data.clone(),
             space_bytes_max: 0,
             started_ms: 0,
-            certificate_end: FirstEnd::default(),
+            certificate_expiry: EarliestExpiry::default(),
         };
         let phase = Arc::new(RwLock::new(Phase::Opening));
         let admin = Arc::new(Admin::new(&config, phase, Clock::start(), node));
         let (mut client, stream) = duplex(1 << 20);
         client.write_all(request.as_bytes()).await.unwrap();
-        let served = serve(stream, (Way::Local, None), admin, door).await;
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).await.unwrap();
-        (served, answer)
+        let served = serve(stream, (Transport::Local, None), admin, kind).await;
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        (served, response)
     }
 
     fn get(path: &str, host: &str) -> String {
@@ -172,52 +172,58 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn node_that_opens_its_log_lives_and_is_not_ready() {
-        let (_, answer) = ask(Door::Metrics, &get("/livez", "probe")).await;
-        assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("\r\n\r\nok\n"), "{answer}");
-        let (_, answer) = ask(Door::Metrics, &get("/readyz", "probe")).await;
+    async fn starting_node_is_live_but_not_ready() {
+        let (_, response) = send_request(AdminPort::Metrics, &get("/livez", "probe")).await;
+        assert!(
+            response.starts_with("HTTP/1.1 200") && response.ends_with("\r\n\r\nok\n"),
+            "{response}"
+        );
+        let (_, response) = send_request(AdminPort::Metrics, &get("/readyz", "probe")).await;
         let reason = "\r\n\r\nlog: this node is opening its log\n";
-        assert!(answer.starts_with("HTTP/1.1 503") && answer.ends_with(reason), "{answer}");
-        let (_, answer) = ask(Door::Metrics, &get("/metrics", "probe")).await;
-        assert!(answer.contains("\nholdfast_ready 0\n"), "{answer}");
-        assert!(answer.contains("\nholdfast_connections_max 7\n"), "{answer}");
-        assert!(!answer.contains("holdfast_keys"), "the key count is not known yet: {answer}");
-        let (_, answer) = ask(Door::Admin, &get("/status", "localhost")).await;
-        assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
-        assert!(answer.contains("\"error\":\"this node is opening its log\""), "{answer}");
+        assert!(response.starts_with("HTTP/1.1 503") && response.ends_with(reason), "{response}");
+        let (_, response) = send_request(AdminPort::Metrics, &get("/metrics", "probe")).await;
+        assert!(response.contains("\nholdfast_ready 0\n"), "{response}");
+        assert!(response.contains("\nholdfast_connections_max 7\n"), "{response}");
+        assert!(!response.contains("holdfast_keys"), "the key count is not known yet: {response}");
+        let (_, response) = send_request(AdminPort::Admin, &get("/status", "localhost")).await;
+        assert!(response.starts_with("HTTP/1.1 503"), "{response}");
+        assert!(response.contains("\"error\":\"this node is opening its log\""), "{response}");
     }
 
     /// With DNS rebinding, a web page could make a browser read from a node behind a firewall.
     #[tokio::test]
-    async fn admin_port_answers_under_its_own_names_alone() {
+    async fn admin_port_rejects_unknown_host_names() {
         for (host, status) in [("db-1.example.org:7420", 200), ("10.0.0.1", 200), ("evil.org", 421)]
         {
-            let (_, answer) = ask(Door::Admin, &get("/livez", host)).await;
-            assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {answer}");
+            let (_, response) = send_request(AdminPort::Admin, &get("/livez", host)).await;
+            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {response}");
         }
         let twice = "GET /livez HTTP/1.1\r\nHost: 10.0.0.1\r\nHost: evil.org\r\n\r\n";
-        assert!(ask(Door::Admin, twice).await.1.starts_with("HTTP/1.1 421"));
+        assert!(send_request(AdminPort::Admin, twice).await.1.starts_with("HTTP/1.1 421"));
     }
 
     #[tokio::test]
-    async fn metrics_port_has_no_status_and_nothing_can_be_changed() {
-        let (_, answer) = ask(Door::Metrics, &get("/status", "probe")).await;
-        assert!(answer.starts_with("HTTP/1.1 404") && !answer.contains("/status"), "{answer}");
+    async fn metrics_port_hides_status_and_post_is_rejected() {
+        let (_, response) = send_request(AdminPort::Metrics, &get("/status", "probe")).await;
+        assert!(
+            response.starts_with("HTTP/1.1 404") && !response.contains("/status"),
+            "{response}"
+        );
         let post = "POST /livez HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n";
-        assert!(ask(Door::Admin, post).await.1.starts_with("HTTP/1.1 405"));
+        assert!(send_request(AdminPort::Admin, post).await.1.starts_with("HTTP/1.1 405"));
     }
 
     #[tokio::test]
-    async fn head_of_a_request_is_bounded() {
+    async fn oversized_request_head_is_rejected() {
         let long = format!("GET /livez HTTP/1.1\r\nX: {}", "x".repeat(2 * HEAD_BYTES_MAX));
-        let (_, answer) = ask(Door::Metrics, &long).await;
-        assert!(answer.starts_with("HTTP/1.1 431"), "{answer}");
+        let (_, response) = send_request(AdminPort::Metrics, &long).await;
+        assert!(response.starts_with("HTTP/1.1 431"), "{response}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn request_that_never_ends_gives_its_place_back() {
-        let (served, answer) = ask(Door::Metrics, "GET /livez HTTP/1.1\r\n").await;
+    async fn incomplete_request_times_out() {
+        let (served, response) = send_request(AdminPort::Metrics, "GET /livez HTTP/1.1\r\n").await;
         assert_eq!(served.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert_eq!(answer, "");
+        assert_eq!(response, "");
     }
 }

@@ -14,7 +14,7 @@ use support::json::role_name;
 use tokio::time::timeout;
 
 use super::Admin;
-use super::pages::Page;
+use super::routes::Page;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 

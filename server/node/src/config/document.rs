@@ -24,7 +24,7 @@ fn table() -> String {
 }
 
 #[test]
-fn document_lists_every_setting_as_the_help_does() {
+fn documented_settings_match_the_help() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let text = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = text.split_once(BEGIN).expect("the start marker exists");
@@ -50,7 +50,7 @@ fn load(text: &str) -> NodeConfig {
 
 /// Every TOML example in the documentation must load without errors.
 #[test]
-fn examples_of_the_documents_are_configurations() {
+fn documented_examples_are_valid() {
     for page in ["reference/configuration.md", "operations/deploy.md"] {
         let text = std::fs::read_to_string(root().join("docs").join(page)).unwrap();
         let examples: Vec<&str> = text.split("```toml\n").skip(1).collect();
@@ -62,7 +62,7 @@ fn examples_of_the_documents_are_configurations() {
 }
 
 #[test]
-fn file_of_the_packages_is_a_configuration_and_so_is_what_it_holds_as_a_remark() {
+fn packaged_file_and_its_commented_example_are_valid() {
     let text = std::fs::read_to_string(root().join("deploy/holdfast.toml")).unwrap();
     assert_eq!(load(&text).data, Path::new("/var/lib/holdfast"));
     let remarks = text.lines().filter_map(|line| line.strip_prefix("# "));

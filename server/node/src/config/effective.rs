@@ -14,8 +14,8 @@ impl Loaded {
     pub fn to_file(&self) -> String {
         let mut text = format!("# Effective configuration of node {}.\n\n", self.config.id);
         for setting in SETTINGS.iter().filter(|setting| setting.flag != "peers") {
-            let line = match self.words(setting) {
-                Some(words) => format!("{} = {}", setting.key(), literal(&words)),
+            let line = match self.value_text(setting) {
+                Some(value_text) => format!("{} = {}", setting.key(), literal(&value_text)),
                 None => format!("# {}: {}", setting.key(), setting.default_text()),
             };
             put(&mut text, &line, &self.origin(setting));
@@ -33,16 +33,16 @@ impl Loaded {
     /// All settings by key, each with its `value` and its `source`. An unset value is null.
     pub fn to_json(&self) -> serde_json::Value {
         let entry = |setting: &Setting| {
-            let value = match self.words(setting) {
+            let value = match self.value_text(setting) {
                 _ if setting.flag == "peers" => json!(self.config.peers),
-                Some(words) if setting.value_name.is_empty() => json!(words == "true"),
+                Some(value_text) if setting.value_name.is_empty() => json!(value_text == "true"),
                 None if setting.value_name.is_empty() => json!(false),
                 // The type depends on the setting, so that a size is a string with or without a
                 // unit.
-                Some(words) if matches!(setting.value_name, "N" | "MS") => {
-                    json!(words.parse::<u64>().ok())
+                Some(value_text) if matches!(setting.value_name, "N" | "MS") => {
+                    json!(value_text.parse::<u64>().ok())
                 }
-                words => json!(words),
+                value_text => json!(value_text),
             };
             (setting.key(), json!({ "value": value, "source": self.origin(setting) }))
         };
@@ -60,14 +60,14 @@ impl Loaded {
 
     /// A setting's value in flag syntax. `None` if the setting has a default that no value
     /// expresses.
-    fn words(&self, setting: &Setting) -> Option<String> {
+    fn value_text(&self, setting: &Setting) -> Option<String> {
         let given = self.given.get(setting.flag).map(|given| given.value.clone());
-        given.or_else(|| default_words(&self.config, setting.flag))
+        given.or_else(|| default_value_text(&self.config, setting.flag))
     }
 
     fn origin(&self, setting: &Setting) -> String {
         let given = self.given.get(setting.flag);
-        given.map_or_else(|| "default".to_owned(), |given| visible(&given.origin.place(setting)))
+        given.map_or_else(|| "default".to_owned(), |given| visible(&given.origin.location(setting)))
     }
 }
 
@@ -78,7 +78,7 @@ fn put(text: &mut String, line: &str, origin: &str) {
 
 /// The effective value of an unset setting. For a setting that is not listed here, the caller shows
 /// the default from the help text.
-fn default_words(config: &NodeConfig, flag: &str) -> Option<String> {
+fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
     Some(match flag {
         "id" => config.id.to_string(),
         "listen" => config.listen.clone(),
@@ -118,12 +118,12 @@ fn size(bytes: u64) -> String {
 }
 
 /// Converts a value in flag syntax to a TOML literal.
-fn literal(words: &str) -> String {
-    let number = words.parse::<i64>().ok().filter(|number| number.to_string() == words);
-    match (number, words) {
+fn literal(value_text: &str) -> String {
+    let number = value_text.parse::<i64>().ok().filter(|number| number.to_string() == value_text);
+    match (number, value_text) {
         (Some(number), _) => number.to_string(),
-        (None, "true" | "false") => words.to_owned(),
-        (None, _) => Value::from(words).to_string(),
+        (None, "true" | "false") => value_text.to_owned(),
+        (None, _) => Value::from(value_text).to_string(),
     }
 }
 
@@ -143,7 +143,7 @@ mod tests {
         };
         let flags: Vec<(&str, String)> =
             flags.iter().map(|(flag, value)| (*flag, (*value).to_owned())).collect();
-        let loaded = Loaded::from_places(Some(&path), env, &flags).unwrap();
+        let loaded = Loaded::from_sources(Some(&path), env, &flags).unwrap();
         (path.display().to_string(), loaded)
     }
 
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn each_value_says_where_it_comes_from() {
+    fn each_value_is_annotated_with_its_origin() {
         let file = "data = '/d \"1\"'\nid = 2\n\n[peers]\n1 = 'a:1'\n2 = 'b:1'\n";
         let env = [("HOLDFAST_TICK_MS", "5")];
         let (path, loaded) = load(file, &env, &[("space-max", "20GiB"), ("lease-reads", "true")]);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_tells_another_node_the_same() {
+    fn rendered_file_reproduces_the_configuration() {
         let peers = "1=10.0.0.1:1,2=10.0.0.2:1";
         let many = [("peers", peers), ("id", "2"), ("space-max", "1GiB"), ("history", "keep")];
         for flags in [&[][..], &[("data", "/ä 'b' \"c\" \\")], &many, &[("history", "90s")]] {
@@ -182,10 +182,10 @@ mod tests {
         }
     }
 
-    /// A setting that is missing from `default_words` would be rendered as a comment, without its
+    /// A setting that is missing from `default_value_text` would be rendered as a comment, without its
     /// value.
     #[test]
-    fn default_of_every_setting_that_has_one_is_shown_as_a_value() {
+    fn every_default_is_rendered_as_a_value() {
         let (_, loaded) = load("", &[], &[]);
         let lines = loaded.to_file();
         let unknown = lines.lines().filter_map(|line| line.strip_prefix("# ")?.split_once(':'));

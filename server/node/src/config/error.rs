@@ -20,7 +20,7 @@ pub enum ConfigError {
         allowed: String,
     },
     /// The file contains a key that is not a setting.
-    #[error("{}, line {line}: unknown key `{}`{}", path.display(), visible(key), if_meant(meant.as_ref()))]
+    #[error("{}, line {line}: unknown key `{}`{}", path.display(), visible(key), suggestion(meant.as_ref()))]
     UnknownKey {
         /// The configuration file.
         path: PathBuf,
@@ -67,18 +67,18 @@ pub enum ConfigError {
 
 /// All errors in a configuration. Never empty. Displays one error per line.
 #[derive(Debug)]
-pub struct Mistakes(pub Vec<ConfigError>);
+pub struct ConfigErrors(pub Vec<ConfigError>);
 
-impl fmt::Display for Mistakes {
+impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lines: Vec<String> = self.0.iter().map(ToString::to_string).collect();
         f.write_str(&lines.join("\n"))
     }
 }
 
-impl std::error::Error for Mistakes {}
+impl std::error::Error for ConfigErrors {}
 
-fn if_meant(meant: Option<&String>) -> String {
+fn suggestion(meant: Option<&String>) -> String {
     match meant {
         Some(key) => format!("; did you mean `{key}`?"),
         None => ": settings belong at the top level of the file, not in a section".to_owned(),

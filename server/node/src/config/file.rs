@@ -21,16 +21,18 @@ pub(super) fn apply(path: &Path, layers: &mut Layers) {
     let syntax = |message| ConfigError::Syntax { path: path.to_owned(), message };
     let text = match std::fs::read(path).map(|bytes| text::decode(&bytes)) {
         Ok(Ok(text)) => text,
-        Ok(Err(error)) => return layers.lose(syntax(error.to_string())),
-        Err(source) => return layers.lose(ConfigError::Read { path: path.to_owned(), source }),
+        Ok(Err(error)) => return layers.add_file_error(syntax(error.to_string())),
+        Err(source) => {
+            return layers.add_file_error(ConfigError::Read { path: path.to_owned(), source });
+        }
     };
     // TOML does not accept the CR line endings of classic Mac OS.
     let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
     let (table, errors) = DeTable::parse_recoverable(&text);
-    let errors = toml_syntax::mistakes(&text, &errors);
+    let errors = toml_syntax::explain_errors(&text, &errors);
     let broken: Vec<usize> = errors.iter().map(|(line, _)| *line).collect();
     for (line, message) in errors {
-        layers.lose(syntax(format!("line {line}: {message}")));
+        layers.add_file_error(syntax(format!("line {line}: {message}")));
     }
     let mut entries: Vec<_> = table.get_ref().iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);
@@ -38,7 +40,7 @@ pub(super) fn apply(path: &Path, layers: &mut Layers) {
         let line = line_at(&text, key.span().start);
         // Ignore whatever the parser recovered from a line with a syntax error.
         if !broken.contains(&line) {
-            File { path, text: &text }.take(line, key.get_ref(), value.get_ref(), layers);
+            File { path, text: &text }.apply_key(line, key.get_ref(), value.get_ref(), layers);
         }
     }
 }
@@ -49,63 +51,63 @@ struct File<'a> {
 }
 
 impl File<'_> {
-    fn take(&self, line: usize, key: &str, value: &DeValue<'_>, layers: &mut Layers) {
+    fn apply_key(&self, line: usize, key: &str, value: &DeValue<'_>, layers: &mut Layers) {
         let Some(setting) = Setting::by_key(key) else {
             return self.unknown(line, key, value, layers);
         };
         if let DeValue::Table(table) = value
             && setting.flag == "peers"
-            && !self.are_peers(setting, table, layers)
+            && !self.validate_peers(setting, table, layers)
         {
             return;
         }
         let origin = Origin::File { path: self.path.to_owned(), line };
         match as_text(value) {
-            Some(text) => layers.take(setting, origin, &text),
-            None => layers.refuse(setting, &origin, &shown(value), ALLOWED.to_owned()),
+            Some(text) => layers.set(setting, origin, &text),
+            None => layers.reject_value(setting, &origin, &shown(value), ALLOWED.to_owned()),
         }
     }
 
     fn unknown(&self, line: usize, key: &str, value: &DeValue<'_>, layers: &mut Layers) {
         let (path, key) = (self.path.to_owned(), key.to_owned());
         if matches!(value, DeValue::Table(_)) {
-            return layers.lose(ConfigError::UnknownKey { path, line, key, meant: None });
+            return layers.add_file_error(ConfigError::UnknownKey { path, line, key, meant: None });
         }
         let known: Vec<String> = SETTINGS.iter().map(Setting::key).collect();
         let meant = nearest(known.iter().map(String::as_str), &key.to_lowercase());
         let setting = meant.and_then(Setting::by_key);
         let meant = meant.map(str::to_owned);
-        layers.misplaced(setting, ConfigError::UnknownKey { path, line, key, meant });
+        layers.add_key_error(setting, ConfigError::UnknownKey { path, line, key, meant });
     }
 
     /// Validates each entry of `[peers]` separately, so that each error has its own line number.
     /// Returns whether all entries are valid.
-    fn are_peers(
+    fn validate_peers(
         &self,
         setting: &'static Setting,
         table: &DeTable<'_>,
         layers: &mut Layers,
     ) -> bool {
-        let mut are_sound = true;
+        let mut are_valid = true;
         let mut pairs: Vec<(&Spanned<_>, _)> = table.iter().collect();
         pairs.sort_by_key(|(id, _)| id.span().start);
         for (id, address) in pairs {
             let line = line_at(self.text, id.span().start);
             let (path, id) = (self.path.to_owned(), id.get_ref());
             if let Some(below) = Setting::by_key(id) {
-                are_sound = false;
-                let mistake = ConfigError::BelowPeers { path, line, key: below.key() };
-                layers.misplaced(Some(below), mistake);
+                are_valid = false;
+                let error = ConfigError::BelowPeers { path, line, key: below.key() };
+                layers.add_key_error(Some(below), error);
                 continue;
             }
             let DeValue::String(address) = address.get_ref() else { continue };
             let pair = format!("{id}={address}");
             if let Err(allowed) = setting.check(&pair) {
-                are_sound = false;
-                layers.refuse(setting, &Origin::File { path, line }, &pair, allowed);
+                are_valid = false;
+                layers.reject_value(setting, &Origin::File { path, line }, &pair, allowed);
             }
         }
-        are_sound
+        are_valid
     }
 }
 

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::NodeConfig;
-use super::error::{ConfigError, Mistakes};
+use super::error::{ConfigError, ConfigErrors};
 use super::origin::Origin;
 use super::settings::{Draft, Setting};
 
 /// A value that the operator set explicitly.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Given {
+pub struct ExplicitValue {
     /// Where the value was set.
     pub origin: Origin,
     /// The value in flag syntax.
@@ -22,85 +22,85 @@ pub struct Loaded {
     /// The effective configuration.
     pub config: NodeConfig,
     /// The explicitly set values, by flag name. All other settings have their defaults.
-    pub given: BTreeMap<&'static str, Given>,
+    pub given: BTreeMap<&'static str, ExplicitValue>,
 }
 
 /// The result of merging the layers read so far, in increasing precedence.
 #[derive(Default)]
 pub(super) struct Layers {
     draft: Draft,
-    given: BTreeMap<&'static str, Given>,
-    mistakes: Vec<ConfigError>,
+    given: BTreeMap<&'static str, ExplicitValue>,
+    errors: Vec<ConfigError>,
     /// Settings whose intended value is unknown because of an error.
-    unclear: BTreeSet<&'static str>,
+    unresolved: BTreeSet<&'static str>,
     /// Whether part of the file could not be read. That part may have contained any setting.
     is_partial: bool,
 }
 
 impl Layers {
     /// Sets a value, overriding earlier layers.
-    pub(super) fn take(&mut self, setting: &'static Setting, origin: Origin, value: &str) {
+    pub(super) fn set(&mut self, setting: &'static Setting, origin: Origin, value: &str) {
         match setting.set_in(&mut self.draft, value) {
             Ok(()) => {
-                let given = Given { origin, value: value.to_owned() };
+                let given = ExplicitValue { origin, value: value.to_owned() };
                 self.given.insert(setting.flag, given);
             }
-            Err(allowed) => self.refuse(setting, &origin, value, allowed),
+            Err(allowed) => self.reject_value(setting, &origin, value, allowed),
         }
     }
 
     /// Records an invalid value for `setting`.
-    pub(super) fn refuse(
+    pub(super) fn reject_value(
         &mut self,
         setting: &'static Setting,
         origin: &Origin,
         value: &str,
         allowed: String,
     ) {
-        self.unclear.insert(setting.flag);
-        let (origin, value) = (origin.named(setting), value.to_owned());
-        self.mistakes.push(ConfigError::Value { origin, value, allowed });
+        self.unresolved.insert(setting.flag);
+        let (origin, value) = (origin.describe(setting), value.to_owned());
+        self.errors.push(ConfigError::Value { origin, value, allowed });
     }
 
     /// Records an error in a key that was probably meant to be `setting`.
-    pub(super) fn misplaced(&mut self, setting: Option<&'static Setting>, mistake: ConfigError) {
-        self.unclear.extend(setting.map(|setting| setting.flag));
-        self.mistakes.push(mistake);
+    pub(super) fn add_key_error(&mut self, setting: Option<&'static Setting>, error: ConfigError) {
+        self.unresolved.extend(setting.map(|setting| setting.flag));
+        self.errors.push(error);
     }
 
     /// Records an error that may have hidden any setting.
-    pub(super) fn lose(&mut self, mistake: ConfigError) {
+    pub(super) fn add_file_error(&mut self, error: ConfigError) {
         self.is_partial = true;
-        self.mistakes.push(mistake);
+        self.errors.push(error);
     }
 
     /// Validates the configuration as a whole.
     ///
     /// Only certain conflicts are reported. A conflict is suppressed if it involves a setting that
     /// was invalid or misspelled.
-    pub(super) fn finish(mut self) -> Result<Loaded, Mistakes> {
+    pub(super) fn finish(mut self) -> Result<Loaded, ConfigErrors> {
         let mut conflicts = Vec::new();
         let config = self.draft.finish(&mut conflicts);
         conflicts.extend(config.conflicts());
         for conflict in conflicts {
-            let about = mentioned(&conflict);
-            if !self.is_partial && about.iter().all(|it| !self.unclear.contains(it.flag)) {
-                let places = places(&about, &self.given);
-                self.mistakes.push(ConfigError::Conflict(conflict + &places));
+            let about = mentioned_settings(&conflict);
+            if !self.is_partial && about.iter().all(|it| !self.unresolved.contains(it.flag)) {
+                let origins = origins(&about, &self.given);
+                self.errors.push(ConfigError::Conflict(conflict + &origins));
             }
         }
-        if !self.mistakes.is_empty() {
-            return Err(Mistakes(self.mistakes));
+        if !self.errors.is_empty() {
+            return Err(ConfigErrors(self.errors));
         }
         Ok(Loaded { config, given: self.given })
     }
 }
 
 /// The settings that a conflict message mentions. Messages always refer to settings by flag.
-fn mentioned(message: &str) -> Vec<&'static Setting> {
-    let words = message.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-');
+fn mentioned_settings(message: &str) -> Vec<&'static Setting> {
+    let value_text = message.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-');
     let mut settings: Vec<&'static Setting> = Vec::new();
-    for setting in words.filter_map(|word| Setting::by_flag(word.strip_prefix("--")?)) {
+    for setting in value_text.filter_map(|word| Setting::by_flag(word.strip_prefix("--")?)) {
         if settings.iter().all(|known| known.flag != setting.flag) {
             settings.push(setting);
         }
@@ -109,11 +109,11 @@ fn mentioned(message: &str) -> Vec<&'static Setting> {
 }
 
 /// A parenthesized list of origins, for those of `settings` that were not set by a flag.
-fn places(settings: &[&'static Setting], given: &BTreeMap<&'static str, Given>) -> String {
-    let place = |setting: &&'static Setting| {
+fn origins(settings: &[&'static Setting], given: &BTreeMap<&'static str, ExplicitValue>) -> String {
+    let location = |setting: &&'static Setting| {
         let origin = &given.get(setting.flag)?.origin;
-        (*origin != Origin::Flag).then(|| origin.named(setting))
+        (*origin != Origin::Flag).then(|| origin.describe(setting))
     };
-    let places: Vec<String> = settings.iter().filter_map(place).collect();
-    if places.is_empty() { String::new() } else { format!(" ({})", places.join("; ")) }
+    let origins: Vec<String> = settings.iter().filter_map(location).collect();
+    if origins.is_empty() { String::new() } else { format!(" ({})", origins.join("; ")) }
 }

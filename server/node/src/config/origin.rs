@@ -22,15 +22,15 @@ pub enum Origin {
 
 impl Origin {
     /// The origin for an error message. For a file, it includes the key.
-    pub fn named(&self, setting: &Setting) -> String {
+    pub fn describe(&self, setting: &Setting) -> String {
         match self {
-            Origin::File { .. } => format!("{} in {}", setting.key(), self.place(setting)),
-            Origin::Variable | Origin::Flag => self.place(setting),
+            Origin::File { .. } => format!("{} in {}", setting.key(), self.location(setting)),
+            Origin::Variable | Origin::Flag => self.location(setting),
         }
     }
 
     /// The origin without the key: a file and line, a variable or a flag.
-    pub fn place(&self, setting: &Setting) -> String {
+    pub fn location(&self, setting: &Setting) -> String {
         match self {
             Origin::File { path, line } => format!("{}, line {line}", path.display()),
             Origin::Variable => setting.env_name(),

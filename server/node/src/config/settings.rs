@@ -146,7 +146,7 @@ impl Draft {
         if let Some(peer_listen) = peer_listen {
             config.peer_listen = peer_listen;
         } else if let Some(own) = config.peers.get(&config.id) {
-            conflicts.extend(unreachable(own, &config));
+            conflicts.extend(loopback_conflict(own, &config));
             // A host name may resolve differently here than on the peers: many hosts map their own
             // name to a loopback address. So listen on all interfaces.
             config.peer_listen = if is_name(own) { wildcard_of(own) } else { own.clone() };
@@ -183,9 +183,9 @@ fn slot_bytes_of(data: &Path) -> Option<u64> {
 }
 
 /// A conflict message if this node's peer address is loopback while another peer is remote.
-fn unreachable(own: &str, config: &NodeConfig) -> Option<String> {
-    let elsewhere = config.peers.iter().find(|(_, address)| !is_local(address));
-    let (other, _) = elsewhere.filter(|_| is_local(own))?;
+fn loopback_conflict(own: &str, config: &NodeConfig) -> Option<String> {
+    let remote = config.peers.iter().find(|(_, address)| !is_local(address));
+    let (other, _) = remote.filter(|_| is_local(own))?;
     Some(format!(
         "--peers: node {other} is on another machine and cannot reach node {} at the loopback \
          address {own}; use an address that it can reach, or set --peer-listen if {own} is \
@@ -549,7 +549,7 @@ fn memory(text: &str) -> Result<usize, String> {
 /// names the wrong directory, where the node would start with an empty store.
 fn path(text: &str) -> Result<PathBuf, String> {
     let is_quoted = text.starts_with(['"', '\'']) && text.ends_with(['"', '\'']);
-    let refused = if text.is_empty() {
+    let expected = if text.is_empty() {
         "a path"
     } else if text.contains(char::is_control) {
         "a valid path: it contains control characters, such as a Windows line ending"
@@ -560,7 +560,7 @@ fn path(text: &str) -> Result<PathBuf, String> {
     } else {
         return Ok(PathBuf::from(text));
     };
-    Err(refused.to_owned())
+    Err(expected.to_owned())
 }
 
 fn peers(text: &str) -> Result<BTreeMap<u64, String>, String> {

@@ -27,7 +27,7 @@ fn file(text: &str, env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Node
 }
 
 #[track_caller]
-fn refused(result: Result<NodeConfig, String>, parts: &[&str]) {
+fn assert_rejected(result: Result<NodeConfig, String>, parts: &[&str]) {
     let message = result.expect_err("this configuration must be refused");
     for part in parts {
         assert!(message.contains(part), "`{part}` is not in: {message}");
@@ -37,7 +37,7 @@ fn refused(result: Result<NodeConfig, String>, parts: &[&str]) {
 const THREE: &str = "1=127.0.0.1:7410,2=127.0.0.1:7411,3=127.0.0.1:7412";
 
 #[test]
-fn nothing_given_is_a_cluster_of_one_with_the_documented_defaults() {
+fn empty_configuration_has_the_documented_defaults() {
     let config = flags(&[]).unwrap();
     assert_eq!(config.id, 1);
     assert_eq!(config.listen, "127.0.0.1:7400");
@@ -66,7 +66,7 @@ fn flags_win_over_environment_over_file_over_defaults() {
 }
 
 #[test]
-fn every_setting_can_stand_in_file_environment_and_flags() {
+fn every_setting_is_read_from_file_environment_and_flags() {
     for setting in SETTINGS {
         let refused_by = |origin: &str, result: Result<NodeConfig, String>| {
             let message = result.expect_err("every setting rejects this value");
@@ -84,9 +84,9 @@ fn every_setting_can_stand_in_file_environment_and_flags() {
 
 /// With such a path the node would use the wrong directory, and its store would appear empty.
 #[test]
-fn path_with_what_was_never_meant_to_be_in_it_is_refused() {
+fn path_with_unexpanded_shell_syntax_is_rejected() {
     let refuse = |path: &str, parts: &[&str]| {
-        refused(
+        assert_rejected(
             load(None, &[("HOLDFAST_DATA", path)], &[]),
             &[&["HOLDFAST_DATA: `"], parts].concat(),
         );
@@ -100,16 +100,16 @@ fn path_with_what_was_never_meant_to_be_in_it_is_refused() {
 }
 
 #[test]
-fn variable_that_is_not_text_is_refused() {
+fn non_utf8_variable_is_rejected() {
     use std::os::unix::ffi::OsStringExt;
     let env =
         |name: &str| (name == "HOLDFAST_DATA").then(|| OsString::from_vec(b"/d\xE4".to_vec()));
-    let refused = NodeConfig::load(None, env, &[]).unwrap_err().to_string();
-    assert!(refused.contains("HOLDFAST_DATA") && refused.contains("UTF-8"), "{refused}");
+    let message = NodeConfig::load(None, env, &[]).unwrap_err().to_string();
+    assert!(message.contains("HOLDFAST_DATA") && message.contains("UTF-8"), "{message}");
 }
 
 #[test]
-fn file_may_be_saved_as_windows_saves_text() {
+fn utf16_file_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");
     let text = "id = 1\r\ndata = '/dätä'\r\n";
@@ -117,14 +117,14 @@ fn file_may_be_saved_as_windows_saves_text() {
     std::fs::write(&path, units.flat_map(u16::to_le_bytes).collect::<Vec<u8>>()).unwrap();
     assert_eq!(load(Some(&path), &[], &[]).unwrap().data, Path::new("/dätä"));
     std::fs::write(&path, b"id = 1\ndata = '/d\xE4t\xE4'\n").unwrap();
-    refused(load(Some(&path), &[], &[]), &["node.toml", "line 2", "0xE4", "UTF-8"]);
+    assert_rejected(load(Some(&path), &[], &[]), &["node.toml", "line 2", "0xE4", "UTF-8"]);
 }
 
 /// Remote peers would dial the loopback address on their own machines.
 #[test]
-fn loopback_address_beside_remote_peers_is_refused_unless_it_is_forwarded() {
+fn loopback_address_with_remote_peers_requires_peer_listen() {
     let peers = [("id", "1"), ("peers", "1=localhost:7410,2=10.0.0.2:7410")];
-    refused(flags(&peers), &["node 2", "localhost:7410", "--peer-listen"]);
+    assert_rejected(flags(&peers), &["node 2", "localhost:7410", "--peer-listen"]);
     assert!(flags(&[peers[0], peers[1], ("peer-listen", "127.0.0.1:7410")]).is_ok());
     assert!(flags(&[("id", "2"), peers[1]]).is_ok());
 }
@@ -145,13 +145,13 @@ fn peers_of_the_file_are_a_string_or_a_table() {
 }
 
 #[test]
-fn unknown_key_of_the_file_is_named_with_its_line_and_what_is_meant() {
+fn unknown_key_error_has_a_line_and_a_suggestion() {
     for (key, meant) in [("lisen", "listen"), ("peer-listen", "peer_listen"), ("Data_Dir", "data")]
     {
         let refusal = format!("node.toml, line 2: unknown key `{key}`; did you mean `{meant}`?");
-        refused(file(&format!("id = 1\n{key} = 'x'\n"), &[], &[]), &[&refusal]);
+        assert_rejected(file(&format!("id = 1\n{key} = 'x'\n"), &[], &[]), &[&refusal]);
     }
-    refused(
+    assert_rejected(
         file("[server]\nid = 1\n", &[], &[]),
         &["line 1: unknown key `server`", "not in a section"],
     );
@@ -159,7 +159,7 @@ fn unknown_key_of_the_file_is_named_with_its_line_and_what_is_meant() {
 
 /// Each start reported only the first error, so fixing a file took several attempts.
 #[test]
-fn everything_that_is_wrong_is_told_at_once() {
+fn all_errors_are_reported_together() {
     let text = "id = 0\nlisten = 'here'\nspeed = 9\nheartbeat_ms = 5\nslot_bytes = '1536KiB'\n";
     let env = [("HOLDFAST_IO", "fast")];
     let message = file(text, &env, &[("tick-ms", "x")]).unwrap_err();
@@ -172,16 +172,16 @@ fn everything_that_is_wrong_is_told_at_once() {
         ["--slot-bytes 1572864 is not a multiple of 1MiB", "(slot_bytes in "],
     ];
     for parts in parts {
-        let is_told = message.lines().any(|line| parts.iter().all(|part| line.contains(part)));
-        assert!(is_told, "{parts:?} is not in: {message}");
+        let is_reported = message.lines().any(|line| parts.iter().all(|part| line.contains(part)));
+        assert!(is_reported, "{parts:?} is not in: {message}");
     }
     // `--tick-ms` is invalid, so a conflict with the heartbeat interval cannot be determined.
     assert!(!message.contains("--heartbeat-ms"), "{message}");
 }
 
 #[test]
-fn conflict_names_the_places_of_its_settings() {
-    refused(
+fn conflict_names_the_origins_of_its_settings() {
+    assert_rejected(
         file("\nheartbeat_ms = 5\n", &[("HOLDFAST_TICK_MS", "10")], &[]),
         &["--heartbeat-ms 5 is less", "(heartbeat_ms in ", "line 2; HOLDFAST_TICK_MS)"],
     );
@@ -189,29 +189,32 @@ fn conflict_names_the_places_of_its_settings() {
 
 /// TOML parses settings after `[peers]` as more peers, which produced a misleading error.
 #[test]
-fn settings_below_the_peers_are_told_where_to_stand() {
+fn setting_below_the_peers_table_is_reported_as_misplaced() {
     let text = "id = 1\n[peers]\n1 = 'a:1'\n2 = 'b'\nlisten = '10.0.0.1:1'\n";
-    refused(file(text, &[], &[]), &["line 5: `listen` is in the [peers] table", "line 4: `2=b`"]);
+    assert_rejected(
+        file(text, &[], &[]),
+        &["line 5: `listen` is in the [peers] table", "line 4: `2=b`"],
+    );
 }
 
 #[test]
-fn file_that_is_not_toml_is_refused_with_its_line_and_what_would_be_right() {
-    refused(
+fn syntax_error_has_a_line_and_a_suggestion() {
+    assert_rejected(
         file("id = 1\nlisten = \n", &[], &[]),
         &["node.toml", "invalid TOML", "line 2", "missing"],
     );
     let bare = file("listen = 10.0.0.1:7400\nio = fast\ndata = “/x”\n", &[], &[]);
     let lines = ["line 1: `listen = 10.0.0.1:7400`", "line 2: `io = fast`", "line 3: "];
-    refused(bare, &[&lines[..], &["in quotes, as in \"fast\"", "typographic"]].concat());
+    assert_rejected(bare, &[&lines[..], &["in quotes, as in \"fast\"", "typographic"]].concat());
     let copied = file("```toml\nid = 1\n```\n", &[], &[]);
-    refused(copied, &["line 1: ", "remove this line", "line 3: "]);
-    refused(file("id = 1\ntick_ms =\u{a0}9\n", &[], &[]), &["line 2: ", "no-break space"]);
+    assert_rejected(copied, &["line 1: ", "remove this line", "line 3: "]);
+    assert_rejected(file("id = 1\ntick_ms =\u{a0}9\n", &[], &[]), &["line 2: ", "no-break space"]);
     assert_eq!(file("id = 1\rtick_ms = 9\r", &[], &[]).unwrap().tick_ms, 9);
 }
 
 #[test]
 fn missing_file_is_refused_with_its_path() {
-    refused(
+    assert_rejected(
         load(Some(Path::new("/nowhere/node.toml")), &[], &[]),
         &["--config /nowhere/node.toml"],
     );
@@ -219,64 +222,79 @@ fn missing_file_is_refused_with_its_path() {
 
 #[test]
 fn value_of_a_wrong_type_is_refused_with_key_and_file() {
-    refused(file("listen = true", &[], &[]), &["listen in ", "node.toml", "`true`"]);
-    refused(file("id = 1.5", &[], &[]), &["id in ", "`1.5`"]);
+    assert_rejected(file("listen = true", &[], &[]), &["listen in ", "node.toml", "`true`"]);
+    assert_rejected(file("id = 1.5", &[], &[]), &["id in ", "`1.5`"]);
 }
 
 #[test]
 fn bad_value_is_refused_even_where_a_flag_overrides_it() {
-    refused(file("id = 0", &[], &[("id", "1")]), &["id in ", "node.toml", "`0`"]);
+    assert_rejected(file("id = 0", &[], &[("id", "1")]), &["id in ", "node.toml", "`0`"]);
 }
 
 #[test]
 fn errors_name_the_flag_the_value_and_what_is_allowed() {
-    refused(flags(&[("id", "0")]), &["--id: `0` is not an integer from 1 to"]);
-    refused(flags(&[("id", "x")]), &["--id: `x` is not an integer from 1 to"]);
-    refused(flags(&[("listen", "here")]), &["--listen: `here` is not an address `host:port`"]);
-    refused(flags(&[("io", "fast")]), &["--io: `fast` is not auto, uring or syscall"]);
-    refused(flags(&[("value-bytes-max", "9MiB")]), &["`9MiB`", "from 1 to 8388608 bytes"]);
-    refused(flags(&[("connections-max", "0")]), &["--connections-max: `0`", "from 1 to 1000000"]);
+    assert_rejected(flags(&[("id", "0")]), &["--id: `0` is not an integer from 1 to"]);
+    assert_rejected(flags(&[("id", "x")]), &["--id: `x` is not an integer from 1 to"]);
+    assert_rejected(
+        flags(&[("listen", "here")]),
+        &["--listen: `here` is not an address `host:port`"],
+    );
+    assert_rejected(flags(&[("io", "fast")]), &["--io: `fast` is not auto, uring or syscall"]);
+    assert_rejected(flags(&[("value-bytes-max", "9MiB")]), &["`9MiB`", "from 1 to 8388608 bytes"]);
+    assert_rejected(
+        flags(&[("connections-max", "0")]),
+        &["--connections-max: `0`", "from 1 to 1000000"],
+    );
 }
 
 #[test]
-fn peers_need_ids_that_differ_addresses_that_differ_and_this_node() {
-    refused(flags(&[("peers", THREE)]), &["--id is required with --peers", "1, 2, 3"]);
-    refused(flags(&[("peers", THREE), ("id", "4")]), &["--id 4 is not in --peers", "1, 2, 3"]);
-    refused(flags(&[("peers", "1=a:1,1=b:1"), ("id", "1")]), &["ID 1 appears twice"]);
-    refused(flags(&[("peers", "1=a:1,2=a:1"), ("id", "1")]), &["nodes 1 and 2", "a:1"]);
-    refused(flags(&[("peers", "a:1"), ("id", "1")]), &["`a:1` has no `=`"]);
-    refused(flags(&[("peers", "0=a:1"), ("id", "1")]), &["the ID `0`"]);
-    refused(flags(&[("peers", "1=0.0.0.0:1,2=a:1"), ("id", "1")]), &["0.0.0.0:1", "node 1"]);
+fn peers_must_be_distinct_and_include_this_node() {
+    assert_rejected(flags(&[("peers", THREE)]), &["--id is required with --peers", "1, 2, 3"]);
+    assert_rejected(
+        flags(&[("peers", THREE), ("id", "4")]),
+        &["--id 4 is not in --peers", "1, 2, 3"],
+    );
+    assert_rejected(flags(&[("peers", "1=a:1,1=b:1"), ("id", "1")]), &["ID 1 appears twice"]);
+    assert_rejected(flags(&[("peers", "1=a:1,2=a:1"), ("id", "1")]), &["nodes 1 and 2", "a:1"]);
+    assert_rejected(flags(&[("peers", "a:1"), ("id", "1")]), &["`a:1` has no `=`"]);
+    assert_rejected(flags(&[("peers", "0=a:1"), ("id", "1")]), &["the ID `0`"]);
+    assert_rejected(
+        flags(&[("peers", "1=0.0.0.0:1,2=a:1"), ("id", "1")]),
+        &["0.0.0.0:1", "node 1"],
+    );
 }
 
 #[test]
 fn more_than_nine_nodes_are_refused() {
     let ten: Vec<String> = (1..=10).map(|id| format!("{id}=host{id}:7410")).collect();
-    refused(flags(&[("peers", &ten.join(",")), ("id", "1")]), &["at most 9 nodes", "10"]);
+    assert_rejected(flags(&[("peers", &ten.join(",")), ("id", "1")]), &["at most 9 nodes", "10"]);
 }
 
 #[test]
 fn wildcard_listener_of_a_cluster_needs_an_address_for_clients() {
     let cluster = [("peers", THREE), ("id", "1"), ("listen", "0.0.0.0:7400")];
-    refused(flags(&cluster), &["0.0.0.0:7400", "--advertise"]);
-    let mut told = cluster.to_vec();
-    told.push(("advertise", "db1.example.org:7400"));
-    assert_eq!(flags(&told).unwrap().advertise, "db1.example.org:7400");
+    assert_rejected(flags(&cluster), &["0.0.0.0:7400", "--advertise"]);
+    let mut advertised = cluster.to_vec();
+    advertised.push(("advertise", "db1.example.org:7400"));
+    assert_eq!(flags(&advertised).unwrap().advertise, "db1.example.org:7400");
     assert!(flags(&[("listen", "0.0.0.0:7400")]).is_ok(), "a single node never redirects");
 }
 
 #[test]
-fn sizes_that_do_not_fit_together_are_refused() {
-    refused(flags(&[("slot-bytes", "1536KiB")]), &["--slot-bytes 1572864", "multiple of 1MiB"]);
-    refused(
+fn conflicting_sizes_are_rejected() {
+    assert_rejected(
+        flags(&[("slot-bytes", "1536KiB")]),
+        &["--slot-bytes 1572864", "multiple of 1MiB"],
+    );
+    assert_rejected(
         flags(&[("value-bytes-max", "1MiB"), ("slot-bytes", "4MiB")]),
         &["--value-bytes-max 1048576", "--slot-bytes 4194304", "at least 5MiB"],
     );
-    refused(
+    assert_rejected(
         flags(&[("checkpoint-interval-bytes", "32MiB"), ("slot-bytes", "64MiB")]),
         &["--checkpoint-interval-bytes 33554432", "--slot-bytes 67108864"],
     );
-    refused(
+    assert_rejected(
         flags(&[("space-max", "511MiB"), ("slot-bytes", "64MiB")]),
         &["--space-max 535822336", "at least 536870912"],
     );
@@ -287,7 +305,7 @@ fn sizes_that_do_not_fit_together_are_refused() {
 /// With a corrupt `META` file, a node reported that `--checkpoint-interval-bytes` was less than
 /// `--slot-bytes`, although `--slot-bytes` was not set.
 #[test]
-fn slots_of_an_unknown_size_fit_the_checkpoint_interval() {
+fn default_log_file_size_fits_the_checkpoint_interval() {
     let slot_bytes = |given: &[_]| flags(given).unwrap().slot_bytes;
     assert_eq!(slot_bytes(&[("checkpoint-interval-bytes", "33000KiB")]), 32 << 20);
     assert_eq!(slot_bytes(&[("checkpoint-interval-bytes", "2GiB")]), 64 << 20);
@@ -295,7 +313,7 @@ fn slots_of_an_unknown_size_fit_the_checkpoint_interval() {
 
 /// The first checkpoint was due only after the quota was exhausted, so writes were rejected.
 #[test]
-fn little_space_has_small_slots_and_frequent_checkpoints() {
+fn small_quota_shrinks_log_files_and_checkpoint_interval() {
     let sizes = |given: &[_]| {
         let config = flags(given).unwrap();
         (config.slot_bytes >> 20, config.checkpoint_interval_bytes >> 20)
@@ -308,9 +326,9 @@ fn little_space_has_small_slots_and_frequent_checkpoints() {
 }
 
 #[test]
-fn timings_that_cannot_work_are_refused() {
-    refused(flags(&[("heartbeat-ms", "5")]), &["--heartbeat-ms 5", "--tick-ms 10"]);
-    refused(
+fn conflicting_timings_are_rejected() {
+    assert_rejected(flags(&[("heartbeat-ms", "5")]), &["--heartbeat-ms 5", "--tick-ms 10"]);
+    assert_rejected(
         flags(&[("election-timeout-ms", "149")]),
         &["--election-timeout-ms 149", "3 times --heartbeat-ms 50"],
     );
@@ -319,5 +337,5 @@ fn timings_that_cannot_work_are_refused() {
 
 #[test]
 fn listening_twice_on_one_address_is_refused() {
-    refused(flags(&[("listen", "127.0.0.1:7410")]), &["--listen and --peer-listen"]);
+    assert_rejected(flags(&[("listen", "127.0.0.1:7410")]), &["--listen and --peer-listen"]);
 }

@@ -12,9 +12,9 @@ const FRAME_SLACK_BYTES: u64 = 64 << 10;
 
 /// One message per violated rule. Messages refer to settings by flag.
 #[derive(Default)]
-struct Broken(Vec<String>);
+struct Violations(Vec<String>);
 
-impl Broken {
+impl Violations {
     fn require(&mut self, holds: bool, message: impl FnOnce() -> String) {
         if !holds {
             self.0.push(message());
@@ -25,26 +25,26 @@ impl Broken {
 impl NodeConfig {
     /// Describes every conflict between settings, and how to resolve it.
     pub fn conflicts(&self) -> Vec<String> {
-        let mut broken = Broken::default();
-        self.check_peers(&mut broken);
-        self.check_addresses(&mut broken);
-        self.check_sizes(&mut broken);
-        self.check_times(&mut broken);
-        broken.0
+        let mut violations = Violations::default();
+        self.check_peers(&mut violations);
+        self.check_addresses(&mut violations);
+        self.check_sizes(&mut violations);
+        self.check_times(&mut violations);
+        violations.0
     }
 
-    fn check_peers(&self, broken: &mut Broken) {
-        broken.require(self.id != 0, || "--id: 0 is not a valid ID; IDs start at 1".to_owned());
-        broken.require(self.peers.len() <= NODES_MAX, || {
+    fn check_peers(&self, violations: &mut Violations) {
+        violations.require(self.id != 0, || "--id: 0 is not a valid ID; IDs start at 1".to_owned());
+        violations.require(self.peers.len() <= NODES_MAX, || {
             format!(
                 "--peers: a cluster has at most {NODES_MAX} nodes, but {} are listed",
                 self.peers.len()
             )
         });
-        broken.require(!self.join || !self.peers.is_empty(), || {
+        violations.require(!self.join || !self.peers.is_empty(), || {
             "--join requires --peers, listing the cluster's nodes and this node".to_owned()
         });
-        broken.require(self.peers.is_empty() || self.peers.contains_key(&self.id), || {
+        violations.require(self.peers.is_empty() || self.peers.contains_key(&self.id), || {
             let ids = join(self.peers.keys());
             format!(
                 "--id {} is not in --peers, which lists {ids}; list every node, including this one",
@@ -54,11 +54,11 @@ impl NodeConfig {
         let mut seen = BTreeMap::new();
         for (id, addr) in &self.peers {
             let other = seen.insert(addr, id);
-            broken.require(other.is_none(), || {
+            violations.require(other.is_none(), || {
                 let other = other.expect("the address is a duplicate");
                 format!("--peers: nodes {other} and {id} have the same address {addr}")
             });
-            broken.require(!is_wildcard(addr), || {
+            violations.require(!is_wildcard(addr), || {
                 format!(
                     "--peers: {addr} is a wildcard address; give node {id} an address that its \
                      peers can connect to"
@@ -67,16 +67,16 @@ impl NodeConfig {
         }
     }
 
-    fn check_addresses(&self, broken: &mut Broken) {
+    fn check_addresses(&self, violations: &mut Violations) {
         let listeners = self.listeners();
         for (at, (flag, address)) in listeners.iter().enumerate() {
             let taken = listeners[..at].iter().find(|(_, other)| other == address);
-            broken.require(taken.is_none(), || {
+            violations.require(taken.is_none(), || {
                 let other = taken.map_or("", |(other, _)| other);
                 format!("{other} and {flag} are both {address}; use different ports")
             });
         }
-        broken.require(self.peers.len() <= 1 || !is_wildcard(&self.advertise), || {
+        violations.require(self.peers.len() <= 1 || !is_wildcard(&self.advertise), || {
             format!(
                 "clients cannot connect to the wildcard address {}; set --advertise to an address \
                  that they can reach",
@@ -94,13 +94,13 @@ impl NodeConfig {
         all.map(|(flag, address)| (flag, address.as_str())).collect()
     }
 
-    fn check_sizes(&self, broken: &mut Broken) {
-        broken.require(self.slot_bytes.is_multiple_of(MIB) && self.slot_bytes > 0, || {
+    fn check_sizes(&self, violations: &mut Violations) {
+        violations.require(self.slot_bytes.is_multiple_of(MIB) && self.slot_bytes > 0, || {
             format!("--slot-bytes {} is not a multiple of 1MiB ({MIB} bytes)", self.slot_bytes)
         });
         let value_bytes = u64::try_from(self.value_bytes_max).unwrap_or(u64::MAX);
         let frame_bytes = value_bytes.saturating_add(FRAME_SLACK_BYTES);
-        broken.require(frame_bytes <= self.slot_bytes / 4, || {
+        violations.require(frame_bytes <= self.slot_bytes / 4, || {
             let needed = frame_bytes.saturating_mul(4).div_ceil(MIB);
             format!(
                 "--value-bytes-max {value_bytes} is too large for --slot-bytes {}: a value and its \
@@ -111,7 +111,7 @@ impl NodeConfig {
         });
         let engine = engine::Options { slot_bytes: self.slot_bytes, ..engine::Options::default() };
         let space_bytes_min = engine.space_bytes_min();
-        broken.require(
+        violations.require(
             self.space_bytes_max == 0 || self.space_bytes_max >= space_bytes_min,
             || {
                 format!(
@@ -121,7 +121,7 @@ impl NodeConfig {
                 )
             },
         );
-        broken.require(self.checkpoint_interval_bytes >= self.slot_bytes, || {
+        violations.require(self.checkpoint_interval_bytes >= self.slot_bytes, || {
             format!(
                 "--checkpoint-interval-bytes {} is less than --slot-bytes {}; the interval must \
                  cover at least one log file, because space is freed one file at a time",
@@ -130,11 +130,11 @@ impl NodeConfig {
         });
     }
 
-    fn check_times(&self, broken: &mut Broken) {
-        broken.require(self.heartbeat_ms >= self.tick_ms, || {
+    fn check_times(&self, violations: &mut Violations) {
+        violations.require(self.heartbeat_ms >= self.tick_ms, || {
             format!("--heartbeat-ms {} is less than --tick-ms {}", self.heartbeat_ms, self.tick_ms)
         });
-        broken.require(self.election_timeout_ms / 3 >= self.heartbeat_ms, || {
+        violations.require(self.election_timeout_ms / 3 >= self.heartbeat_ms, || {
             format!(
                 "--election-timeout-ms {} is less than 3 times --heartbeat-ms {}: one lost \
                  heartbeat would trigger an election",

@@ -7,7 +7,7 @@ use super::settings::SETTINGS;
 const PREFIX: &str = "HOLDFAST_";
 
 /// Variables that are not node settings, but that `holdfast` reads or sets for its child processes.
-const OTHERS: [&str; 16] = [
+const NON_SETTINGS: [&str; 16] = [
     "CONFIG",
     "LOG",
     "ENDPOINTS",
@@ -29,12 +29,12 @@ const OTHERS: [&str; 16] = [
 /// Returns a warning for each `HOLDFAST_*` variable that the program does not recognize.
 pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
     let ours: Vec<String> = SETTINGS.iter().map(|setting| setting.key().to_uppercase()).collect();
-    let known = || ours.iter().map(String::as_str).chain(OTHERS);
+    let known = || ours.iter().map(String::as_str).chain(NON_SETTINGS);
     let mut warnings: Vec<String> = variables
         .filter_map(|(name, value)| {
             let name = name.to_string_lossy().into_owned();
             let rest = name.strip_prefix(PREFIX)?;
-            if known().any(|known| known == rest) || is_of_a_service(rest, &value) {
+            if known().any(|known| known == rest) || is_service_variable(rest, &value) {
                 return None;
             }
             let nearest = nearest(known(), rest)?;
@@ -53,17 +53,17 @@ pub(super) fn nearest<'a>(known: impl Iterator<Item = &'a str>, given: &str) -> 
 }
 
 /// Whether Kubernetes or Docker set this variable for a service named `holdfast` or `holdfast-…`.
-fn is_of_a_service(rest: &str, value: &OsStr) -> bool {
+fn is_service_variable(rest: &str, value: &OsStr) -> bool {
     let value = value.to_string_lossy();
     let is_port = |name: &str| name == "PORT" || name.ends_with("_PORT");
     let is_service = |name: &str| {
-        let ends = |word| name.split_once(word).is_some_and(|(before, _)| is_end(before));
+        let ends = |word| name.split_once(word).is_some_and(|(before, _)| is_word_boundary(before));
         ends("SERVICE_HOST") || ends("SERVICE_PORT")
     };
     // Matches names such as `PORT_7400_TCP` and `PORT_7400_TCP_ADDR`.
     let is_numbered = |name: &str| {
         name.split_once("PORT_").is_some_and(|(before, after)| {
-            is_end(before) && after.starts_with(|first: char| first.is_ascii_digit())
+            is_word_boundary(before) && after.starts_with(|first: char| first.is_ascii_digit())
         })
     };
     rest == "PORT"
@@ -72,7 +72,7 @@ fn is_of_a_service(rest: &str, value: &OsStr) -> bool {
         || is_numbered(rest)
 }
 
-fn is_end(before: &str) -> bool {
+fn is_word_boundary(before: &str) -> bool {
     before.is_empty() || before.ends_with('_')
 }
 
@@ -105,7 +105,7 @@ mod tests {
     /// `HOLDFAST_DATA_DIR` was silently ignored, so the node started with an empty store in the
     /// default directory.
     #[test]
-    fn variable_that_nobody_reads_is_named_with_the_one_that_is_meant() {
+    fn unknown_variable_gets_a_suggestion() {
         for (given, meant) in [
             ("HOLDFAST_DATA_DIR", "HOLDFAST_DATA"),
             ("HOLDFAST_DATADIR", "HOLDFAST_DATA"),
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_and_what_this_program_sets_itself_are_no_mistakes() {
+    fn known_variables_cause_no_warning() {
         for setting in SETTINGS {
             assert_eq!(warnings(&[(&setting.env_name(), "1")]), [""; 0]);
         }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kubernetes_sets_for_services_is_no_mistake() {
+    fn kubernetes_service_variables_cause_no_warning() {
         let of_services = [
             ("HOLDFAST_PORT", "tcp://10.0.0.1:7400"),
             ("HOLDFAST_SERVICE_HOST", "10.0.0.1"),

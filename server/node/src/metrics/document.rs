@@ -43,7 +43,7 @@ fn table() -> String {
 }
 
 #[test]
-fn document_lists_every_metric_as_the_code_has_it() {
+fn documented_metrics_match_the_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let text = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = text.split_once(BEGIN).expect("the start marker exists");
@@ -58,7 +58,7 @@ fn document_lists_every_metric_as_the_code_has_it() {
 /// Prometheus conventions derive a metric's unit and type from its name, and a later rename breaks
 /// dashboards.
 #[test]
-fn names_say_what_a_metric_is() {
+fn metric_names_follow_prometheus_conventions() {
     for (at, metric) in METRICS.iter().enumerate() {
         let name = metric.name;
         assert!(name.starts_with("holdfast_"), "{name}");
@@ -71,7 +71,7 @@ fn names_say_what_a_metric_is() {
 
 /// An alert on a renamed metric never fires, and the mistake goes unnoticed until an incident.
 #[test]
-fn alerts_dashboard_and_document_name_only_metrics_that_there_are() {
+fn alerts_dashboard_and_docs_use_only_existing_metrics() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     for file in [
         "deploy/prometheus/alerts.yml",

@@ -43,20 +43,20 @@ pub(crate) struct Sample {
 /// The value of a sample.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Value {
-    Whole(u64),
-    Real(f64),
+    Integer(u64),
+    Float(f64),
     Latencies(Box<Latencies>),
 }
 
 impl From<u64> for Value {
     fn from(number: u64) -> Value {
-        Value::Whole(number)
+        Value::Integer(number)
     }
 }
 
 impl From<f64> for Value {
     fn from(number: f64) -> Value {
-        Value::Real(number)
+        Value::Float(number)
     }
 }
 
@@ -73,7 +73,7 @@ impl<V: Into<Value>> From<V> for Sample {
 }
 
 impl Sample {
-    fn of<const N: usize>(labels: [&dyn ToString; N], value: impl Into<Value>) -> Sample {
+    fn labelled<const N: usize>(labels: [&dyn ToString; N], value: impl Into<Value>) -> Sample {
         Sample { labels: labels.map(ToString::to_string).into(), value: value.into() }
     }
 }
@@ -82,24 +82,24 @@ fn one(value: impl Into<Value>) -> Vec<Sample> {
     vec![Sample::from(value.into())]
 }
 
-fn of_each<T>(items: impl IntoIterator<Item = T>, sample: impl Fn(T) -> Sample) -> Vec<Sample> {
+fn samples<T>(items: impl IntoIterator<Item = T>, sample: impl Fn(T) -> Sample) -> Vec<Sample> {
     items.into_iter().map(sample).collect()
 }
 
 /// A sample from the replica's report, or none if the replica is not running yet.
-fn of_report<V: Into<Value>>(at: &Snapshot, value: fn(&Report) -> V) -> Vec<Sample> {
-    of_each(&at.report, |report| Sample::from(value(report).into()))
+fn from_report<V: Into<Value>>(snapshot: &Snapshot, value: fn(&Report) -> V) -> Vec<Sample> {
+    samples(&snapshot.report, |report| Sample::from(value(report).into()))
 }
 
 /// A sample from the named statistic in the replica's report.
-fn of_figure(at: &Snapshot, name: &str, value: fn(u64) -> Value) -> Vec<Sample> {
-    let figures = at.report.iter().flat_map(|report| &report.figures);
-    of_each(figures.filter(|figure| figure.name == name), |figure| value(figure.value).into())
+fn from_stat(snapshot: &Snapshot, name: &str, value: fn(u64) -> Value) -> Vec<Sample> {
+    let figures = snapshot.report.iter().flat_map(|report| &report.figures);
+    samples(figures.filter(|figure| figure.name == name), |figure| value(figure.value).into())
 }
 
-fn requests(at: &Snapshot) -> Vec<Sample> {
-    of_each(at.node.counters.requests.ended(), |ended| {
-        Sample::of([&ended.kind, &ended.result], ended.count)
+fn requests(snapshot: &Snapshot) -> Vec<Sample> {
+    samples(snapshot.node.counters.requests.ended(), |ended| {
+        Sample::labelled([&ended.kind, &ended.result], ended.count)
     })
 }
 
@@ -110,14 +110,14 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &[],
         help: "1 if the node can serve linearizable requests, as reported by `/readyz`, otherwise 0",
-        read: |at| one(u64::from(at.is_ready)),
+        read: |snapshot| one(u64::from(snapshot.is_ready)),
     },
     Metric {
         name: "holdfast_build_info",
         kind: Kind::Gauge,
         labels: &["version"],
         help: "Always 1. The label holds the version of the server",
-        read: |_| vec![Sample::of([&env!("CARGO_PKG_VERSION")], 1)],
+        read: |_| vec![Sample::labelled([&env!("CARGO_PKG_VERSION")], 1)],
     },
     Metric {
         name: "holdfast_requests_total",
@@ -131,9 +131,9 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Histogram,
         labels: &["class"],
         help: "Latency of successful requests inside the node, excluding the client's network time. The `lock` class covers releases and acquires, including the time spent waiting for the lock",
-        read: |at| {
-            let latencies = |class| at.node.counters.requests.latencies(class);
-            of_each(Class::ALL, |class| Sample::of([&class.name()], latencies(class)))
+        read: |snapshot| {
+            let latencies = |class| snapshot.node.counters.requests.latencies(class);
+            samples(Class::ALL, |class| Sample::labelled([&class.name()], latencies(class)))
         },
     },
     Metric {
@@ -141,51 +141,51 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &[],
         help: "Client requests that await a response, excluding waiting lock acquires and watches",
-        read: |at| one(at.node.budget.requests()),
+        read: |snapshot| one(snapshot.node.budget.requests()),
     },
     Metric {
         name: "holdfast_client_bytes",
         kind: Kind::Gauge,
         labels: &[],
         help: "Memory used for clients: connections, in-flight requests and unread responses",
-        read: |at| one(at.node.budget.held()),
+        read: |snapshot| one(snapshot.node.budget.held()),
     },
     Metric {
         name: "holdfast_client_bytes_max",
         kind: Kind::Gauge,
         labels: &[],
         help: "Limit on the memory used for clients, set by `--client-bytes-max`",
-        read: |at| one(at.node.budget.bytes_max()),
+        read: |snapshot| one(snapshot.node.budget.bytes_max()),
     },
     Metric {
         name: "holdfast_connections",
         kind: Kind::Gauge,
         labels: &[],
         help: "Open client connections",
-        read: |at| of_report(at, |report| report.status.connections),
+        read: |snapshot| from_report(snapshot, |report| report.status.connections),
     },
     Metric {
         name: "holdfast_connections_max",
         kind: Kind::Gauge,
         labels: &[],
         help: "Limit on client connections: `--connections-max`, or less if the open file limit is too low",
-        read: |at| one(at.node.connections_max as u64),
+        read: |snapshot| one(snapshot.node.connections_max as u64),
     },
     Metric {
         name: "holdfast_connections_accepted_total",
         kind: Kind::Counter,
         labels: &[],
         help: "Client connections accepted",
-        read: |at| one(at.node.counters.connections.accepted()),
+        read: |snapshot| one(snapshot.node.counters.connections.accepted()),
     },
     Metric {
         name: "holdfast_connections_refused_total",
         kind: Kind::Counter,
         labels: &["reason"],
         help: "Client connections rejected or evicted, by reason: `full` (connection limit reached) or `starting` (the node is not serving yet)",
-        read: |at| {
-            let refused = at.node.counters.connections.refused();
-            of_each(refused, |(reason, count)| Sample::of([&reason], count))
+        read: |snapshot| {
+            let refused = snapshot.node.counters.connections.refused();
+            samples(refused, |(reason, count)| Sample::labelled([&reason], count))
         },
     },
     Metric {
@@ -193,68 +193,68 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Histogram,
         labels: &[],
         help: "Latency of durable log writes, from the submission of a frame to its completion",
-        read: |at| of_report(at, |report| report.engine.writes),
+        read: |snapshot| from_report(snapshot, |report| report.engine.writes),
     },
     Metric {
         name: "holdfast_log_frames_total",
         kind: Kind::Counter,
         labels: &[],
         help: "Frames written to the log. Each frame is one durable write",
-        read: |at| of_report(at, |report| report.engine.frames),
+        read: |snapshot| from_report(snapshot, |report| report.engine.frames),
     },
     Metric {
         name: "holdfast_log_bytes_total",
         kind: Kind::Counter,
         labels: &[],
         help: "Bytes written to the log, including headers and padding",
-        read: |at| of_report(at, |report| report.engine.frame_bytes),
+        read: |snapshot| from_report(snapshot, |report| report.engine.frame_bytes),
     },
     Metric {
         name: "holdfast_log_entries_total",
         kind: Kind::Counter,
         labels: &[],
         help: "Raft entries written to the log",
-        read: |at| of_report(at, |report| report.engine.entries),
+        read: |snapshot| from_report(snapshot, |report| report.engine.entries),
     },
     Metric {
         name: "holdfast_commands_total",
         kind: Kind::Counter,
         labels: &[],
         help: "Commands applied. Divide its rate by the rate of frames or entries to get the batch size",
-        read: |at| of_report(at, |report| report.tally.commands),
+        read: |snapshot| from_report(snapshot, |report| report.tally.commands),
     },
     Metric {
         name: "holdfast_disk_used_bytes",
         kind: Kind::Gauge,
         labels: &[],
         help: "Disk space used by the log and the checkpoints",
-        read: |at| of_report(at, |report| report.used_bytes),
+        read: |snapshot| from_report(snapshot, |report| report.used_bytes),
     },
     Metric {
         name: "holdfast_disk_free_bytes",
         kind: Kind::Gauge,
         labels: &[],
         help: "Disk space available for the log and the checkpoints, limited by the file system and `--space-max`",
-        read: |at| at.free_bytes.map(Sample::from).into_iter().collect(),
+        read: |snapshot| snapshot.free_bytes.map(Sample::from).into_iter().collect(),
     },
     Metric {
         name: "holdfast_writes_refused",
         kind: Kind::Gauge,
         labels: &[],
         help: "1 if writes that add data are rejected because the disk is full on this node or on a majority of nodes, otherwise 0",
-        read: |at| of_report(at, |report| u64::from(report.refuses_data)),
+        read: |snapshot| from_report(snapshot, |report| u64::from(report.refuses_data)),
     },
     Metric {
         name: "holdfast_checkpoints_total",
         kind: Kind::Counter,
         labels: &["result"],
         help: "Checkpoints since the node started, by result: `ok` or `failed`",
-        read: |at| {
+        read: |snapshot| {
             let counts = |tally: &Counters| {
                 [("ok", tally.checkpoints), ("failed", tally.checkpoints_failed)]
             };
-            let counts = at.report.iter().flat_map(|report| counts(&report.tally));
-            of_each(counts, |(result, count)| Sample::of([&result], count))
+            let counts = snapshot.report.iter().flat_map(|report| counts(&report.tally));
+            samples(counts, |(result, count)| Sample::labelled([&result], count))
         },
     },
     Metric {
@@ -262,51 +262,51 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &[],
         help: "Size of the latest checkpoint",
-        read: |at| of_report(at, |report| report.checkpoint_bytes),
+        read: |snapshot| from_report(snapshot, |report| report.checkpoint_bytes),
     },
     Metric {
         name: "holdfast_checkpoint_duration_seconds",
         kind: Kind::Gauge,
         labels: &[],
         help: "Time taken to write the latest checkpoint",
-        read: |at| of_report(at, |report| seconds(report.tally.checkpoint_took.0)),
+        read: |snapshot| from_report(snapshot, |report| seconds(report.tally.checkpoint_took.0)),
     },
     Metric {
         name: "holdfast_checkpoint_age_seconds",
         kind: Kind::Gauge,
         labels: &[],
         help: "Time since the latest checkpoint became durable, or since the node started if it has not written one yet",
-        read: |at| of_report(at, |report| seconds(report.checkpoint_age.0)),
+        read: |snapshot| from_report(snapshot, |report| seconds(report.checkpoint_age.0)),
     },
     Metric {
         name: "holdfast_scrub_read_bytes_total",
         kind: Kind::Counter,
         labels: &[],
         help: "Bytes that the scrubber has checked for corruption",
-        read: |at| of_report(at, |report| report.engine.scrub.bytes),
+        read: |snapshot| from_report(snapshot, |report| report.engine.scrub.bytes),
     },
     Metric {
         name: "holdfast_scrub_damaged_total",
         kind: Kind::Counter,
         labels: &[],
         help: "Corrupt regions found by the scrubber. A region is counted again in every pass",
-        read: |at| of_report(at, |report| report.engine.scrub.damaged),
+        read: |snapshot| from_report(snapshot, |report| report.engine.scrub.damaged),
     },
     Metric {
         name: "holdfast_log_damaged_entries",
         kind: Kind::Gauge,
         labels: &[],
         help: "Corrupt log entries that have not been repaired from a peer yet",
-        read: |at| of_report(at, |report| report.engine.faulty),
+        read: |snapshot| from_report(snapshot, |report| report.engine.faulty),
     },
     Metric {
         name: "holdfast_raft_role",
         kind: Kind::Gauge,
         labels: &["role"],
         help: "Always 1. The label holds the node's Raft role: `leader`, `follower` or `candidate`",
-        read: |at| {
-            let role = at.report.iter().map(|report| report.status.role);
-            of_each(role, |role| Sample::of([&role_name(role)], 1))
+        read: |snapshot| {
+            let role = snapshot.report.iter().map(|report| report.status.role);
+            samples(role, |role| Sample::labelled([&role_name(role)], 1))
         },
     },
     Metric {
@@ -314,59 +314,60 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &[],
         help: "1 if the node knows the current leader, otherwise 0",
-        read: |at| of_report(at, |report| u64::from(report.status.leader.is_some())),
+        read: |snapshot| from_report(snapshot, |report| u64::from(report.status.leader.is_some())),
     },
     Metric {
         name: "holdfast_raft_term",
         kind: Kind::Gauge,
         labels: &[],
         help: "Current Raft term. It increases with each election",
-        read: |at| of_report(at, |report| report.status.term),
+        read: |snapshot| from_report(snapshot, |report| report.status.term),
     },
     Metric {
         name: "holdfast_raft_leader_changes_total",
         kind: Kind::Counter,
         labels: &[],
         help: "Leader changes seen by this node",
-        read: |at| of_report(at, |report| report.tally.leader_changes),
+        read: |snapshot| from_report(snapshot, |report| report.tally.leader_changes),
     },
     Metric {
         name: "holdfast_raft_last_index",
         kind: Kind::Gauge,
         labels: &[],
         help: "Index of the last entry in this node's log",
-        read: |at| of_report(at, |report| report.status.last_index),
+        read: |snapshot| from_report(snapshot, |report| report.status.last_index),
     },
     Metric {
         name: "holdfast_raft_durable_index",
         kind: Kind::Gauge,
         labels: &[],
         help: "Index of the last entry that is durable on this node's disk",
-        read: |at| of_report(at, |report| report.status.durable_index),
+        read: |snapshot| from_report(snapshot, |report| report.status.durable_index),
     },
     Metric {
         name: "holdfast_raft_commit_index",
         kind: Kind::Gauge,
         labels: &[],
         help: "Index of the last entry that this node knows to be committed",
-        read: |at| of_report(at, |report| report.status.commit_index),
+        read: |snapshot| from_report(snapshot, |report| report.status.commit_index),
     },
     Metric {
         name: "holdfast_raft_applied_index",
         kind: Kind::Gauge,
         labels: &[],
         help: "Index of the last entry applied to this node's state",
-        read: |at| of_report(at, |report| report.status.applied_index),
+        read: |snapshot| from_report(snapshot, |report| report.status.applied_index),
     },
     Metric {
         name: "holdfast_raft_peer_lag_entries",
         kind: Kind::Gauge,
         labels: &["peer"],
         help: "Replication lag of a peer, in log entries. Exported only by the leader",
-        read: |at| {
-            let leaders = at.report.iter().filter(|report| report.status.role == Role::Leader);
+        read: |snapshot| {
+            let leaders =
+                snapshot.report.iter().filter(|report| report.status.role == Role::Leader);
             let peers = leaders.flat_map(|report| &report.status.peers);
-            of_each(peers, |peer| Sample::of([&peer.node], peer.lag_entries))
+            samples(peers, |peer| Sample::labelled([&peer.node], peer.lag_entries))
         },
     },
     Metric {
@@ -374,9 +375,9 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &["peer"],
         help: "1 if this node is connected to the peer, otherwise 0",
-        read: |at| {
-            let peers = at.report.iter().flat_map(|report| &report.status.peers);
-            of_each(peers, |peer| Sample::of([&peer.node], u64::from(peer.connected)))
+        read: |snapshot| {
+            let peers = snapshot.report.iter().flat_map(|report| &report.status.peers);
+            samples(peers, |peer| Sample::labelled([&peer.node], u64::from(peer.connected)))
         },
     },
     Metric {
@@ -384,72 +385,72 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &[],
         help: "Number of keys in the store",
-        read: |at| of_report(at, |report| report.status.keys),
+        read: |snapshot| from_report(snapshot, |report| report.status.keys),
     },
     Metric {
         name: "holdfast_revision",
         kind: Kind::Gauge,
         labels: &[],
         help: "Current revision of the store. It increases with each change",
-        read: |at| of_report(at, |report| report.status.revision),
+        read: |snapshot| from_report(snapshot, |report| report.status.revision),
     },
     Metric {
         name: "holdfast_sessions",
         kind: Kind::Gauge,
         labels: &[],
         help: "Open sessions",
-        read: |at| of_report(at, |report| report.status.sessions),
+        read: |snapshot| from_report(snapshot, |report| report.status.sessions),
     },
     Metric {
         name: "holdfast_locks",
         kind: Kind::Gauge,
         labels: &[],
         help: "Locks that are held, have waiters or are in a lock delay",
-        read: |at| of_report(at, |report| report.status.locks),
+        read: |snapshot| from_report(snapshot, |report| report.status.locks),
     },
     Metric {
         name: "holdfast_lock_waiters",
         kind: Kind::Gauge,
         labels: &[],
         help: "Waiters in lock queues. A multi-lock acquire counts once per lock",
-        read: |at| of_report(at, |report| report.lock_waiters),
+        read: |snapshot| from_report(snapshot, |report| report.lock_waiters),
     },
     Metric {
         name: "holdfast_watches",
         kind: Kind::Gauge,
         labels: &[],
         help: "Watches on this node that are waiting for a change",
-        read: |at| of_figure(at, "watches", Value::Whole),
+        read: |snapshot| from_stat(snapshot, "watches", Value::Integer),
     },
     Metric {
         name: "holdfast_history_changes",
         kind: Kind::Gauge,
         labels: &[],
         help: "Changes retained in the MVCC history for reads at past revisions",
-        read: |at| of_figure(at, "history_changes", Value::Whole),
+        read: |snapshot| from_stat(snapshot, "history_changes", Value::Integer),
     },
     Metric {
         name: "holdfast_history_seconds",
         kind: Kind::Gauge,
         labels: &[],
         help: "Time span of the retained MVCC history",
-        read: |at| of_figure(at, "history_ms", |ms| Value::Real(seconds(ms * 1_000))),
+        read: |snapshot| from_stat(snapshot, "history_ms", |ms| Value::Float(seconds(ms * 1_000))),
     },
     Metric {
         name: "holdfast_state_renewals_total",
         kind: Kind::Counter,
         labels: &[],
         help: "Times the node reloaded its in-memory state because the state failed verification",
-        read: |at| of_figure(at, "state_renewals", Value::Whole),
+        read: |snapshot| from_stat(snapshot, "state_renewals", Value::Integer),
     },
     Metric {
         name: "holdfast_certificate_end_time_seconds",
         kind: Kind::Gauge,
         labels: &[],
         help: "Earliest expiry of the certificates in use, as Unix time; only with TLS",
-        read: |at| {
-            let end = u64::try_from(at.node.certificate_end.seconds()).ok();
-            of_each(end.filter(|end| *end > 0), Sample::from)
+        read: |snapshot| {
+            let end = u64::try_from(snapshot.node.certificate_expiry.seconds()).ok();
+            samples(end.filter(|end| *end > 0), Sample::from)
         },
     },
     Metric {
@@ -457,9 +458,9 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &[],
         help: "When the first certificate in use is due for renewal, as Unix time: 14 days before its expiry, or in the last fifth of a shorter lifetime; only with TLS",
-        read: |at| {
-            let due = u64::try_from(at.node.certificate_end.renewal_seconds()).ok();
-            of_each(due.filter(|due| *due > 0), Sample::from)
+        read: |snapshot| {
+            let due = u64::try_from(snapshot.node.certificate_expiry.renewal_seconds()).ok();
+            samples(due.filter(|due| *due > 0), Sample::from)
         },
     },
     Metric {
@@ -467,34 +468,34 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &[],
         help: "Start time of the process, as Unix time",
-        read: |at| one(seconds(at.node.started_ms * 1_000)),
+        read: |snapshot| one(seconds(snapshot.node.started_ms * 1_000)),
     },
     Metric {
         name: "holdfast_process_cpu_seconds_total",
         kind: Kind::Counter,
         labels: &[],
         help: "CPU time used by the process",
-        read: |at| one(at.process.cpu_seconds),
+        read: |snapshot| one(snapshot.process.cpu_seconds),
     },
     Metric {
         name: "holdfast_process_resident_memory_bytes",
         kind: Kind::Gauge,
         labels: &[],
         help: "Resident memory of the process",
-        read: |at| one(at.process.resident_bytes),
+        read: |snapshot| one(snapshot.process.resident_bytes),
     },
     Metric {
         name: "holdfast_process_open_fds",
         kind: Kind::Gauge,
         labels: &[],
         help: "Open file descriptors",
-        read: |at| one(at.process.open_files),
+        read: |snapshot| one(snapshot.process.open_files),
     },
     Metric {
         name: "holdfast_process_max_fds",
         kind: Kind::Gauge,
         labels: &[],
         help: "Limit on open file descriptors",
-        read: |at| one(at.process.open_files_max),
+        read: |snapshot| one(snapshot.process.open_files_max),
     },
 ];

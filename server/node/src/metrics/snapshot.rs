@@ -7,7 +7,7 @@ use replica::Report;
 use rustix::fs::statvfs;
 use service::counters::ClientCounters;
 use service::native::Budget;
-use support::certificates::FirstEnd;
+use support::certificates::EarliestExpiry;
 use support::process::Process;
 
 /// The metric sources that live as long as the process.
@@ -24,7 +24,7 @@ pub(crate) struct Node {
     /// The start time of the process, in Unix milliseconds.
     pub(crate) started_ms: u64,
     /// The earliest expiry of the node's certificates.
-    pub(crate) certificate_end: FirstEnd,
+    pub(crate) certificate_expiry: EarliestExpiry,
 }
 
 /// The inputs of all metrics at one point in time.
@@ -51,6 +51,6 @@ impl Snapshot {
                 bytes_max => free_bytes.min(bytes_max.saturating_sub(used_bytes)),
             }
         });
-        Snapshot { node, report, is_ready, process: Process::look(), free_bytes }
+        Snapshot { node, report, is_ready, process: Process::sample(), free_bytes }
     }
 }

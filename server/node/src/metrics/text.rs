@@ -51,14 +51,14 @@ impl Collector for Snapshot {
 
 fn encode(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> Result<(), Error> {
     match (kind, value) {
-        (Kind::Counter, Value::Whole(count)) => {
+        (Kind::Counter, Value::Integer(count)) => {
             encoder.encode_counter::<NoLabelSet, _, u64>(count, None)
         }
-        (Kind::Counter, Value::Real(sum)) => {
+        (Kind::Counter, Value::Float(sum)) => {
             encoder.encode_counter::<NoLabelSet, _, u64>(sum, None)
         }
-        (_, Value::Whole(number)) => encoder.encode_gauge(number),
-        (_, Value::Real(number)) => encoder.encode_gauge(number),
+        (_, Value::Integer(number)) => encoder.encode_gauge(number),
+        (_, Value::Float(number)) => encoder.encode_gauge(number),
         (_, Value::Latencies(latencies)) => {
             let sum = seconds(latencies.sum_us());
             encoder.encode_histogram::<NoLabelSet>(

@@ -7,7 +7,7 @@ use raft::NodeId;
 use tokio::time::Instant;
 
 /// Shorter outages, such as a peer's restart, are not logged.
-const TOLD_AFTER: Duration = Duration::from_secs(5);
+const LOG_AFTER: Duration = Duration::from_secs(5);
 
 /// The peers for which every dial has failed since their last link, or since this node began to
 /// dial them.
@@ -17,24 +17,24 @@ pub(super) struct Outages(BTreeMap<NodeId, Outage>);
 #[derive(Debug)]
 struct Outage {
     since: Instant,
-    is_told: bool,
+    is_logged: bool,
 }
 
 impl Outages {
     /// Records a failed attempt that started at `began`. Returns the duration of the outage once,
     /// when it should be logged.
     pub(super) fn failed(&mut self, peer: NodeId, began: Instant) -> Option<Duration> {
-        let outage = self.0.entry(peer).or_insert(Outage { since: began, is_told: false });
-        let lasts = outage.since.elapsed();
-        let is_news = lasts >= TOLD_AFTER && !outage.is_told;
-        outage.is_told |= is_news;
-        is_news.then_some(lasts)
+        let outage = self.0.entry(peer).or_insert(Outage { since: began, is_logged: false });
+        let duration = outage.since.elapsed();
+        let should_log = duration >= LOG_AFTER && !outage.is_logged;
+        outage.is_logged |= should_log;
+        should_log.then_some(duration)
     }
 
     /// Records an established link. Returns the duration of the outage if it was logged.
     pub(super) fn linked(&mut self, peer: NodeId) -> Option<Duration> {
         let outage = self.0.remove(&peer)?;
-        outage.is_told.then(|| outage.since.elapsed())
+        outage.is_logged.then(|| outage.since.elapsed())
     }
 }
 
@@ -46,26 +46,26 @@ mod tests {
 
     /// A cluster did not recover after a restart, and no log named the unreachable peers.
     #[tokio::test(start_paused = true)]
-    async fn outage_of_some_seconds_is_told_once_and_so_is_its_end() {
+    async fn long_outage_and_its_end_are_logged_once() {
         let mut outages = Outages::default();
         let (peer, began) = (NodeId(2), Instant::now());
         assert_eq!(outages.failed(peer, began), None);
-        advance(TOLD_AFTER).await;
-        assert_eq!(outages.failed(peer, Instant::now()), Some(TOLD_AFTER));
+        advance(LOG_AFTER).await;
+        assert_eq!(outages.failed(peer, Instant::now()), Some(LOG_AFTER));
         assert_eq!(outages.failed(peer, Instant::now()), None);
-        advance(TOLD_AFTER).await;
-        assert_eq!(outages.linked(peer), Some(2 * TOLD_AFTER));
+        advance(LOG_AFTER).await;
+        assert_eq!(outages.linked(peer), Some(2 * LOG_AFTER));
         assert_eq!(outages.linked(peer), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn restart_of_a_peer_is_no_outage() {
+    async fn short_outage_is_not_logged() {
         let mut outages = Outages::default();
         let began = Instant::now();
-        advance(TOLD_AFTER / 2).await;
+        advance(LOG_AFTER / 2).await;
         assert_eq!(outages.failed(NodeId(2), began), None);
         assert_eq!(outages.linked(NodeId(2)), None);
-        advance(TOLD_AFTER).await;
+        advance(LOG_AFTER).await;
         assert_eq!(outages.failed(NodeId(2), Instant::now()), None);
     }
 }

@@ -118,7 +118,7 @@ mod tests {
     /// Each read triggers a heartbeat to every peer, and they piled up behind a large entry on a
     /// slow network.
     #[test]
-    fn newest_heartbeat_takes_the_place_of_those_that_wait() {
+    fn consecutive_heartbeats_are_coalesced() {
         let (queue, link) = (PeerQueue::default(), Link(1));
         queue.open(link);
         (1..=9).for_each(|round| queue.push(link, Lane::Urgent, heartbeat(round)));

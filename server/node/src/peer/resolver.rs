@@ -17,15 +17,15 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 /// A result younger than this is used without a new lookup.
-const FRESH: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long to wait for a new result if an older one is cached.
-const NEWER_WITHIN: Duration = Duration::from_millis(200);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long one call waits if no result is cached.
-const FIRST_WITHIN: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Answer = io::Result<Vec<SocketAddr>>;
-type Asked = Pin<Box<dyn Future<Output = Answer> + Send>>;
-type Lookup = dyn Fn(String) -> Asked + Send + Sync;
+type LookupResult = io::Result<Vec<SocketAddr>>;
+type LookupFuture = Pin<Box<dyn Future<Output = LookupResult> + Send>>;
+type Lookup = dyn Fn(String) -> LookupFuture + Send + Sync;
 
 /// Why a name could not be resolved.
 #[derive(Debug, Error)]
@@ -39,40 +39,40 @@ pub(super) enum ResolveError {
 /// A caching resolver that runs at most one lookup per name.
 pub(super) struct Resolver {
     lookup: Arc<Lookup>,
-    names: Mutex<BTreeMap<String, watch::Sender<Name>>>,
+    names: Mutex<BTreeMap<String, watch::Sender<CacheEntry>>>,
 }
 
 /// The cache entry for one name.
 #[derive(Debug, Default)]
-struct Name {
+struct CacheEntry {
     addresses: Vec<SocketAddr>,
     /// When `addresses` were resolved.
-    told: Option<Instant>,
+    resolved_at: Option<Instant>,
     /// The error of the last lookup, if it failed.
     error: Option<String>,
     /// When the lookup in flight started, if there is one.
-    asked: Option<Instant>,
+    started_at: Option<Instant>,
 }
 
-impl Name {
+impl CacheEntry {
     /// Marks a lookup as started if one is needed, and returns whether it is.
-    fn begins(&mut self, now: Instant) -> bool {
-        let is_fresh = self.told.is_some_and(|told| now - told < FRESH);
-        let begins = self.asked.is_none() && !is_fresh;
-        if begins {
-            self.asked = Some(now);
+    fn try_start(&mut self, now: Instant) -> bool {
+        let is_fresh = self.resolved_at.is_some_and(|resolved_at| now - resolved_at < CACHE_TTL);
+        let try_start = self.started_at.is_none() && !is_fresh;
+        if try_start {
+            self.started_at = Some(now);
         }
-        begins
+        try_start
     }
 
-    fn answered(&mut self, answer: Answer, now: Instant) {
-        self.asked = None;
+    fn complete(&mut self, answer: LookupResult, now: Instant) {
+        self.started_at = None;
         match answer {
             Ok(addresses) if addresses.is_empty() => {
                 self.error = Some("no address found".to_owned());
             }
             Ok(addresses) => {
-                *self = Name { addresses, told: Some(now), ..Name::default() };
+                *self = CacheEntry { addresses, resolved_at: Some(now), ..CacheEntry::default() };
             }
             Err(error) => self.error = Some(error.to_string()),
         }
@@ -81,11 +81,11 @@ impl Name {
 
 impl Resolver {
     /// Creates a resolver that uses the system's name resolution.
-    pub(super) fn of_system() -> Resolver {
-        Resolver::new(|name| Box::pin(ask_system(name)))
+    pub(super) fn system() -> Resolver {
+        Resolver::new(|name| Box::pin(system_lookup(name)))
     }
 
-    fn new(lookup: impl Fn(String) -> Asked + Send + Sync + 'static) -> Resolver {
+    fn new(lookup: impl Fn(String) -> LookupFuture + Send + Sync + 'static) -> Resolver {
         Resolver { lookup: Arc::new(lookup), names: Mutex::default() }
     }
 
@@ -96,27 +96,27 @@ impl Resolver {
         }
         let mut known = self.look_up(name);
         let has_older = !known.borrow().addresses.is_empty();
-        let patience = if has_older { NEWER_WITHIN } else { FIRST_WITHIN };
-        let ended = known.wait_for(|name| name.asked.is_none());
+        let wait = if has_older { REFRESH_TIMEOUT } else { LOOKUP_TIMEOUT };
+        let ended = known.wait_for(|name| name.started_at.is_none());
         // A timeout needs no handling, because the code below inspects the cache entry.
-        drop(timeout(patience, ended).await);
+        drop(timeout(wait, ended).await);
         let name = known.borrow();
         if !name.addresses.is_empty() {
             return Ok(name.addresses.clone());
         }
-        let waited = name.asked.map_or(Duration::ZERO, |asked| asked.elapsed());
+        let waited = name.started_at.map_or(Duration::ZERO, |started_at| started_at.elapsed());
         Err(name.error.clone().map_or(ResolveError::Pending(waited), ResolveError::Failed))
     }
 
     /// Starts a lookup unless the cached result is fresh or a lookup is in flight.
-    fn look_up(&self, name: &str) -> watch::Receiver<Name> {
+    fn look_up(&self, name: &str) -> watch::Receiver<CacheEntry> {
         let mut names = self.names.lock();
         let known = names.entry(name.to_owned()).or_default();
-        if known.send_if_modified(|name| name.begins(Instant::now())) {
+        if known.send_if_modified(|name| name.try_start(Instant::now())) {
             let (known, lookup) = (known.clone(), (self.lookup)(name.to_owned()));
             tokio::spawn(async move {
                 let answer = lookup.await;
-                known.send_modify(|name| name.answered(answer, Instant::now()));
+                known.send_modify(|name| name.complete(answer, Instant::now()));
             });
         }
         known.subscribe()
@@ -124,14 +124,14 @@ impl Resolver {
 }
 
 /// Resolves on a detached thread, so that shutdown never waits for a name server.
-async fn ask_system(name: String) -> Answer {
-    let (answer, answered) = oneshot::channel();
-    let ask = move || {
+async fn system_lookup(name: String) -> LookupResult {
+    let (answer, receiver) = oneshot::channel();
+    let look_up = move || {
         // The receiver is gone if the node has stopped in the meantime.
         answer.send(name.to_socket_addrs().map(Vec::from_iter)).ok();
     };
-    std::thread::Builder::new().name("holdfast-names".to_owned()).spawn(ask)?;
-    answered.await.map_err(|_| io::Error::other("the DNS lookup ended without a result"))?
+    std::thread::Builder::new().name("holdfast-names".to_owned()).spawn(look_up)?;
+    receiver.await.map_err(|_| io::Error::other("the DNS lookup ended without a result"))?
 }
 
 #[cfg(test)]
@@ -151,9 +151,9 @@ mod tests {
     /// A resolver whose first lookup takes `first`, and later lookups `later`. Each returns a new
     /// address.
     fn resolver(first: Duration, later: Duration) -> (Arc<Resolver>, Arc<AtomicU64>) {
-        let asked = Arc::new(AtomicU64::new(0));
-        let count = Arc::clone(&asked);
-        let lookup = move |name: String| -> Asked {
+        let lookups = Arc::new(AtomicU64::new(0));
+        let count = Arc::clone(&lookups);
+        let lookup = move |name: String| -> LookupFuture {
             assert_eq!(name, NAME);
             let nth = count.fetch_add(1, Ordering::Relaxed) + 1;
             Box::pin(async move {
@@ -161,42 +161,42 @@ mod tests {
                 Ok(vec![address(u8::try_from(nth).unwrap())])
             })
         };
-        (Arc::new(Resolver::new(lookup)), asked)
+        (Arc::new(Resolver::new(lookup)), lookups)
     }
 
     /// The first of two name servers was dead, so each lookup took slightly longer than the connect
     /// timeout. Every attempt started a new lookup, and the nodes never reconnected.
     #[tokio::test(start_paused = true)]
-    async fn slow_answer_is_there_for_the_next_attempt() {
-        let (resolver, asked) = resolver(FIRST_WITHIN + Duration::from_secs(1), Duration::ZERO);
+    async fn slow_lookup_is_cached_for_the_next_attempt() {
+        let (resolver, lookups) = resolver(LOOKUP_TIMEOUT + Duration::from_secs(1), Duration::ZERO);
         let first = resolver.resolve(NAME).await;
-        assert!(matches!(first, Err(ResolveError::Pending(FIRST_WITHIN))), "{first:?}");
+        assert!(matches!(first, Err(ResolveError::Pending(LOOKUP_TIMEOUT))), "{first:?}");
         assert_eq!(resolver.resolve(NAME).await.unwrap(), [address(1)]);
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
+        assert_eq!(lookups.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn last_address_serves_while_no_name_server_answers() {
+    async fn cached_address_is_used_while_dns_hangs() {
         let (resolver, _) = resolver(Duration::ZERO, Duration::from_hours(1));
         assert_eq!(resolver.resolve(NAME).await.unwrap(), [address(1)]);
-        sleep(FRESH).await;
+        sleep(CACHE_TTL).await;
         let began = Instant::now();
         assert_eq!(resolver.resolve(NAME).await.unwrap(), [address(1)]);
-        assert!(began.elapsed() <= NEWER_WITHIN + Duration::from_millis(1));
+        assert!(began.elapsed() <= REFRESH_TIMEOUT + Duration::from_millis(1));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn newer_address_is_found_as_soon_as_the_last_one_is_not_fresh() {
-        let (resolver, asked) = resolver(Duration::ZERO, Duration::from_millis(20));
+    async fn stale_address_is_refreshed() {
+        let (resolver, lookups) = resolver(Duration::ZERO, Duration::from_millis(20));
         assert_eq!(resolver.resolve(NAME).await.unwrap(), [address(1)]);
         assert_eq!(resolver.resolve(NAME).await.unwrap(), [address(1)]);
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
-        sleep(FRESH).await;
+        assert_eq!(lookups.load(Ordering::Relaxed), 1);
+        sleep(CACHE_TTL).await;
         assert_eq!(resolver.resolve(NAME).await.unwrap(), [address(2)]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn name_that_is_unknown_is_an_error_with_the_reason_and_asked_for_again() {
+    async fn failed_lookup_is_reported_and_retried() {
         let answers = Mutex::new(vec![Ok(vec![address(7)]), Err(io::Error::other("no such host"))]);
         let resolver = Resolver::new(move |_| {
             let answer = answers.lock().pop().unwrap();
@@ -214,8 +214,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn system_knows_the_machine_itself() {
-        let addresses = Resolver::of_system().resolve("localhost:7410").await.unwrap();
+    async fn system_resolver_resolves_localhost() {
+        let addresses = Resolver::system().resolve("localhost:7410").await.unwrap();
         assert!(addresses.iter().all(|address| address.ip().is_loopback()));
     }
 }

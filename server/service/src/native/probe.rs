@@ -40,7 +40,7 @@ pub(crate) fn is_probe(stream: &Stream, first: &First) -> bool {
     Hello::decode(header.kind, body.clone()).is_ok_and(|hello| hello.client == CLIENT_NAME)
         && matches!(Login::of_hello(body.clone()), Ok(None))
         && is_local()
-        && stream.certificate().and_then(Certificate::of).is_some_and(is_of_node)
+        && stream.certificate().and_then(Certificate::parse).is_some_and(is_of_node)
 }
 
 /// Serves a probe connection until either side closes it.

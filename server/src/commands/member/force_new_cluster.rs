@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use ctl::outcome::{Exit, Failure};
 use ctl::output::OutputArgs;
-use node::survivor::{self, Survivor, SurvivorError};
+use node::force_new_cluster::{self, ConversionError, NewCluster};
 use serde_json::json;
 
 use super::offline::check_data_dir;
@@ -58,12 +58,12 @@ pub(super) fn run(args: &ForceNewClusterArgs) -> Result<Exit, Failure> {
             .hint("copy the directory, then add --yes if the other members are permanently lost"));
     }
     args.owner.act_as_owner(&args.dir)?;
-    let survivor = survivor::go_on_alone(&args.dir, &mut lock_wait::print_wait);
-    let survivor = survivor.map_err(|error| failure(&error))?;
-    report(&survivor).print(args.output)
+    let converted = force_new_cluster::convert(&args.dir, &mut lock_wait::print_wait);
+    let converted = converted.map_err(|error| failure(&error))?;
+    report(&converted).print(args.output)
 }
 
-fn report(Survivor { node, cluster, last, keys, revision }: &Survivor) -> Report {
+fn report(NewCluster { node, cluster, last, keys, revision }: &NewCluster) -> Report {
     let plain = format!(
         "node {node} is now the only member of cluster {cluster}, with {keys} keys as of log \
          entry {last}; revisions and fencing tokens continue from {revision}\n\
@@ -80,15 +80,15 @@ fn report(Survivor { node, cluster, last, keys, revision }: &Survivor) -> Report
     Report { plain, json }
 }
 
-fn failure(error: &SurvivorError) -> Failure {
+fn failure(error: &ConversionError) -> Failure {
     let failure = Failure::failed(error.to_string());
-    if matches!(error, SurvivorError::Damaged { .. } | SurvivorError::Read { .. }) {
+    if matches!(error, ConversionError::Damaged { .. } | ConversionError::Read { .. }) {
         return failure.hint(
             "the node's log and membership are unchanged; try the data directory of another \
              member, even if its log is shorter",
         );
     }
-    if matches!(error, SurvivorError::Write(_)) {
+    if matches!(error, ConversionError::Write(_)) {
         return failure.hint("no data was lost; free disk space and run the same command again");
     }
     failure

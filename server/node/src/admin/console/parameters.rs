@@ -9,7 +9,7 @@ pub(super) struct Parameters(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Parameters {
     /// Parses a query string such as `prefix=a%2Fb&after=a`.
-    pub(super) fn of(query: &str) -> Parameters {
+    pub(super) fn parse(query: &str) -> Parameters {
         let pairs = query.split('&').filter(|pair| !pair.is_empty());
         let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         Parameters(pairs.map(|(name, value)| (decoded(name), decoded(value))).collect())
@@ -53,14 +53,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_are_any_bytes() {
-        let asked = Parameters::of("prefix=a%2Fb+c%ff&after=17&after=18&%&x=%4");
-        assert_eq!(asked.bytes("prefix").as_deref(), Some(&b"a/b c\xff"[..]));
-        assert_eq!(asked.number("after").unwrap(), 17);
+    fn parameters_decode_to_arbitrary_bytes() {
+        let parameters = Parameters::parse("prefix=a%2Fb+c%ff&after=17&after=18&%&x=%4");
+        assert_eq!(parameters.bytes("prefix").as_deref(), Some(&b"a/b c\xff"[..]));
+        assert_eq!(parameters.number("after").unwrap(), 17);
         assert_eq!(
-            (asked.number("none").unwrap(), asked.bytes("x").as_deref()),
+            (parameters.number("none").unwrap(), parameters.bytes("x").as_deref()),
             (0, Some(&b"%4"[..]))
         );
-        assert!(asked.number("prefix").is_err());
+        assert!(parameters.number("prefix").is_err());
     }
 }

@@ -11,7 +11,7 @@ use crate::config::{NodeConfig, is_local};
 
 /// The result of the check.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Exposure {
+pub enum Verdict {
     /// Every port that needs protection is on loopback or requires TLS.
     None,
     /// The node starts, and logs this warning.
@@ -21,7 +21,7 @@ pub enum Exposure {
 }
 
 /// Checks the listen addresses against the TLS settings and the history of the data directory.
-pub fn judge(config: &NodeConfig) -> Exposure {
+pub fn judge(config: &NodeConfig) -> Verdict {
     // `--metrics-listen` serves only public data.
     let open: Vec<String> = config
         .listeners()
@@ -31,19 +31,19 @@ pub fn judge(config: &NodeConfig) -> Exposure {
         .collect();
     let open = open.join(" and ");
     match &config.tls {
-        _ if open.is_empty() => Exposure::None,
-        Some(tls) if tls.takes_both => Exposure::Warned(format!(
+        _ if open.is_empty() => Verdict::None,
+        Some(tls) if tls.takes_both => Verdict::Warned(format!(
             "--tls-optional: anyone who can reach {open} can connect without TLS; remove the flag \
              once all nodes and clients have certificates"
         )),
-        Some(_) => Exposure::None,
-        None if config.insecure || config.join || began_without_tls(config) => {
-            Exposure::Warned(format!(
+        Some(_) => Verdict::None,
+        None if config.insecure || config.join || is_exempt_from_tls(config) => {
+            Verdict::Warned(format!(
                 "TLS is disabled: anyone who can reach {open} can connect, and traffic is not \
                  encrypted; set --tls-cert, --tls-key and --tls-ca to require certificates"
             ))
         }
-        None => Exposure::Refused(format!(
+        None => Verdict::Refused(format!(
             "refusing to listen without TLS: {open} would be reachable from other machines"
         )),
     }
@@ -51,7 +51,7 @@ pub fn judge(config: &NodeConfig) -> Exposure {
 
 /// Whether the data directory belongs to a cluster that was exempt from the TLS requirement, and
 /// has never enforced TLS.
-fn began_without_tls(config: &NodeConfig) -> bool {
+fn is_exempt_from_tls(config: &NodeConfig) -> bool {
     let Ok(disk) = OfflineDisk::open(&config.data, |_| {}) else { return false };
     let Ok(meta) = engine::read_meta(disk, &config.data) else { return false };
     LocalMembership::decode(&meta.application).is_ok_and(|charter| !charter.is_guarded)
@@ -71,18 +71,18 @@ mod tests {
     const CERTIFICATES: [(&str, &str); 3] = [("tls-cert", "a"), ("tls-key", "b"), ("tls-ca", "c")];
 
     #[test]
-    fn new_node_that_others_reach_needs_tls_or_the_word_for_doing_without() {
+    fn reachable_new_node_requires_tls_or_insecure() {
         let data = tempfile::tempdir().unwrap();
         let data = ("data", data.path().to_str().unwrap());
-        assert_eq!(judge(&config(&[data])), Exposure::None);
-        let Exposure::Refused(why) = judge(&config(&[data, OPEN])) else {
+        assert_eq!(judge(&config(&[data])), Verdict::None);
+        let Verdict::Refused(why) = judge(&config(&[data, OPEN])) else {
             panic!("the port is open without TLS")
         };
         assert!(why.contains("without TLS: --listen 10.0.0.1:7400 would be reachable"), "{why}");
-        assert!(matches!(judge(&config(&[data, OPEN, ("insecure", "true")])), Exposure::Warned(_)));
+        assert!(matches!(judge(&config(&[data, OPEN, ("insecure", "true")])), Verdict::Warned(_)));
         let [cert, key, ca] = CERTIFICATES;
-        assert_eq!(judge(&config(&[data, OPEN, cert, key, ca])), Exposure::None);
+        assert_eq!(judge(&config(&[data, OPEN, cert, key, ca])), Verdict::None);
         let both = config(&[data, OPEN, cert, key, ca, ("tls-optional", "true")]);
-        assert!(matches!(judge(&both), Exposure::Warned(_)));
+        assert!(matches!(judge(&both), Verdict::Warned(_)));
     }
 }

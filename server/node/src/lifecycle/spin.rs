@@ -13,7 +13,7 @@ use support::clock::Clock;
 use tokio::task::yield_now;
 
 /// A yield that takes at least this long means that another thread wants the core.
-const TAKEN_US: u64 = 300;
+const CONTENDED_US: u64 = 300;
 /// After a slow yield, spinning pauses for this multiple of the lost time, up to `PAUSE_US_MAX`.
 /// This bounds the cost of probing a busy core.
 const PAUSE_FACTOR: u64 = 100;
@@ -22,25 +22,25 @@ const PAUSE_US_MAX: u64 = 1_000_000;
 /// Decides when the replica thread spins instead of sleeping.
 #[derive(Debug)]
 pub(super) struct Spin {
-    lasts_us: u64,
+    duration_us: u64,
     until: Micros,
     paused_until: Micros,
 }
 
 impl Spin {
-    /// Spins for `lasts_us` after each input. 0 disables spinning.
-    pub(super) fn new(lasts_us: u64) -> Spin {
-        Spin { lasts_us, until: Micros(0), paused_until: Micros(0) }
+    /// Spins for `duration_us` after each input. 0 disables spinning.
+    pub(super) fn new(duration_us: u64) -> Spin {
+        Spin { duration_us, until: Micros(0), paused_until: Micros(0) }
     }
 
     /// Records that input from a client or a peer has arrived.
-    pub(super) fn arrived(&mut self, now: Micros) {
+    pub(super) fn record_input(&mut self, now: Micros) {
         if now >= self.paused_until {
-            self.until = Micros(now.0 + self.lasts_us);
+            self.until = Micros(now.0 + self.duration_us);
         }
     }
 
-    pub(super) fn is_on(&self, now: Micros) -> bool {
+    pub(super) fn is_active(&self, now: Micros) -> bool {
         now < self.until
     }
 
@@ -48,18 +48,18 @@ impl Spin {
     /// caller selects on it together with the events that it waits for.
     pub(super) async fn run(&mut self, clock: Clock) -> Infallible {
         while let before = clock.now()
-            && self.is_on(before)
+            && self.is_active(before)
         {
             std::thread::yield_now();
-            self.gave_way(before, clock.now());
+            self.record_yield(before, clock.now());
             yield_now().await;
         }
         pending().await
     }
 
-    fn gave_way(&mut self, from: Micros, to: Micros) {
+    fn record_yield(&mut self, from: Micros, to: Micros) {
         let lost_us = to.0 - from.0;
-        if lost_us >= TAKEN_US {
+        if lost_us >= CONTENDED_US {
             self.until = to;
             self.paused_until = Micros(to.0 + PAUSE_US_MAX.min(lost_us * PAUSE_FACTOR));
         }
@@ -71,26 +71,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_spins_for_its_time_after_an_arrival_and_never_unasked() {
+    fn spins_for_the_configured_time_after_an_input() {
         let (mut spin, mut never) = (Spin::new(400), Spin::new(0));
-        assert!(!spin.is_on(Micros(0)));
-        spin.arrived(Micros(1_000));
-        never.arrived(Micros(1_000));
-        assert!(spin.is_on(Micros(1_399)) && !spin.is_on(Micros(1_400)));
-        assert!(!never.is_on(Micros(1_000)));
+        assert!(!spin.is_active(Micros(0)));
+        spin.record_input(Micros(1_000));
+        never.record_input(Micros(1_000));
+        assert!(spin.is_active(Micros(1_399)) && !spin.is_active(Micros(1_400)));
+        assert!(!never.is_active(Micros(1_000)));
     }
 
     #[test]
-    fn it_pauses_when_others_want_the_core() {
+    fn spinning_pauses_when_the_core_is_contended() {
         let mut spin = Spin::new(1_000);
-        spin.arrived(Micros(0));
-        spin.gave_way(Micros(0), Micros(100));
-        assert!(spin.is_on(Micros(100)));
-        spin.gave_way(Micros(100), Micros(600));
-        assert!(!spin.is_on(Micros(600)));
-        for (now, is_on) in [(50_599, false), (50_600, true)] {
-            spin.arrived(Micros(now));
-            assert_eq!(spin.is_on(Micros(now)), is_on);
+        spin.record_input(Micros(0));
+        spin.record_yield(Micros(0), Micros(100));
+        assert!(spin.is_active(Micros(100)));
+        spin.record_yield(Micros(100), Micros(600));
+        assert!(!spin.is_active(Micros(600)));
+        for (now, is_active) in [(50_599, false), (50_600, true)] {
+            spin.record_input(Micros(now));
+            assert_eq!(spin.is_active(Micros(now)), is_active);
         }
     }
 }

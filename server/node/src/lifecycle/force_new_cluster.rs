@@ -11,7 +11,7 @@
 //!    files may change as during any start: a repaired half of `META`, a corrupt checkpoint moved
 //!    aside, a new log file.
 //! 2. Write the new cluster to `META`, with this node admitted at the index after its last entry. A
-//!    node that is started in this state does not lead, and [`is_cut_off`] detects why.
+//!    node that is started in this state does not lead, and [`is_interrupted`] detects why.
 //! 3. Write a checkpoint of the new state at that index. It replaces the log, like a snapshot from
 //!    a peer. The old data is discarded only after the checkpoint is durable.
 
@@ -52,7 +52,7 @@ const TURN_TIMEOUT: Duration = Duration::from_millis(10);
 /// Why the conversion to a single-node cluster failed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
-pub enum SurvivorError {
+pub enum ConversionError {
     /// The data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -106,7 +106,7 @@ pub enum SurvivorError {
 
 /// A summary of the new single-node cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Survivor {
+pub struct NewCluster {
     /// The id of the only member.
     pub node: u64,
     /// The id of the new cluster.
@@ -121,66 +121,66 @@ pub struct Survivor {
 
 /// Converts the data directory of a stopped member into a single-node cluster. Blocks until done.
 /// `on_wait` is passed to [`DirLock::acquire_with`].
-pub fn go_on_alone(
+pub fn convert(
     dir: &Path,
     on_wait: &mut dyn FnMut(&LockWait<'_>) -> ControlFlow<()>,
-) -> Result<Survivor, SurvivorError> {
+) -> Result<NewCluster, ConversionError> {
     let _lock = DirLock::acquire_with(dir, on_wait)?;
-    let Alone { meta, charter, at, mut state } = leave(dir)?;
-    replace_log(dir, &meta, &mut state, (at, &charter))?;
-    Ok(Survivor {
+    let Detached { meta, record, at, mut state } = detach(dir)?;
+    replace_log(dir, &meta, &mut state, (at, &record))?;
+    Ok(NewCluster {
         node: meta.node,
-        cluster: charter.founding.cluster_id(),
+        cluster: record.founding.cluster_id(),
         last: at.index - 1,
         keys: state.keys(),
         revision: state.revision(),
     })
 }
 
-/// Whether [`go_on_alone`] was interrupted: `me` is the only initial member of a cluster that
+/// Whether [`convert`] was interrupted: `me` is the only initial member of a cluster that
 /// starts after `last`, the end of the log. An empty log does not count, because it belongs to a
 /// node that was added or rebuilt and has received nothing yet.
-pub fn is_cut_off(charter: &LocalMembership, me: Member, last: LogIndex) -> bool {
-    charter.founding.members() == [me] && last > LogIndex(0) && charter.admitted > last
+pub fn is_interrupted(record: &LocalMembership, me: Member, last: LogIndex) -> bool {
+    record.founding.members() == [me] && last > LogIndex(0) && record.admitted > last
 }
 
 /// The state after step 2: `META` names the new cluster, but the log is still the old one.
-struct Alone {
+struct Detached {
     meta: Meta,
-    charter: LocalMembership,
+    record: LocalMembership,
     /// The log position at which the new cluster starts.
     at: Position,
     state: State,
 }
 
 /// Steps 1 and 2: applies the log in memory, then writes the new cluster to `META`.
-fn leave(dir: &Path) -> Result<Alone, SurvivorError> {
+fn detach(dir: &Path) -> Result<Detached, ConversionError> {
     let meta = read_meta(dir)?;
     let former = LocalMembership::decode(&meta.application)?;
     let (last, mut state) = read_all(dir, &meta)?;
     let at = Position { index: last.index + 1, ..last };
-    end_sessions(&mut state, at.index)?;
+    close_sessions(&mut state, at.index)?;
     state.bump_revision(Clock::start().wall_ms() / 1000);
 
     let incarnation = u128::from_le_bytes(random()?);
     let founding = InitialMembership::new(vec![Member { id: NodeId(meta.node), incarnation }])?;
     let admitted = LogIndex(at.index);
-    let charter = LocalMembership { founding, admitted, doubt: None, ..former };
+    let record = LocalMembership { founding, admitted, doubt: None, ..former };
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
     engine::change_meta(disk, dir, |meta| {
         meta.incarnation = incarnation;
-        meta.application = charter.encode();
+        meta.application = record.encode();
     })?;
-    Ok(Alone { meta, charter, at, state })
+    Ok(Detached { meta, record, at, state })
 }
 
-fn read_meta(dir: &Path) -> Result<Meta, SurvivorError> {
+fn read_meta(dir: &Path) -> Result<Meta, ConversionError> {
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
     Ok(engine::read_meta(disk, dir)?)
 }
 
 /// Applies the whole log. Returns the position of the last entry and the resulting state.
-fn read_all(dir: &Path, meta: &Meta) -> Result<(Position, State), SurvivorError> {
+fn read_all(dir: &Path, meta: &Meta) -> Result<(Position, State), ConversionError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let mut loader = Loader::on_threads(threads);
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
@@ -188,11 +188,11 @@ fn read_all(dir: &Path, meta: &Meta) -> Result<(Position, State), SurvivorError>
         engine::open_with(disk, dir, options(meta)?, identity(meta), &mut loader)?;
     let applied = recovered.checkpoint.map_or(0, |info| info.at.index);
     if let Some((first, last)) = first_missing(&recovered.faulty, applied) {
-        return Err(SurvivorError::Damaged { first, last });
+        return Err(ConversionError::Damaged { first, last });
     }
     let last = recovered.last;
     if last.index == 0 {
-        return Err(SurvivorError::Empty);
+        return Err(ConversionError::Empty);
     }
     let mut state = match &recovered.checkpoint {
         Some(info) => loader.finish(info.at.index)?.1,
@@ -214,7 +214,7 @@ fn first_missing(faulty: &[FaultyRange], applied: u64) -> Option<(u64, u64)> {
 
 /// Closes all sessions. Their clients may have released locks through the lost members, and those
 /// stale locks would block other clients.
-fn end_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
+fn close_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
     let (mut entry, mut encoded) = (EntryBuilder::new(), BytesMut::new());
     entry.begin(state.time_ms());
     for (session, ..) in state.sessions() {
@@ -227,8 +227,8 @@ fn end_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
         return Ok(());
     }
     // The entry contains no values, so its location is never read.
-    let nowhere = Location::new(0, 0);
-    state.apply(index, &entry.finish(), nowhere, &LoadedValues::new(), &mut Vec::new())
+    let unused_location = Location::new(0, 0);
+    state.apply(index, &entry.finish(), unused_location, &LoadedValues::new(), &mut Vec::new())
 }
 
 /// Step 3: writes the checkpoint that replaces the log.
@@ -236,19 +236,19 @@ fn replace_log(
     dir: &Path,
     meta: &Meta,
     state: &mut State,
-    (at, charter): (Position, &LocalMembership),
-) -> Result<(), SurvivorError> {
+    (at, record): (Position, &LocalMembership),
+) -> Result<(), ConversionError> {
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
     let mut log = Log::new(engine::open(disk, dir, options(meta)?, identity(meta))?.engine);
     // A partially received snapshot belongs to the old cluster.
     log.engine.drop_parts();
-    let membership = charter.founding.membership();
+    let membership = record.founding.membership();
     log.write_checkpoint(state, &SnapshotMeta { last: log_id_of(at), membership })?;
     log.engine.close();
     Ok(())
 }
 
-fn options(meta: &Meta) -> Result<Options, SurvivorError> {
+fn options(meta: &Meta) -> Result<Options, ConversionError> {
     Ok(Options {
         slot_bytes: meta.slot_bytes,
         // Disable garbage collection, which would invalidate the value locations in the loaded
@@ -278,7 +278,7 @@ impl Log {
     }
 
     /// Drives the engine until `pick` accepts an event.
-    fn until<T>(&mut self, pick: impl Fn(Event) -> Option<T>) -> Result<T, EngineError> {
+    fn wait_for<T>(&mut self, pick: impl Fn(Event) -> Option<T>) -> Result<T, EngineError> {
         loop {
             self.engine.turn(self.clock.now().0, &mut self.events)?;
             if let Some(picked) = self.events.drain(..).find_map(&pick) {
@@ -289,14 +289,15 @@ impl Log {
     }
 
     /// Applies every entry up to `last`.
-    fn replay(&mut self, state: &mut State, last: u64) -> Result<(), SurvivorError> {
+    fn replay(&mut self, state: &mut State, last: u64) -> Result<(), ConversionError> {
         while state.applied_index() < last {
             let first = state.applied_index() + 1;
             self.engine.read_entries(0, first, last, READ_BYTES);
-            let entries = self.until(|event| {
+            let entries = self.wait_for(|event| {
                 if let Event::Entries { result, .. } = event { Some(result) } else { None }
             })?;
-            let entries = entries.map_err(|source| SurvivorError::Read { index: first, source })?;
+            let entries =
+                entries.map_err(|source| ConversionError::Read { index: first, source })?;
             for entry in entries {
                 self.apply(state, &entry)?;
             }
@@ -305,14 +306,14 @@ impl Log {
         Ok(())
     }
 
-    fn apply(&mut self, state: &mut State, entry: &Entry) -> Result<(), SurvivorError> {
+    fn apply(&mut self, state: &mut State, entry: &Entry) -> Result<(), ConversionError> {
         let Entry { index, kind, payload, .. } = entry;
         if kind_of(*kind).ok_or(UnknownKind { index: *index, kind: *kind })? != Kind::Normal {
             state.set_applied_index(*index);
             return Ok(());
         }
         let loaded = self.load(state.values_to_load(payload));
-        let loaded = loaded?.map_err(|source| SurvivorError::Read { index: *index, source })?;
+        let loaded = loaded?.map_err(|source| ConversionError::Read { index: *index, source })?;
         let place =
             self.engine.location(*index).expect("an entry read from the log has a location");
         Ok(state.apply(*index, payload, place, &loaded, &mut Vec::new())?)
@@ -328,7 +329,7 @@ impl Log {
         }
         let locations: Vec<Location> = wanted.iter().map(|wanted| wanted.location).collect();
         self.engine.read_values(0, wanted, CachePolicy::Once);
-        let results = self.until(|event| {
+        let results = self.wait_for(|event| {
             if let Event::Values { results, .. } = event { Some(results) } else { None }
         })?;
         let values = locations.into_iter().zip(results);
@@ -340,7 +341,7 @@ impl Log {
         &mut self,
         state: &mut State,
         meta: &SnapshotMeta,
-    ) -> Result<(), SurvivorError> {
+    ) -> Result<(), ConversionError> {
         let origin = CheckpointOrigin::Installed;
         let mut piece = Vec::new();
         encode_snapshot_meta(meta, &mut piece);
@@ -350,7 +351,7 @@ impl Log {
         let slots = self.engine.value_slots(state.view_slots().to_vec());
         let bytes = state.view_bytes_estimate() + piece.len() as u64;
         self.engine.checkpoint_begin(position_of(meta.last), origin, bytes, slots)?;
-        let (mut pushed, mut is_whole) = (0, false);
+        let (mut pushed, mut is_encoded) = (0, false);
         loop {
             self.engine.turn(self.clock.now().0, &mut self.events)?;
             for event in self.events.drain(..) {
@@ -369,12 +370,12 @@ impl Log {
             let end = piece.len().min(pushed + room);
             self.engine.checkpoint_push(origin, &piece[pushed..end]);
             pushed = end;
-            if pushed == piece.len() && is_whole {
+            if pushed == piece.len() && is_encoded {
                 self.engine.checkpoint_finish(origin);
             } else if pushed == piece.len() {
                 piece.clear();
                 pushed = 0;
-                is_whole = state.view_next(PIECE_BYTES, &mut piece) == ViewProgress::Done;
+                is_encoded = state.view_next(PIECE_BYTES, &mut piece) == ViewProgress::Done;
             }
         }
     }
@@ -389,14 +390,14 @@ mod tests {
 
     use super::*;
     use crate::config::NodeConfig;
-    use crate::node::{self, NodeError};
+    use crate::lifecycle::{NodeError, run};
     use crate::shutdown::Stop;
 
     const NODE: u64 = 2;
     const LONG: &[u8] = &[b'v'; 1000];
 
-    fn alone(dir: &Path) -> Result<Survivor, SurvivorError> {
-        go_on_alone(dir, &mut |_| ControlFlow::Continue(()))
+    fn convert_now(dir: &Path) -> Result<NewCluster, ConversionError> {
+        convert(dir, &mut |_| ControlFlow::Continue(()))
     }
 
     fn entry(index: u64, commands: &[(Origin, Command)]) -> Entry {
@@ -436,7 +437,7 @@ mod tests {
         ];
         let hard_state = Some(HardState { term: 4, vote: 3 });
         log.engine.append(Append { write: 1, hard_state, entries, ..Append::default() });
-        log.until(|event| matches!(event, Event::Durable { .. }).then_some(())).unwrap();
+        log.wait_for(|event| matches!(event, Event::Durable { .. }).then_some(())).unwrap();
         log.engine.close();
     }
 
@@ -454,23 +455,23 @@ mod tests {
         let config = NodeConfig { listen: any.clone(), peer_listen: any, ..config };
         let (handle, stop) = Stop::manual();
         drop(handle);
-        node::run(&config, stop)
+        run(&config, stop)
     }
 
     #[test]
-    fn survivor_keeps_what_it_has_and_gives_out_nothing_twice() {
+    fn conversion_keeps_data_and_reuses_no_counter() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         member_of_three(dir);
-        let survivor = alone(dir).unwrap();
-        assert_eq!((survivor.node, survivor.last, survivor.keys), (NODE, 3, 2));
+        let converted = convert_now(dir).unwrap();
+        assert_eq!((converted.node, converted.last, converted.keys), (NODE, 3, 2));
         start(dir).unwrap();
 
         let meta = read_meta(dir).unwrap();
         let (last, state) = read_all(dir, &meta).unwrap();
         assert!(last.index >= 4);
         assert_eq!((state.sessions_count(), state.locks_count()), (0, 0));
-        assert!(state.revision() >= survivor.revision && survivor.revision > 1 << 40);
+        assert!(state.revision() >= converted.revision && converted.revision > 1 << 40);
         assert!(state.grants() > 1 << 40);
         assert_eq!(state.get(b"short").unwrap().value, ValueRef::Inline(b"2"));
         let ValueRef::At(location) = state.get(b"long").unwrap().value else {
@@ -486,28 +487,28 @@ mod tests {
 
     /// After an interruption, the node has the log of the old cluster and the id of the new one.
     #[test]
-    fn command_that_was_cut_off_starts_no_node_and_can_be_given_again() {
+    fn interrupted_conversion_blocks_startup_and_can_be_repeated() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         member_of_three(dir);
-        leave(dir).map(drop).unwrap();
+        detach(dir).map(drop).unwrap();
         assert!(matches!(start(dir), Err(NodeError::CutOff { .. })));
-        assert_eq!(alone(dir).unwrap().keys, 2);
+        assert_eq!(convert_now(dir).unwrap().keys, 2);
         start(dir).unwrap();
     }
 
     #[test]
-    fn each_copy_becomes_a_cluster_of_its_own() {
+    fn each_conversion_gets_a_new_cluster_id() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let clusters = dirs.each_ref().map(|dir| {
             member_of_three(dir.path());
-            alone(dir.path()).unwrap().cluster
+            convert_now(dir.path()).unwrap().cluster
         });
         assert_ne!(clusters[0], clusters[1]);
     }
 
     #[test]
-    fn damaged_entries_that_the_checkpoint_holds_are_no_reason_to_refuse() {
+    fn corrupt_entries_covered_by_the_checkpoint_are_ignored() {
         let damage = Damage {
             slot: 0,
             offset: 4096,
@@ -530,6 +531,6 @@ mod tests {
         member_of_three(dir);
         let (disk, _) = open_disk(dir, Backend::Syscall).unwrap();
         engine::change_meta(disk, dir, |meta| meta.log_id += 1).unwrap();
-        assert!(matches!(alone(dir), Err(SurvivorError::Empty)));
+        assert!(matches!(convert_now(dir), Err(ConversionError::Empty)));
     }
 }

@@ -26,9 +26,9 @@ use super::spin::Spin;
 use crate::outbox::NetworkOutbox;
 
 /// An iteration that takes at least this long is logged, because it delays heartbeats.
-const SLOW_TURN_US: u64 = 100_000;
+const SLOW_ITERATION_US: u64 = 100_000;
 /// Minimum interval between two warnings about slow iterations.
-const SLOW_TURN_PAUSE_US: u64 = 10_000_000;
+const WARNING_INTERVAL_US: u64 = 10_000_000;
 
 /// Runs the event loop until the replica stops, and returns the result and the log. `completed`
 /// signals disk completions.
@@ -39,13 +39,13 @@ pub(super) async fn drive(
     spin: Spin,
     clock: Clock,
 ) -> (Result<(), NodeError>, Engine<AnyDisk>) {
-    let result = take_turns(&mut replica, &shared, completed, spin, clock).await;
+    let result = run_loop(&mut replica, &shared, completed, spin, clock).await;
     // Let the links send the last messages first, because dropping a large state is slow.
     yield_now().await;
     (result, replica.into_engine())
 }
 
-async fn take_turns(
+async fn run_loop(
     replica: &mut Replica<AnyDisk, NetworkOutbox>,
     shared: &Shared,
     completed: Signal,
@@ -58,7 +58,7 @@ async fn take_turns(
     )]
     let completed = AsyncFd::with_interest(completed, Interest::READABLE)?;
     let (inbox, mut alarm) = (&shared.inbox, Alarm::new());
-    let (mut inputs, mut warns_from) = (Vec::new(), Micros(0));
+    let (mut inputs, mut next_warning) = (Vec::new(), Micros(0));
     loop {
         // Clear the disk's readiness: this iteration handles all completions signalled so far.
         completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
@@ -66,11 +66,11 @@ async fn take_turns(
         let began = clock.now();
         shared.clients.counters.requests.turn(began);
         if !inputs.is_empty() {
-            spin.arrived(began);
+            spin.record_input(began);
         }
         replica.turn(began, clock.wall_ms(), &mut inputs)?;
         let ended = clock.now();
-        warn_if_slow(began, ended, &mut warns_from);
+        warn_if_slow(began, ended, &mut next_warning);
         if replica.is_stopped() {
             return Ok(replica.ended()?);
         }
@@ -84,16 +84,16 @@ async fn take_turns(
             biased;
             ready = completed.readable() => ready?.retain_ready(),
             () = inbox.filled() => {}
-            () = alarm.by(due, ended) => {}
-            never = spin.run(clock), if spin.is_on(ended) => match never {},
+            () = alarm.wait_until(due, ended) => {}
+            never = spin.run(clock), if spin.is_active(ended) => match never {},
         }
     }
 }
 
-fn warn_if_slow(began: Micros, ended: Micros, warns_from: &mut Micros) {
+fn warn_if_slow(began: Micros, ended: Micros, next_warning: &mut Micros) {
     let took_us = ended.0 - began.0;
-    if took_us >= SLOW_TURN_US && ended >= *warns_from {
-        *warns_from = Micros(ended.0 + SLOW_TURN_PAUSE_US);
+    if took_us >= SLOW_ITERATION_US && ended >= *next_warning {
+        *next_warning = Micros(ended.0 + WARNING_INTERVAL_US);
         tracing::warn!(
             took_ms = took_us / 1000,
             "event loop stalled: peers received no messages from this node during the stall; the \
@@ -116,7 +116,7 @@ impl Alarm {
     }
 
     /// Completes at `due` or earlier.
-    async fn by(&mut self, due: Micros, now: Micros) {
+    async fn wait_until(&mut self, due: Micros, now: Micros) {
         if self.set_for.is_none_or(|set_for| due < set_for) {
             self.set_for = Some(due);
             self.timer.as_mut().reset(Instant::now() + Duration::from_micros(due.0 - now.0));
@@ -133,14 +133,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn alarm_rings_at_the_earliest_time_that_it_was_asked_for() {
+    async fn alarm_fires_at_the_earliest_requested_time() {
         let (mut alarm, began) = (Alarm::new(), Instant::now());
         for due_ms in [90, 30] {
-            timeout(Duration::ZERO, alarm.by(Micros(due_ms * 1_000), Micros(0))).await.unwrap_err();
+            timeout(Duration::ZERO, alarm.wait_until(Micros(due_ms * 1_000), Micros(0)))
+                .await
+                .unwrap_err();
         }
-        alarm.by(Micros(60_000), Micros(0)).await;
+        alarm.wait_until(Micros(60_000), Micros(0)).await;
         assert_eq!(began.elapsed().as_millis(), 30);
-        alarm.by(Micros(60_000), Micros(30_000)).await;
+        alarm.wait_until(Micros(60_000), Micros(30_000)).await;
         assert_eq!(began.elapsed().as_millis(), 60);
     }
 }

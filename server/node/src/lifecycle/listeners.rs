@@ -99,7 +99,7 @@ fn addresses(
         source,
     })?;
     let is_loopback = |found: &[SocketAddr]| found.iter().all(|at| at.ip().is_loopback());
-    let is_elsewhere = |peer: &str| {
+    let is_remote = |peer: &str| {
         // A peer whose name does not resolve here is assumed to be remote.
         !is_local(peer) && look_up(peer).map_or(true, |found| !is_loopback(&found))
     };
@@ -108,7 +108,7 @@ fn addresses(
         Some(first)
             if !is_local(address)
                 && is_loopback(&found)
-                && others.any(|(_, peer)| is_elsewhere(peer)) =>
+                && others.any(|(_, peer)| is_remote(peer)) =>
         {
             let (address, found) = (address.to_owned(), first.ip());
             Err(NodeError::Loopback { address, flag, found })
@@ -226,27 +226,27 @@ mod tests {
 
     /// Every node listened on 127.0.1.1, so no node could reach another, and nothing was logged.
     #[test]
-    fn own_name_that_means_loopback_makes_no_node_deaf() {
+    fn peer_listener_binds_all_interfaces_for_a_host_name() {
         assert_eq!(peers_at("1=debian:7410,2=far:7410", &[]), Ok(at("[::]:7410")));
         assert_eq!(peers_at("1=debian:7410,2=nowhere:7410", &[]), Ok(at("[::]:7410")));
         // An explicit `--peer-listen` is used as it is.
-        let told = [("peer-listen", "10.0.0.1:7411")];
-        assert_eq!(peers_at("1=debian:7410,2=far:7410", &told), Ok(at("10.0.0.1:7411")));
+        let explicit = [("peer-listen", "10.0.0.1:7411")];
+        assert_eq!(peers_at("1=debian:7410,2=far:7410", &explicit), Ok(at("10.0.0.1:7411")));
         assert_eq!(peers_at("1=localhost:7410,2=localhost:7411", &[]), Ok(at("127.0.0.1:7410")));
     }
 
     #[test]
-    fn name_that_means_loopback_is_refused_where_others_are_elsewhere() {
-        let told = [("peer-listen", "debian:7410")];
-        let refused = peers_at("1=debian:7410,2=far:7410", &told).unwrap_err();
+    fn name_resolving_to_loopback_is_rejected_with_remote_peers() {
+        let explicit = [("peer-listen", "debian:7410")];
+        let refused = peers_at("1=debian:7410,2=far:7410", &explicit).unwrap_err();
         for part in ["--peer-listen debian:7410", "127.0.1.1", "no other machine"] {
             assert!(refused.contains(part), "{refused}");
         }
-        assert_eq!(peers_at("1=debian:7410,2=twin:7411", &told), Ok(at("127.0.1.1:7410")));
+        assert_eq!(peers_at("1=debian:7410,2=twin:7411", &explicit), Ok(at("127.0.1.1:7410")));
     }
 
     #[test]
-    fn name_without_an_address_is_told_from_a_port_in_use() {
+    fn unresolvable_name_reports_the_resolver_error() {
         let refused = peers_at("1=debian:7410,2=far:7410", &[("peer-listen", "nowhere:7410")]);
         let refused = refused.unwrap_err();
         assert!(refused.contains("nowhere:7410") && refused.contains("not known"), "{refused}");

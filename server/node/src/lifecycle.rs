@@ -27,7 +27,7 @@ use service::inbox::Inbox;
 use service::listener::{self, Phase};
 use service::native::{self as connection, Budget, InlineSlots, Shared};
 use state::bytes_reader::{Malformed, length_u32};
-use support::certificates::{self, FirstEnd};
+use support::certificates::{self, EarliestExpiry};
 use support::clock::Clock;
 use support::random::random;
 use thiserror::Error;
@@ -37,7 +37,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 
-use crate::admin::{self, Admin, Door};
+use crate::admin::{self, Admin, AdminPort};
 use crate::config::NodeConfig;
 use crate::descriptors;
 use crate::metrics::{self};
@@ -46,12 +46,12 @@ use crate::outbox::NetworkOutbox;
 use crate::peer::{Links, PeerEvent};
 use crate::ports::Ports;
 use crate::shutdown::Stop;
-use crate::survivor;
 
+mod event_loop;
+pub mod force_new_cluster;
 mod listeners;
 pub mod preflight;
 mod spin;
-mod turns;
 
 use listeners::{Listeners, look_up};
 use spin::Spin;
@@ -179,18 +179,18 @@ pub fn run(config: &NodeConfig, stop: Stop) -> Result<(), NodeError> {
 /// Like [`run`], with certificates that are already loaded.
 pub fn run_with(config: &NodeConfig, ports: &Ports, stop: Stop) -> Result<(), NodeError> {
     let listeners = Listeners::bind(config, &look_up)?;
-    run_as(config, (ports, listeners), stop, &Arc::new(RwLock::new(Phase::Opening)))
+    run_on(config, (ports, listeners), stop, &Arc::new(RwLock::new(Phase::Opening)))
 }
 
 /// Runs a node on bound sockets, and publishes its progress in `phase`.
-fn run_as(
+fn run_on(
     config: &NodeConfig,
     (ports, listeners): (&Ports, Listeners),
     stop: Stop,
     phase: &Arc<RwLock<Phase>>,
 ) -> Result<(), NodeError> {
     let connections_max = descriptors::connections_max(config.connections_max);
-    let runtime = clients_runtime(config)?;
+    let runtime = client_runtime(config)?;
     let slow_us = u64::try_from(config.slow_request.as_micros()).unwrap_or(u64::MAX);
     let (clock, counters) =
         (Clock::start(), Arc::new(ClientCounters::with_slow_threshold(slow_us)));
@@ -204,8 +204,12 @@ fn run_as(
         listener::accept(sockets, port, Arc::clone(phase), connections_max, budget, counters)
     };
     let acceptor = runtime.spawn(accepts);
-    let certificate_end = FirstEnd::default();
-    runtime.spawn(certificates::mind(ports.credentials.clone(), certificate_end.clone(), clock));
+    let certificate_expiry = EarliestExpiry::default();
+    runtime.spawn(certificates::monitor(
+        ports.credentials.clone(),
+        certificate_expiry.clone(),
+        clock,
+    ));
     runtime.spawn(connection::admit(Arc::clone(&budget), Arc::clone(&counters), clock));
     let node = metrics::Node {
         counters: Arc::clone(&counters),
@@ -214,56 +218,57 @@ fn run_as(
         data: config.data.clone(),
         space_bytes_max: config.space_bytes_max,
         started_ms: clock.wall_ms(),
-        certificate_end,
+        certificate_expiry,
     };
     let admin = Arc::new(Admin::new(config, Arc::clone(phase), clock, node));
-    let admin_sockets = listeners.admin.into_iter().map(|socket| (socket, Door::Admin));
-    let metrics_sockets = listeners.metrics.into_iter().map(|socket| (socket, Door::Metrics));
-    for (listener, door) in admin_sockets.chain(metrics_sockets) {
+    let admin_sockets = listeners.admin.into_iter().map(|socket| (socket, AdminPort::Admin));
+    let metrics_sockets = listeners.metrics.into_iter().map(|socket| (socket, AdminPort::Metrics));
+    for (listener, kind) in admin_sockets.chain(metrics_sockets) {
         let _guard = runtime.enter();
         let listener = TcpListener::from_std(listener)?;
-        let port = if door == Door::Admin { ports.admin.clone() } else { Port::default() };
-        runtime.spawn(admin::accept(listener, port, Arc::clone(&admin), door));
+        let port = if kind == AdminPort::Admin { ports.admin.clone() } else { Port::default() };
+        runtime.spawn(admin::accept(listener, port, Arc::clone(&admin), kind));
     }
     let mut stopping = Box::pin(async {
-        let asked = stop.asked().await;
+        let requested = stop.requested().await;
         tracing::info!("shutdown requested");
-        notify::tell(Stage::Stopping, "stopping; a leader transfers leadership first");
-        asked
+        notify::report(Stage::Stopping, "stopping; a leader transfers leadership first");
+        requested
     });
-    let mut renewals = StateReloads::default();
+    let mut reloads = StateReloads::default();
     loop {
         let peers =
             listeners.peers.iter().map(StdListener::try_clone).collect::<io::Result<_>>()?;
-        let life = Life::spawn(config, (ports, peers), phase, renewals, (clock, &counters))?;
-        let lived = runtime.block_on(life.run(&mut stopping))?;
-        if let Some(next) = lived.renewals() {
+        let replica_run =
+            ReplicaRun::spawn(config, (ports, peers), phase, reloads, (clock, &counters))?;
+        let outcome = runtime.block_on(replica_run.run(&mut stopping))?;
+        if let Some(next) = outcome.reloads() {
             tracing::warn!(renewals = next.count, "reloading the in-memory state from disk");
-            renewals = next;
+            reloads = next;
             *phase.write() = Phase::Opening;
-            lived.close(&runtime)?;
+            outcome.close(&runtime)?;
             continue;
         }
         acceptor.abort();
-        let result = lived.close(&runtime);
+        let result = outcome.close(&runtime);
         runtime.shutdown_background();
         return result;
     }
 }
 
 /// One run of the replica: its thread, and the channels that the main thread shares with it.
-struct Life {
+struct ReplicaRun {
     clients: Arc<Clients>,
     inbox: Arc<Inbox>,
-    stops: Arc<AtomicBool>,
+    stop_requested: Arc<AtomicBool>,
     events: mpsc::UnboundedSender<PeerEvent>,
     ended: oneshot::Receiver<Result<(), NodeError>>,
-    thread: Thread,
+    thread: ReplicaThread,
 }
 
 /// The replica's thread. It outlives the replica, so that peer links and client connections can
 /// flush their last messages.
-struct Thread {
+struct ReplicaThread {
     handle: JoinHandle<()>,
     /// Dropping this sender lets the thread exit.
     running: oneshot::Sender<()>,
@@ -279,26 +284,26 @@ struct Directory {
 }
 
 /// The outcome of one run of the replica, and the resources that are still to be closed.
-struct Lived {
+struct RunResult {
     clients: Arc<Clients>,
-    thread: Thread,
-    is_asked: bool,
+    thread: ReplicaThread,
+    was_requested: bool,
     result: Result<(), NodeError>,
 }
 
-impl Life {
+impl ReplicaRun {
     fn spawn(
         config: &NodeConfig,
         (ports, peers): (&Ports, Vec<StdListener>),
         phase: &Arc<RwLock<Phase>>,
-        renewals: StateReloads,
+        reloads: StateReloads,
         (clock, counters): (Clock, &Arc<ClientCounters>),
-    ) -> Result<Life, NodeError> {
+    ) -> Result<ReplicaRun, NodeError> {
         let clients = Arc::new(Clients::counted(Arc::clone(counters)));
-        let (events, heard) = mpsc::unbounded_channel();
-        let (inbox, stops) = (Arc::default(), Arc::default());
-        let replica = Starter {
-            stops: Arc::clone(&stops),
+        let (events, event_receiver) = mpsc::unbounded_channel();
+        let (inbox, stop_requested) = (Arc::default(), Arc::default());
+        let replica = Startup {
+            stop_requested: Arc::clone(&stop_requested),
             config: config.clone(),
             ports: ports.clone(),
             peers,
@@ -306,9 +311,9 @@ impl Life {
             clients: Arc::clone(&clients),
             inbox: Arc::clone(&inbox),
             events: events.clone(),
-            heard,
+            event_receiver,
             entry_bytes_max: 0,
-            renewals,
+            reloads,
             clock,
         };
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -325,38 +330,45 @@ impl Life {
             drop(runtime);
             drop(directory);
         })?;
-        Ok(Life { clients, inbox, stops, events, ended, thread: Thread { handle, running } })
+        Ok(ReplicaRun {
+            clients,
+            inbox,
+            stop_requested,
+            events,
+            ended,
+            thread: ReplicaThread { handle, running },
+        })
     }
 
     /// Waits until the replica stops, either because of an error or after a shutdown request.
     async fn run(
         self,
         stopping: &mut (impl Future<Output = io::Result<()>> + Unpin),
-    ) -> Result<Lived, NodeError> {
-        let Life { clients, inbox, stops, events, mut ended, thread } = self;
-        let (result, is_asked) = tokio::select! {
+    ) -> Result<RunResult, NodeError> {
+        let ReplicaRun { clients, inbox, stop_requested, events, mut ended, thread } = self;
+        let (result, was_requested) = tokio::select! {
             result = &mut ended => (result, false),
-            asked = stopping => {
-                asked?;
+            requested = stopping => {
+                requested?;
                 // Signal all three places where the thread may be waiting: the directory lock, the
                 // bootstrap and the event loop.
-                stops.store(true, Ordering::Relaxed);
+                stop_requested.store(true, Ordering::Relaxed);
                 events.send(PeerEvent::Stop).ok();
                 inbox.push(Input::Stop);
                 (ended.await, true)
             }
         };
         let result = result.expect("the replica thread sends its result unless it panics");
-        Ok(Lived { clients, thread, is_asked, result })
+        Ok(RunResult { clients, thread, was_requested, result })
     }
 }
 
-impl Lived {
+impl RunResult {
     /// The reload history for the next run, or `None` if the replica is not to be restarted.
-    fn renewals(&self) -> Option<StateReloads> {
+    fn reloads(&self) -> Option<StateReloads> {
         match &self.result {
             Err(NodeError::Replica(ReplicaError::Quarantined { renewals, .. })) => {
-                (!self.is_asked).then_some(*renewals)
+                (!self.was_requested).then_some(*renewals)
             }
             _ => None,
         }
@@ -388,7 +400,7 @@ fn join<T>(thread: JoinHandle<T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-fn clients_runtime(config: &NodeConfig) -> io::Result<Runtime> {
+fn client_runtime(config: &NodeConfig) -> io::Result<Runtime> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = if config.client_threads == 0 { cores.min(8) } else { config.client_threads };
     Builder::new_multi_thread()
@@ -399,44 +411,44 @@ fn clients_runtime(config: &NodeConfig) -> io::Result<Runtime> {
 }
 
 /// Everything that the replica thread needs to start.
-struct Starter {
+struct Startup {
     /// Set when a shutdown is requested.
-    stops: Arc<AtomicBool>,
+    stop_requested: Arc<AtomicBool>,
     config: NodeConfig,
     ports: Ports,
     peers: Vec<StdListener>,
     phase: Arc<RwLock<Phase>>,
     clients: Arc<Clients>,
     events: mpsc::UnboundedSender<PeerEvent>,
-    heard: mpsc::UnboundedReceiver<PeerEvent>,
+    event_receiver: mpsc::UnboundedReceiver<PeerEvent>,
     inbox: Arc<Inbox>,
     /// The largest entry that the log accepts. 0 until the engine's options are computed.
     entry_bytes_max: u32,
     /// The state reloads of earlier runs in this process.
-    renewals: StateReloads,
+    reloads: StateReloads,
     /// One clock serves all runs of the replica in this process.
     clock: Clock,
 }
 
-impl Starter {
+impl Startup {
     /// Opens the log, joins or bootstraps the cluster, loads the state and serves. Returns after a
     /// shutdown request or a fatal error.
     async fn run(mut self, directory: &mut Directory) -> Result<(), NodeError> {
-        notify::tell(Stage::Starting, "opening the log");
+        notify::report(Stage::Starting, "opening the log");
         let path = self.config.data.clone();
         let locked = DirLock::acquire_with(&path, &mut |wait| {
             // Warn at exponentially growing intervals.
             if wait.seconds.is_power_of_two() {
                 tracing::warn!("{wait}");
             }
-            if self.stops.load(Ordering::Relaxed) {
+            if self.stop_requested.load(Ordering::Relaxed) {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             }
         });
         directory.lock = match locked {
-            Err(_) if self.stops.load(Ordering::Relaxed) => return Ok(()),
+            Err(_) if self.stop_requested.load(Ordering::Relaxed) => return Ok(()),
             locked => Some(locked?),
         };
         if let Some(warning) = durability_warning(&path) {
@@ -469,44 +481,44 @@ impl Starter {
         recovered: (&Recovered, Loader),
         directory: &mut Directory,
     ) -> Result<(), NodeError> {
-        let founder = Arc::new(Mutex::new(self.founder(&engine)?));
+        let gate = Arc::new(Mutex::new(self.gate(&engine)?));
         let links = Links::new(
-            Arc::clone(&founder),
+            Arc::clone(&gate),
             self.config.advertise.clone(),
             &self.ports,
             Arc::clone(&self.inbox),
             self.events.clone(),
         );
-        if !self.stops.load(Ordering::Relaxed) {
+        if !self.stop_requested.load(Ordering::Relaxed) {
             // Each of these tasks also starts dial tasks, but there is at most one dial task per
             // peer.
             for listener in self.peers {
                 tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(listener)?));
             }
         }
-        *self.phase.write() = Phase::Founding(Arc::clone(&founder));
+        *self.phase.write() = Phase::Founding(Arc::clone(&gate));
         // Report readiness now, although clients may only learn what the node is waiting for.
         // Initial members wait for each other, so a service manager that starts them one at a time
         // would otherwise wait forever.
-        notify::tell(Stage::Ready, waits_for(&founder.lock()));
-        let Some(charter) =
-            become_member(&mut engine, &self.config, &links, &mut self.heard).await?
+        notify::report(Stage::Ready, waiting_status(&gate.lock()));
+        let Some(record) =
+            become_member(&mut engine, &self.config, &links, &mut self.event_receiver).await?
         else {
             return Ok(());
         };
 
-        notify::tell(Stage::Ready, LOADING);
+        notify::report(Stage::Ready, LOADING);
         let me = Member { id: NodeId(self.config.id), incarnation: engine.meta().incarnation };
-        if survivor::is_cut_off(&charter, me, LogIndex(recovered.0.last.index)) {
+        if force_new_cluster::is_interrupted(&record, me, LogIndex(recovered.0.last.index)) {
             return Err(NodeError::CutOff { path: self.config.data.clone() });
         }
         let counters = Arc::clone(&self.clients.counters);
         let outbox = NetworkOutbox::new(Arc::clone(&self.clients), links);
-        let options = replica_options(&self.config, &charter, self.entry_bytes_max)?;
-        let mut replica = Replica::new(options, engine, recovered, &charter, outbox)?;
-        replica.resume(self.renewals);
-        if replica.raft().membership_index() >= charter.admitted {
-            check_peers(&self.config, &charter, &founder.lock(), replica.raft().membership())?;
+        let options = replica_options(&self.config, &record, self.entry_bytes_max)?;
+        let mut replica = Replica::new(options, engine, recovered, &record, outbox)?;
+        replica.resume(self.reloads);
+        if replica.raft().membership_index() >= record.admitted {
+            check_peers(&self.config, &record, &gate.lock(), replica.raft().membership())?;
         }
         if self.config.peers.is_empty() && replica.raft().membership().members().len() > 1 {
             tracing::warn!(
@@ -520,7 +532,7 @@ impl Starter {
             inbox: self.inbox,
             inline_slots: InlineSlots::on(Handle::current()),
             clients: self.clients,
-            founder,
+            founder: gate,
             state: replica.state(),
             reader: replica.reader(),
             known_from: replica.known_from(),
@@ -529,46 +541,46 @@ impl Starter {
             rights_changes: replica.rights_changes(),
             authenticator: Authenticator::default(),
             limits: Limits::with_value_bytes_max(self.config.value_bytes_max),
-            cluster_id: charter.founding.cluster_id(),
+            cluster_id: record.founding.cluster_id(),
             node: self.config.id,
         });
         *self.phase.write() = Phase::Serving(Arc::clone(&shared));
-        notify::tell(Stage::Ready, "serving; `holdfast status` shows the cluster");
+        notify::report(Stage::Ready, "serving; `holdfast status` shows the cluster");
         let spin = Spin::new(self.config.spin_us);
         // The event loop is a spawned task, so that it is scheduled after the links that have input
         // for it.
-        let turns =
-            tokio::spawn(turns::drive(Box::new(replica), shared, completed, spin, self.clock));
+        let event_loop =
+            tokio::spawn(event_loop::drive(Box::new(replica), shared, completed, spin, self.clock));
         let (result, engine) =
-            turns.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+            event_loop.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         directory.engine = Some(engine);
         result
     }
 
-    fn founder(&self, engine: &Engine<AnyDisk>) -> Result<MembershipGate, NodeError> {
+    fn gate(&self, engine: &Engine<AnyDisk>) -> Result<MembershipGate, NodeError> {
         let meta = engine.meta();
-        let charter = charter_of(engine).map_err(|source| {
+        let record = stored_membership(engine).map_err(|source| {
             let path = self.config.data.clone();
             NodeError::Charter { path, source }
         })?;
         let listed = self.config.peers.iter();
-        let part = LocalNode {
+        let local = LocalNode {
             me: Member { id: NodeId(self.config.id), incarnation: meta.incarnation },
             address: self.config.peer_address().to_owned(),
             listed: listed.map(|(id, address)| (NodeId(*id), address.clone())).collect(),
             joins: self.config.join,
         };
-        Ok(MembershipGate::new(part, charter.as_ref()))
+        Ok(MembershipGate::new(local, record.as_ref()))
     }
 }
 
 const LOADING: &str = "loading the state";
 
 /// The status text for the service manager once the log is open: what the node waits for next.
-fn waits_for(founder: &MembershipGate) -> &'static str {
-    if founder.view().is_some() {
+fn waiting_status(gate: &MembershipGate) -> &'static str {
+    if gate.view().is_some() {
         LOADING
-    } else if founder.is_joining() {
+    } else if gate.is_joining() {
         "waiting to be added to the cluster: run `holdfast member add`"
     } else {
         "waiting for all initial members to bootstrap the cluster; `holdfast status` lists the \
@@ -577,7 +589,7 @@ fn waits_for(founder: &MembershipGate) -> &'static str {
 }
 
 /// Decodes the membership record in `META`. `None` if this node is not a member yet.
-fn charter_of(engine: &Engine<AnyDisk>) -> Result<Option<LocalMembership>, Malformed> {
+fn stored_membership(engine: &Engine<AnyDisk>) -> Result<Option<LocalMembership>, Malformed> {
     let stored = &engine.meta().application;
     if stored.is_empty() { Ok(None) } else { LocalMembership::decode(stored).map(Some) }
 }
@@ -586,29 +598,29 @@ fn charter_of(engine: &Engine<AnyDisk>) -> Result<Option<LocalMembership>, Malfo
 /// linked. If the membership has never changed, `--peers` must list exactly the initial members.
 fn check_peers(
     config: &NodeConfig,
-    charter: &LocalMembership,
-    founder: &MembershipGate,
+    record: &LocalMembership,
+    gate: &MembershipGate,
     membership: &Membership,
 ) -> Result<(), NodeError> {
     // A recovering node may have lost the entries that added later members.
-    let is_founder = charter.admitted == LogIndex(0) && charter.doubt.is_none();
-    if *membership == charter.founding.membership() && is_founder {
+    let is_initial = record.admitted == LogIndex(0) && record.doubt.is_none();
+    if *membership == record.founding.membership() && is_initial {
         let mut configured: Vec<u64> = config.peers.keys().copied().collect();
         if configured.is_empty() {
             configured.push(config.id);
         }
-        let members = charter.founding.members().iter();
-        let founders: Vec<u64> = members.map(|member| member.id.0).collect();
-        if configured != founders {
+        let members = record.founding.members().iter();
+        let initial: Vec<u64> = members.map(|member| member.id.0).collect();
+        if configured != initial {
             return Err(NodeError::OtherPeers {
                 configured: Ids(configured),
-                founded: Ids(founders),
+                founded: Ids(initial),
             });
         }
     }
     let others = membership.members().into_iter().filter(|id| id.0 != config.id);
-    let mut nowhere = others.filter(|id| founder.address(*id).is_none());
-    nowhere.next().map_or(Ok(()), |id| Err(NodeError::NoAddress { id: id.0 }))
+    let mut unaddressed = others.filter(|id| gate.address(*id).is_none());
+    unaddressed.next().map_or(Ok(()), |id| Err(NodeError::NoAddress { id: id.0 }))
 }
 
 /// Returns this node's durable membership record, and first waits for the peers if it has none.
@@ -617,22 +629,22 @@ async fn become_member(
     engine: &mut Engine<AnyDisk>,
     config: &NodeConfig,
     links: &Links,
-    heard: &mut mpsc::UnboundedReceiver<PeerEvent>,
+    event_receiver: &mut mpsc::UnboundedReceiver<PeerEvent>,
 ) -> Result<Option<LocalMembership>, NodeError> {
     // The record cannot be malformed here, because the `MembershipGate` was built from it.
-    if let Ok(Some(charter)) = charter_of(engine) {
+    if let Ok(Some(record)) = stored_membership(engine) {
         let is_strict = config.tls.as_ref().is_some_and(|tls| !tls.takes_both);
-        if charter.is_guarded || !is_strict {
-            return Ok(Some(charter));
+        if record.is_guarded || !is_strict {
+            return Ok(Some(record));
         }
         // The node now enforces TLS. Record that, so that a start without the TLS flags is refused.
-        let charter = LocalMembership { is_guarded: true, ..charter };
-        engine.set_application_meta(charter.encode()).map_err(ReplicaError::from)?;
-        return Ok(Some(charter));
+        let record = LocalMembership { is_guarded: true, ..record };
+        engine.set_application_meta(record.encode()).map_err(ReplicaError::from)?;
+        return Ok(Some(record));
     }
     let alone = links.founder.lock().bootstrap_alone();
-    let charter = match alone {
-        Some(charter) => {
+    let record = match alone {
+        Some(record) => {
             if links.me() != NodeId(1) {
                 tracing::warn!(
                     node = %links.me(),
@@ -641,21 +653,21 @@ async fn become_member(
                      list all members in --peers"
                 );
             }
-            charter
+            record
         }
-        None => match heard.recv().await {
-            Some(PeerEvent::Found(charter)) => charter,
+        None => match event_receiver.recv().await {
+            Some(PeerEvent::Found(record)) => record,
             Some(PeerEvent::Fatal(refusal)) => return Err(refusal.into()),
             Some(PeerEvent::Stop) | None => return Ok(None),
         },
     };
     // A node that joins a cluster without TLS inherits that cluster's exemption.
     let is_guarded = config.tls.is_some() || !config.join;
-    let charter = LocalMembership { is_guarded, ..charter };
-    engine.set_application_meta(charter.encode()).map_err(ReplicaError::from)?;
-    links.become_member(&charter);
-    tracing::info!(cluster = %charter.founding.cluster_id(), "this node is now a cluster member");
-    Ok(Some(charter))
+    let record = LocalMembership { is_guarded, ..record };
+    engine.set_application_meta(record.encode()).map_err(ReplicaError::from)?;
+    links.become_member(&record);
+    tracing::info!(cluster = %record.founding.cluster_id(), "this node is now a cluster member");
+    Ok(Some(record))
 }
 
 fn identity(node: u64) -> io::Result<Identity> {
@@ -691,11 +703,11 @@ fn recovery_threads(config: &NodeConfig) -> usize {
 /// The largest entry that the log accepts. Fails if the largest value does not fit in it.
 fn entry_bytes_max(config: &NodeConfig, options: &engine::Options) -> Result<u32, NodeError> {
     /// Allowance for the largest key and the headers of a command and an entry.
-    const AROUND_VALUE_BYTES: usize = 8 << 10;
+    const OVERHEAD_BYTES: usize = 8 << 10;
     let default_max = raft::Config::new(NodeId(config.id)).entry_bytes_max;
     let (slot_bytes, value_bytes_max) = (config.slot_bytes, config.value_bytes_max);
     let bytes_max = options.entry_bytes_max().min(default_max as usize);
-    if value_bytes_max + AROUND_VALUE_BYTES > bytes_max {
+    if value_bytes_max + OVERHEAD_BYTES > bytes_max {
         return Err(NodeError::SlotTooSmall { slot_bytes, value_bytes_max });
     }
     Ok(length_u32(bytes_max))
@@ -703,7 +715,7 @@ fn entry_bytes_max(config: &NodeConfig, options: &engine::Options) -> Result<u32
 
 fn replica_options(
     config: &NodeConfig,
-    charter: &LocalMembership,
+    record: &LocalMembership,
     entry_bytes_max: u32,
 ) -> io::Result<ReplicaOptions> {
     let ticks = |ms: u64| u32::try_from((ms / config.tick_ms).max(1)).unwrap_or(u32::MAX);
@@ -720,7 +732,7 @@ fn replica_options(
         checkpoint_interval_bytes: config.checkpoint_interval_bytes,
         history: config.history,
         advertise: config.advertise.clone(),
-        cluster_id: charter.founding.cluster_id(),
+        cluster_id: record.founding.cluster_id(),
         seed: u64::from_le_bytes(random()?),
     })
 }
@@ -753,7 +765,7 @@ mod tests {
     /// A shutdown request during startup was lost, so the main thread waited forever for the
     /// replica.
     #[test]
-    fn node_that_is_asked_to_stop_while_its_log_opens_stops() {
+    fn shutdown_during_startup_stops_the_node() {
         let data = tempfile::tempdir().unwrap();
         let config = config(data.path());
         let (handle, stop) = Stop::manual();
@@ -777,13 +789,13 @@ mod tests {
     }
 
     #[test]
-    fn node_whose_state_has_changed_in_memory_loads_it_anew_and_goes_on() {
+    fn node_reloads_a_corrupt_in_memory_state() {
         let data = tempfile::tempdir().unwrap();
         let (config, phase) = (config(data.path()), Arc::new(RwLock::new(Phase::Opening)));
         let (handle, stop) = Stop::manual();
         let seen = Arc::clone(&phase);
         let listeners = Listeners::bind(&config, &look_up).unwrap();
-        let main = move || run_as(&config, (&Ports::default(), listeners), stop, &seen);
+        let main = move || run_on(&config, (&Ports::default(), listeners), stop, &seen);
         let node = spawn("node", main).unwrap();
         let shared = serving(&phase);
         while shared.clients.leader().is_none() {
@@ -817,7 +829,7 @@ mod tests {
 
     /// A node without an address for a member started normally and never contacted that member.
     #[test]
-    fn founded_node_whose_peers_are_not_the_members_does_not_start() {
+    fn member_does_not_start_if_peers_differ_from_the_membership() {
         let data = tempfile::tempdir().unwrap();
         let config = config(data.path());
         let stopped = || Stop::manual().1;
@@ -850,7 +862,7 @@ mod tests {
         let addresses: Vec<_> = sockets.map(|socket| socket.local_addr().unwrap()).collect();
         assert_eq!(addresses.len(), 8);
         let ((handle, stop), phase) = (Stop::manual(), Arc::new(RwLock::new(Phase::Opening)));
-        let main = move || run_as(&config, (&Ports::default(), listeners), stop, &phase);
+        let main = move || run_on(&config, (&Ports::default(), listeners), stop, &phase);
         let node = spawn("node", main).unwrap();
         for address in addresses {
             let mut stream = TcpStream::connect(address).unwrap();

@@ -9,8 +9,8 @@ use support::json::node_json;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::console::Visitor;
-use super::{Admin, Door, readiness};
+use super::console::HttpClient;
+use super::{Admin, AdminPort, readiness};
 use crate::metrics::{self, Snapshot};
 
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
@@ -21,7 +21,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The event loop runs at least once per Raft tick, which is at most 1 s. A loop that has not run
 /// for this long is considered hung.
-const TURN_US_MAX: u64 = 10_000_000;
+const STALL_US_MAX: u64 = 10_000_000;
 
 /// An HTTP response: status, content type and body.
 pub(super) struct Page {
@@ -40,22 +40,22 @@ impl Page {
     }
 
     /// A plain-text error page.
-    pub(super) fn refusal(status: StatusCode, why: &str) -> Page {
+    pub(super) fn error(status: StatusCode, why: &str) -> Page {
         Page::new(status, TEXT, format!("{why}\n"))
     }
 }
 
 impl Admin {
     /// Serves `path`. The routes of the metrics port need no authentication.
-    pub(super) async fn answer(
+    pub(super) async fn route(
         &self,
-        door: Door,
+        kind: AdminPort,
         path: &str,
         query: &str,
-        visitor: &Visitor,
+        http_client: &HttpClient,
     ) -> Page {
-        if door == Door::Admin
-            && let Some(page) = self.console(path, query, visitor).await
+        if kind == AdminPort::Admin
+            && let Some(page) = self.console(path, query, http_client).await
         {
             return page;
         }
@@ -68,13 +68,14 @@ impl Admin {
                 let snapshot = Snapshot::take(self.node.clone(), report, is_ready);
                 Page::new(StatusCode::OK, metrics::CONTENT_TYPE, metrics::text(snapshot))
             }
-            "/status" if door == Door::Admin => self.status().await,
+            "/status" if kind == AdminPort::Admin => self.status().await,
             _ => {
-                let more = if door == Door::Admin { ", /status, and the console at /" } else { "" };
+                let more =
+                    if kind == AdminPort::Admin { ", /status, and the console at /" } else { "" };
                 let text = format!(
                     "not found; the available paths are /livez, /readyz, /readyz?verbose, /readyz?exclude=CHECK, /metrics{more}"
                 );
-                Page::refusal(StatusCode::NOT_FOUND, &text)
+                Page::error(StatusCode::NOT_FOUND, &text)
             }
         }
     }
@@ -83,13 +84,13 @@ impl Admin {
     /// node that is opening its log or waiting for peers.
     fn livez(&self) -> Page {
         let last = self.node.counters.requests.last_turn();
-        let silent_us = self.clock.now().0.saturating_sub(last.0);
-        if self.phase.read().shared().is_ok() && silent_us > TURN_US_MAX {
+        let stalled_us = self.clock.now().0.saturating_sub(last.0);
+        if self.phase.read().shared().is_ok() && stalled_us > STALL_US_MAX {
             let text = format!(
                 "the node's event loop has been stalled for {} s: the disk is unresponsive or the host is overloaded",
-                silent_us / 1_000_000
+                stalled_us / 1_000_000
             );
-            return Page::refusal(StatusCode::SERVICE_UNAVAILABLE, &text);
+            return Page::error(StatusCode::SERVICE_UNAVAILABLE, &text);
         }
         Page::new(StatusCode::OK, TEXT, "ok\n".to_owned())
     }

@@ -14,7 +14,7 @@ use engine::disk::offline::OfflineDisk;
 use super::NodeError;
 use super::listeners::{dry_run, look_up};
 use crate::config::{NodeConfig, unknown_variables};
-use crate::exposure::{self, Exposure};
+use crate::insecure_check::{self, Verdict};
 use crate::log_output;
 use crate::ports::{Ports, host_of};
 
@@ -79,10 +79,10 @@ pub fn check(config: &NodeConfig) -> Report {
     }
     let make = "`holdfast cert --help` shows how to create certificates for --tls-cert, --tls-key \
         and --tls-ca";
-    match exposure::judge(config) {
-        Exposure::None => {}
-        Exposure::Warned(why) => add("exposure", Severity::Warning, why, make),
-        Exposure::Refused(why) => {
+    match insecure_check::judge(config) {
+        Verdict::None => {}
+        Verdict::Warned(why) => add("exposure", Severity::Warning, why, make),
+        Verdict::Refused(why) => {
             add("exposure", Severity::Fatal, why, &format!("{make}; --insecure runs without TLS"));
         }
     }
