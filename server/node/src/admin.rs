@@ -32,6 +32,7 @@ mod history;
 mod host;
 mod http;
 mod members;
+mod page;
 mod readiness;
 mod routes;
 mod stream;

@@ -25,7 +25,7 @@ use tls::Stream;
 use tokio::sync::oneshot;
 
 use super::Admin;
-use super::routes::Page;
+use super::page::Page;
 
 mod parameters;
 

@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::console::HttpClient;
-use super::routes::Page;
+use super::page::Page;
 use super::stream::Stream;
 use super::{Admin, AdminPort, Transport, host};
 

@@ -14,7 +14,7 @@ use support::json::role_name;
 use tokio::time::timeout;
 
 use super::Admin;
-use super::routes::Page;
+use super::page::Page;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 

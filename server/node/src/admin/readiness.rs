@@ -12,7 +12,7 @@ use protocol::Role;
 use replica::{Check, Report};
 
 use super::Admin;
-use super::routes::{Page, TEXT};
+use super::page::{Page, TEXT};
 
 /// A node that needs longer to apply what the leader has committed is lagging.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);

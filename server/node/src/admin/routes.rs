@@ -4,17 +4,14 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use replica::{Input, Report};
-use serde_json::Value;
 use support::json::node_json;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::console::HttpClient;
+use super::page::{Page, TEXT};
 use super::{Admin, AdminPort, readiness};
 use crate::metrics::{self, Snapshot};
-
-pub(super) const TEXT: &str = "text/plain; charset=utf-8";
-const JSON: &str = "application/json";
 
 /// A replica that takes longer than this to produce a report is considered unresponsive.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,28 +19,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The event loop runs at least once per Raft tick, which is at most 1 s. A loop that has not run
 /// for this long is considered hung.
 const STALL_US_MAX: u64 = 10_000_000;
-
-/// An HTTP response: status, content type and body.
-pub(super) struct Page {
-    pub(super) status: StatusCode,
-    pub(super) content_type: &'static str,
-    pub(super) text: String,
-}
-
-impl Page {
-    pub(super) fn new(status: StatusCode, content_type: &'static str, text: String) -> Page {
-        Page { status, content_type, text }
-    }
-
-    pub(super) fn json(status: StatusCode, value: &Value) -> Page {
-        Page::new(status, JSON, format!("{value}\n"))
-    }
-
-    /// A plain-text error page.
-    pub(super) fn error(status: StatusCode, why: &str) -> Page {
-        Page::new(status, TEXT, format!("{why}\n"))
-    }
-}
 
 impl Admin {
     /// Serves `path`. The routes of the metrics port need no authentication.

@@ -21,7 +21,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::NodeError;
+use super::error::NodeError;
 use super::spin::Spin;
 use crate::outbox::NetworkOutbox;
 

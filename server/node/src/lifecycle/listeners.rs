@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::NodeError;
+use super::error::NodeError;
 use crate::config::{NodeConfig, is_local};
 
 /// Length of the kernel's queue of connections that wait to be accepted.

@@ -11,7 +11,7 @@
 use engine::OpenError;
 use engine::disk::offline::OfflineDisk;
 
-use super::NodeError;
+use super::error::NodeError;
 use super::listeners::{dry_run, look_up};
 use crate::config::{NodeConfig, unknown_variables};
 use crate::insecure_check::{self, Verdict};

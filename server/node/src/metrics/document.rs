@@ -6,8 +6,7 @@ use std::path::Path;
 
 use engine::Latencies;
 
-use super::list::{Kind, METRICS, Metric};
-use super::text::seconds;
+use super::list::{Kind, METRICS, Metric, seconds};
 
 const BEGIN: &str = "<!-- metrics: written by the tests -->\n";
 const END: &str = "<!-- end of metrics -->\n";

@@ -7,7 +7,6 @@ use service::counters::Class;
 use support::json::role_name;
 
 use super::Snapshot;
-use super::text::seconds;
 
 /// One metric, with one sample per combination of label values.
 pub(crate) struct Metric {
@@ -101,6 +100,15 @@ fn requests(snapshot: &Snapshot) -> Vec<Sample> {
     samples(snapshot.node.counters.requests.ended(), |ended| {
         Sample::labelled([&ended.kind, &ended.result], ended.count)
     })
+}
+
+/// Converts microseconds to seconds, the Prometheus unit of time.
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "an f64 holds up to 285 years of microseconds exactly"
+)]
+pub(super) fn seconds(us: u64) -> f64 {
+    us as f64 / 1e6
 }
 
 /// All metrics, in export order.

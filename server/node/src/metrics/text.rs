@@ -11,7 +11,7 @@ use prometheus_client::registry::Registry;
 pub(crate) use prometheus_text::CONTENT_TYPE;
 
 use super::Snapshot;
-use super::list::{Kind, METRICS, Value};
+use super::list::{Kind, METRICS, Value, seconds};
 
 /// Encodes all metrics of a snapshot.
 pub(crate) fn text(snapshot: Snapshot) -> String {
@@ -76,13 +76,4 @@ fn buckets(latencies: &Latencies) -> Vec<(f64, u64)> {
     let end = |bucket| Latencies::end_us(bucket).map_or(f64::INFINITY, seconds);
     let counts = latencies.counts().iter().enumerate();
     counts.map(|(bucket, count)| (end(bucket), *count)).collect()
-}
-
-/// Converts microseconds to seconds, the Prometheus unit of time.
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "an f64 holds up to 285 years of microseconds exactly"
-)]
-pub(super) fn seconds(us: u64) -> f64 {
-    us as f64 / 1e6
 }

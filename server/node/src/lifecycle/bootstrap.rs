@@ -1,0 +1,118 @@
+//! Makes this node a cluster member at startup, and validates `--peers` against the membership.
+//!
+//! `replica::bootstrap` makes the decisions. This module waits for them and makes them durable.
+
+use engine::Engine;
+use engine::disk::open::AnyDisk;
+use raft::{LogIndex, Membership, NodeId};
+use replica::ReplicaError;
+use replica::bootstrap::{LocalNode, MembershipGate};
+use replica::membership::{LocalMembership, Member};
+use state::bytes_reader::Malformed;
+use tokio::sync::mpsc;
+
+use super::error::{Ids, NodeError};
+use crate::config::NodeConfig;
+use crate::peer::{Links, PeerEvent};
+
+/// Builds the membership gate from the configuration and the stored membership record.
+pub(super) fn new_gate(
+    config: &NodeConfig,
+    engine: &Engine<AnyDisk>,
+) -> Result<MembershipGate, NodeError> {
+    let meta = engine.meta();
+    let record = stored_membership(engine).map_err(|source| {
+        let path = config.data.clone();
+        NodeError::Charter { path, source }
+    })?;
+    let listed = config.peers.iter();
+    let local = LocalNode {
+        me: Member { id: NodeId(config.id), incarnation: meta.incarnation },
+        address: config.peer_address().to_owned(),
+        listed: listed.map(|(id, address)| (NodeId(*id), address.clone())).collect(),
+        joins: config.join,
+    };
+    Ok(MembershipGate::new(local, record.as_ref()))
+}
+
+/// Decodes the membership record in `META`. `None` if this node is not a member yet.
+fn stored_membership(engine: &Engine<AnyDisk>) -> Result<Option<LocalMembership>, Malformed> {
+    let stored = &engine.meta().application;
+    if stored.is_empty() { Ok(None) } else { LocalMembership::decode(stored).map(Some) }
+}
+
+/// Validates `--peers` against the membership. Every member needs an address, or it would never be
+/// linked. If the membership has never changed, `--peers` must list exactly the initial members.
+pub(super) fn check_peers(
+    config: &NodeConfig,
+    record: &LocalMembership,
+    gate: &MembershipGate,
+    membership: &Membership,
+) -> Result<(), NodeError> {
+    // A recovering node may have lost the entries that added later members.
+    let is_initial = record.admitted == LogIndex(0) && record.doubt.is_none();
+    if *membership == record.founding.membership() && is_initial {
+        let mut configured: Vec<u64> = config.peers.keys().copied().collect();
+        if configured.is_empty() {
+            configured.push(config.id);
+        }
+        let members = record.founding.members().iter();
+        let initial: Vec<u64> = members.map(|member| member.id.0).collect();
+        if configured != initial {
+            return Err(NodeError::OtherPeers {
+                configured: Ids(configured),
+                founded: Ids(initial),
+            });
+        }
+    }
+    let others = membership.members().into_iter().filter(|id| id.0 != config.id);
+    let mut unaddressed = others.filter(|id| gate.address(*id).is_none());
+    unaddressed.next().map_or(Ok(()), |id| Err(NodeError::NoAddress { id: id.0 }))
+}
+
+/// Returns this node's durable membership record, and first waits for the peers if it has none.
+/// Returns `None` after a shutdown request.
+pub(super) async fn become_member(
+    engine: &mut Engine<AnyDisk>,
+    config: &NodeConfig,
+    links: &Links,
+    event_receiver: &mut mpsc::UnboundedReceiver<PeerEvent>,
+) -> Result<Option<LocalMembership>, NodeError> {
+    // The record cannot be malformed here, because the `MembershipGate` was built from it.
+    if let Ok(Some(record)) = stored_membership(engine) {
+        let is_strict = config.tls.as_ref().is_some_and(|tls| !tls.takes_both);
+        if record.is_guarded || !is_strict {
+            return Ok(Some(record));
+        }
+        // The node now enforces TLS. Record that, so that a start without the TLS flags is refused.
+        let record = LocalMembership { is_guarded: true, ..record };
+        engine.set_application_meta(record.encode()).map_err(ReplicaError::from)?;
+        return Ok(Some(record));
+    }
+    let alone = links.founder.lock().bootstrap_alone();
+    let record = match alone {
+        Some(record) => {
+            if links.me() != NodeId(1) {
+                tracing::warn!(
+                    node = %links.me(),
+                    "bootstrapping a single-node cluster because --peers lists no other node; if \
+                     this node belongs to another cluster, stop it, empty its data directory, and \
+                     list all members in --peers"
+                );
+            }
+            record
+        }
+        None => match event_receiver.recv().await {
+            Some(PeerEvent::Found(record)) => record,
+            Some(PeerEvent::Fatal(refusal)) => return Err(refusal.into()),
+            Some(PeerEvent::Stop) | None => return Ok(None),
+        },
+    };
+    // A node that joins a cluster without TLS inherits that cluster's exemption.
+    let is_guarded = config.tls.is_some() || !config.join;
+    let record = LocalMembership { is_guarded, ..record };
+    engine.set_application_meta(record.encode()).map_err(ReplicaError::from)?;
+    links.become_member(&record);
+    tracing::info!(cluster = %record.founding.cluster_id(), "this node is now a cluster member");
+    Ok(Some(record))
+}

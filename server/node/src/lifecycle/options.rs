@@ -1,0 +1,84 @@
+//! Derives the options of the engine and the replica from the configuration.
+
+use std::io;
+
+use engine::{Identity, OnDamage};
+use raft::{Micros, NodeId};
+use replica::ReplicaOptions;
+use replica::log_store::MEMBERSHIP_KIND;
+use replica::membership::LocalMembership;
+use state::bytes_reader::length_u32;
+use support::random::random;
+
+use super::error::NodeError;
+use crate::config::NodeConfig;
+
+pub(super) fn identity(node: u64) -> io::Result<Identity> {
+    let incarnation = u128::from_le_bytes(random()?);
+    Ok(Identity { node, incarnation, log_id: u128::from_le_bytes(random()?) })
+}
+
+pub(super) fn engine_options(config: &NodeConfig) -> io::Result<engine::Options> {
+    Ok(engine::Options {
+        slot_bytes: config.slot_bytes,
+        inflight_frames_max: config.inflight_frames_max,
+        tail_bytes_max: config.recent_bytes_max,
+        cache_bytes_max: config.cache_bytes_max,
+        clean_below_percent: config.clean_below_percent,
+        clean_bytes_per_second: config.clean_bytes_per_second,
+        scrub_bytes_per_second: config.scrub_bytes_per_second,
+        space_bytes_max: config.space_bytes_max,
+        marked_kind: Some(MEMBERSHIP_KIND),
+        // Corrupt entries can be repaired only from peers, so a single node refuses to open its
+        // log.
+        on_damage: if config.peers.len() > 1 { OnDamage::HandUp } else { OnDamage::Refuse },
+        seed: [u64::from_le_bytes(random()?), u64::from_le_bytes(random()?)],
+        ..engine::Options::default()
+    })
+}
+
+/// The number of threads that decode a checkpoint, in addition to the thread that reads it.
+pub(super) fn recovery_threads(config: &NodeConfig) -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    if config.recovery_threads == 0 { cores.min(8) } else { config.recovery_threads }
+}
+
+/// The largest entry that the log accepts. Fails if the largest value does not fit in it.
+pub(super) fn entry_bytes_max(
+    config: &NodeConfig,
+    options: &engine::Options,
+) -> Result<u32, NodeError> {
+    /// Allowance for the largest key and the headers of a command and an entry.
+    const OVERHEAD_BYTES: usize = 8 << 10;
+    let default_max = raft::Config::new(NodeId(config.id)).entry_bytes_max;
+    let (slot_bytes, value_bytes_max) = (config.slot_bytes, config.value_bytes_max);
+    let bytes_max = options.entry_bytes_max().min(default_max as usize);
+    if value_bytes_max + OVERHEAD_BYTES > bytes_max {
+        return Err(NodeError::SlotTooSmall { slot_bytes, value_bytes_max });
+    }
+    Ok(length_u32(bytes_max))
+}
+
+pub(super) fn replica_options(
+    config: &NodeConfig,
+    record: &LocalMembership,
+    entry_bytes_max: u32,
+) -> io::Result<ReplicaOptions> {
+    let ticks = |ms: u64| u32::try_from((ms / config.tick_ms).max(1)).unwrap_or(u32::MAX);
+    let mut raft = raft::Config {
+        tick: Micros(config.tick_ms * 1000),
+        heartbeat_ticks: ticks(config.heartbeat_ms),
+        election_ticks: ticks(config.election_timeout_ms),
+        entry_bytes_max,
+        ..raft::Config::new(NodeId(config.id))
+    };
+    raft.lease = config.lease_reads.then(|| raft.lease_max());
+    Ok(ReplicaOptions {
+        raft,
+        checkpoint_interval_bytes: config.checkpoint_interval_bytes,
+        history: config.history,
+        advertise: config.advertise.clone(),
+        cluster_id: record.founding.cluster_id(),
+        seed: u64::from_le_bytes(random()?),
+    })
+}

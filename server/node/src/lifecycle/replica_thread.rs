@@ -1,0 +1,163 @@
+//! Starts and stops the replica thread. A process runs the replica again after a state reload.
+
+use std::io;
+use std::net::TcpListener as StdListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use replica::{Input, ReplicaError, StateReloads};
+use service::clients::{Clients, Closing};
+use service::counters::ClientCounters;
+use service::inbox::Inbox;
+use service::listener::Phase;
+use support::clock::Clock;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::yield_now;
+
+use super::error::NodeError;
+use super::startup::{Directory, Startup};
+use crate::config::NodeConfig;
+use crate::peer::PeerEvent;
+use crate::ports::Ports;
+
+/// How long a stopping node waits for its connections to write their last responses.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// One run of the replica: its thread, and the channels that the main thread shares with it.
+pub(super) struct ReplicaRun {
+    clients: Arc<Clients>,
+    inbox: Arc<Inbox>,
+    stop_requested: Arc<AtomicBool>,
+    events: mpsc::UnboundedSender<PeerEvent>,
+    ended: oneshot::Receiver<Result<(), NodeError>>,
+    thread: ReplicaThread,
+}
+
+/// The replica's thread. It outlives the replica, so that peer links and client connections can
+/// flush their last messages.
+struct ReplicaThread {
+    handle: JoinHandle<()>,
+    /// Dropping this sender lets the thread exit.
+    running: oneshot::Sender<()>,
+}
+
+/// The outcome of one run of the replica, and the resources that are still to be closed.
+pub(super) struct RunResult {
+    clients: Arc<Clients>,
+    thread: ReplicaThread,
+    was_requested: bool,
+    result: Result<(), NodeError>,
+}
+
+impl ReplicaRun {
+    pub(super) fn spawn(
+        config: &NodeConfig,
+        (ports, peers): (&Ports, Vec<StdListener>),
+        phase: &Arc<RwLock<Phase>>,
+        reloads: StateReloads,
+        (clock, counters): (Clock, &Arc<ClientCounters>),
+    ) -> Result<ReplicaRun, NodeError> {
+        let clients = Arc::new(Clients::counted(Arc::clone(counters)));
+        let (events, event_receiver) = mpsc::unbounded_channel();
+        let (inbox, stop_requested) = (Arc::default(), Arc::default());
+        let replica = Startup {
+            stop_requested: Arc::clone(&stop_requested),
+            config: config.clone(),
+            ports: ports.clone(),
+            peers,
+            phase: Arc::clone(phase),
+            clients: Arc::clone(&clients),
+            inbox: Arc::clone(&inbox),
+            events: events.clone(),
+            event_receiver,
+            entry_bytes_max: 0,
+            reloads,
+            clock,
+        };
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let ((ends, ended), (running, released)) = (oneshot::channel(), oneshot::channel());
+        let handle = spawn("holdfast-replica", move || {
+            let mut directory = Directory::default();
+            // The send fails only if the main thread is gone, and then the process is exiting.
+            ends.send(runtime.block_on(replica.run(&mut directory))).ok();
+            runtime.block_on(async {
+                yield_now().await;
+                released.await.ok();
+            });
+            // Dropping the runtime closes the peer links.
+            drop(runtime);
+            drop(directory);
+        })?;
+        Ok(ReplicaRun {
+            clients,
+            inbox,
+            stop_requested,
+            events,
+            ended,
+            thread: ReplicaThread { handle, running },
+        })
+    }
+
+    /// Waits until the replica stops, either because of an error or after a shutdown request.
+    pub(super) async fn run(
+        self,
+        stopping: &mut (impl Future<Output = io::Result<()>> + Unpin),
+    ) -> Result<RunResult, NodeError> {
+        let ReplicaRun { clients, inbox, stop_requested, events, mut ended, thread } = self;
+        let (result, was_requested) = tokio::select! {
+            result = &mut ended => (result, false),
+            requested = stopping => {
+                requested?;
+                // Signal all three places where the thread may be waiting: the directory lock, the
+                // bootstrap and the event loop.
+                stop_requested.store(true, Ordering::Relaxed);
+                events.send(PeerEvent::Stop).ok();
+                inbox.push(Input::Stop);
+                (ended.await, true)
+            }
+        };
+        let result = result.expect("the replica thread sends its result unless it panics");
+        Ok(RunResult { clients, thread, was_requested, result })
+    }
+}
+
+impl RunResult {
+    /// The reload history for the next run, or `None` if the replica is not to be restarted.
+    pub(super) fn reloads(&self) -> Option<StateReloads> {
+        match &self.result {
+            Err(NodeError::Replica(ReplicaError::Quarantined { renewals, .. })) => {
+                (!self.was_requested).then_some(*renewals)
+            }
+            _ => None,
+        }
+    }
+
+    /// Closes all connections and joins the thread. A quarantined state is not an error, because
+    /// the next run reloads it.
+    pub(super) fn close(self, runtime: &Runtime) -> Result<(), NodeError> {
+        let result = match self.result {
+            Err(NodeError::Replica(ReplicaError::Quarantined { .. })) => Ok(()),
+            result => result,
+        };
+        let closing = if result.is_ok() { Closing::Stopped } else { Closing::Failed };
+        runtime.block_on(self.clients.close(closing, CLOSE_TIMEOUT));
+        drop(self.thread.running);
+        join(self.thread.handle);
+        result
+    }
+}
+
+pub(super) fn spawn<T: Send + 'static>(
+    name: &str,
+    main: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    std::thread::Builder::new().name(name.to_owned()).spawn(main)
+}
+
+pub(super) fn join<T>(thread: JoinHandle<T>) -> T {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}

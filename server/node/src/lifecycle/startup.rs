@@ -1,0 +1,210 @@
+//! The startup sequence on the replica thread: lock the data directory, open the log, become a
+//! member, load the state, and enter the event loop.
+
+use std::net::TcpListener as StdListener;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use engine::disk::open::{AnyDisk, durability_warning, open_disk};
+use engine::disk::signal::Signal;
+use engine::{DirLock, Engine, Recovered};
+use parking_lot::{Mutex, RwLock};
+use protocol::Limits;
+use raft::{LogIndex, NodeId};
+use replica::bootstrap::MembershipGate;
+use replica::membership::Member;
+use replica::{Loader, Replica, StateReloads};
+use service::authenticator::Authenticator;
+use service::clients::Clients;
+use service::inbox::Inbox;
+use service::listener::Phase;
+use service::native::{InlineSlots, Shared};
+use support::clock::Clock;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+use super::bootstrap::{become_member, check_peers, new_gate};
+use super::error::NodeError;
+use super::options::{
+    engine_options, entry_bytes_max, identity, recovery_threads, replica_options,
+};
+use super::spin::Spin;
+use super::{event_loop, force_new_cluster};
+use crate::config::NodeConfig;
+use crate::notify::{self, Stage};
+use crate::outbox::NetworkOutbox;
+use crate::peer::{Links, PeerEvent};
+use crate::ports::Ports;
+
+/// The log of a stopped replica and the lock on its directory, dropped in that order. They are
+/// dropped last, because a hung disk can block the drop, and no client must be waiting for a
+/// response by then.
+#[derive(Default)]
+pub(super) struct Directory {
+    engine: Option<Engine<AnyDisk>>,
+    lock: Option<DirLock>,
+}
+
+/// Everything that the replica thread needs to start.
+pub(super) struct Startup {
+    /// Set when a shutdown is requested.
+    pub(super) stop_requested: Arc<AtomicBool>,
+    pub(super) config: NodeConfig,
+    pub(super) ports: Ports,
+    pub(super) peers: Vec<StdListener>,
+    pub(super) phase: Arc<RwLock<Phase>>,
+    pub(super) clients: Arc<Clients>,
+    pub(super) events: mpsc::UnboundedSender<PeerEvent>,
+    pub(super) event_receiver: mpsc::UnboundedReceiver<PeerEvent>,
+    pub(super) inbox: Arc<Inbox>,
+    /// The largest entry that the log accepts. 0 until the engine's options are computed.
+    pub(super) entry_bytes_max: u32,
+    /// The state reloads of earlier runs in this process.
+    pub(super) reloads: StateReloads,
+    /// One clock serves all runs of the replica in this process.
+    pub(super) clock: Clock,
+}
+
+impl Startup {
+    /// Opens the log, joins or bootstraps the cluster, loads the state and serves. Returns after a
+    /// shutdown request or a fatal error.
+    pub(super) async fn run(mut self, directory: &mut Directory) -> Result<(), NodeError> {
+        notify::report(Stage::Starting, "opening the log");
+        let path = self.config.data.clone();
+        let locked = DirLock::acquire_with(&path, &mut |wait| {
+            // Warn at exponentially growing intervals.
+            if wait.seconds.is_power_of_two() {
+                tracing::warn!("{wait}");
+            }
+            if self.stop_requested.load(Ordering::Relaxed) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
+        directory.lock = match locked {
+            Err(_) if self.stop_requested.load(Ordering::Relaxed) => return Ok(()),
+            locked => Some(locked?),
+        };
+        if let Some(warning) = durability_warning(&path) {
+            tracing::warn!(path = %path.display(), "{warning}");
+        }
+        let (mut disk, fallback) = open_disk(&path, self.config.io.backend())?;
+        if let Some(reason) = fallback {
+            tracing::warn!(reason, "io_uring is not available; using system calls");
+        }
+        let completed = Signal::new()?;
+        disk.signal(completed.clone())?;
+        let identity = identity(self.config.id)?;
+        let options = engine_options(&self.config)?;
+        self.entry_bytes_max = entry_bytes_max(&self.config, &options)?;
+        let mut loader = Loader::on_threads(recovery_threads(&self.config));
+        let opened = engine::open_with(disk, &path, options, identity, &mut loader)?;
+        let report = &opened.recovered.report;
+        if report.has_damage() {
+            tracing::error!(%report, "log opened; corruption detected");
+        } else {
+            tracing::info!(%report, "log opened");
+        }
+        let (log, recovered) = ((opened.engine, completed), (&opened.recovered, loader));
+        Box::pin(self.serve(log, recovered, directory)).await
+    }
+
+    async fn serve(
+        mut self,
+        (mut engine, completed): (Engine<AnyDisk>, Signal),
+        recovered: (&Recovered, Loader),
+        directory: &mut Directory,
+    ) -> Result<(), NodeError> {
+        let gate = Arc::new(Mutex::new(new_gate(&self.config, &engine)?));
+        let links = Links::new(
+            Arc::clone(&gate),
+            self.config.advertise.clone(),
+            &self.ports,
+            Arc::clone(&self.inbox),
+            self.events.clone(),
+        );
+        if !self.stop_requested.load(Ordering::Relaxed) {
+            // Each of these tasks also starts dial tasks, but there is at most one dial task per
+            // peer.
+            for listener in self.peers {
+                tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(listener)?));
+            }
+        }
+        *self.phase.write() = Phase::Founding(Arc::clone(&gate));
+        // Report readiness now, although clients may only learn what the node is waiting for.
+        // Initial members wait for each other, so a service manager that starts them one at a time
+        // would otherwise wait forever.
+        notify::report(Stage::Ready, waiting_status(&gate.lock()));
+        let Some(record) =
+            become_member(&mut engine, &self.config, &links, &mut self.event_receiver).await?
+        else {
+            return Ok(());
+        };
+
+        notify::report(Stage::Ready, LOADING);
+        let me = Member { id: NodeId(self.config.id), incarnation: engine.meta().incarnation };
+        if force_new_cluster::is_interrupted(&record, me, LogIndex(recovered.0.last.index)) {
+            return Err(NodeError::CutOff { path: self.config.data.clone() });
+        }
+        let counters = Arc::clone(&self.clients.counters);
+        let outbox = NetworkOutbox::new(Arc::clone(&self.clients), links);
+        let options = replica_options(&self.config, &record, self.entry_bytes_max)?;
+        let mut replica = Replica::new(options, engine, recovered, &record, outbox)?;
+        replica.resume(self.reloads);
+        if replica.raft().membership_index() >= record.admitted {
+            check_peers(&self.config, &record, &gate.lock(), replica.raft().membership())?;
+        }
+        if self.config.peers.is_empty() && replica.raft().membership().members().len() > 1 {
+            tracing::warn!(
+                "the cluster now has other members: list them in --peers, or this node will \
+                 bootstrap a new cluster if it loses its data"
+            );
+        }
+        // Record a first iteration, so that the liveness probe does not count startup as a stall.
+        counters.requests.turn(self.clock.now());
+        let shared = Arc::new(Shared {
+            inbox: self.inbox,
+            inline_slots: InlineSlots::on(Handle::current()),
+            clients: self.clients,
+            founder: gate,
+            state: replica.state(),
+            reader: replica.reader(),
+            known_from: replica.known_from(),
+            is_alone: replica.is_alone(),
+            time_ms: replica.time_ms(),
+            rights_changes: replica.rights_changes(),
+            authenticator: Authenticator::default(),
+            limits: Limits::with_value_bytes_max(self.config.value_bytes_max),
+            cluster_id: record.founding.cluster_id(),
+            node: self.config.id,
+        });
+        *self.phase.write() = Phase::Serving(Arc::clone(&shared));
+        notify::report(Stage::Ready, "serving; `holdfast status` shows the cluster");
+        let spin = Spin::new(self.config.spin_us);
+        // The event loop is a spawned task, so that it is scheduled after the links that have input
+        // for it.
+        let event_loop =
+            tokio::spawn(event_loop::drive(Box::new(replica), shared, completed, spin, self.clock));
+        let (result, engine) =
+            event_loop.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        directory.engine = Some(engine);
+        result
+    }
+}
+
+const LOADING: &str = "loading the state";
+
+/// The status text for the service manager once the log is open: what the node waits for next.
+fn waiting_status(gate: &MembershipGate) -> &'static str {
+    if gate.view().is_some() {
+        LOADING
+    } else if gate.is_joining() {
+        "waiting to be added to the cluster: run `holdfast member add`"
+    } else {
+        "waiting for all initial members to bootstrap the cluster; `holdfast status` lists the \
+         missing nodes"
+    }
+}
