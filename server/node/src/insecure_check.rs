@@ -21,7 +21,7 @@ pub enum Verdict {
 }
 
 /// Checks the listen addresses against the TLS settings and the history of the data directory.
-pub fn judge(config: &NodeConfig) -> Verdict {
+pub fn check(config: &NodeConfig) -> Verdict {
     // `--metrics-listen` serves only public data.
     let open: Vec<String> = config
         .listeners()
@@ -74,15 +74,15 @@ mod tests {
     fn reachable_new_node_requires_tls_or_insecure() {
         let data = tempfile::tempdir().unwrap();
         let data = ("data", data.path().to_str().unwrap());
-        assert_eq!(judge(&config(&[data])), Verdict::None);
-        let Verdict::Refused(why) = judge(&config(&[data, OPEN])) else {
+        assert_eq!(check(&config(&[data])), Verdict::None);
+        let Verdict::Refused(why) = check(&config(&[data, OPEN])) else {
             panic!("the port is open without TLS")
         };
         assert!(why.contains("without TLS: --listen 10.0.0.1:7400 would be reachable"), "{why}");
-        assert!(matches!(judge(&config(&[data, OPEN, ("insecure", "true")])), Verdict::Warned(_)));
+        assert!(matches!(check(&config(&[data, OPEN, ("insecure", "true")])), Verdict::Warned(_)));
         let [cert, key, ca] = CERTIFICATES;
-        assert_eq!(judge(&config(&[data, OPEN, cert, key, ca])), Verdict::None);
+        assert_eq!(check(&config(&[data, OPEN, cert, key, ca])), Verdict::None);
         let both = config(&[data, OPEN, cert, key, ca, ("tls-optional", "true")]);
-        assert!(matches!(judge(&both), Verdict::Warned(_)));
+        assert!(matches!(check(&both), Verdict::Warned(_)));
     }
 }

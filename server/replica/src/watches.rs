@@ -74,7 +74,7 @@ pub(crate) struct Watches {
     /// The last look has found no leader.
     lacks_leader: bool,
     /// The last two looks have found no leader.
-    is_interrupted: bool,
+    is_cut_off: bool,
     /// When progress is reported because of a compaction.
     reports_at: Option<Micros>,
 }
@@ -156,7 +156,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Waiter { reply_to, kind, position: watch.after.unwrap_or(after), after, until };
         let answer = if self.stop != Stop::No {
             waiter.interrupt(after, shutting_down(Certainty::NotDone))
-        } else if self.watches.is_interrupted && !self.raft.hears_a_leader() {
+        } else if self.watches.is_cut_off && !self.raft.hears_a_leader() {
             waiter.interrupt(after, self.not_leader())
         } else if self.is_compacted(after) {
             // Compaction has overtaken this request. Matching from its position would end all others.
@@ -242,24 +242,24 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.watches.sweeps_at = Micros(self.now.0 + SWEEP_US);
         let lacked_leader = self.watches.lacks_leader;
         self.watches.lacks_leader = !self.raft.hears_a_leader();
-        let is_interrupted = lacked_leader && self.watches.lacks_leader;
-        self.watches.is_interrupted = is_interrupted;
+        let is_cut_off = lacked_leader && self.watches.lacks_leader;
+        self.watches.is_cut_off = is_cut_off;
         let (now, out, mut late) = (self.now, &self.out, Vec::new());
         let is_late = |waiter: &Waiter| {
-            is_interrupted || waiter.until <= now || !out.is_there(waiter.reply_to.client)
+            is_cut_off || waiter.until <= now || !out.is_there(waiter.reply_to.client)
         };
         self.watches.waiters.take(is_late, &mut late);
         self.watches.waiters.tidy();
         let passed = self.watches.passed;
         for waiter in late {
-            let answer = if is_interrupted {
+            let answer = if is_cut_off {
                 waiter.interrupt(passed, self.not_leader())
             } else {
                 Answer::Waited { after: waiter.progress(passed) }
             };
             self.out.answer(waiter.reply_to, answer);
         }
-        if is_interrupted {
+        if is_cut_off {
             // Their locks may be granted, and this node would not know.
             for reply_to in self.waiters.lost_queued() {
                 self.out.answer(reply_to, Answer::Error(leadership_lost()));

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use engine::OpenError;
 use engine::disk::open::OpenDiskError;
 use replica::bootstrap::Refusal;
-use replica::{Replica, ReplicaError};
+use replica::ReplicaError;
 use state::bytes_reader::Malformed;
 use thiserror::Error;
 use tls::FileError;

@@ -79,7 +79,7 @@ pub fn check(config: &NodeConfig) -> Report {
     }
     let make = "`holdfast cert --help` shows how to create certificates for --tls-cert, --tls-key \
         and --tls-ca";
-    match insecure_check::judge(config) {
+    match insecure_check::check(config) {
         Verdict::None => {}
         Verdict::Warned(why) => add("exposure", Severity::Warning, why, make),
         Verdict::Refused(why) => {

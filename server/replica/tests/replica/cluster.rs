@@ -110,7 +110,7 @@ struct Member {
     disk: SimDisk,
     replica: Node,
     inbox: Vec<Input>,
-    is_interrupted: bool,
+    is_cut_off: bool,
     /// The node's connection generation. Two nodes get a new link when either reconnects.
     connected: u64,
 }
@@ -201,13 +201,13 @@ impl Cluster {
 
     /// The connected node that leads and may serve reads.
     pub(crate) fn ready_leader(&mut self) -> Option<u64> {
-        let mut connected = self.members.iter().filter(|(_, member)| !member.is_interrupted);
+        let mut connected = self.members.iter().filter(|(_, member)| !member.is_cut_off);
         connected.find(|(_, member)| member.replica.raft().is_leader_ready()).map(|(id, _)| *id)
     }
 
     /// Partitions a node from the others.
     pub(crate) fn cut_off(&mut self, id: u64) {
-        self.member(id).is_interrupted = true;
+        self.member(id).is_cut_off = true;
     }
 
     /// Ends a node's partition. Both sides see their old link close and a new one open.
@@ -216,7 +216,7 @@ impl Cluster {
         let before = others.map(|peer| (peer, self.link(id, peer))).collect::<Vec<_>>();
         let connected = self.members.values().map(|member| member.connected).max();
         let member = self.member(id);
-        member.is_interrupted = false;
+        member.is_cut_off = false;
         member.connected = connected.expect("the cluster has nodes") + 1;
         for (peer, lost) in before {
             let link = self.link(id, peer);
@@ -403,12 +403,12 @@ impl Cluster {
         let ids: Vec<u64> = self.members.keys().copied().collect();
         for from in ids {
             let sender = self.member(from);
-            let is_interrupted = sender.is_interrupted;
+            let is_cut_off = sender.is_cut_off;
             let messages = std::mem::take(&mut sender.replica.outbox().messages);
             for (to, message) in messages {
                 let link = self.link(from, to.0);
                 let receiver = self.member(to.0);
-                if !is_interrupted && !receiver.is_interrupted {
+                if !is_cut_off && !receiver.is_cut_off {
                     let from = NodeId(from);
                     receiver.inbox.push(Input::Peer { from, link, message });
                 }
@@ -461,5 +461,5 @@ fn start(id: u64, disk: SimDisk, settings: Settings) -> Member {
     let peers = (1..=3).filter(|peer| *peer != id);
     let ups = peers.map(|peer| up(peer, Link(1)));
     let replica = replica.expect("an intact log recovers");
-    Member { disk, replica, inbox: ups.collect(), is_interrupted: false, connected: 1 }
+    Member { disk, replica, inbox: ups.collect(), is_cut_off: false, connected: 1 }
 }
