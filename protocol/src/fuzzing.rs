@@ -6,7 +6,10 @@ use bytes::BytesMut;
 
 use crate::frame::{self, Frame};
 use crate::kind;
-use crate::{HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Request, Response, Welcome};
+use crate::{
+    HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Request, Response, StreamRequest, StreamResponse,
+    Welcome,
+};
 
 /// Decodes `data` as every message type, and asserts that decoded messages survive a round trip.
 pub fn frame_decode(data: &[u8]) {
@@ -54,6 +57,14 @@ fn decode_as_every_type(frame: &Frame) {
         if frame.body.len() <= crate::RANGE_PAGE_BYTES_MAX {
             round_trip(frame, |id, out| response.encode_into(id, out));
         }
+    }
+    if let Ok(request) = StreamRequest::decode(kind, frame.body.clone()) {
+        assert!(StreamRequest::has_kind(kind) && request.kind() == kind);
+        round_trip(frame, |id, out| request.encode_into(id, out));
+    }
+    if let Ok(response) = StreamResponse::decode(kind, frame.body.clone()) {
+        assert!(StreamResponse::has_kind(kind) && response.kind() == kind);
+        round_trip(frame, |id, out| response.encode_into(id, out));
     }
 }
 

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
-use protocol::{ErrorCode, PROTOCOL_VERSION, kind};
+use protocol::{ErrorCode, PROTOCOL_VERSION, StreamRequest, kind};
 
-use crate::samples;
+use crate::samples::{self, Message};
 
 fn document() -> String {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/protocol.md");
@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 60] = [
+pub(crate) const KINDS: [(u8, &str); 65] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -77,6 +77,9 @@ pub(crate) const KINDS: [(u8, &str); 60] = [
     (kind::HISTORY, "History"),
     (kind::WATCH, "Watch"),
     (kind::READERS, "Readers"),
+    (kind::WATCH_OPEN, "WatchOpen"),
+    (kind::WATCH_CANCEL, "WatchCancel"),
+    (kind::WATCH_PROGRESS, "WatchProgress"),
     (kind::SESSION_OPEN, "SessionOpen"),
     (kind::SESSION_KEEP_ALIVE, "SessionKeepAlive"),
     (kind::SESSION_CLOSE, "SessionClose"),
@@ -102,6 +105,8 @@ pub(crate) const KINDS: [(u8, &str); 60] = [
     (kind::HISTORY_PAGE, "HistoryPage"),
     (kind::EVENTS, "Events"),
     (kind::READER_LIST, "ReaderList"),
+    (kind::WATCH_CANCELED, "WatchCanceled"),
+    (kind::WATCH_PROGRESSED, "WatchProgressed"),
     (kind::SESSION_OPENED, "SessionOpened"),
     (kind::SESSION_ALIVE, "SessionAlive"),
     (kind::SESSION_CLOSED, "SessionClosed"),
@@ -127,17 +132,22 @@ fn kind_tables_of_the_document_name_every_kind() {
 #[test]
 fn documented_version_table_lists_new_requests() {
     let document = document();
-    let newest = format!("| {PROTOCOL_VERSION} | 1 | ");
-    let row = document
-        .lines()
-        .find_map(|line| line.strip_prefix(&newest))
-        .expect("the version has a row");
-    let brought: Vec<&str> = row.split([' ', ',']).collect();
-    for (name, message) in samples::all() {
-        let samples::Message::Request(request) = message else { continue };
-        let (_, kind) = KINDS.iter().find(|(kind, _)| *kind == request.kind()).expect("a kind");
-        let is_new = request.since() == PROTOCOL_VERSION;
-        assert_eq!(brought.contains(kind), is_new, "{name}");
+    for version in 2..=PROTOCOL_VERSION {
+        let start = format!("| {version} | 1 | ");
+        let row = document.lines().find_map(|line| line.strip_prefix(&start));
+        let added: Vec<&str> = row.expect("the version has a row").split([' ', ',']).collect();
+        for (name, message) in samples::all() {
+            let (kind, since) = match message {
+                Message::Request(request) => (request.kind(), request.since()),
+                Message::StreamRequest(request) => (request.kind(), StreamRequest::SINCE),
+                Message::Hello(_)
+                | Message::Welcome(_)
+                | Message::Response(_)
+                | Message::StreamResponse(_) => continue,
+            };
+            let (_, kind) = KINDS.iter().find(|(known, _)| *known == kind).expect("a kind");
+            assert_eq!(added.contains(kind), since == version, "{name} in version {version}");
+        }
     }
 }
 

@@ -8,7 +8,8 @@ use protocol::{
     Certainty, ChangePosition, Consistency, ConsumerOffset, DecodeError, Error, ErrorCode, Event,
     EventKind, Expect, Filter, Hello, Item, KeyChange, KeyRange, LABEL_BYTES_MAX, LeaderHint,
     Limits, LockClaimant, LockHolder, LockMode, LockStatus, Order, Origin, RangeItem, Request,
-    Response, SESSION_TTL_MS_MAX, Scan, Stat, Wait, Watch, frame, fuzzing, kind,
+    Response, SESSION_TTL_MS_MAX, Scan, Stat, StreamRequest, StreamResponse, Wait, Watch, frame,
+    fuzzing, kind,
 };
 
 use crate::samples;
@@ -248,6 +249,21 @@ fn response() -> impl Strategy<Value = Response> {
     ]
 }
 
+fn stream_request() -> impl Strategy<Value = StreamRequest> {
+    prop_oneof![
+        watch().prop_map(StreamRequest::Open),
+        any::<u64>().prop_map(|stream| StreamRequest::Cancel { stream }),
+        Just(StreamRequest::Progress),
+    ]
+}
+
+fn stream_response() -> impl Strategy<Value = StreamResponse> {
+    prop_oneof![
+        Just(StreamResponse::Canceled),
+        any::<u64>().prop_map(|revision| StreamResponse::Progress { revision }),
+    ]
+}
+
 proptest! {
     #[test]
     fn any_request_round_trips(request in request(), id in any::<u64>()) {
@@ -267,6 +283,34 @@ proptest! {
         prop_assert!(wire.is_empty());
         prop_assert_eq!(frame.header.request_id, id);
         prop_assert_eq!(Response::decode(frame.header.kind, frame.body), Ok(response));
+    }
+
+    #[test]
+    fn any_stream_request_round_trips(request in stream_request(), id in any::<u64>()) {
+        let mut wire = BytesMut::new();
+        request.encode_into(id, &mut wire);
+        let frame = frame::decode(&mut wire, u32::MAX).unwrap().expect("the frame is complete");
+        prop_assert!(wire.is_empty());
+        prop_assert_eq!(frame.header.request_id, id);
+        prop_assert_eq!(StreamRequest::decode(frame.header.kind, frame.body), Ok(request));
+    }
+
+    #[test]
+    fn any_stream_response_round_trips(response in stream_response(), id in any::<u64>()) {
+        let mut wire = BytesMut::new();
+        response.encode_into(id, &mut wire);
+        let frame = frame::decode(&mut wire, u32::MAX).unwrap().expect("the frame is complete");
+        prop_assert!(wire.is_empty());
+        prop_assert_eq!(frame.header.request_id, id);
+        prop_assert_eq!(StreamResponse::decode(frame.header.kind, frame.body), Ok(response));
+    }
+
+    #[test]
+    fn watch_open_has_the_body_of_watch(watch in watch()) {
+        let (mut poll, mut open) = (BytesMut::new(), BytesMut::new());
+        Request::Watch(watch.clone()).encode_into(1, &mut poll);
+        StreamRequest::Open(watch).encode_into(1, &mut open);
+        prop_assert_eq!(&poll[frame::HEADER_BYTES..], &open[frame::HEADER_BYTES..]);
     }
 
     #[test]
@@ -366,6 +410,21 @@ fn frame_type_in_wrong_direction_is_rejected() {
         Err(DecodeError::UnknownKind { kind: kind::HELLO }),
         "a second hello is not a request"
     );
+}
+
+#[test]
+fn every_frame_type_has_at_most_one_decoder() {
+    for kind in 0..=u8::MAX {
+        let knows = |error| error != Some(DecodeError::UnknownKind { kind });
+        let stream_request = knows(StreamRequest::decode(kind, Bytes::new()).err());
+        let stream_response = knows(StreamResponse::decode(kind, Bytes::new()).err());
+        assert_eq!(stream_request, StreamRequest::has_kind(kind), "{kind:#04x}");
+        assert_eq!(stream_response, StreamResponse::has_kind(kind), "{kind:#04x}");
+        let request = knows(Request::decode(kind, Bytes::new()).err());
+        let response = knows(Response::decode(kind, Bytes::new()).err());
+        let decoders = [request, response, stream_request, stream_response];
+        assert!(decoders.into_iter().filter(|knows| *knows).count() <= 1, "{kind:#04x}");
+    }
 }
 
 /// Clients and scripts depend on these numbers and names. Add rows; never change one.
@@ -597,19 +656,19 @@ fn oversized_session_label_is_rejected() {
 #[test]
 fn hello_with_wrong_version_or_cluster_is_rejected() {
     let code = |hello: &Hello| hello.accept(7).map_err(|error| error.code);
-    assert_eq!(code(&Hello::new("c")), Ok(3));
-    assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(3));
-    for version_max in 1..=3 {
+    assert_eq!(code(&Hello::new("c")), Ok(4));
+    assert_eq!(code(&Hello { cluster_id: Some(7), ..Hello::new("c") }), Ok(4));
+    for version_max in 1..=4 {
         assert_eq!(code(&Hello { version_max, ..Hello::new("c") }), Ok(version_max));
     }
     let other = Hello { cluster_id: Some(8), ..Hello::new("c") };
     assert_eq!(code(&other), Err(ErrorCode::WrongCluster));
-    for (version_min, version_max) in [(4, 5), (0, 0), (2, 1)] {
+    for (version_min, version_max) in [(5, 6), (0, 0), (2, 1)] {
         let foreign = Hello { version_min, version_max, ..Hello::new("c") };
         assert_eq!(code(&foreign), Err(ErrorCode::UnsupportedVersion));
     }
-    let wide = Hello { version_min: 1, version_max: 4, ..Hello::new("c") };
-    assert_eq!(code(&wide), Ok(3));
+    let wide = Hello { version_min: 1, version_max: 5, ..Hello::new("c") };
+    assert_eq!(code(&wide), Ok(4));
 }
 
 #[test]

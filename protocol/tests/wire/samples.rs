@@ -6,8 +6,8 @@ use protocol::{
     ErrorCode, Event, EventKind, Expect, Filter, Hello, Item, KeyChange, KeyRange, LeaderHint,
     Lifetime, Limits, LockClaimant, LockHolder, LockMode, LockStatus, MemberChange, MemberRole,
     MemberStatus, Members, NodeStatus, Operation, OperationResult, Order, Origin, PeerState,
-    PeerStatus, Property, RangeItem, Relation, Request, Response, Role, Scan, Stat, Wait, Watch,
-    Welcome,
+    PeerStatus, Property, RangeItem, Relation, Request, Response, Role, Scan, Stat, StreamRequest,
+    StreamResponse, Wait, Watch, Welcome,
 };
 
 /// A message in either direction.
@@ -17,6 +17,8 @@ pub(crate) enum Message {
     Welcome(Welcome),
     Request(Request),
     Response(Response),
+    StreamRequest(StreamRequest),
+    StreamResponse(StreamResponse),
 }
 
 /// The request ID of every sample.
@@ -30,6 +32,8 @@ impl Message {
             Message::Welcome(welcome) => welcome.encode_into(REQUEST_ID, &mut out),
             Message::Request(request) => request.encode_into(REQUEST_ID, &mut out),
             Message::Response(response) => response.encode_into(REQUEST_ID, &mut out),
+            Message::StreamRequest(request) => request.encode_into(REQUEST_ID, &mut out),
+            Message::StreamResponse(response) => response.encode_into(REQUEST_ID, &mut out),
         }
         out
     }
@@ -48,6 +52,12 @@ impl Message {
             }),
             Message::Request(_) => Request::decode(kind, body).map(Message::Request),
             Message::Response(_) => Response::decode(kind, body).map(Message::Response),
+            Message::StreamRequest(_) => {
+                StreamRequest::decode(kind, body).map(Message::StreamRequest)
+            }
+            Message::StreamResponse(_) => {
+                StreamResponse::decode(kind, body).map(Message::StreamResponse)
+            }
         }
     }
 }
@@ -72,6 +82,7 @@ pub(crate) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(requests);
     let replies = replies().into_iter().map(|(name, reply)| (name, Message::Response(reply)));
     samples.extend(replies);
+    samples.extend(streams());
     samples
 }
 
@@ -79,6 +90,7 @@ fn handshake() -> Vec<(&'static str, Message)> {
     let cluster_id = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
     let newest = Hello::new("golden");
     let version_2 = Hello { version_max: 2, ..newest.clone() };
+    let version_3 = Hello { version_max: 3, ..newest.clone() };
     let any = Hello { version_max: 1, ..newest.clone() };
     let hello = Hello { cluster_id: Some(cluster_id), ..any.clone() };
     let limits = Limits {
@@ -90,16 +102,29 @@ fn handshake() -> Vec<(&'static str, Message)> {
     let welcome = Welcome { version: 1, cluster_id, node: 1, leader: Some(leader()), limits };
     let alone = Welcome { leader: None, ..welcome.clone() };
     let welcome_version = |version| Message::Welcome(Welcome { version, ..welcome.clone() });
-    let (second, third) = (welcome_version(2), welcome_version(3));
+    let [second, third, fourth] = [2, 3, 4].map(welcome_version);
     vec![
         ("hello_any_cluster", Message::Hello(any)),
         ("hello_one_cluster", Message::Hello(hello)),
         ("hello_version_2", Message::Hello(version_2)),
-        ("hello_version_3", Message::Hello(newest)),
+        ("hello_version_3", Message::Hello(version_3)),
+        ("hello_version_4", Message::Hello(newest)),
         ("welcome", Message::Welcome(welcome)),
         ("welcome_version_2", second),
         ("welcome_version_3", third),
+        ("welcome_version_4", fourth),
         ("welcome_without_leader", Message::Welcome(alone)),
+    ]
+}
+
+fn streams() -> Vec<(&'static str, Message)> {
+    let watch = Watch { previous: true, ..Watch::after(KeyRange::prefix("jobs/"), 9) };
+    vec![
+        ("watch_open", Message::StreamRequest(StreamRequest::Open(watch))),
+        ("watch_cancel", Message::StreamRequest(StreamRequest::Cancel { stream: 7 })),
+        ("watch_progress", Message::StreamRequest(StreamRequest::Progress)),
+        ("watch_canceled", Message::StreamResponse(StreamResponse::Canceled)),
+        ("watch_progressed", Message::StreamResponse(StreamResponse::Progress { revision: 12 })),
     ]
 }
 
