@@ -14,7 +14,7 @@ Timeouts, TTLs and delays are in seconds. A failed request raises `HoldfastError
 states whether the request took effect.
 """
 
-from ._client import Client, Draft, Items, Leadership, Lock, Session, Watcher
+from ._client import Client, Items, Leadership, Lock, OptimisticTxn, Session, Watcher
 from ._elections import Leader
 from ._messages import Certainty, Compared, Deleted, LockClaimant, LockHolder, LockReply, LockStatus, TransactionDone
 from ._sessions import State
@@ -44,7 +44,22 @@ from ._transactions import (
     exists,
     holds,
 )
-from ._types import Consistency, Event, EventKind, Filter, Item, KeyChange, KeyRange, Moment, Order, RangeItem, ReaderPlace, lasting
+from ._types import (
+    ChangePosition,
+    Consistency,
+    ConsumerOffset,
+    Event,
+    EventKind,
+    Filter,
+    Item,
+    KeyChange,
+    KeyRange,
+    Moment,
+    Order,
+    RangeItem,
+    ReaderPlace,
+    lasting,
+)
 from .errors import (
     Code,
     Compacted,
@@ -59,11 +74,15 @@ from .errors import (
     Unavailable,
 )
 
+Draft = OptimisticTxn
+"""The former name of `OptimisticTxn`."""
+
 __all__ = [
     "Add",
     "Added",
     "Advance",
     "Certainty",
+    "ChangePosition",
     "Client",
     "Code",
     "Compacted",
@@ -71,6 +90,7 @@ __all__ = [
     "Condition",
     "ConditionFailed",
     "Consistency",
+    "ConsumerOffset",
     "CreateRevision",
     "Created",
     "Decided",
@@ -102,6 +122,7 @@ __all__ = [
     "NotACounter",
     "NotHolder",
     "Operation",
+    "OptimisticTxn",
     "Order",
     "OutcomeUnknown",
     "Put",

@@ -12,7 +12,7 @@ from ._core import Core
 from ._messages import NO_SESSION, Compared, Deleted, Expect, LockReply, Origin, TransactionDone
 from ._steps import Flow
 from ._transactions import Add, Added, Advance, Condition, ModRevision, Operation, Put, Require, Value
-from ._types import Consistency, Item, KeyChange, KeyRange, Keys, Order, RangeItem, ReaderPlace, range_of
+from ._types import Consistency, ConsumerOffset, Item, KeyChange, KeyRange, Keys, Order, RangeItem, range_of
 from .errors import ConditionFailed, check
 
 T = TypeVar("T")
@@ -49,11 +49,11 @@ class Reads:
         compact = messages.Compact(revision)
         return (yield from self._core.call(lambda: compact, self._core.until(timeout), messages.Compacted)).revision
 
-    def keep_place(self, reader: Text, revision: int, timeout: Optional[float]) -> Flow[None]:
+    def commit_offset(self, reader: Text, revision: int, timeout: Optional[float]) -> Flow[None]:
         place = messages.KeepPlace(reader, revision)
         yield from self._core.call(lambda: place, self._core.until(timeout), messages.PlaceKept)
 
-    def readers(self, timeout: Optional[float]) -> Flow[list[ReaderPlace]]:
+    def readers(self, timeout: Optional[float]) -> Flow[list[ConsumerOffset]]:
         readers = messages.Readers(Consistency.LINEARIZABLE)
         return list((yield from self._core.call(lambda: readers, self._core.until(timeout), messages.ReaderList)).readers)
 

@@ -15,27 +15,37 @@ from . import _messages as messages
 from ._calls import Expected, HistoryStream, RangeStream, Writes
 from ._codec import Text, to_bytes
 from ._core import immediately, then
-from ._drafts import DraftState
 from ._elections import Leader, LeadershipState, LeaderStream
-from ._handles import ClientHandle, DraftHandle, Handle, ItemsHandle, LockHandle, SessionHandle, WatcherHandle, giving_back, life_of
+from ._handles import (
+    ClientHandle,
+    Handle,
+    ItemsHandle,
+    LockHandle,
+    OptimisticTxnHandle,
+    SessionHandle,
+    WatcherHandle,
+    encode_ttl,
+    keep_original_error,
+)
 from ._locks import Claim, LocksStream, LockState
 from ._messages import Compared, Deleted, LockReply, LockStatus, TransactionDone
+from ._optimistic import OptimisticTxnState
 from ._sessions import SessionState, State
 from ._threads import Runner
 from ._transactions import Operation
 from ._types import (
     EVERYTHING,
+    ChangePosition,
     Consistency,
+    ConsumerOffset,
     Event,
     EventKind,
     Filter,
     Item,
     KeyChange,
     Keys,
-    Moment,
     Order,
     RangeItem,
-    ReaderPlace,
 )
 from ._watches import WatchStream
 
@@ -92,40 +102,40 @@ class Watcher(WatcherHandle, Items[Event]):
         return self._runner.run(immediately(self._state.close))
 
 
-class Draft(DraftHandle):
+class OptimisticTxn(OptimisticTxnHandle):
     """An optimistic transaction, returned by `Client.draft` and `Session.draft`. Not thread-safe.
 
-    A draft reads at one revision, buffers its writes, and commits them only if nothing that it read has changed. Repeat
+    The transaction reads at one revision, buffers its writes, and commits them only if nothing that it read has changed. Repeat
     the reads and writes in a loop until `commit` returns `True`.
     """
 
     _runner: Runner
 
     def get(self, key: Text) -> Optional[bytes]:
-        """Returns the value of a key, including this draft's buffered writes, or `None` if the key does not exist.
+        """Returns the value of a key, including this transaction's buffered writes, or `None` if the key does not exist.
 
-        Raises `Unavailable` after the draft's timeout, and `Compacted` if the draft's revision is no longer retained.
-        After `Compacted`, or any failed read that follows a write, the draft discards its writes and the next `commit`
+        Raises `Unavailable` after the transaction's timeout, and `Compacted` if the transaction's revision is no longer retained.
+        After `Compacted`, or any failed read that follows a write, the transaction discards its writes and the next `commit`
         returns `False`.
         """
         return self._runner.run(self._state.get(key))
 
     def range(self, keys: Keys) -> dict[bytes, bytes]:
-        """Returns all keys and values of a range in key order, including this draft's buffered writes.
+        """Returns all keys and values of a range in key order, including this transaction's buffered writes.
 
-        Raises `Unavailable` after the draft's timeout, and `Compacted` if the draft's revision is no longer retained.
-        After `Compacted`, or any failed read that follows a write, the draft discards its writes and the next `commit`
+        Raises `Unavailable` after the transaction's timeout, and `Compacted` if the transaction's revision is no longer retained.
+        After `Compacted`, or any failed read that follows a write, the transaction discards its writes and the next `commit`
         returns `False`.
         """
         return self._runner.run(self._state.range(keys))
 
     def commit(self) -> bool:
-        """Applies the buffered writes atomically, and clears the draft. Returns `True` on success.
+        """Applies the buffered writes atomically, and clears the transaction. Returns `True` on success.
 
-        Returns `False`, after a randomized exponential backoff, if a key that the draft read has changed or a failed
+        Returns `False`, after a randomized exponential backoff, if a key that the transaction read has changed or a failed
         read discarded its writes. Repeat the reads and writes in that case.
 
-        Raises `ConditionFailed` if conflicts continue until the draft's timeout, `Unavailable` if the commit timed out
+        Raises `ConditionFailed` if conflicts continue until the transaction's timeout, `Unavailable` if the commit timed out
         without taking effect, and `OutcomeUnknown` if it may have taken effect. After an exception, either call
         `commit` again to resend the same transaction, or start over with new reads. After `OutcomeUnknown`, a resent
         transaction that conflicts raises `OutcomeUnknown` again, because the first attempt may have caused the
@@ -145,7 +155,7 @@ class LockContext(LockHandle):
 
     def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
         try:
-            with giving_back(error):
+            with keep_original_error(error):
                 self._runner.run(self._state.exit())
         except BaseException:
             self._runner.call(self._state.abandon_own)
@@ -237,7 +247,7 @@ class Leadership(LockContext):
 class Writer(Handle[Writes]):
     """The write operations that `Client` and `Session` share."""
 
-    _draft = Draft
+    _txn_class = OptimisticTxn
     _lock = Lock
 
     _runner: Runner
@@ -251,7 +261,7 @@ class Writer(Handle[Writes]):
         `timeout` is in seconds (default: the client's timeout). Raises `Unavailable` if the request timed out without
         taking effect, and `OutcomeUnknown` if it may have taken effect.
         """
-        return self._runner.run(self._state.put(key, value, timeout, life_of(ttl)))
+        return self._runner.run(self._state.put(key, value, timeout, encode_ttl(ttl)))
 
     def delete(self, keys: Keys, *, timeout: Optional[float] = None) -> Deleted:
         """Deletes a key, or all keys of a `KeyRange` atomically. The result is truthy if at least one key was deleted.
@@ -273,7 +283,7 @@ class Writer(Handle[Writes]):
         `timeout` is in seconds (default: the client's timeout). Raises `Unavailable` if the request timed out without
         taking effect, and `OutcomeUnknown` if it may have taken effect.
         """
-        return self._runner.run(self._state.compare_and_set(key, expected, value, timeout, life_of(ttl)))
+        return self._runner.run(self._state.compare_and_set(key, expected, value, timeout, encode_ttl(ttl)))
 
     def transaction(self, operations: Sequence[Operation], *, timeout: Optional[float] = None) -> TransactionDone:
         """Applies a list of operations atomically, at one revision. Returns the revision and one result per operation.
@@ -312,14 +322,14 @@ class Writer(Handle[Writes]):
         """
         return self._runner.run(self._state.fence_advance(register, token, timeout))
 
-    def draft(self, *, timeout: Optional[float] = None) -> Draft:
-        """Creates a `Draft`, an optimistic transaction for read-modify-write loops.
+    def draft(self, *, timeout: Optional[float] = None) -> OptimisticTxn:
+        """Creates an `OptimisticTxn`, an optimistic transaction for read-modify-write loops.
 
         `timeout` is in seconds (default: the client's timeout). It limits each request, and the time from the first
-        read during which conflicts can be retried. Prefer a session's draft, which safely resends a commit whose
+        read during which conflicts can be retried. Prefer `Session.draft`, which safely resends a commit whose
         response was lost.
         """
-        return self._draft(self._runner, DraftState(self._runner.core, self._state, timeout))
+        return self._txn_class(self._runner, OptimisticTxnState(self._runner.core, self._state, timeout))
 
 
 class Session(SessionHandle, Writer):
@@ -395,7 +405,7 @@ class Session(SessionHandle, Writer):
         return self
 
     def __exit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
-        with giving_back(error):
+        with keep_original_error(error):
             self.close()
 
 
@@ -410,7 +420,7 @@ class Client(ClientHandle, Writer):
     connections, but sessions and held locks stay with the parent.
     """
 
-    _running = Runner
+    _runner_class = Runner
     _session = Session
     _watcher = Watcher
     _items: type[Items[Any]] = Items
@@ -483,7 +493,7 @@ class Client(ClientHandle, Writer):
         self,
         keys: Keys,
         *,
-        after: Union[None, int, Moment] = None,
+        after: Union[None, int, ChangePosition] = None,
         kind: EventKind = EventKind.ANY,
         previous: bool = False,
         keys_only: bool = False,
@@ -498,8 +508,8 @@ class Client(ClientHandle, Writer):
         Raises `Compacted` if `after` is no longer retained. Raises `Unavailable` if the cluster does not respond within
         `timeout` seconds (default: the client's timeout).
         """
-        moment = Moment(after) if isinstance(after, int) else after
-        stream = WatchStream(self._runner.core, timeout, messages.Watch(keys, moment, kind, previous, keys_only, False))
+        position = ChangePosition(after) if isinstance(after, int) else after
+        stream = WatchStream(self._runner.core, timeout, messages.Watch(keys, position, kind, previous, keys_only, False))
         return self._runner.run(then(stream.open(), lambda stream: self._watcher(self._runner, stream)))
 
     def mirror(self, keys: Keys, *, timeout: Optional[float] = None) -> Watcher:
@@ -511,19 +521,22 @@ class Client(ClientHandle, Writer):
         stream = WatchStream(self._runner.core, timeout, messages.Watch(keys, None, EventKind.ANY, False, False, False))
         return self._watcher(self._runner, stream.mirror())
 
-    def keep_place(self, reader: Text, revision: int, *, timeout: Optional[float] = None) -> None:
-        """Stores the position of a named change feed reader: it has processed all changes up to `revision`.
+    def commit_offset(self, reader: Text, revision: int, *, timeout: Optional[float] = None) -> None:
+        """Stores the position of a named change feed consumer: it has processed all changes up to `revision`.
 
-        The cluster retains a reader's unread history beyond the normal retention period, within size limits. Revision 0
-        removes the reader. A cluster has at most 1,000 readers.
+        The cluster retains a consumer's unread history beyond the normal retention period, within size limits.
+        Revision 0 removes the consumer. A cluster has at most 1,000 consumers.
 
         `timeout` is in seconds (default: the client's timeout). Raises `Unavailable` if the request timed out without
         taking effect, and `OutcomeUnknown` if it may have taken effect.
         """
-        return self._runner.run(self._reads.keep_place(reader, revision, timeout))
+        return self._runner.run(self._reads.commit_offset(reader, revision, timeout))
 
-    def readers(self, *, timeout: Optional[float] = None) -> list[ReaderPlace]:
-        """Returns the names and positions of all change feed readers that were stored with `keep_place`.
+    keep_place = commit_offset
+    """The former name of `commit_offset`."""
+
+    def readers(self, *, timeout: Optional[float] = None) -> list[ConsumerOffset]:
+        """Returns the names and positions of all change feed consumers that were stored with `commit_offset`.
 
         Raises `Unavailable` if the cluster does not respond within `timeout` seconds (default: the client's timeout).
         """

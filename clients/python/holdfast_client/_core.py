@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar
 from . import _messages as messages
 from ._frames import encode_body
 from ._messages import Certainty, Error, NodeStatus, Welcome
-from ._steps import Ask, Flow, Rejected, Signal, Unreachable, Wait
+from ._steps import Flow, Rejected, Send, Signal, Unreachable, Wait
 from .errors import Code, HoldfastError, error_of
 
 if TYPE_CHECKING:
@@ -19,22 +19,22 @@ if TYPE_CHECKING:
 S = TypeVar("S")
 T = TypeVar("T")
 
-ROSTER_SECONDS = 3.0
+DISCOVERY_SECONDS = 3.0
 """How long a call waits for the addresses of the other nodes."""
 CLOSE_SECONDS_MIN = 1.0
 """The shortest default timeout for closing one session when the client is closed."""
 CLOSE_CONCURRENCY = 16
 """The number of sessions that are closed at the same time."""
-PAUSE_SECONDS_MIN = 0.02
-PAUSE_SECONDS_MAX = 0.5
+BACKOFF_SECONDS_MIN = 0.02
+BACKOFF_SECONDS_MAX = 0.5
 
-TRY_AGAIN = range(Code.NOT_LEADER, Code.TOO_MANY_REQUESTS + 1)
+RETRYABLE = range(Code.NOT_LEADER, Code.TOO_MANY_REQUESTS + 1)
 """A request that certainly did not take effect is retried after these errors."""
 TRY_ELSEWHERE = (Code.UNSUPPORTED_VERSION, Code.WRONG_CLUSTER, Code.UNAUTHENTICATED)
 """These errors are final only once every node has returned one."""
-FOUND_BY_DOING = (Code.NOT_HOLDER, Code.TOKEN_PASSED, Code.LIMIT_DIFFERS, Code.CONDITION_FAILED, Code.NOT_A_COUNTER)
+EXECUTION_ERRORS = (Code.NOT_HOLDER, Code.TOKEN_PASSED, Code.LIMIT_DIFFERS, Code.CONDITION_FAILED, Code.NOT_A_COUNTER)
 """Errors that result from executing the request. They prove that no earlier attempt took effect either."""
-RELAYED_SECONDS = 60.0
+FORWARDING_SECONDS = 60.0
 """How long requests are forwarded through a follower before the client tries the leader's address again."""
 UNREACHABLE_SECONDS = 10.0
 """How long the client avoids a leader's address after an attempt to connect there timed out."""
@@ -79,7 +79,7 @@ class Attempts:
     def __init__(self) -> None:
         self.failures = 0
         self.tried: set[str] = set()
-        self.is_doubtful = False
+        self.may_have_applied = False
         """Whether an attempt may have taken effect."""
         self.refusing: set[str] = set()
         """Addresses at which another attempt would get the same refusal."""
@@ -97,7 +97,7 @@ class Attempts:
             self.login_rejection = None
         self.failures += 1
         self.tried.add(address)
-        self.is_doubtful |= answer.certainty is Certainty.UNKNOWN
+        self.may_have_applied |= answer.certainty is Certainty.UNKNOWN
         if _is_refusal(answer):
             self.refusing.add(address)
         if _is_refusal(answer) or answer.code == Code.UNAVAILABLE:
@@ -143,16 +143,16 @@ class Core:
         """All known node addresses."""
         self._target = endpoints[0]
         """The address to which requests are sent."""
-        self._relayed_until = 0.0
+        self._forwarding_until = 0.0
         """Until this time, requests ask the node to forward them to the leader, whose own address was unreachable."""
-        self._roster_of: Optional[str] = None
+        self._discovered_from: Optional[str] = None
         """The node from which the addresses were last requested."""
 
     def until(self, timeout: Optional[float]) -> float:
         """The deadline of a call that starts now."""
         return self.now + (self.timeout if timeout is None else timeout)
 
-    def welcomed(self, welcome: Welcome) -> None:
+    def on_welcome(self, welcome: Welcome) -> None:
         """Records the cluster ID from a node's handshake response."""
         if self.cluster_id is None:
             self.cluster_id = welcome.cluster_id
@@ -213,17 +213,17 @@ class Core:
         began, attempts = self.now, Attempts()
         answer: Any = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
         while True:
-            message, address, sent, is_relayed = build(), self._target, self.now, self.now < self._relayed_until
+            message, address, sent, is_forwardable = build(), self._target, self.now, self.now < self._forwarding_until
             self._check_allowed(message, attempts)
             if self.now >= until:
                 if attempts.login_rejection:
                     # The other nodes were unreachable. A timeout would hide the cause.
-                    raise _failure(message, attempts.login_rejection, attempts.is_doubtful)
+                    raise _failure(message, attempts.login_rejection, attempts.may_have_applied)
                 problem = f"request timed out after {until - began:.3g} s; last error: {answer.message}"
-                raise _failure(message, answer._replace(code=Code.TIMEOUT, message=problem), attempts.is_doubtful)
+                raise _failure(message, answer._replace(code=Code.TIMEOUT, message=problem), attempts.may_have_applied)
 
             attempt_until = self._attempt_deadline(message, attempts, until)
-            answer = yield Ask(address, encode_body(message, is_relayed), attempt_until, cancel)
+            answer = yield Send(address, encode_body(message, is_forwardable), attempt_until, cancel)
             if isinstance(answer, expected):
                 self._unreachable.pop(address, None)
                 yield from self._learn_nodes(address, until)
@@ -239,10 +239,10 @@ class Core:
             if isinstance(answer, Unreachable) and self.now >= min(attempt_until, sent + SLOW_CONNECT_SECONDS):
                 self._unreachable[address] = self.now + UNREACHABLE_SECONDS
             if self._is_final(message, answer, attempts):
-                raise _failure(message, answer, attempts.is_doubtful)
+                raise _failure(message, answer, attempts.may_have_applied)
             self._check_allowed(message, attempts)
-            self._turn_from(address, answer, attempts, is_relayed)
-            yield Wait(min(until, self.now + self._pause(attempts.failures, answer)))
+            self._choose_next_node(address, answer, attempts, is_forwardable)
+            yield Wait(min(until, self.now + self._backoff(attempts.failures, answer)))
 
     def _attempt_deadline(self, message: Any, attempts: Attempts, until: float) -> float:
         """An acquire may leave little time to open its session, so one silent node must not use all of it."""
@@ -252,69 +252,69 @@ class Core:
 
     def _check_allowed(self, message: Any, attempts: Attempts) -> None:
         if self.stopped or (self.closed and not isinstance(message, messages.SessionClose)):
-            raise _failure(message, CLOSED, attempts.is_doubtful)
+            raise _failure(message, CLOSED, attempts.may_have_applied)
 
     def _is_final(self, message: Any, answer: Error, attempts: Attempts) -> bool:
         if _is_refusal(answer):
             return attempts.refusing.issuperset(self._nodes)
-        return answer.code not in TRY_AGAIN or (answer.certainty is not Certainty.NOT_DONE and not _may_repeat(message))
+        return answer.code not in RETRYABLE or (answer.certainty is not Certainty.NOT_DONE and not _is_safe_to_retry(message))
 
     def _is_avoided(self, address: str) -> bool:
         return self.now < self._unreachable.get(address, 0.0)
 
-    def _turn_from(self, address: str, answer: Error, attempts: Attempts, was_relayed: bool) -> None:
+    def _choose_next_node(self, address: str, answer: Error, attempts: Attempts, was_forwardable: bool) -> None:
         """Chooses the next node to try, unless a concurrent call has already switched nodes."""
         leader = answer.leader
-        if leader and not was_relayed and (attempts.rules_out(leader) or self._is_avoided(leader.address)):
+        if leader and not was_forwardable and (attempts.rules_out(leader) or self._is_avoided(leader.address)):
             # This client cannot reach the leader directly, but the node that answered can.
-            self._target, self._relayed_until = address, self.now + RELAYED_SECONDS
+            self._target, self._forwarding_until = address, self.now + FORWARDING_SECONDS
         elif leader and leader.address != address and not attempts.rules_out(leader):
             self._target = leader.address
             if self._target not in self._nodes:
                 self._nodes.append(self._target)
         elif self._target == address and answer.code != Code.TOO_MANY_REQUESTS:
-            self._relayed_until = 0.0
-            place = self._nodes.index(address) + 1 if address in self._nodes else 0
-            self._target = self._nodes[place % len(self._nodes)]
+            self._forwarding_until = 0.0
+            index = self._nodes.index(address) + 1 if address in self._nodes else 0
+            self._target = self._nodes[index % len(self._nodes)]
 
-    def _pause(self, failures: int, answer: Error) -> float:
+    def _backoff(self, failures: int, answer: Error) -> float:
         """The delay before a retry: none until every node has been tried, then exponential backoff with jitter."""
         rounds = failures // len(self._nodes)
-        pause = min(PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN * 2 ** min(rounds, 10)) if rounds else 0.0
+        pause = min(BACKOFF_SECONDS_MAX, BACKOFF_SECONDS_MIN * 2 ** min(rounds, 10)) if rounds else 0.0
         return max(pause * (1 + self.random.random()) / 2, (answer.retry_after_ms or 0) / 1000)
 
     def _learn_nodes(self, address: str, until: float) -> Flow[None]:
         """Asks the node that responded for the leader and for the other nodes' addresses, which failover needs."""
-        if self._roster_of == address or self.closed:
+        if self._discovered_from == address or self.closed:
             return
-        self._roster_of = address
+        self._discovered_from = address
         # The call already has its reply, and a keep-alive must deliver that before its deadline.
-        status = yield Ask(address, encode_body(messages.Status()), self.now + min((until - self.now) / 2, ROSTER_SECONDS))
-        if isinstance(status, Error) and status.code in TRY_AGAIN:
-            self._roster_of = None  # The next call asks again: without the other addresses there is no failover.
+        status = yield Send(address, encode_body(messages.Status()), self.now + min((until - self.now) / 2, DISCOVERY_SECONDS))
+        if isinstance(status, Error) and status.code in RETRYABLE:
+            self._discovered_from = None  # The next call asks again: without the other addresses there is no failover.
         if isinstance(status, NodeStatus):
-            told = [address, *(peer.address for peer in status.peers if peer.address)]
-            self._nodes = list(dict.fromkeys([*self._endpoints, *told]))
+            addresses = [address, *(peer.address for peer in status.peers if peer.address)]
+            self._nodes = list(dict.fromkeys([*self._endpoints, *addresses]))
             leader = status.leader and status.leader.address
-            if leader and self.now >= self._relayed_until and not self._is_avoided(leader):
+            if leader and self.now >= self._forwarding_until and not self._is_avoided(leader):
                 self._target = leader
 
 
 def _is_refusal(answer: Error) -> bool:
     """Whether this address will not serve the client, although another one may."""
-    return answer.code in TRY_ELSEWHERE or (isinstance(answer, Unreachable) and answer.code not in TRY_AGAIN)
+    return answer.code in TRY_ELSEWHERE or (isinstance(answer, Unreachable) and answer.code not in RETRYABLE)
 
 
-def _may_repeat(message: Any) -> bool:
+def _is_safe_to_retry(message: Any) -> bool:
     """Whether the request is safe to resend: it is idempotent, or its session deduplicates it."""
     origin: Optional[messages.Origin] = getattr(message, "origin", None)
     return origin is None or origin.session != 0
 
 
-def _failure(message: Any, answer: Error, doubtful: bool) -> HoldfastError:
+def _failure(message: Any, answer: Error, may_have_applied: bool) -> HoldfastError:
     """The exception for a failed call, given its last error and whether an earlier attempt may have taken effect."""
     if isinstance(message, WITHOUT_EFFECT):
         return error_of(answer._replace(certainty=Certainty.NOT_DONE))
-    if doubtful and answer.certainty is Certainty.NOT_DONE and answer.code not in FOUND_BY_DOING:
+    if may_have_applied and answer.certainty is Certainty.NOT_DONE and answer.code not in EXECUTION_ERRORS:
         return error_of(answer._replace(certainty=Certainty.UNKNOWN))
     return error_of(answer)

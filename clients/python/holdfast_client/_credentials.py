@@ -9,7 +9,7 @@ import ssl
 from typing import NamedTuple, Optional, Union
 
 from ._codec import codec_of
-from ._ground import place_of
+from ._platform import split_endpoint
 from .errors import Code
 
 Path = Union[None, str, "os.PathLike[str]"]
@@ -135,7 +135,7 @@ def _extension(tag: int, fields: Union[_Password, _Token]) -> bytes:
 
 
 def _is_on_this_machine(address: str) -> bool:
-    host, _ = place_of(address)
+    host, _ = split_endpoint(address)
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -41,9 +41,9 @@ class LeadershipState(LockState):
         self._value = value
         self._revision = 0
         """The revision of this leader's last update of the election key."""
-        self._is_unheard = False
+        self._is_update_pending = False
         """Whether the last update has an unknown outcome and is being retried in the background."""
-        self._heard = Signal()
+        self._update_done = Signal()
         self._resigned: set[object] = set()
         """The threads or tasks that resigned before the end of their `with` block."""
 
@@ -73,20 +73,20 @@ class LeadershipState(LockState):
         put: list[Operation] = [Require(holds(name, self.held())), Put(KEY_PREFIX + name, value, session.id)]
         return (yield from self._change(session, lambda: put, timeout))
 
-    def _give_back(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[None]:
+    def _release(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[None]:
         # Delete the key before releasing the lock, so that the key cannot outlive the leadership.
         try:
-            yield from self._take_back(session, token, timeout)
+            yield from self._delete_key(session, token, timeout)
         except ConditionFailed:
             pass  # Another leader owns the key, and so the lock. The release below reports that.
-        yield from super()._give_back(session, token, timeout)
+        yield from super()._release(session, token, timeout)
 
-    def _give_up(self, session: SessionState, token: int) -> Flow[None]:
+    def _release_in_background(self, session: SessionState, token: int) -> Flow[None]:
         # Release the lock even if the delete fails: a stale key is better than a leadership that stays taken.
-        yield from quietly(self._take_back(session, token, session.ttl))
-        yield from super()._give_up(session, token)
+        yield from quietly(self._delete_key(session, token, session.ttl))
+        yield from super()._release_in_background(session, token)
 
-    def _take_back(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[int]:
+    def _delete_key(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[int]:
         """Deletes the election key if this candidate still leads, or if its lock was revoked but the key is unchanged."""
         name = self.names[0]
 
@@ -100,31 +100,31 @@ class LeadershipState(LockState):
     def _change(self, session: SessionState, change: Callable[[], Sequence[Operation]], timeout: Optional[float]) -> Flow[int]:
         """Updates the election key. Waits for the outcome of the previous update, which could otherwise take effect later."""
         until = self._core.until(timeout)
-        while self._is_unheard and self._core.now < until and session.state() is not State.LOST:
-            yield Wait(until, self._heard)
+        while self._is_update_pending and self._core.now < until and session.state() is not State.LOST:
+            yield Wait(until, self._update_done)
         if session.state() is State.LOST:
             raise session.lost()
-        if self._is_unheard:
+        if self._is_update_pending:
             problem = "the previous update of the election key is still in flight; retry later"
             raise error_of(Error(Code.TIMEOUT, Certainty.NOT_DONE, problem))
 
         def build(origin: Origin) -> messages.Transaction:
             return messages.Transaction(origin, change())
 
-        done = yield from session.write(build, until - self._core.now, messages.TransactionDone, self._go_on)
+        done = yield from session.write(build, until - self._core.now, messages.TransactionDone, self._finish_in_background)
         self._revision = done.revision
         return done.revision
 
-    def _go_on(self, change: Flow[messages.TransactionDone]) -> None:
-        def hear() -> Flow[None]:
+    def _finish_in_background(self, change: Flow[messages.TransactionDone]) -> None:
+        def finish() -> Flow[None]:
             try:
                 self._revision = (yield from change).revision
             finally:
-                self._is_unheard = False
-                self._heard.notify()
+                self._is_update_pending = False
+                self._update_done.notify()
 
-        self._core.spawned.append(quietly(hear()))
-        self._is_unheard = True
+        self._core.spawned.append(quietly(finish()))
+        self._is_update_pending = True
 
 
 class LeaderStream(Stream[Optional[Leader]]):

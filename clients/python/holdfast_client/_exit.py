@@ -7,13 +7,13 @@ import sys
 import threading
 import weakref
 
-from ._running import Running
+from ._runner import BaseRunner
 from ._threads import Runner
 
 EXIT_SECONDS_MAX = 5.0
 """The longest delay that an unreachable cluster adds to the exit, per client."""
 
-RUNNERS: weakref.WeakSet[Running] = weakref.WeakSet()
+RUNNERS: weakref.WeakSet[BaseRunner] = weakref.WeakSet()
 
 
 # Registered on import, so it runs after the application's exit handlers. The clients stay usable for handlers that run later.

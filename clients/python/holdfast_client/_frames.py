@@ -13,9 +13,9 @@ from ._messages import KINDS, Error, Hello, Welcome, kind_of, since
 MAGIC = b"HFD"
 LAYOUT_VERSION = 1
 HEADER = struct.Struct("<3sBIIBBHQ")
-RELAYED = 1
+FORWARDABLE = 1
 """The header flag that allows a follower to forward the request to the leader."""
-RELAYED_SINCE = 3
+FORWARDING_SINCE = 3
 """The first protocol version that supports forwarding."""
 CHECKED_FROM = 8
 """The checksum covers the header bytes before the checksum field, and everything from this offset on."""
@@ -36,20 +36,20 @@ class Body(NamedTuple):
     since: int
     """The lowest protocol version that supports the message."""
     data: bytes
-    is_relayed: bool = False
+    is_forwardable: bool = False
     """Whether a follower should forward the request to the leader."""
 
 
-def encode_body(message: Any, is_relayed: bool = False) -> Body:
+def encode_body(message: Any, is_forwardable: bool = False) -> Body:
     """Encodes a message. Raises `TypeError` or `ValueError` for an invalid field."""
     data = bytearray()
     record = type(message)
     codec_of(record).write(data, message)
-    return Body(record.__name__, kind_of(record), since(message), bytes(data), is_relayed)
+    return Body(record.__name__, kind_of(record), since(message), bytes(data), is_forwardable)
 
 
 def encode_frame(request_id: int, body: Body) -> bytes:
-    fields = (len(body.data), body.kind, RELAYED if body.is_relayed else 0, 0, request_id)
+    fields = (len(body.data), body.kind, FORWARDABLE if body.is_forwardable else 0, 0, request_id)
     head = HEADER.pack(MAGIC, LAYOUT_VERSION, 0, *fields)
     return HEADER.pack(MAGIC, LAYOUT_VERSION, _checksum(head, body.data), *fields) + body.data
 

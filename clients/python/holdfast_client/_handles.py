@@ -11,12 +11,12 @@ from ._calls import Reads, Stream, Writes
 from ._codec import Text
 from ._core import Core
 from ._credentials import Credentials, Path
-from ._drafts import DraftState
 from ._exit import RUNNERS
-from ._ground import CLIENT_NAME, Endpoints, endpoints_of, now
 from ._locks import LockState
+from ._optimistic import OptimisticTxnState
+from ._platform import CLIENT_NAME, Endpoints, endpoints_of, now
 from ._sessions import Listener, SessionState, State
-from ._types import Event, Moment, lasting
+from ._types import ChangePosition, Event, lasting
 from ._watches import WatchStream
 from .errors import HoldfastError
 
@@ -35,7 +35,7 @@ class Handle(Generic[S]):
 class ClientHandle(Handle[Writes]):
     """The constructor of both clients."""
 
-    _running: Any
+    _runner_class: Any
     """The runner class: threaded or asyncio."""
 
     def __init__(
@@ -73,7 +73,7 @@ class ClientHandle(Handle[Writes]):
         Raises `ValueError` for invalid endpoints or incomplete credentials, and `OSError` if a file cannot be loaded.
         """
         core = Core(endpoints_of(endpoints), timeout, cluster_id, SystemRandom())
-        super().__init__(self._running(core, name, Credentials(cacert, cert, key, user, password, token)), Writes(core))
+        super().__init__(self._runner_class(core, name, Credentials(cacert, cert, key, user, password, token)), Writes(core))
         self._reads = Reads(core)
         if close_at_exit:
             RUNNERS.add(self._runner)
@@ -99,22 +99,22 @@ class WatcherHandle(ItemsHandle[Event]):
         weakref.finalize(self, state.close).atexit = False
 
     @property
-    def upto(self) -> Optional[Moment]:
+    def upto(self) -> Optional[ChangePosition]:
         """The position up to which all events were consumed. Pass it as `after` to `Client.watch` to resume, in any process.
 
         It is `None` while a mirror delivers its initial keys. If only some events of a revision were consumed, a
         resumed watch delivers those events again.
         """
-        upto: Optional[Moment] = self._runner.call(self._state.upto)
+        upto: Optional[ChangePosition] = self._runner.call(self._state.upto)
         return upto
 
 
-class DraftHandle(Handle[DraftState]):
+class OptimisticTxnHandle(Handle[OptimisticTxnState]):
     """The buffered writes of an optimistic transaction."""
 
     def put(self, key: Text, value: Text, *, ttl: Optional[float] = None) -> None:
         """Buffers a put until `commit`. With a `ttl` the key expires that many seconds after the commit; otherwise it is permanent."""
-        self._state.write(key, value, life_of(ttl))
+        self._state.write(key, value, encode_ttl(ttl))
 
     def delete(self, key: Text) -> None:
         """Buffers the deletion of a key until `commit`. The key does not have to exist."""
@@ -171,10 +171,10 @@ class LockHandle(Handle[LockState]):
         return self._state.held()
 
 
-def life_of(ttl: Optional[float]) -> int:
+def encode_ttl(ttl: Optional[float]) -> int:
     return 0 if ttl is None else lasting(ttl)
 
 
-def giving_back(error: Optional[BaseException]) -> AbstractContextManager[object]:
+def keep_original_error(error: Optional[BaseException]) -> AbstractContextManager[object]:
     """Suppresses a cleanup error at the end of a `with` block if it would mask the block's own exception."""
     return suppress(HoldfastError) if error else nullcontext()

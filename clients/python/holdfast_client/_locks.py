@@ -75,7 +75,7 @@ class LockState:
         self.session = session
         self._core = core
         self._claim = claim
-        self._is_guest = session is not None
+        self._uses_given_session = session is not None
         self._ttl = ttl
         self._wait = wait
         """How many seconds `enter` waits; `None` for no limit."""
@@ -109,8 +109,8 @@ class LockState:
         try:
             hold.is_releasing = True
             # Closing a private session would also release the lock, but would not report that it was revoked.
-            yield from self._give_back(session, token, timeout)
-            if not self._is_guest:
+            yield from self._release(session, token, timeout)
+            if not self._uses_given_session:
                 yield from quietly(session.close(until - self._core.now))
         except BaseException:
             self._abandon(hold)
@@ -164,7 +164,7 @@ class LockState:
         except BaseException:
             self._abandon(hold)
             raise
-        if self._is_guest:
+        if self._uses_given_session:
             self._finish(hold)
         self._abandon(hold)
         return False
@@ -174,13 +174,13 @@ class LockState:
         core = self._core
         open_until = min(core.until(None), max(until, core.now + OPEN_SECONDS_MIN) if core.now < until else give_up)
         while True:
-            if not self._is_guest:
+            if not self._uses_given_session:
                 self.session = yield from SessionState.open(core, self._ttl, self.names[0][:LABEL_BYTES_MAX], open_until - core.now)
             hold.session = self.holder()
             try:
                 return (yield from hold.session.acquire(self._claim, hold, until, give_up))
             except SessionLost:
-                if self._is_guest:
+                if self._uses_given_session:
                     raise
                 core.check_open()
                 if core.now >= until:
@@ -190,7 +190,7 @@ class LockState:
     def _abandon(self, hold: Hold) -> None:
         """Gives up a use in any state: queued, granted or partly released. Idempotent."""
         if hold.session and not hold.is_finished and hold.process.is_current():
-            if self._is_guest:
+            if self._uses_given_session:
                 self._core.spawned.append(quietly(self._withdraw(hold.session, hold)))
             else:
                 hold.session.close_later()
@@ -205,12 +205,12 @@ class LockState:
     def _withdraw(self, session: SessionState, hold: Hold) -> Flow[None]:
         yield from session.withdraw(self._claim, hold)
         if hold.token is not None:
-            yield from self._give_up(session, hold.token)
+            yield from self._release_in_background(session, hold.token)
 
-    def _give_back(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[None]:
+    def _release(self, session: SessionState, token: int, timeout: Optional[float]) -> Flow[None]:
         yield from session.release(self.names[0], token, timeout)
 
-    def _give_up(self, session: SessionState, token: int) -> Flow[None]:
+    def _release_in_background(self, session: SessionState, token: int) -> Flow[None]:
         """Releases the locks in the background. Keeps trying for as long as the session holds them."""
         while True:
             try:

@@ -9,7 +9,7 @@ from typing import Any, Callable, NamedTuple, Optional, TypeVar, Union
 from . import _types
 from ._codec import Text, u8, u16, u32, u64, u128
 from ._transactions import Operation, Result
-from ._types import Consistency, EventKind, Item, Items, KeyChange, KeyRange, Keys, Moment, ReaderPlace
+from ._types import ChangePosition, Consistency, ConsumerOffset, EventKind, Item, Items, KeyChange, KeyRange, Keys
 
 M = TypeVar("M", bound=type)
 
@@ -242,7 +242,7 @@ class History(NamedTuple):
 @_message(0x26, since=3)
 class Watch(NamedTuple):
     keys: Keys
-    after: Optional[Moment]
+    after: Optional[ChangePosition]
     kind: EventKind
     previous: bool
     keys_only: bool
@@ -386,14 +386,14 @@ class Transferring(NamedTuple):
     node: u64
 
 
-class Figure(NamedTuple):
+class Stat(NamedTuple):
     name: str
     value: u64
 
 
 @_message(0x87, since=3)
 class FigureList(NamedTuple):
-    figures: Sequence[Figure]
+    figures: Sequence[Stat]
 
 
 @_message(0x90)
@@ -483,7 +483,7 @@ class HistoryPage(NamedTuple):
 
 @_message(0xA6, since=3)
 class Events(NamedTuple):
-    upto: Moment
+    upto: ChangePosition
     more: bool
     events: Sequence[_types.Event]
 
@@ -491,7 +491,7 @@ class Events(NamedTuple):
 @_message(0xA7, since=3)
 class ReaderList(NamedTuple):
     revision: u64
-    readers: Sequence[ReaderPlace]
+    readers: Sequence[ConsumerOffset]
 
 
 @_message(0xB0)

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar
 from . import _messages as messages
 from ._calls import Writes
 from ._codec import Text
-from ._core import PAUSE_SECONDS_MAX, Core
+from ._core import BACKOFF_SECONDS_MAX, Core
 from ._messages import NO_SESSION, Certainty, Error, LockGranted, Origin
 from ._process import current_process
-from ._steps import Flow, Signal, Tell, Undo, Wait
+from ._steps import Callback, Flow, Signal, Undo, Wait
 from ._transactions import stores
 from .errors import Code, HoldfastError, SessionLost, check, error_of
 
@@ -65,21 +65,21 @@ class Listener:
         self._function = function
         self._states: deque[State] = deque()
 
-    def tell(self, core: Core, state: State) -> None:
+    def notify(self, core: Core, state: State) -> None:
         self._states.append(state)
         if len(self._states) == 1:
             core.spawned.append(self._deliver())
 
     def _deliver(self) -> Flow[None]:
         while self._states:
-            yield Tell(functools.partial(self._function, self._states[0]))
+            yield Callback(functools.partial(self._function, self._states[0]))
             self._states.popleft()
 
 
 class SessionState(Writes):
     """A session. The cluster deduplicates its writes, so each takes effect at most once."""
 
-    def __init__(self, core: Core, session: int, ttl: float, heard: float) -> None:
+    def __init__(self, core: Core, session: int, ttl: float, confirmed_at: float) -> None:
         super().__init__(core)
         self.id = session
         self.ttl = ttl
@@ -88,9 +88,9 @@ class SessionState(Writes):
         self.listeners: list[Listener] = []
         self._process = current_process()
         """Only this process may use the session: a forked child would reuse its sequence numbers."""
-        self._heard = heard
+        self._confirmed_at = confirmed_at
         """The send time of the last request whose response confirmed that the session is alive."""
-        self._told = State.SAFE
+        self._notified_state = State.SAFE
         self._last_sequence = 0
         self._unanswered: dict[Request, int] = {}
         """The sequence numbers in use, in ascending order."""
@@ -119,21 +119,21 @@ class SessionState(Writes):
         return self.state_at(self._core.now)
 
     def state_at(self, time: float) -> State:
-        silence = time - self._heard
+        silence = time - self._confirmed_at
         if self.reason is not None or silence >= self.ttl or not self._process.is_current():
             return State.LOST
         return State.JEOPARDY if silence >= self.ttl * 2 / 3 else State.SAFE
 
     def ends_at(self) -> float:
         """The time at which the session is lost unless a keep-alive is acknowledged first."""
-        return self._heard + self.ttl
+        return self._confirmed_at + self.ttl
 
     def wait(self, state: State, timeout: Optional[float]) -> Flow[bool]:
         """Waits until the session is in `state`, is lost, or the timeout expires. Returns whether it is in `state`."""
         until = float("inf") if timeout is None else self._core.until(timeout)
         while self.state() not in (state, State.LOST) and self._core.now < until:
             # Wake at the state transitions directly, because the keep-alive flow may notice them late.
-            changes = [self._heard + self.ttl * 2 / 3, self.ends_at()]
+            changes = [self._confirmed_at + self.ttl * 2 / 3, self.ends_at()]
             next_change = min(time for time in changes if time > self._core.now)
             yield Wait(min(until, next_change), self._changed)
         return self.state() is state
@@ -155,7 +155,7 @@ class SessionState(Writes):
 
     def mark_closed(self, reason: str) -> None:
         """Stops all use of the session. Listeners are not called for a close that the application requested."""
-        self._is_closing, self._told = True, State.LOST
+        self._is_closing, self._notified_state = True, State.LOST
         self._end(reason)
 
     def send_close(self, until: float) -> Flow[None]:
@@ -173,20 +173,20 @@ class SessionState(Writes):
         build: Callable[[Origin], Any],
         timeout: Optional[float],
         expected: type[T],
-        go_on: Optional[Callable[[Flow[T]], object]] = None,
+        on_unknown_outcome: Optional[Callable[[Flow[T]], object]] = None,
     ) -> Flow[T]:
-        """Sends a deduplicated write. If the call ends with the outcome unknown, passes `go_on` a flow that keeps retrying."""
+        """Sends a deduplicated write. If the call ends with the outcome unknown, passes `on_unknown_outcome` a flow that keeps retrying."""
         until, request, write = self._core.until(timeout), Request(), build(NO_SESSION)
         try:
-            origin = yield from self._next_origin(request, until, 0 if _gives_back(write) else RESERVED)
+            origin = yield from self._next_origin(request, until, 0 if _is_release(write) else RESERVED)
             write = write._replace(origin=origin)
             answer = yield from self._call(lambda: write, until, expected)
             self._free(request)
             return answer
         except BaseException as error:
             is_known = isinstance(error, HoldfastError) and error.certainty is not Certainty.UNKNOWN
-            if go_on and not is_known and request in self._unanswered and write.origin != NO_SESSION:
-                go_on(self._repeat(request, write, expected))
+            if on_unknown_outcome and not is_known and request in self._unanswered and write.origin != NO_SESSION:
+                on_unknown_outcome(self._repeat(request, write, expected))
             else:
                 self._free(request)
             raise
@@ -294,33 +294,33 @@ class SessionState(Writes):
 
     def _keep_alive(self) -> Flow[None]:
         """Sends keep-alives in the background until the session ends."""
-        core, keep_alive, due = self._core, messages.SessionKeepAlive(self.id), self._heard + self.ttl / 3
+        core, keep_alive, due = self._core, messages.SessionKeepAlive(self.id), self._confirmed_at + self.ttl / 3
         while self.state() is not State.LOST:
             if core.now < due:
                 yield Wait(due, self._changed)
                 continue
-            next_change = self.ends_at() if self.state() is State.JEOPARDY else self._heard + self.ttl * 2 / 3
+            next_change = self.ends_at() if self.state() is State.JEOPARDY else self._confirmed_at + self.ttl * 2 / 3
             try:
                 _, sent = yield from core.exchange(lambda: keep_alive, next_change, messages.SessionAlive)
                 # A late reply does not revive a session that the application may have seen as lost.
                 if self.state() is not State.LOST:
-                    self._heard, due = sent, sent + self.ttl / 3
+                    self._confirmed_at, due = sent, sent + self.ttl / 3
             except HoldfastError as error:
                 self._note(error)
-                due = min(next_change, core.now + PAUSE_SECONDS_MAX)
-            self._tell()
+                due = min(next_change, core.now + BACKOFF_SECONDS_MAX)
+            self._notify_listeners()
         self._end(self._silence())
-        self._tell()
+        self._notify_listeners()
         if not self._is_closing:
             core.sessions.pop(self, None)
 
-    def _tell(self) -> None:
+    def _notify_listeners(self) -> None:
         state = self.state()
-        if state is not self._told:
-            self._told = state
+        if state is not self._notified_state:
+            self._notified_state = state
             self._changed.notify()
             for listener in list(self.listeners):
-                listener.tell(self._core, state)
+                listener.notify(self._core, state)
 
     def _note(self, error: HoldfastError) -> None:
         if error.code in (Code.SESSION_UNKNOWN, Code.SESSION_EXPIRED):
@@ -336,7 +336,7 @@ class SessionState(Writes):
         return f"no keep-alive was acknowledged within the TTL of {self.ttl:g} s"
 
 
-def _gives_back(write: Any) -> bool:
+def _is_release(write: Any) -> bool:
     """Whether the write only releases a lock or deletes keys, so that other clients may be waiting for it."""
     if isinstance(write, messages.Transaction):
         return not any(map(stores, write.operations))

@@ -9,13 +9,13 @@ import ssl
 from contextlib import suppress
 from typing import Any, Callable, Optional, Union
 
-from ._conversation import Conversation
 from ._credentials import Credentials, code_of
 from ._frames import Body
-from ._ground import CONNECT_SECONDS, now, place_of, prepare
 from ._messages import Certainty, Error, Welcome
+from ._platform import CONNECT_SECONDS, now, prepare, split_endpoint
 from ._process import current_process
-from ._steps import Ask, Rejected, Signal, Unreachable
+from ._protocol import ConnectionState
+from ._steps import Rejected, Send, Signal, Unreachable
 from .errors import Code
 
 READ_BYTES = 256 * 1024
@@ -27,7 +27,7 @@ IDLE_MAX = 16
 
 def _connect(address: str, until: float) -> socket.socket:
     """Connects to the first of a node's addresses that accepts. Each address gets an equal share of the remaining time."""
-    found = _look_up(*place_of(address), until)
+    found = _resolve(*split_endpoint(address), until)
     problem = OSError("the host name resolved to no addresses")
     for tried, place in enumerate(found):
         try:
@@ -37,26 +37,26 @@ def _connect(address: str, until: float) -> socket.socket:
     raise problem
 
 
-def _look_up(host: str, port: int, until: float) -> list[tuple[str, int]]:
+def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
     """Resolves a host name. A slow or dead DNS server cannot delay the caller beyond the deadline."""
-    answers: queue.SimpleQueue[Union[list[Any], Exception]] = queue.SimpleQueue()
+    results: queue.SimpleQueue[Union[list[Any], Exception]] = queue.SimpleQueue()
 
-    def ask() -> None:
+    def resolve() -> None:
         try:
-            answers.put(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+            results.put(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
         except (OSError, ValueError) as problem:
-            answers.put(problem)
+            results.put(problem)
 
     try:
         found: Union[list[Any], Exception] = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
         # A DNS lookup cannot be cancelled, so it runs in its own thread.
         try:
-            _thread.start_new_thread(ask, ())
+            _thread.start_new_thread(resolve, ())
         except RuntimeError:  # Python 3.12 starts no threads in exit handlers.
-            ask()
+            resolve()
         try:
-            found = answers.get(timeout=max(0.001, until - now()))
+            found = results.get(timeout=max(0.001, until - now()))
         except queue.Empty:
             raise OSError(f"DNS lookup of {host} timed out") from None
     if isinstance(found, Exception):
@@ -75,35 +75,35 @@ class Connection:
         tls = credentials.context()
         if tls:
             self._socket.settimeout(max(0.001, until - now()))
-            self._socket = tls.wrap_socket(self._socket, server_hostname=place_of(address)[0])
-        self._talk = Conversation(address, client, cluster_id, now(), credentials.login(address))
+            self._socket = tls.wrap_socket(self._socket, server_hostname=split_endpoint(address)[0])
+        self._state = ConnectionState(address, client, cluster_id, now(), credentials.login(address))
         self._was_full = False
         """Whether the last send left bytes unsent."""
 
-    def greet(self, until: float) -> Any:
+    def handshake(self, until: float) -> Any:
         """Completes the handshake. Returns the node's `Welcome`, or an `Error`."""
-        return self._answer(self._talk.greeting_id, until)
+        return self._answer(self._state.hello_id, until)
 
-    def ask(self, request: Body, until: float) -> Any:
-        return self._answer(self._talk.ask(request, now()), until)
+    def send(self, request: Body, until: float) -> Any:
+        return self._answer(self._state.send(request, now()), until)
 
     def has_failed(self) -> bool:
-        return self._talk.ended is not None
+        return self._state.ended is not None
 
-    def owes_nothing(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether the connection is open and has no outstanding request. A caller that timed out or was interrupted leaves one."""
-        return self._talk.ended is None and not self._talk.owed()
+        return self._state.ended is None and not self._state.outstanding()
 
     def is_usable(self) -> bool:
         """Whether another request can be sent. First reads any pending bytes, which may show that the node closed the connection."""
         self._socket.setblocking(False)
-        while self._talk.ended is None:
+        while self._state.ended is None:
             try:
-                self._talk.receive(self._socket.recv(READ_BYTES), now())
+                self._state.receive(self._socket.recv(READ_BYTES), now())
             except (BlockingIOError, ssl.SSLWantReadError):
                 return True
             except OSError as problem:
-                self._talk.end(str(problem))
+                self._state.end(str(problem))
         return False
 
     def shut_down(self) -> None:
@@ -123,34 +123,34 @@ class Connection:
         self.close_descriptor()
 
     def _answer(self, request_id: int, until: float) -> Any:
-        talk = self._talk
-        while request_id not in talk.answers:
+        state = self._state
+        while request_id not in state.responses:
             time = now()
             if time >= until:
-                talk.end("timed out waiting for a response", Code.TIMEOUT)
-            elif time >= talk.check_at():
-                talk.check(time)
+                state.end("timed out waiting for a response", Code.TIMEOUT)
+            elif time >= state.check_at():
+                state.check(time)
             else:
-                self._move(min(until, talk.check_at()) - time)
-        return talk.answers.pop(request_id)
+                self._pump(min(until, state.check_at()) - time)
+        return state.responses.pop(request_id)
 
-    def _move(self, seconds: float) -> None:
+    def _pump(self, seconds: float) -> None:
         """Sends or receives some bytes, waiting at most `seconds`."""
-        talk, began = self._talk, now()
+        state, began = self._state, now()
         try:
             self._socket.settimeout(max(0.001, seconds))
-            if not talk.outgoing:
-                talk.receive(self._socket.recv(READ_BYTES), now())
+            if not state.outgoing:
+                state.receive(self._socket.recv(READ_BYTES), now())
                 return
-            sent = self._socket.send(talk.outgoing)
-            del talk.outgoing[:sent]
+            sent = self._socket.send(state.outgoing)
+            del state.outgoing[:sent]
             if self._was_full:
                 # The send buffer was full, so the node must have accepted bytes.
-                talk.moved(now())
-            self._was_full = bool(talk.outgoing)
+                state.record_activity(now())
+            self._was_full = bool(state.outgoing)
         except OSError as problem:
             if problem.errno is not None:
-                talk.end(str(problem), code_of(problem))
+                state.end(str(problem), code_of(problem))
             elif not isinstance(problem, socket.timeout) or now() - began < seconds - TIMER_SLACK_SECONDS:
                 raise  # Not from the socket: signal handlers commonly raise `TimeoutError`, which is an `OSError`.
 
@@ -165,15 +165,15 @@ class Pool:
         self._busy: set[Connection] = set()
         self._closed = Signal()
 
-    def ask(self, ask: Ask, cluster_id: Optional[int], welcomed: Callable[[Welcome], None]) -> Any:
-        """Returns the reply, or an `Error`. Calls `welcomed` with the greeting of a new connection."""
-        connection = self._take_idle(ask.address)
-        is_new, connect_until = connection is None, min(ask.until, now() + CONNECT_SECONDS)
+    def send(self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Any:
+        """Returns the reply, or an `Error`. Calls `on_welcome` with the greeting of a new connection."""
+        connection = self._take_idle(step.address)
+        is_new, connect_until = connection is None, min(step.until, now() + CONNECT_SECONDS)
         try:
-            connection = connection or Connection(ask.address, self._client, cluster_id, connect_until, self._credentials)
+            connection = connection or Connection(step.address, self._client, cluster_id, connect_until, self._credentials)
         except (OSError, ValueError) as problem:
-            return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{ask.address}: {problem}")
-        signals = [self._closed, ask.cancel] if ask.cancel else [self._closed]
+            return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
+        signals = [self._closed, step.cancel] if step.cancel else [self._closed]
         is_reusable = False
         try:
             self._busy.add(connection)
@@ -182,21 +182,21 @@ class Pool:
             if any(signal.was_notified for signal in signals):
                 return Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
             if is_new:
-                greeting = connection.greet(connect_until)
-                if not isinstance(greeting, Welcome):
-                    return Rejected(*greeting)
-                welcomed(greeting)
-            answer = connection.ask(ask.request, ask.until)
+                hello_response = connection.handshake(connect_until)
+                if not isinstance(hello_response, Welcome):
+                    return Rejected(*hello_response)
+                on_welcome(hello_response)
+            answer = connection.send(step.request, step.until)
             if connection.has_failed() and not any(signal.was_notified for signal in signals):
                 # A firewall or NAT that dropped this connection has probably dropped the idle ones too.
                 self._close_idle()
-            is_reusable = connection.owes_nothing()
+            is_reusable = connection.is_idle()
             return answer
         finally:
             for signal in signals:
                 signal.waiters.discard(connection.shut_down)
             self._busy.discard(connection)
-            self._put_back(ask.address, connection, is_reusable and not any(signal.was_notified for signal in signals))
+            self._put_back(step.address, connection, is_reusable and not any(signal.was_notified for signal in signals))
 
     def close(self) -> None:
         """Closes all connections, including those with a request in flight."""

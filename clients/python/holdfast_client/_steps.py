@@ -29,7 +29,7 @@ class Signal:
             wake()
 
 
-class Ask(NamedTuple):
+class Send(NamedTuple):
     """Sends one request to one node, once. The result is the reply, or an `Error` in its place."""
 
     address: str
@@ -40,7 +40,7 @@ class Ask(NamedTuple):
 
 
 class Unreachable(Error):
-    """The result of an `Ask` for which no connection could be established."""
+    """The result of an `Send` for which no connection could be established."""
 
 
 class Rejected(Unreachable):
@@ -54,7 +54,7 @@ class Wait(NamedTuple):
     signal: Optional[Signal] = None
 
 
-class Tell(NamedTuple):
+class Callback(NamedTuple):
     """Calls a function of the application, awaits its result if necessary, and logs its exceptions."""
 
     function: Callable[[], object]
@@ -70,5 +70,5 @@ class Undo(NamedTuple):
     function: Callable[[], object]
 
 
-Step = Union[Ask, Wait, Tell, Undo]
+Step = Union[Send, Wait, Callback, Undo]
 Flow = Generator[Step, Any, T]

@@ -15,8 +15,8 @@ from typing import Any, Callable, Optional, TypeVar
 from ._core import Core
 from ._credentials import Credentials
 from ._messages import Certainty, Error
-from ._running import LISTENER_FAILED, Cleanups, Running
-from ._steps import Ask, Flow, Tell
+from ._runner import LISTENER_FAILED, BaseRunner, Cleanups
+from ._steps import Callback, Flow, Send
 from ._streams import Connections, wait_until
 from .errors import Code
 
@@ -36,7 +36,7 @@ class Job:
         """What the flow receives if a new task resumes it."""
 
 
-class Runner(Running):
+class Runner(BaseRunner):
     """Runs any number of a client's flows concurrently on an event loop."""
 
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
@@ -60,7 +60,7 @@ class Runner(Running):
                 except StopIteration as end:
                     result: T = end.value
                     return result
-                outcome = await self._carry_out(step)
+                outcome = await self._execute(step)
                 self._check_loop()
         except BaseException:
             self._abort(flow, cleanups)
@@ -114,16 +114,16 @@ class Runner(Running):
                 if isinstance(end, StopIteration):
                     return
                 raise
-            job.outcome = Error(Code.UNAVAILABLE, Certainty.UNKNOWN, "the event loop ended") if isinstance(step, Ask) else None
-            job.outcome = await self._carry_out(step)
+            job.outcome = Error(Code.UNAVAILABLE, Certainty.UNKNOWN, "the event loop ended") if isinstance(step, Send) else None
+            job.outcome = await self._execute(step)
 
-    async def _carry_out(self, step: Any) -> Any:
-        if isinstance(step, Ask):
-            return await self._connections.ask(step, self.core.cluster_id, self.core.welcomed)
+    async def _execute(self, step: Any) -> Any:
+        if isinstance(step, Send):
+            return await self._connections.send(step, self.core.cluster_id, self.core.on_welcome)
         loop = asyncio.get_running_loop()
-        if isinstance(step, Tell):
+        if isinstance(step, Callback):
             # In a separate task the listener may close the client or raise `CancelledError`.
-            task = loop.create_task(_tell(step.function))
+            task = loop.create_task(_call_listener(step.function))
             self._listeners.add(task)
             task.add_done_callback(self._listeners.discard)
             await asyncio.wait([task])
@@ -141,7 +141,7 @@ class Runner(Running):
             self._unsubscribe(step, wake)
 
 
-async def _tell(function: Callable[[], object]) -> None:
+async def _call_listener(function: Callable[[], object]) -> None:
     try:
         result = function()
         if inspect.isawaitable(result):

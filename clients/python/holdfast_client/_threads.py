@@ -19,10 +19,10 @@ from typing import Any, Callable, Optional, TypeVar
 
 from ._core import Core
 from ._credentials import Credentials
-from ._ground import now
-from ._running import LISTENER_FAILED, Cleanups, Running
+from ._platform import now
+from ._runner import LISTENER_FAILED, BaseRunner, Cleanups
 from ._sockets import Pool
-from ._steps import Ask, Flow, Wait
+from ._steps import Flow, Send, Wait
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ WAIT_SECONDS_MAX = 86_400.0
 """Longer waits are split, because the platform limits timeouts."""
 
 
-class Runner(Running):
+class Runner(BaseRunner):
     """Runs any number of a client's flows concurrently on threads."""
 
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
@@ -81,8 +81,8 @@ class Runner(Running):
             while True:
                 # Subscribing under the mutex ensures that no notification is missed.
                 with self._mutex:
-                    carry_out = self._prepare(self._advance(flow, outcome, cleanups))
-                outcome = carry_out()
+                    execute = self._prepare(self._advance(flow, outcome, cleanups))
+                outcome = execute()
         except StopIteration as end:
             result: T = end.value
             return result
@@ -119,14 +119,14 @@ class Runner(Running):
 
     def _prepare(self, step: Any) -> Callable[[], Any]:
         """Returns the blocking part of a step, which runs without the mutex."""
-        if isinstance(step, Ask):
-            return lambda: self._pool.ask(step, self.core.cluster_id, self.core.welcomed)
+        if isinstance(step, Send):
+            return lambda: self._pool.send(step, self.core.cluster_id, self.core.on_welcome)
         if isinstance(step, Wait):
             woken: queue.SimpleQueue[None] = queue.SimpleQueue()
             wake = functools.partial(woken.put, None)
             self._subscribe(step, wake)
             return lambda: self._wait(step, woken, wake)
-        return lambda: _tell(step.function)
+        return lambda: _call_listener(step.function)
 
     def _wait(self, wait: Wait, woken: queue.SimpleQueue[None], wake: Callable[[], object]) -> None:
         try:
@@ -142,7 +142,7 @@ def _thread_id() -> int:
     return threading.get_ident()
 
 
-def _tell(function: Callable[[], object]) -> None:
+def _call_listener(function: Callable[[], object]) -> None:
     try:
         result = function()
         if inspect.isawaitable(result):

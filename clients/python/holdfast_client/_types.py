@@ -138,7 +138,7 @@ class KeyChange(NamedTuple):
     item: Optional[Item]
 
 
-class Moment(NamedTuple):
+class ChangePosition(NamedTuple):
     """A position in the stream of changes: after `revision`, and after the first `changes` changes of the next revision."""
 
     revision: u64
@@ -169,7 +169,7 @@ class Event(NamedTuple):
     """The item before the change, if the watch was created with `previous=True` and the key existed."""
 
 
-class ReaderPlace(NamedTuple):
+class ConsumerOffset(NamedTuple):
     """The stored position of a change feed consumer: it has processed all changes up to `revision`."""
 
     name: bytes
@@ -177,3 +177,7 @@ class ReaderPlace(NamedTuple):
 
 
 Items = Sequence[RangeItem]
+
+# Former names. Pickles written by earlier releases look them up in this module.
+Moment = ChangePosition
+ReaderPlace = ConsumerOffset

@@ -13,7 +13,7 @@ from ._calls import RangeStream, Stream
 from ._core import Core
 from ._process import current_process
 from ._steps import Flow, Signal, Wait
-from ._types import EVERYTHING, Consistency, Event, Moment, Order
+from ._types import EVERYTHING, ChangePosition, Consistency, Event, Order
 from .errors import Code, Compacted, HoldfastError
 
 WAIT_SECONDS = 30.0
@@ -63,12 +63,12 @@ class WatchStream(Stream[Event]):
         self._closed.notify()
         self._changed.notify()
 
-    def upto(self) -> Optional[Moment]:
+    def upto(self) -> Optional[ChangePosition]:
         """The position up to which all events were consumed; `None` while a mirror delivers its initial keys."""
         if not self.ready or self._before is None:
             return None if self.ready or self._keys else self._watch.after
         # Some events of the next revision may have been consumed. Redelivering them is better than skipping the rest.
-        return max(self._before, Moment(self.ready[0].revision - 1))
+        return max(self._before, ChangePosition(self.ready[0].revision - 1))
 
     def fetch(self) -> Flow[bool]:
         if self._keys and not self._closed.was_notified:
@@ -180,5 +180,5 @@ class WatchStream(Stream[Event]):
         keys.ready.clear()
         self.revision = keys.revision
         if not keys.more:
-            self._watch, self._keys = self._watch._replace(after=Moment(keys.revision)), None
+            self._watch, self._keys = self._watch._replace(after=ChangePosition(keys.revision)), None
         return not keys.more

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, Optional, TypeVar, overload
 from . import _client as threads
 from ._calls import Writes
 from ._elections import Leader, LeadershipState
-from ._handles import ClientHandle, DraftHandle, Handle, ItemsHandle, LockHandle, SessionHandle, WatcherHandle, giving_back
+from ._handles import ClientHandle, Handle, ItemsHandle, LockHandle, OptimisticTxnHandle, SessionHandle, WatcherHandle, keep_original_error
 from ._messages import LockStatus
 from ._tasks import Runner
 from ._types import Event, KeyChange, RangeItem
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
         def __init__(self, method: Any, kind: Any = None) -> None: ...
         def __get__(self, owner: object, kind: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
 
-    class _giving(Generic[P, T]):
+    class _returning(Generic[P, T]):
         def __init__(self, method: Callable[Concatenate[Any, P], object], kind: type[T]) -> None: ...
         def __get__(self, owner: object, kind: type) -> Callable[P, T]: ...
 
@@ -54,7 +54,7 @@ else:
 
         return awaited
 
-    def _giving(method, kind):
+    def _returning(method, kind):
         """Reuses a method of the threaded client unchanged. `kind` is its asyncio return type, for type checkers."""
         return method
 
@@ -93,18 +93,18 @@ class Watcher(WatcherHandle, Items[Event]):
     close = _awaited(threads.Watcher.close)
 
 
-class Draft(DraftHandle):
+class OptimisticTxn(OptimisticTxnHandle):
     """An optimistic transaction for one task, returned by `Client.draft` and `Session.draft`.
 
-    A draft reads at one revision, buffers its writes, and commits them only if nothing that it read has changed. Repeat
+    The transaction reads at one revision, buffers its writes, and commits them only if nothing that it read has changed. Repeat
     the reads and writes in a loop until `commit` returns `True`. `put` and `delete` are not awaited.
     """
 
     _runner: Runner
 
-    get = _awaited(threads.Draft.get)
-    range = _awaited(threads.Draft.range)
-    commit = _awaited(threads.Draft.commit)
+    get = _awaited(threads.OptimisticTxn.get)
+    range = _awaited(threads.OptimisticTxn.range)
+    commit = _awaited(threads.OptimisticTxn.commit)
 
 
 class Lock(LockHandle):
@@ -138,7 +138,7 @@ class Lock(LockHandle):
         return self
 
     async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
-        with giving_back(error):
+        with keep_original_error(error):
             await self.release()
 
 
@@ -164,14 +164,14 @@ class Leadership(LockHandle):
         return self
 
     async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
-        with giving_back(error):
+        with keep_original_error(error):
             await self._runner.run(self._state.exit())
 
 
 class Writer(Handle[Writes]):
     """The write operations that `Client` and `Session` share."""
 
-    _draft = Draft
+    _txn_class = OptimisticTxn
     _lock = Lock
 
     _runner: Runner
@@ -182,7 +182,7 @@ class Writer(Handle[Writes]):
     transaction = _awaited(threads.Writer.transaction)
     add = _awaited(threads.Writer.add)
     fence_advance = _awaited(threads.Writer.fence_advance)
-    draft = _giving(threads.Writer.draft, Draft)
+    draft = _returning(threads.Writer.draft, OptimisticTxn)
 
 
 class Session(SessionHandle, Writer):
@@ -204,15 +204,15 @@ class Session(SessionHandle, Writer):
 
     wait = _awaited(threads.Session.wait)
     put_ephemeral = _awaited(threads.Session.put_ephemeral)
-    lock = _giving(threads.Session.lock, Lock)
-    campaign = _giving(threads.Session.campaign, Leadership)
+    lock = _returning(threads.Session.lock, Lock)
+    campaign = _returning(threads.Session.campaign, Leadership)
     close = _awaited(threads.Session.close)
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
-        with giving_back(error):
+        with keep_original_error(error):
             await self.close()
 
 
@@ -227,24 +227,25 @@ class Client(ClientHandle, Writer):
     `RuntimeError`.
     """
 
-    _running = Runner
+    _runner_class = Runner
     _session = Session
     _watcher = Watcher
     _items = Items
 
     get = _awaited(threads.Client.get)
-    range = _giving(threads.Client.range, Items[RangeItem])
+    range = _returning(threads.Client.range, Items[RangeItem])
     count = _awaited(threads.Client.count)
-    history = _giving(threads.Client.history, Items[KeyChange])
+    history = _returning(threads.Client.history, Items[KeyChange])
     session = _awaited(threads.Client.session, Session)
-    lock = _giving(threads.Client.lock, Lock)
+    lock = _returning(threads.Client.lock, Lock)
     lock_state = _awaited(threads.Client.lock_state)
-    locks = _giving(threads.Client.locks, Items[LockStatus])
+    locks = _returning(threads.Client.locks, Items[LockStatus])
     revoke_lock = _awaited(threads.Client.revoke_lock)
-    observe = _giving(threads.Client.observe, Items[Optional[Leader]])
+    observe = _returning(threads.Client.observe, Items[Optional[Leader]])
     watch = _awaited(threads.Client.watch, Watcher)
-    mirror = _giving(threads.Client.mirror, Watcher)
-    keep_place = _awaited(threads.Client.keep_place)
+    mirror = _returning(threads.Client.mirror, Watcher)
+    commit_offset = _awaited(threads.Client.commit_offset)
+    keep_place = commit_offset
     readers = _awaited(threads.Client.readers)
     compact = _awaited(threads.Client.compact)
     close = _awaited(threads.Client.close)
@@ -254,3 +255,7 @@ class Client(ClientHandle, Writer):
 
     async def __aexit__(self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]) -> None:
         await self.close()
+
+
+Draft = OptimisticTxn
+"""The former name of `OptimisticTxn`."""

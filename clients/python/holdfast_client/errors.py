@@ -114,7 +114,7 @@ class Compacted(HoldfastError):
 
 
 class ConditionFailed(HoldfastError):
-    """A `Require` condition of a transaction was false, or a draft had conflicts until its timeout. Nothing was changed."""
+    """A `Require` condition of a transaction was false, or an `OptimisticTxn` had conflicts until its timeout. Nothing was changed."""
 
 
 class NotACounter(HoldfastError):

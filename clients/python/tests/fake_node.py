@@ -17,7 +17,7 @@ from holdfast_client._frames import FrameReader, encode_body, encode_frame
 WELCOME = m.Welcome(3, 77, 1, None, 4096, 1 << 20, 4096, 1 << 24)
 GOT = m.Got(9, Item(2, 9, 3, 0, b"Bonn"))
 
-OF_EVERY_NODE = {m.Hello: WELCOME, m.Status: m.Error(500, m.Certainty.NOT_DONE, "who else there is does not matter here")}
+DEFAULT_RESPONSES = {m.Hello: WELCOME, m.Status: m.Error(500, m.Certainty.NOT_DONE, "who else there is does not matter here")}
 
 
 class Node:
@@ -68,7 +68,7 @@ class Node:
                     if number <= self.dead_connections:
                         self.dropped.append(request)
                         continue
-                    answer = OF_EVERY_NODE.get(type(request)) or self.answer(request)
+                    answer = DEFAULT_RESPONSES.get(type(request)) or self.answer(request)
                     if answer is None:
                         unanswered.append(request_id)
                         continue

@@ -7,7 +7,7 @@ import os
 import warnings
 from typing import Any, Callable
 
-from support import PATIENCE
+from support import TIMEOUT
 
 
 class Child:
@@ -32,7 +32,7 @@ class Child:
     def result(self) -> Any:
         """Returns the function's result or raises its exception."""
         try:
-            if not self._receiver.poll(2 * PATIENCE):
+            if not self._receiver.poll(2 * TIMEOUT):
                 raise AssertionError("the child process hangs")
             result = self._receiver.recv()
         finally:

@@ -11,7 +11,7 @@ import support  # noqa: F401 (finds the package)
 from holdfast_client import _messages as m
 from holdfast_client._codec import Reader, codec_of
 from holdfast_client._core import Core
-from holdfast_client._steps import Ask, Flow, Tell, Undo, Wait
+from holdfast_client._steps import Callback, Flow, Send, Undo, Wait
 from holdfast_client.errors import Code
 
 T = TypeVar("T")
@@ -37,27 +37,27 @@ class Script:
     def __init__(self, *endpoints: str) -> None:
         self.core = Core(endpoints or ("a:1", "b:1", "c:1"), 5.0, None, Random(1))
         self.core.now = 1000.0
-        self.asked: list[tuple[str, Any]] = []
-        self.relayed: list[bool] = []
+        self.sent: list[tuple[str, Any]] = []
+        self.forwardable: list[bool] = []
         self.statuses: Iterator[Any] = iter(())
-        """The replies to status requests, which `asked` omits."""
+        """The replies to status requests, which `sent` omits."""
         self.runs_background = False
         """Whether spawned flows run, to their end, as soon as the played flow waits."""
 
-    def play(self, flow: Flow[T], answers: Iterable[Answer]) -> T:
+    def play(self, flow: Flow[T], responses: Iterable[Answer]) -> T:
         """Runs a flow to completion. It must not need more responses than given, and must use all of them if they are a list."""
-        left, outcome = iter(answers), None
+        left, outcome = iter(responses), None
         while True:
             try:
                 step = flow.send(outcome)
             except StopIteration as end:
-                assert not isinstance(answers, list) or next(left, None) is None, "not all answers were asked for"
+                assert not isinstance(responses, list) or next(left, None) is None, "not all answers were asked for"
                 result: T = end.value
                 return result
             outcome = None
-            if isinstance(step, Ask):
+            if isinstance(step, Send):
                 outcome = self._answer(step, left)
-            elif isinstance(step, Tell):
+            elif isinstance(step, Callback):
                 step.function()
             elif isinstance(step, Wait) and self.runs_background and self.core.spawned:
                 self.play(self.core.spawned.pop(0), left)
@@ -65,13 +65,13 @@ class Script:
                 self.core.now = max(self.core.now, step.until)
 
     def messages(self) -> list[Any]:
-        return [message for _, message in self.asked]
+        return [message for _, message in self.sent]
 
-    def _answer(self, ask: Ask, left: Iterable[Answer]) -> Any:
-        record = m.KINDS[ask.request.kind]
+    def _answer(self, step: Send, left: Iterable[Answer]) -> Any:
+        record = m.KINDS[step.request.kind]
         if record is m.Status:
             return next(self.statuses, NO_STATUS)
-        self.relayed.append(ask.request.is_relayed)
-        self.asked.append((ask.address, codec_of(record).read(Reader(ask.request.data))))
+        self.forwardable.append(step.request.is_forwardable)
+        self.sent.append((step.address, codec_of(record).read(Reader(step.request.data))))
         answer = next(iter(left))
         return answer() if callable(answer) else answer

@@ -19,7 +19,7 @@ from typing import Any, Callable
 PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 ROOT = os.path.dirname(os.path.dirname(PACKAGE))
 GOLDEN = os.path.join(ROOT, "protocol", "tests", "golden")
-PATIENCE = 30.0
+TIMEOUT = 30.0
 """How many seconds any cluster operation may take before a test fails."""
 
 # asyncio tests run in debug mode, which logs every slow step, and a busy machine has many.
@@ -27,16 +27,16 @@ logging.getLogger("asyncio").setLevel(logging.ERROR)
 
 sys.path.insert(0, PACKAGE)
 
-from holdfast_client import _conversation, _locks
+from holdfast_client import _locks, _protocol
 
 # These tests kill nodes but never hang them, so a silent node is only starved of CPU.
-_conversation.DEAD_SECONDS = PATIENCE
-_locks.REPLY_GRACE_SECONDS = _locks.OPEN_SECONDS_MIN = PATIENCE
+_protocol.DEAD_SECONDS = TIMEOUT
+_locks.REPLY_GRACE_SECONDS = _locks.OPEN_SECONDS_MIN = TIMEOUT
 
 
 def wait_for(condition: Callable[[], object], what: str) -> None:
     """Polls until the condition holds."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not condition():
         if time.monotonic() > deadline:
             raise AssertionError(f"timed out waiting for {what}")
@@ -100,10 +100,10 @@ class Cluster:
         """Waits until all running nodes agree on the leader, and returns it."""
         leaders: set[Any] = set()
         while len(leaders) != 1 or None in leaders:
-            leaders = {node.get("leader") for node in self.ask("status") if node["reachable"]}
+            leaders = {node.get("leader") for node in self.cli("status") if node["reachable"]}
         return int(leaders.pop())
 
-    def ask(self, *arguments: str) -> Any:
+    def cli(self, *arguments: str) -> Any:
         """Runs a CLI command and returns its parsed JSON output."""
         command = [self.program, *arguments, "--endpoints", ",".join(self.endpoints), "-o", "json"]
         return json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import unittest
 
-from support import PATIENCE, cluster
+from support import TIMEOUT, cluster
 
 import holdfast_client
 from holdfast_client import KeyRange, Order, Put, aio
@@ -13,7 +13,7 @@ from holdfast_client import KeyRange, Order, Put, aio
 
 class Tasks(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
-        self.client = aio.Client(cluster().endpoint(3), timeout=PATIENCE)
+        self.client = aio.Client(cluster().endpoint(3), timeout=TIMEOUT)
         self.addAsyncCleanup(self.client.close)
         await self.client.delete(KeyRange.all())
 
@@ -39,10 +39,10 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
     async def test_hundreds_of_tasks_share_a_client(self) -> None:
         await asyncio.gather(*(self.client.put(f"{number:04}", str(number)) for number in range(300)))
         self.assertEqual(await self.client.count(KeyRange.all()), 300)
-        status = cluster().ask("status")
+        status = cluster().cli("status")
         self.assertLess(sum(node["connections"] for node in status), 20)
 
-    async def test_cancelled_call_leaves_the_others_alone(self) -> None:
+    async def test_cancelled_call_does_not_affect_other_calls(self) -> None:
         calls = [asyncio.create_task(self.client.put(f"k{number}", "v")) for number in range(40)]
         await self.client.get("k")
         for call in calls[::2]:
@@ -51,7 +51,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         self.assertTrue(all(isinstance(revision, int) for revision in done[1::2]), done)
         self.assertIsNotNone(await self.client.get("k1"))
 
-    async def test_drafts_of_many_tasks_lose_no_update(self) -> None:
+    async def test_optimistic_txns_of_many_tasks_lose_no_update(self) -> None:
         async def count() -> None:
             draft = self.client.draft()
             while True:
@@ -64,6 +64,6 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(item and item.value, b"10")
 
     def test_both_clients_have_the_same_methods(self) -> None:
-        for name in ("Client", "Draft", "Items", "Leadership", "Lock", "Session"):
+        for name in ("Client", "Items", "Leadership", "Lock", "OptimisticTxn", "Session"):
             threads, tasks = ({method for method in dir(getattr(module, name)) if method[0] != "_"} for module in (holdfast_client, aio))
             self.assertEqual(threads, tasks)

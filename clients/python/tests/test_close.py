@@ -13,7 +13,7 @@ from typing import Any
 from unittest import mock
 
 from fake_node import Node
-from support import PATIENCE, cluster, program_environment, wait_for
+from support import TIMEOUT, cluster, program_environment, wait_for
 
 from holdfast_client import Client, HoldfastError, KeyRange, aio
 from holdfast_client import _messages as m
@@ -24,7 +24,7 @@ class Close(unittest.TestCase):
 
     def setUp(self) -> None:
         self.ids, self.delay = itertools.count(1), 0.0
-        self.asked: list[int] = []
+        self.sent: list[int] = []
         self.closed: set[int] = set()
         self.node = Node(self.answer)
         self.addCleanup(self.node.close)
@@ -34,7 +34,7 @@ class Close(unittest.TestCase):
             return m.SessionOpened(next(self.ids), 1, 600_000)
         if isinstance(request, m.SessionClose):
             delay = self.delay
-            self.asked.append(request.session)
+            self.sent.append(request.session)
             if delay < 0:
                 return None
             time.sleep(delay)  # The latency of a slow cluster.
@@ -45,22 +45,22 @@ class Close(unittest.TestCase):
     def test_close_ends_all_sessions_however_long_they_take_together(self) -> None:
         # Regression: sessions were closed one at a time within one second in total, and the rest stayed open.
         self.delay = 0.05
-        with Client(self.node.endpoint, timeout=PATIENCE) as client:
+        with Client(self.node.endpoint, timeout=TIMEOUT) as client:
             sessions = {client.session().id for _ in range(40)}
         self.assertEqual(self.closed, sessions)
 
     def test_close_completes_a_close_that_began_in_the_background(self) -> None:
         # Regression: a session that was closing in the background counted as closed, and its request was cut off.
         self.delay = -1
-        with Client(self.node.endpoint, timeout=PATIENCE) as client:
+        with Client(self.node.endpoint, timeout=TIMEOUT) as client:
             self.assertFalse(client.lock("job").acquire(timeout=0))
-            wait_for(lambda: self.asked, "the background close")
+            wait_for(lambda: self.sent, "the background close")
             self.delay = 0
         self.assertEqual(self.closed, {1})
 
     def test_close_warns_about_sessions_that_it_leaves_open(self) -> None:
         self.delay = -1
-        client = Client(self.node.endpoint, timeout=PATIENCE)
+        client = Client(self.node.endpoint, timeout=TIMEOUT)
         client.session()
         with self.assertLogs("holdfast_client", "WARNING") as logs:
             client.close(timeout=0.05)
@@ -69,7 +69,7 @@ class Close(unittest.TestCase):
 
 class Waiters(unittest.TestCase):
     def setUp(self) -> None:
-        self.observer = Client(cluster().endpoints, timeout=PATIENCE)
+        self.observer = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.observer.close)
 
     def wait_for_waiters(self, name: str) -> None:
@@ -77,7 +77,7 @@ class Waiters(unittest.TestCase):
 
     def test_close_fails_waiting_threads_and_leaves_nothing_behind(self) -> None:
         # Regression: waiters were granted the lock of the closed holder, or queued again in new sessions.
-        with ThreadPoolExecutor(4) as pool, Client(cluster().endpoints, timeout=PATIENCE) as client:
+        with ThreadPoolExecutor(4) as pool, Client(cluster().endpoints, timeout=TIMEOUT) as client:
             client.lock("close/threads", ttl=600).acquire()
             waiters = [pool.submit(client.lock("close/threads", ttl=600).acquire) for _ in range(4)]
             self.wait_for_waiters("close/threads")
@@ -88,7 +88,7 @@ class Waiters(unittest.TestCase):
     def test_close_fails_waiting_tasks_and_leaves_nothing_behind(self) -> None:
         # Regression: waiters were granted the lock of the closed holder, or queued again in new sessions.
         async def main() -> list[object]:
-            async with aio.Client(cluster().endpoints, timeout=PATIENCE) as client:
+            async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client:
                 await client.lock("close/tasks", ttl=600).acquire()
                 waiters = [asyncio.ensure_future(client.lock("close/tasks", ttl=600).acquire()) for _ in range(4)]
                 await asyncio.to_thread(self.wait_for_waiters, "close/tasks")
@@ -101,14 +101,14 @@ class Waiters(unittest.TestCase):
 
 class Exit(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
 
     def run_program(self, program: str) -> str:
         """Runs a Python program and returns its standard error."""
-        prelude = "import atexit, threading, holdfast_client as h\nh._exit.EXIT_SECONDS_MAX = h._conversation.DEAD_SECONDS = 30\n"
+        prelude = "import atexit, threading, holdfast_client as h\nh._exit.EXIT_SECONDS_MAX = h._protocol.DEAD_SECONDS = 30\n"
         command = [sys.executable, "-c", prelude + program]
-        return subprocess.run(command, env=program_environment(), capture_output=True, text=True, timeout=3 * PATIENCE, check=False).stderr
+        return subprocess.run(command, env=program_environment(), capture_output=True, text=True, timeout=3 * TIMEOUT, check=False).stderr
 
     def held(self, prefix: str) -> list[bytes]:
         """The names of the held locks. Revokes them, for later tests."""
@@ -155,7 +155,7 @@ def say_goodbye():
         node = Node(lambda request: m.PutDone(9))
         self.addCleanup(node.close)
         with mock.patch("_thread.start_new_thread", refuse), self.assertLogs("holdfast_client", "WARNING"):
-            with Client(node.endpoint.replace("127.0.0.1", "localhost"), timeout=PATIENCE) as client:
+            with Client(node.endpoint.replace("127.0.0.1", "localhost"), timeout=TIMEOUT) as client:
                 self.assertEqual(client.put("a", "b"), 9)
             with self.client.lock("no threads", ttl=600) as lock:
                 revision = lock.session.put("no threads", "2")

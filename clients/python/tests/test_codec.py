@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 from unittest import mock
 
-from support import PATIENCE
+from support import TIMEOUT
 
 from holdfast_client._codec import Reader, codec_of
 
@@ -22,7 +22,7 @@ class FirstUse(unittest.TestCase):
         both_deriving = threading.Barrier(2)
 
         def hints(*_: Any, **__: Any) -> dict[str, type]:
-            both_deriving.wait(PATIENCE)
+            both_deriving.wait(TIMEOUT)
             return {"flag": bool}
 
         codec = codec_of(Record)

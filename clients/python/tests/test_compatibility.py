@@ -6,6 +6,7 @@ import functools
 import importlib
 import inspect
 import os
+import pickle
 import re
 import unittest
 from inspect import Parameter
@@ -45,6 +46,24 @@ class Compatibility(unittest.TestCase):
         for path, listed in entries(r"^([\w.]+)\((.*)\)$"):
             with self.subTest(path):
                 self.check_parameters(resolve(path), listed.split(", ") if listed else [])
+
+    def test_former_names_are_aliases_of_the_standard_names(self) -> None:
+        for former, standard in (
+            ("Moment", "ChangePosition"),
+            ("ReaderPlace", "ConsumerOffset"),
+            ("Draft", "OptimisticTxn"),
+            ("aio.Draft", "aio.OptimisticTxn"),
+            ("Client.keep_place", "Client.commit_offset"),
+            ("aio.Client.keep_place", "aio.Client.commit_offset"),
+        ):
+            with self.subTest(former):
+                self.assertIs(resolve(former), resolve(standard))
+                self.assertEqual(resolve(standard).__name__, standard.rpartition(".")[2])
+        self.assertLessEqual({"ChangePosition", "ConsumerOffset", "OptimisticTxn"}, set(holdfast_client.__all__))
+
+    def test_position_pickled_by_0_1_1_still_loads(self) -> None:
+        pickled = b"\x80\x02choldfast_client._types\nMoment\nK\x09K\x02\x86\x81."
+        self.assertEqual(pickle.loads(pickled), holdfast_client.ChangePosition(9, 2))
 
     def check_parameters(self, function: Any, old: list[str]) -> None:
         current = {name: parameter for name, parameter in inspect.signature(function).parameters.items() if name != "self"}

@@ -14,18 +14,18 @@ from typing import Any, Callable, Optional
 from unittest import mock
 
 from fake_node import GOT, Node
-from support import PATIENCE, cluster
+from support import TIMEOUT, cluster
 
 from holdfast_client import Client, Item, KeyRange, OutcomeUnknown, Unavailable, aio
 from holdfast_client import _messages as m
 
 
-def on_threads(endpoints: list[str], method: str, *arguments: Any, timeout: float = PATIENCE) -> Any:
+def on_threads(endpoints: list[str], method: str, *arguments: Any, timeout: float = TIMEOUT) -> Any:
     with Client(endpoints, timeout=timeout) as client:
         return getattr(client, method)(*arguments)
 
 
-def on_tasks(endpoints: list[str], method: str, *arguments: Any, timeout: float = PATIENCE) -> Any:
+def on_tasks(endpoints: list[str], method: str, *arguments: Any, timeout: float = TIMEOUT) -> Any:
     async def call() -> Any:
         async with aio.Client(endpoints, timeout=timeout) as client:
             return await getattr(client, method)(*arguments)
@@ -41,12 +41,12 @@ class Connections(unittest.TestCase):
 
     def setUp(self) -> None:
         # Shorten the timeouts, so that detecting a silent node does not take seconds.
-        for name, seconds in (("QUIET_SECONDS", 0.05), ("DEAD_SECONDS", 0.5)):
-            patch = mock.patch(f"holdfast_client._conversation.{name}", seconds)
+        for name, seconds in (("PING_SECONDS", 0.05), ("DEAD_SECONDS", 0.5)):
+            patch = mock.patch(f"holdfast_client._protocol.{name}", seconds)
             patch.start()
             self.addCleanup(patch.stop)
 
-    def test_read_leaves_a_silent_node_and_a_write_is_unknown(self) -> None:
+    def test_silent_node_makes_a_read_fail_over_and_a_write_unknown(self) -> None:
         silent, healthy = self.node(lambda request: None), self.node(lambda request: GOT if isinstance(request, m.Get) else None)
         for call in (on_threads, on_tasks):
             with self.subTest(call.__name__):
@@ -54,7 +54,7 @@ class Connections(unittest.TestCase):
                 with self.assertRaisesRegex(OutcomeUnknown, "unresponsive for"):
                     call([silent.endpoint, healthy.endpoint], "put", "city", "Bonn")
 
-    def test_node_that_answers_pings_may_take_its_time(self) -> None:
+    def test_slow_node_that_answers_pings_is_not_abandoned(self) -> None:
         for call in (on_threads, on_tasks):
             pings = itertools.count(1)
 
@@ -67,14 +67,14 @@ class Connections(unittest.TestCase):
             with self.subTest(call.__name__):
                 self.assertEqual(call([self.node(answer).endpoint], "put", "city", "Bonn"), 9)
 
-    def test_large_value_may_take_its_time_on_a_slow_line(self) -> None:
+    def test_large_value_on_a_slow_network_does_not_break_the_connection(self) -> None:
         node = self.node(lambda request: m.PutDone(9) if isinstance(request, m.Put) else m.Pong())
         node.reads_slowly = True
         for call in (on_threads, on_tasks):
             with self.subTest(call.__name__):
                 self.assertEqual(call([node.endpoint], "put", "city", b"x" * (1 << 20)), 9)
 
-    def test_node_that_cannot_be_reached_is_named(self) -> None:
+    def test_error_names_the_unreachable_node(self) -> None:
         # The port is bound but not listening.
         with socket.socket() as deaf:
             deaf.bind(("127.0.0.1", 0))
@@ -83,7 +83,7 @@ class Connections(unittest.TestCase):
                 with self.subTest(call.__name__), self.assertRaisesRegex(Unavailable, endpoint):
                     call([endpoint], "put", "city", "Bonn", timeout=0.2)
 
-    def test_dead_name_server_keeps_nobody_beyond_the_timeout(self) -> None:
+    def test_dns_lookup_respects_the_timeout(self) -> None:
         ended = threading.Event()
         self.addCleanup(ended.set)
 
@@ -111,20 +111,20 @@ class Connections(unittest.TestCase):
         with mock.patch("socket.getaddrinfo", look_up):
             self.assertEqual(on_threads([f"node.test:{port}"], "get", "city"), GOT.item)
 
-    def test_connection_that_ended_while_it_was_idle_makes_no_write_unknown(self) -> None:
+    def test_connection_closed_while_idle_does_not_make_a_write_unknown(self) -> None:
         node = self.node(lambda request: m.PutDone(9) if isinstance(request, m.Put) else None)
         node.hangs_up = True
-        with Client(node.endpoint, timeout=PATIENCE) as client:
+        with Client(node.endpoint, timeout=TIMEOUT) as client:
             for _ in range(3):
                 client.put("city", "Bonn")
-                self.assertTrue(node.hung_up.wait(PATIENCE))
+                self.assertTrue(node.hung_up.wait(TIMEOUT))
                 node.hung_up.clear()
 
     def test_cancelled_call_leaves_its_connection_usable(self) -> None:
         node = self.node(lambda request: GOT if isinstance(request, m.Get) else m.Pong() if isinstance(request, m.Ping) else None)
 
         async def cancel() -> Optional[Item]:
-            async with aio.Client(node.endpoint, timeout=PATIENCE) as client:
+            async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
                 await client.get("city")
                 put = asyncio.create_task(client.put("city", "Bonn"))
                 await client.get("city")
@@ -142,12 +142,12 @@ class Connections(unittest.TestCase):
 
         def answer(request: Any) -> Any:
             if isinstance(request, m.Put):
-                all_connected.wait(PATIENCE)
+                all_connected.wait(TIMEOUT)
             return GOT if isinstance(request, m.Get) else m.PutDone(9) if isinstance(request, m.Put) else m.Pong()
 
         node = self.node(answer)
-        with Client(node.endpoint, timeout=PATIENCE) as client:
-            with mock.patch("holdfast_client._conversation.DEAD_SECONDS", PATIENCE), ThreadPoolExecutor(8) as pool:
+        with Client(node.endpoint, timeout=TIMEOUT) as client:
+            with mock.patch("holdfast_client._protocol.DEAD_SECONDS", TIMEOUT), ThreadPoolExecutor(8) as pool:
                 list(pool.map(lambda _: client.put("a", "b"), range(8)))
             node.dead_connections = node.connections
             self.assertEqual(client.get("city"), GOT.item)
@@ -158,14 +158,14 @@ class Connections(unittest.TestCase):
         node = self.node(lambda request: GOT if isinstance(request, m.Get) else m.Pong())
 
         async def read() -> None:
-            async with aio.Client(node.endpoint, timeout=PATIENCE) as client:
+            async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
                 await client.get("city")
                 node.dead_connections = node.connections
                 with self.assertRaises(Unavailable):
                     await client.get("city", timeout=0.2)
                 self.assertEqual(await client.get("city"), GOT.item)
 
-        with mock.patch("holdfast_client._conversation.DEAD_SECONDS", 2 * PATIENCE):
+        with mock.patch("holdfast_client._protocol.DEAD_SECONDS", 2 * TIMEOUT):
             asyncio.run(read())
 
 
@@ -175,8 +175,8 @@ class Interrupts(unittest.TestCase):
         before = signal.signal(signal.SIGINT, signal.default_int_handler)
         self.addCleanup(signal.signal, signal.SIGINT, before)
 
-    def test_ctrl_c_ends_a_wait_and_withdraws_it(self) -> None:
-        with Client(cluster().endpoints, timeout=PATIENCE) as client, client.lock("job"):
+    def test_ctrl_c_interrupts_an_acquire_and_withdraws_it(self) -> None:
+        with Client(cluster().endpoints, timeout=TIMEOUT) as client, client.lock("job"):
 
             def interrupt() -> None:
                 while not client.lock_state("job").waiters:

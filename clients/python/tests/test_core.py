@@ -19,46 +19,46 @@ def refusal(code: Code, certainty: m.Certainty = m.Certainty.NOT_DONE, leader: s
     return m.Error(code, certainty, code.name, m.Leader(7, leader) if leader else None, retry_after_ms or None)
 
 
-class Repeating(unittest.TestCase):
+class Retries(unittest.TestCase):
     def setUp(self) -> None:
         self.script = Script()
         self.reads, self.writes = Reads(self.script.core), Writes(self.script.core)
 
-    def put(self, *answers: object) -> int:
-        return self.script.play(self.writes.put("city", "Bonn", None), answers)
+    def put(self, *responses: object) -> int:
+        return self.script.play(self.writes.put("city", "Bonn", None), responses)
 
-    def test_write_goes_to_the_leader_that_a_node_names_and_stays_there(self) -> None:
+    def test_client_follows_a_redirect_and_stays_with_the_leader(self) -> None:
         self.assertEqual(self.put(refusal(Code.NOT_LEADER, leader="d:1"), m.PutDone(9)), 9)
         self.assertEqual(self.put(m.PutDone(10)), 10)
-        self.assertEqual([address for address, _ in self.script.asked], ["a:1", "d:1", "d:1"])
+        self.assertEqual([address for address, _ in self.script.sent], ["a:1", "d:1", "d:1"])
 
-    def test_node_relays_what_is_for_a_leader_that_does_not_answer(self) -> None:
+    def test_follower_forwards_if_the_leader_is_unreachable(self) -> None:
         refused = refusal(Code.NOT_LEADER, leader="d:1")
         self.assertEqual(self.put(refused, REFUSED, refused, m.PutDone(9)), 9)
         self.assertEqual(self.put(m.PutDone(10)), 10)
-        relaying = self.script.asked[2][0]
-        self.assertEqual([address for address, _ in self.script.asked], ["a:1", "d:1", relaying, relaying, relaying])
-        self.assertEqual(self.script.relayed, [False, False, False, True, True])
+        relaying = self.script.sent[2][0]
+        self.assertEqual([address for address, _ in self.script.sent], ["a:1", "d:1", relaying, relaying, relaying])
+        self.assertEqual(self.script.forwardable, [False, False, False, True, True])
 
-    def test_follower_behind_the_leaders_advertised_address_relays(self) -> None:
+    def test_follower_behind_the_leaders_advertised_address_forwards(self) -> None:
         # Regression: behind a load balancer the client asked the same follower again without the relay flag until the timeout.
         self.assertEqual(self.put(refusal(Code.NOT_LEADER, leader="a:1"), m.PutDone(9)), 9)
-        self.assertEqual([address for address, _ in self.script.asked], ["a:1", "a:1"])
-        self.assertEqual(self.script.relayed, [False, True])
+        self.assertEqual([address for address, _ in self.script.sent], ["a:1", "a:1"])
+        self.assertEqual(self.script.forwardable, [False, True])
 
-    def test_followers_that_redirect_to_each_other_relay(self) -> None:
+    def test_followers_that_redirect_to_each_other_forward(self) -> None:
         # Regression: addresses that lead to the wrong nodes sent the client in a circle.
         self.put(refusal(Code.NOT_LEADER, leader="b:1"), refusal(Code.NOT_LEADER, leader="a:1"), m.PutDone(9))
-        self.assertEqual(self.script.relayed, [False, False, True])
+        self.assertEqual(self.script.forwardable, [False, False, True])
 
-    def test_follower_relays_if_the_leaders_address_rejects_the_client(self) -> None:
+    def test_follower_forwards_if_the_leaders_address_rejects_the_client(self) -> None:
         # Regression: only a refused connection led to relaying, not a certificate that lacks the advertised address.
         for code in (Code.UNAUTHENTICATED, Code.WRONG_CLUSTER, Code.UNSUPPORTED_VERSION):
             with self.subTest(code.name):
                 self.setUp()
                 redirect = refusal(Code.NOT_LEADER, leader="d:1")
                 self.assertEqual(self.put(redirect, refusal(code), redirect, m.PutDone(9)), 9)
-                self.assertEqual(self.script.relayed, [False, False, False, True])
+                self.assertEqual(self.script.forwardable, [False, False, False, True])
 
     def test_rejected_login_is_reported_although_a_node_is_down(self) -> None:
         # Regression: a revoked token ended in a timeout unless every node had rejected it.
@@ -79,7 +79,7 @@ class Repeating(unittest.TestCase):
         redirect = refusal(Code.NOT_LEADER, leader="d:1")
         self.assertRaises(Unavailable, self.put, redirect, time_out)
         self.put(redirect, m.PutDone(9))
-        self.assertEqual(self.script.relayed[2:], [False, True])
+        self.assertEqual(self.script.forwardable[2:], [False, True])
 
     def test_write_that_was_not_done_is_sent_to_every_node_until_the_timeout(self) -> None:
         with self.assertRaises(Unavailable) as caught:
@@ -88,7 +88,7 @@ class Repeating(unittest.TestCase):
         self.assertEqual(caught.exception.code, Code.TIMEOUT)
         self.assertIn("connection refused", str(caught.exception))
         self.assertAlmostEqual(self.script.core.now, 1002.0)
-        self.assertEqual({address for address, _ in self.script.asked}, {"a:1", "b:1", "c:1"})
+        self.assertEqual({address for address, _ in self.script.sent}, {"a:1", "b:1", "c:1"})
 
     def test_write_without_a_session_is_never_sent_again_when_its_answer_is_lost(self) -> None:
         with self.assertRaises(OutcomeUnknown) as caught:
@@ -103,7 +103,7 @@ class Repeating(unittest.TestCase):
         self.put(m.PutDone(10))
         self.assertEqual(list(self.script.statuses), [])
 
-    def test_write_that_has_no_time_is_not_sent(self) -> None:
+    def test_write_with_a_zero_timeout_is_not_sent(self) -> None:
         with self.assertRaises(Unavailable):
             self.script.play(self.writes.put("city", "Bonn", 0), [])
 
@@ -111,23 +111,23 @@ class Repeating(unittest.TestCase):
         get = self.reads.get("city", 0, Consistency.LINEARIZABLE, None)
         self.assertEqual(self.script.play(get, [BROKEN, BROKEN, m.Got(9, ITEM)]), ITEM)
 
-    def test_read_that_finds_nobody_is_not_called_unknown(self) -> None:
+    def test_failed_read_is_unavailable_rather_than_unknown(self) -> None:
         with self.assertRaises(Unavailable):
             self.script.play(self.reads.get("city", 0, Consistency.LINEARIZABLE, 1.0), iter(lambda: BROKEN, None))
 
-    def test_busy_node_is_asked_again_after_the_time_that_it_names(self) -> None:
+    def test_retry_waits_for_retry_after(self) -> None:
         self.put(refusal(Code.TOO_MANY_REQUESTS, retry_after_ms=1500), m.PutDone(9))
         self.assertGreaterEqual(self.script.core.now, 1001.5)
-        self.assertEqual([address for address, _ in self.script.asked], ["a:1", "a:1"])
+        self.assertEqual([address for address, _ in self.script.sent], ["a:1", "a:1"])
 
-    def test_code_of_a_later_release_is_final_with_the_certainty_that_it_has(self) -> None:
+    def test_unknown_error_code_is_final_and_keeps_its_certainty(self) -> None:
         for certainty, kind in ((m.Certainty.NOT_DONE, HoldfastError), (m.Certainty.UNKNOWN, OutcomeUnknown)):
             with self.assertRaises(HoldfastError) as caught:
                 self.put(m.Error(999, certainty, "something new"))
             self.assertIs(type(caught.exception), kind)
             self.assertEqual(caught.exception.code, 999)
 
-    def test_another_cluster_is_the_error_only_when_every_node_belongs_to_one(self) -> None:
+    def test_wrong_cluster_is_final_only_if_every_node_reports_it(self) -> None:
         foreign = refusal(Code.WRONG_CLUSTER)
         self.assertEqual(self.put(foreign, m.PutDone(9)), 9)
         self.script = Script("a:1", "b:1")
@@ -135,12 +135,12 @@ class Repeating(unittest.TestCase):
             self.script.play(Writes(self.script.core).put("city", "Bonn", None), [foreign, foreign])
         self.assertEqual(caught.exception.code, Code.WRONG_CLUSTER)
 
-    def test_answer_of_another_kind_is_a_fault_of_the_node(self) -> None:
+    def test_unexpected_response_type_is_an_internal_error(self) -> None:
         with self.assertRaises(OutcomeUnknown) as caught:
             self.put(m.Pong())
         self.assertEqual(caught.exception.code, Code.INTERNAL)
 
-    def test_refusal_that_was_found_by_doing_is_certain(self) -> None:
+    def test_failed_condition_is_certainly_not_done(self) -> None:
         with self.assertRaises(ConditionFailed) as caught:
             self.put(refusal(Code.CONDITION_FAILED))
         self.assertEqual(caught.exception.certainty, m.Certainty.NOT_DONE)
@@ -160,7 +160,7 @@ class Pages(unittest.TestCase):
         self.assertEqual([item.key for item in stream.ready], [b"k1", b"k2", b"k3"])
         self.assertEqual(script.messages()[-1], scan._replace(revision=9, keys=KeyRange(b"k2\0", b"l"), limit=1))
 
-    def test_prefix_ends_before_the_first_key_that_does_not_begin_so(self) -> None:
+    def test_prefix_range_ends_at_the_next_prefix(self) -> None:
         self.assertEqual(KeyRange.prefix("user/"), (b"user/", b"user0"))
         self.assertEqual(KeyRange.prefix(b"a\xff\xff"), (b"a\xff\xff", b"b"))
         self.assertEqual(KeyRange.prefix(b"\xff"), (b"\xff", None))

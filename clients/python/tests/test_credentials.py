@@ -32,7 +32,7 @@ class InDirectory(unittest.TestCase):
         return self.path(name)
 
 
-class Authorities(InDirectory):
+class CertificateAuthorities(InDirectory):
     def setUp(self) -> None:
         super().setUp()
         if not shutil.which("openssl"):

@@ -9,7 +9,7 @@ import unittest
 from typing import Optional
 
 from script import BROKEN, Script
-from support import PATIENCE, cluster
+from support import TIMEOUT, cluster
 
 from holdfast_client import (
     Client,
@@ -32,8 +32,8 @@ from holdfast_client import _messages as m
 from holdfast_client import _transactions as t
 from holdfast_client._elections import LeadershipState, LeaderStream
 from holdfast_client._sessions import SessionState
-from holdfast_client._steps import Ask, Wait
-from holdfast_client._types import Event, Item, Moment, RangeItem
+from holdfast_client._steps import Send, Wait
+from holdfast_client._types import ChangePosition, Event, Item, RangeItem
 
 LEADS = t.Require(t.Holds(b"chief", 41))
 SAID = t.ModRevisionIs(t.Relation.EQUAL, KeyRange.key(b"elections/chief"), 9)
@@ -47,7 +47,7 @@ class Scripted(unittest.TestCase):
         self.script = Script()
         session = self.script.play(SessionState.open(self.script.core, 9.0, "test", None), [m.SessionOpened(5, 1, 9000)])
         self.script.core.spawned.clear()
-        self.script.asked.clear()
+        self.script.sent.clear()
         self.leads = LeadershipState(self.script.core, b"chief", "a", session, None)
 
     def test_leader_puts_the_key_under_its_token_and_deletes_it_before_the_lock_is_free(self) -> None:
@@ -60,7 +60,7 @@ class Scripted(unittest.TestCase):
         self.assertEqual(delete, m.Transaction(m.Origin(5, 3, 3), TAKE_BACK))
         self.assertEqual(release, m.LockRelease(m.Origin(5, 4, 4), b"chief", 41))
 
-    def test_leader_that_cannot_say_so_resigns_in_the_background(self) -> None:
+    def test_leader_that_cannot_publish_its_value_resigns_in_the_background(self) -> None:
         entering = self.leads.enter()
         with self.assertRaises(HoldfastError):
             self.script.play(entering, [m.LockGranted(41), FULL])
@@ -68,7 +68,7 @@ class Scripted(unittest.TestCase):
         self.script.play(resigning, [DONE, m.LockReleased()])
         self.assertRaises(RuntimeError, self.leads.held)
 
-    def test_resignation_without_an_answer_goes_on_in_the_background(self) -> None:
+    def test_unanswered_resignation_continues_in_the_background(self) -> None:
         self.script.play(self.leads.enter(), [m.LockGranted(41), DONE])
         with self.assertRaises(OutcomeUnknown):
             self.script.play(self.leads.release(1.0), iter(lambda: BROKEN, None))
@@ -77,7 +77,7 @@ class Scripted(unittest.TestCase):
         # The lock is released even if deleting the key fails.
         self.script.play(resigning, [FULL, m.LockReleased()])
 
-    def test_what_has_no_answer_in_time_comes_before_what_is_proclaimed_later(self) -> None:
+    def test_timed_out_proclaim_completes_before_a_later_one(self) -> None:
         self.script.play(self.leads.enter(), [m.LockGranted(41), DONE])
         with self.assertRaises(OutcomeUnknown):
             self.script.play(self.leads.proclaim("b", 1.0), iter(lambda: BROKEN, None))
@@ -90,18 +90,18 @@ class Scripted(unittest.TestCase):
         *_, again, last = self.script.messages()
         self.assertEqual((again, last.origin), (late, m.Origin(5, 4, 4)))
 
-    def test_proclaim_that_is_cancelled_goes_on_and_the_next_one_waits_for_it(self) -> None:
+    def test_cancelled_proclaim_continues_and_the_next_one_waits_for_it(self) -> None:
         self.script.play(self.leads.enter(), [m.LockGranted(41), DONE])
         proclaiming = self.leads.proclaim("b", None)
-        self.assertIsInstance(proclaiming.send(None), Ask)
+        self.assertIsInstance(proclaiming.send(None), Send)
         proclaiming.close()
         (going_on,) = self.script.core.spawned
         following = self.leads.proclaim("c", None)
         self.assertIsInstance(following.send(None), Wait)
         self.script.play(going_on, [DONE])
-        self.assertIsInstance(following.send(None), Ask)
+        self.assertIsInstance(following.send(None), Send)
 
-    def test_observer_that_has_slept_for_too_long_begins_anew(self) -> None:
+    def test_observer_restarts_after_compaction(self) -> None:
         def page(*values: bytes) -> m.RangePage:
             return m.RangePage(9, False, tuple(RangeItem(b"elections/chief", Item(2, 9, 3, 5, value)) for value in values))
 
@@ -109,27 +109,27 @@ class Scripted(unittest.TestCase):
         stream = LeaderStream(self.script.core, None, "chief")
         self.script.play(stream.fetch(), [page()])
         forever = Event(10, 0, "", b"elections/chief", Item(2, 10, 3, 0, b"no leader"), None)
-        self.script.play(stream.fetch(), [m.Events(Moment(10), False, (forever,))])
+        self.script.play(stream.fetch(), [m.Events(ChangePosition(10), False, (forever,))])
         self.script.play(stream.fetch(), [m.Error(Code.COMPACTED, m.Certainty.NOT_DONE, "gone"), page(b"b")])
         self.assertEqual(list(stream.ready), [None, None, Leader(b"b", 5, 9)])
 
 
 class Elections(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
         self.client.delete("elections/chief")
 
-    def test_candidates_lead_in_their_order_and_observers_see_each_and_the_gaps(self) -> None:
+    def test_candidates_lead_in_order_and_observers_see_every_change(self) -> None:
         observer = self.client.observe("chief")
         self.assertIsNone(next(observer))
-        first, second = (self.client.session(ttl=PATIENCE) for _ in range(2))
+        first, second = (self.client.session(ttl=TIMEOUT) for _ in range(2))
         tokens = []
 
         def follow() -> None:
             with second.campaign("chief", "second") as leads:
                 tokens.append(leads.token)
-                led.wait(PATIENCE)
+                led.wait(TIMEOUT)
                 leads.resign()
 
         led, following = threading.Event(), threading.Thread(target=follow)
@@ -150,7 +150,7 @@ class Elections(unittest.TestCase):
         self.assertLess(*tokens)
 
     def test_leader_whose_lock_was_revoked_can_neither_proclaim_nor_write_as_leader(self) -> None:
-        slow, session = self.client.session(ttl=PATIENCE), self.client.session(ttl=PATIENCE)
+        slow, session = self.client.session(ttl=TIMEOUT), self.client.session(ttl=TIMEOUT)
         with slow.campaign("chief", "slow") as former:
             self.client.revoke_lock("chief", former.token)
             with session.campaign("chief", "next"):
@@ -162,13 +162,13 @@ class Elections(unittest.TestCase):
                     former.resign()
                 self.assertEqual(self.values(self.client.observe("chief"), 1), [b"next"])
 
-    def test_leader_whose_lock_was_revoked_takes_back_what_it_has_said(self) -> None:
-        session = self.client.session(ttl=PATIENCE)
+    def test_leader_whose_lock_was_revoked_deletes_its_key(self) -> None:
+        session = self.client.session(ttl=TIMEOUT)
         with self.assertRaises(NotHolder), session.campaign("chief", "former") as former:
             self.client.revoke_lock("chief", former.token)
         self.assertEqual(self.values(self.client.observe("chief"), 1), [None])
 
-    def test_lead_ends_with_its_session(self) -> None:
+    def test_leadership_ends_with_its_session(self) -> None:
         session = self.client.session()
         with self.assertRaises(SessionLost), session.campaign("chief", "a"):
             observer = self.client.observe("chief")
@@ -181,12 +181,12 @@ class Elections(unittest.TestCase):
 
 class TaskElections(unittest.IsolatedAsyncioTestCase):
     async def test_cancelled_candidate_withdraws_and_cancelled_leader_resigns(self) -> None:
-        async with aio.Client(cluster().endpoints, timeout=PATIENCE) as client, await client.session() as session:
+        async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client, await client.session() as session:
 
             async def lead() -> None:
                 async with session.campaign("boss", "a") as leads:
                     await leads.proclaim("b")
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.sleep(TIMEOUT)
 
             leading, waiting = asyncio.create_task(lead()), asyncio.create_task(lead())
             async for leader in client.observe("boss"):

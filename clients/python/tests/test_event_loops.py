@@ -10,7 +10,7 @@ import warnings
 from typing import Any, Callable
 
 from fake_node import GOT, Node
-from support import PATIENCE, cluster, extra
+from support import TIMEOUT, cluster, extra
 
 from holdfast_client import State, aio
 from holdfast_client import _messages as m
@@ -18,13 +18,13 @@ from holdfast_client import _messages as m
 
 class EventLoops(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = aio.Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = aio.Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(lambda: asyncio.run(self.client.close()))
         # asyncio warns about each transport that was still open when its loop was closed.
         warnings.filterwarnings("ignore", category=ResourceWarning)
 
     def check_successive_loops(self, run: Callable[[Any], Any]) -> None:
-        lock = self.client.lock("loops/job", ttl=PATIENCE)
+        lock = self.client.lock("loops/job", ttl=TIMEOUT)
         run(lock.acquire())
         revision = run(lock.session.put("loops/a", "1"))
         self.assertEqual(run(self.client.get("loops/a")).mod_revision, revision)
@@ -49,15 +49,15 @@ class EventLoops(unittest.TestCase):
     def test_keep_alive_resumes_in_the_next_loop(self) -> None:
         session = asyncio.run(self.client.session(ttl=600))
         # The first keep-alive is due now.
-        session._state._heard -= 200
+        session._state._confirmed_at -= 200
         (job,) = self.client._runner._jobs
-        job.flow, job.outcome, heard = session._state._keep_alive(), None, session._state._heard
+        job.flow, job.outcome, confirmed_at = session._state._keep_alive(), None, session._state._confirmed_at
 
         async def wait_for_keep_alive() -> None:
-            while session._state._heard == heard:
+            while session._state._confirmed_at == confirmed_at:
                 await session.wait(State.LOST, timeout=0.01)
 
-        asyncio.run(asyncio.wait_for(wait_for_keep_alive(), PATIENCE))
+        asyncio.run(asyncio.wait_for(wait_for_keep_alive(), TIMEOUT))
 
     def test_second_running_loop_is_refused_before_anything_is_sent(self) -> None:
         # Regression: the call used the other thread's transport and timed out.
@@ -72,7 +72,7 @@ class EventLoops(unittest.TestCase):
     def test_writes_locks_and_watches_work_under_uvloop(self) -> None:
         # Regression: uvloop rejected the argument `happy_eyeballs_delay` with a TypeError.
         async def main() -> None:
-            async with self.client as client, client.lock("loops/uvloop", ttl=PATIENCE) as lock:
+            async with self.client as client, client.lock("loops/uvloop", ttl=TIMEOUT) as lock:
                 watcher = await client.watch("loops/key")
                 self.assertEqual(await watcher.next(timeout=0.02), [])
                 revision = await lock.session.put("loops/key", "1")
@@ -100,7 +100,7 @@ class IdleSessions(unittest.TestCase):
             return next(calls)
 
         async def main() -> None:
-            async with aio.Client(node.endpoint, timeout=PATIENCE) as client:
+            async with aio.Client(node.endpoint, timeout=TIMEOUT) as client:
                 before = await function_calls_of_a_get(client)
                 await asyncio.gather(*(client.session() for _ in range(1000)))
                 self.assertLess(await function_calls_of_a_get(client), 3 * before)

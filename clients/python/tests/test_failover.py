@@ -7,7 +7,7 @@ import threading
 import unittest
 from typing import Callable
 
-from support import PATIENCE, cluster
+from support import TIMEOUT, cluster
 
 from holdfast_client import Client, KeyRange, OutcomeUnknown, State, aio
 
@@ -18,7 +18,7 @@ WRITES = 20
 
 class Failover(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
         self.client.delete(KeyRange.all())
 
@@ -46,13 +46,13 @@ class Failover(unittest.TestCase):
         for thread in writers:
             thread.start()
         for _ in range(WRITERS * WRITES // 3):
-            self.assertTrue(third.acquire(timeout=PATIENCE))
+            self.assertTrue(third.acquire(timeout=TIMEOUT))
         leader_ends()
         for thread in writers:
             thread.join()
 
-    def test_session_writes_each_once(self) -> None:
-        with self.client.session(ttl=PATIENCE) as session:
+    def test_session_writes_apply_exactly_once(self) -> None:
+        with self.client.session(ttl=TIMEOUT) as session:
 
             def write(name: str) -> None:
                 session.add("sum")
@@ -64,7 +64,7 @@ class Failover(unittest.TestCase):
             total = self.client.get("sum")
             self.assertEqual(total and total.value, b"%d" % (WRITERS * WRITES))
 
-    def test_client_says_of_every_other_write_whether_it_is_certain(self) -> None:
+    def test_writes_without_a_session_report_their_certainty(self) -> None:
         for leader_ends in (self.kill_leader, self.stop_leader):
             with self.subTest(leader_ends.__name__):
                 self.client.delete(KeyRange.all())
@@ -90,18 +90,18 @@ class Failover(unittest.TestCase):
         self.assertGreater(len(acknowledged), WRITERS * WRITES // 2)
 
     def test_lock_stays_held(self) -> None:
-        with self.client.lock("job", ttl=PATIENCE) as lock:
+        with self.client.lock("job", ttl=TIMEOUT) as lock:
             self.kill_leader()
             self.assertFalse(self.client.lock("job").acquire(timeout=0))
             self.assertEqual(self.client.lock_state("job").holder, (lock.session.id, lock.token))
             self.assertIs(lock.session.state, State.SAFE)
 
-    def test_waiter_keeps_its_place(self) -> None:
-        held, got = self.client.lock("job", ttl=PATIENCE), threading.Event()
+    def test_waiter_stays_queued(self) -> None:
+        held, got = self.client.lock("job", ttl=TIMEOUT), threading.Event()
         held.acquire()
 
         def wait() -> None:
-            with self.client.lock("job", ttl=PATIENCE):
+            with self.client.lock("job", ttl=TIMEOUT):
                 got.set()
 
         waiter = threading.Thread(target=wait)
@@ -116,7 +116,7 @@ class Failover(unittest.TestCase):
         waiter.join()
         self.assertTrue(got.is_set())
 
-    def test_session_without_a_majority_is_lost_and_says_so(self) -> None:
+    def test_session_without_a_quorum_is_lost_and_notifies_listeners(self) -> None:
         states, lost = [], threading.Event()
 
         def note(state: State) -> None:
@@ -129,16 +129,16 @@ class Failover(unittest.TestCase):
         for node in (1, 2):
             cluster().kill(node)
             self.addCleanup(cluster().start, node)
-        self.assertTrue(session.wait(State.LOST, timeout=PATIENCE))
-        self.assertTrue(lost.wait(PATIENCE))
+        self.assertTrue(session.wait(State.LOST, timeout=TIMEOUT))
+        self.assertTrue(lost.wait(TIMEOUT))
         self.assertIs(states[-1], State.LOST)
 
 
 class TaskFailover(unittest.IsolatedAsyncioTestCase):
-    async def test_session_writes_each_once(self) -> None:
-        async with aio.Client(cluster().endpoints, timeout=PATIENCE) as client:
+    async def test_session_writes_apply_exactly_once(self) -> None:
+        async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client:
             await client.delete(KeyRange.all())
-            async with await client.session(ttl=PATIENCE) as session:
+            async with await client.session(ttl=TIMEOUT) as session:
                 writes = [asyncio.create_task(session.add("sum")) for _ in range(200)]
                 await writes[50]
                 leader = cluster().leader()

@@ -16,9 +16,9 @@ from typing import Callable
 
 from fake_node import Node
 from forking import Child
-from support import PATIENCE, cluster, extra, program_environment, wait_for
+from support import TIMEOUT, cluster, extra, program_environment, wait_for
 
-from holdfast_client import Client, Moment, SessionLost, State, aio
+from holdfast_client import ChangePosition, Client, SessionLost, State, aio
 from holdfast_client import _messages as m
 
 APPLICATION = """
@@ -45,12 +45,12 @@ def application(environ, start_response):
 
 class Fork(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
 
     def test_inherited_session_refuses_every_use(self) -> None:
         # Regression: children sent the same sequence numbers: they shared one exclusive lock and lost acknowledged writes.
-        session = self.client.session(ttl=PATIENCE)
+        session = self.client.session(ttl=TIMEOUT)
         draft = session.draft()
         draft.put("fork/draft", "1")
         uses: dict[str, Callable[[], object]] = {
@@ -67,7 +67,7 @@ class Fork(unittest.TestCase):
 
     def test_child_does_not_hold_the_lock_of_its_parent(self) -> None:
         # Regression: a child could use the parent's token and release the parent's lock.
-        with self.client.lock("fork/held", ttl=PATIENCE) as lock:
+        with self.client.lock("fork/held", ttl=TIMEOUT) as lock:
             for use in (lambda: lock.token, lock.release):
                 self.assertRaisesRegex(SessionLost, "fork", Child(use).result)
             self.assertFalse(Child(lambda: lock.acquire(timeout=0)).result())
@@ -75,14 +75,14 @@ class Fork(unittest.TestCase):
 
     def test_close_in_a_child_leaves_the_parents_sessions_and_connections_alone(self) -> None:
         # Regression: the child's close ended the parent's session and shut down the parent's sockets.
-        with ThreadPoolExecutor(1) as pool, self.client.lock("fork/close", ttl=PATIENCE) as lock:
-            waiter = pool.submit(self.client.lock("fork/close", ttl=PATIENCE).acquire)
+        with ThreadPoolExecutor(1) as pool, self.client.lock("fork/close", ttl=TIMEOUT) as lock:
+            waiter = pool.submit(self.client.lock("fork/close", ttl=TIMEOUT).acquire)
             wait_for(lambda: self.client.lock_state("fork/close").waiters, "the waiter to queue")
             connections = list(self.client._runner._pool._busy)
             for close in (self.client.close, lock.session.close):
                 Child(close).result()
             self.assertEqual(self.client.lock_state("fork/close").holder, (lock.session.id, lock.token))
-            self.assertFalse([connection for connection in connections if connection._talk.ended])
+            self.assertFalse([connection for connection in connections if connection._state.ended])
         self.assertTrue(waiter.result())
 
     def test_child_works_although_a_thread_was_inside_the_client_at_the_fork(self) -> None:
@@ -92,12 +92,12 @@ class Fork(unittest.TestCase):
         class SlowText(str):
             def encode(self, encoding: str = "utf-8", errors: str = "strict") -> bytes:
                 inside.set()
-                forked.wait(PATIENCE)
+                forked.wait(TIMEOUT)
                 return b"slow"
 
         with ThreadPoolExecutor(1) as pool:
             pool.submit(self.client.get, SlowText())
-            self.assertTrue(inside.wait(PATIENCE))
+            self.assertTrue(inside.wait(TIMEOUT))
             child = Child(lambda: self.client.get("fork/absent"))
             forked.set()
             self.assertIsNone(child.result())
@@ -117,11 +117,11 @@ class Fork(unittest.TestCase):
             if isinstance(request, m.Watch) and request.wait:
                 polls.append(request)
                 return None
-            return m.Events(Moment(4), False, ()) if isinstance(request, m.Watch) else m.Pong()
+            return m.Events(ChangePosition(4), False, ()) if isinstance(request, m.Watch) else m.Pong()
 
         node = Node(answer)
         self.addCleanup(node.close)
-        with Client(node.endpoint, timeout=PATIENCE) as client:
+        with Client(node.endpoint, timeout=TIMEOUT) as client:
             watchers = [client.watch("quiet")]
             while not polls:
                 watchers[0].next(timeout=0.01)
@@ -131,10 +131,10 @@ class Fork(unittest.TestCase):
 
     def test_asyncio_client_works_in_a_child_and_leaves_the_parent_alone(self) -> None:
         # Regression: the child used the parent's transport.
-        client, loop = aio.Client(cluster().endpoints, timeout=PATIENCE), asyncio.new_event_loop()
+        client, loop = aio.Client(cluster().endpoints, timeout=TIMEOUT), asyncio.new_event_loop()
         self.addCleanup(loop.close)
         self.addCleanup(lambda: loop.run_until_complete(client.close()))
-        lock = client.lock("fork/asyncio", ttl=PATIENCE)
+        lock = client.lock("fork/asyncio", ttl=TIMEOUT)
         loop.run_until_complete(lock.acquire())
 
         async def in_child() -> bool:
@@ -172,7 +172,7 @@ class Gunicorn(unittest.TestCase):
 
     def check_workers(self, port: int) -> None:
         def request(_: int) -> list[str]:
-            connection = http.client.HTTPConnection("127.0.0.1", port, timeout=2 * PATIENCE)
+            connection = http.client.HTTPConnection("127.0.0.1", port, timeout=2 * TIMEOUT)
             try:
                 connection.request("GET", "/")
                 return connection.getresponse().read().decode().split()
@@ -185,5 +185,5 @@ class Gunicorn(unittest.TestCase):
         hits, tokens, workers = (set(column) for column in zip(*replies))
         self.assertEqual((len(hits), len(tokens)), (12, 12))
         self.assertGreaterEqual(len(workers), 3)
-        with Client(cluster().endpoints, timeout=PATIENCE) as client:
+        with Client(cluster().endpoints, timeout=TIMEOUT) as client:
             self.assertIsNotNone(client.lock_state("gunicorn/master").holder)

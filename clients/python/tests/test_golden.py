@@ -38,18 +38,18 @@ SAMPLES = {
     "error_retry_after": m.Error(205, m.Certainty.NOT_DONE, "slow down", None, 100),
     "error_unknown": m.Error(203, m.Certainty.UNKNOWN, "a new leader came", None, None),
     "events": m.Events(
-        y.Moment(11, 0),
+        y.ChangePosition(11, 0),
         True,
         (
             y.Event(9, 1700000000000, "ada", b"city", BONN, None),
             y.Event(11, 1700000000000, "ada", b"city", None, BONN),
         ),
     ),
-    "events_none": m.Events(y.Moment(12, 0), False, ()),
+    "events_none": m.Events(y.ChangePosition(12, 0), False, ()),
     "figure_list": m.FigureList(
         (
-            m.Figure("history_revision", 4),
-            m.Figure("history_ms", 90000),
+            m.Stat("history_revision", 4),
+            m.Stat("history_ms", 90000),
         )
     ),
     "figures": m.Figures(),
@@ -167,7 +167,7 @@ SAMPLES = {
         ),
     ),
     "range_page_empty": m.RangePage(12, False, ()),
-    "reader_list": m.ReaderList(12, (y.ReaderPlace(b"index", 9),)),
+    "reader_list": m.ReaderList(12, (y.ConsumerOffset(b"index", 9),)),
     "readers": m.Readers(y.Consistency.LINEARIZABLE),
     "scan": m.Scan(y.Consistency.LINEARIZABLE, 0, y.KeyRange(b"", None), y.Order.ASCENDING, 0, False, y.Filter(0, 0, 0, 0)),
     "scan_descending": m.Scan(y.Consistency.STALE, 9, JOBS, y.Order.DESCENDING, 10, True, y.Filter(2, 7, 5, 9)),
@@ -213,7 +213,7 @@ SAMPLES = {
     "transfer_to_anyone": m.Transfer(None),
     "transferring": m.Transferring(2),
     "watch": m.Watch(JOBS, None, y.EventKind.ANY, False, False, True),
-    "watch_on": m.Watch(y.KeyRange(b"city", b"city\x00"), y.Moment(9, 2), y.EventKind.DELETED, True, True, False),
+    "watch_on": m.Watch(y.KeyRange(b"city", b"city\x00"), y.ChangePosition(9, 2), y.EventKind.DELETED, True, True, False),
     "welcome": m.Welcome(1, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
     "welcome_version_2": m.Welcome(2, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
     "welcome_version_3": m.Welcome(3, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
@@ -222,7 +222,7 @@ SAMPLES = {
 
 
 class Golden(unittest.TestCase):
-    def test_every_file_is_what_its_message_is_written_as(self) -> None:
+    def test_every_message_matches_its_golden_file(self) -> None:
         self.assertEqual(set(SAMPLES), {os.path.splitext(name)[0] for name in os.listdir(GOLDEN)})
         for name, message in SAMPLES.items():
             with self.subTest(name), open(os.path.join(GOLDEN, f"{name}.bin"), "rb") as file:

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Callable
 
 from interrupting import interrupt_at
-from support import PATIENCE, cluster, wait_for
+from support import TIMEOUT, cluster, wait_for
 
 from holdfast_client import Client, KeyRange
 
@@ -22,7 +22,7 @@ STRIDE = 23
 
 class Interrupts(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
         # The garbage collector closes a socket that an interrupt has orphaned.
         warnings.filterwarnings("ignore", category=ResourceWarning)
@@ -64,4 +64,4 @@ class Interrupts(unittest.TestCase):
         self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, time_out))
         with self.client.lock("limited", ttl=600), ThreadPoolExecutor(1) as pool:
             pool.submit(interrupt)
-            self.assertRaisesRegex(TimeoutError, "time limit", self.client.lock("limited", ttl=600).acquire, timeout=PATIENCE)
+            self.assertRaisesRegex(TimeoutError, "time limit", self.client.lock("limited", ttl=600).acquire, timeout=TIMEOUT)

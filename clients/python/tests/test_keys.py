@@ -6,7 +6,7 @@ import threading
 import time
 import unittest
 
-from support import PATIENCE, cluster
+from support import TIMEOUT, cluster
 
 from holdfast_client import Client, Code, Compacted, Filter, HoldfastError, KeyRange, Order, Unavailable
 
@@ -14,7 +14,7 @@ from holdfast_client import Client, Code, Compacted, Filter, HoldfastError, KeyR
 class Keys(unittest.TestCase):
     def setUp(self) -> None:
         # One endpoint is enough: the client discovers the other nodes.
-        self.client = Client(cluster().endpoint(2), timeout=PATIENCE)
+        self.client = Client(cluster().endpoint(2), timeout=TIMEOUT)
         self.addCleanup(self.client.close)
         self.client.delete(KeyRange.all())
 
@@ -27,7 +27,7 @@ class Keys(unittest.TestCase):
         self.assertFalse(self.client.delete("city"))
         self.assertIsNone(self.client.get("city"))
 
-    def test_key_with_a_time_to_live_ends_by_itself(self) -> None:
+    def test_key_with_a_ttl_expires(self) -> None:
         watcher = self.client.watch("seen")
         begun = time.time()
         self.client.put("seen", "yes", ttl=1)
@@ -35,7 +35,7 @@ class Keys(unittest.TestCase):
         self.assertTrue(item and item.expires and begun + 0.9 < item.expires < time.time() + 1.1)
         self.assertEqual([event.item is None for _, event in zip(range(2), watcher)], [False, True])
 
-    def test_key_changes_only_if_it_is_as_expected(self) -> None:
+    def test_compare_and_set_writes_only_on_a_match(self) -> None:
         self.assertTrue(self.client.compare_and_set("seat", None, "alice"))
         self.assertFalse(self.client.compare_and_set("seat", None, "bob"))
         changed = self.client.compare_and_set("seat", "alice", "bob")
@@ -56,7 +56,7 @@ class Keys(unittest.TestCase):
         self.assertEqual(self.client.count(KeyRange.all(), revision=pages.revision), 8)
         self.assertEqual(self.client.count(KeyRange.all()), 1)
 
-    def test_range_can_be_turned_limited_and_filtered(self) -> None:
+    def test_range_can_be_reversed_limited_and_filtered(self) -> None:
         revisions = [self.client.put(f"k{number}", "v") for number in range(5)]
         newest = self.client.range(KeyRange.all(), order=Order.DESCENDING, limit=2, keys_only=True)
         self.assertEqual([(key, item.value) for key, item in newest], [(b"k4", b""), (b"k3", b"")])
@@ -64,7 +64,7 @@ class Keys(unittest.TestCase):
         self.assertEqual([key for key, _ in middle], [b"k1", b"k2"])
         self.assertEqual([key for key, _ in self.client.range("k3")], [b"k3"])
 
-    def test_past_can_be_read_until_it_is_given_up(self) -> None:
+    def test_old_revisions_are_readable_until_compacted(self) -> None:
         first = self.client.put("city", "Bonn")
         second = self.client.put("city", "Berlin")
         third = self.client.delete("city").revision
@@ -104,7 +104,7 @@ class Keys(unittest.TestCase):
             self.client.put("k", b"x" * (4 << 20))
         self.assertEqual(caught.exception.code, Code.TOO_LARGE)
 
-    def test_closed_client_ends_its_calls(self) -> None:
+    def test_closed_client_rejects_calls(self) -> None:
         self.client.close()
         with self.assertRaises(Unavailable):
             self.client.get("k")

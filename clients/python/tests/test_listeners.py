@@ -10,7 +10,7 @@ import unittest
 from typing import Any
 
 from fake_node import Node
-from support import PATIENCE, wait_for
+from support import TIMEOUT, wait_for
 
 from holdfast_client import Client, Code, SessionLost, State, aio
 from holdfast_client import _messages as m
@@ -33,13 +33,13 @@ class Listeners(unittest.TestCase):
         states: queue.SimpleQueue[State] = queue.SimpleQueue()
         unblocked = threading.Event()
         self.addCleanup(unblocked.set)
-        with Client(self.node.endpoint, timeout=PATIENCE) as client, self.assertLogs("holdfast_client") as logs:
+        with Client(self.node.endpoint, timeout=TIMEOUT) as client, self.assertLogs("holdfast_client") as logs:
             session = client.session()
             session.on_change(lambda _: sys.exit(1))
             session.on_change(lambda _: unblocked.wait())
             session.on_change(states.put)
             self.assertRaises(SessionLost, session.put, "a", "1")
-            self.assertIs(states.get(timeout=PATIENCE), State.LOST)
+            self.assertIs(states.get(timeout=TIMEOUT), State.LOST)
             wait_for(lambda: logs.output, "the log record")
         self.assertIn("SystemExit", logs.output[0])
 
@@ -50,16 +50,16 @@ class Listeners(unittest.TestCase):
         async def listen(state: State) -> None:
             states.put(state)
 
-        with Client(self.node.endpoint, timeout=PATIENCE) as client:
+        with Client(self.node.endpoint, timeout=TIMEOUT) as client:
             session = client.session()
             session.on_change(listen)
             self.assertRaises(SessionLost, session.put, "a", "1")
-            self.assertIs(states.get(timeout=PATIENCE), State.LOST)
+            self.assertIs(states.get(timeout=TIMEOUT), State.LOST)
 
     def test_coroutine_listener_runs_and_may_close_the_client(self) -> None:
         # Regression: the coroutine was created and dropped.
         async def main() -> None:
-            client, heard = aio.Client(self.node.endpoint, timeout=PATIENCE), asyncio.get_running_loop().create_future()
+            client, heard = aio.Client(self.node.endpoint, timeout=TIMEOUT), asyncio.get_running_loop().create_future()
 
             async def listen(state: State) -> None:
                 await client.close()
@@ -69,6 +69,6 @@ class Listeners(unittest.TestCase):
             session.on_change(listen)
             with self.assertRaises(SessionLost):
                 await session.put("a", "1")
-            self.assertIs(await asyncio.wait_for(heard, PATIENCE), State.LOST)
+            self.assertIs(await asyncio.wait_for(heard, TIMEOUT), State.LOST)
 
         asyncio.run(main())

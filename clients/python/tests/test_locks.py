@@ -13,7 +13,7 @@ from unittest import mock
 
 from fake_node import Node
 from script import BROKEN, Script, advance
-from support import PATIENCE, cluster, wait_for
+from support import TIMEOUT, cluster, wait_for
 
 from holdfast_client import Client, Code, HoldfastError, KeyRange, Lock, LockNotAcquired, NotHolder, TokenPassed, Unavailable, aio
 from holdfast_client import _messages as m
@@ -25,10 +25,10 @@ class Scripted(unittest.TestCase):
     def setUp(self) -> None:
         self.script = Script()
         self.session = self.script.play(SessionState.open(self.script.core, 9.0, "test", None), [m.SessionOpened(5, 1, 9000)])
-        self.script.asked.clear()
+        self.script.sent.clear()
 
-    def test_only_what_is_no_plain_lock_is_asked_as_a_claim(self) -> None:
-        for claim, asked in (
+    def test_only_a_plain_lock_is_sent_as_lock_acquire(self) -> None:
+        for claim, sent in (
             (Claim.of(("a",), False, 1, 0), m.LockAcquire(m.Origin(5, 1, 1), b"a", 0)),
             (Claim.of(("a", "b"), False, 1, 0), m.LockClaim(m.Origin(5, 2, 2), (b"a", b"b"), 0, 0, 0)),
             (Claim.of(("a",), True, 1, 0), m.LockClaim(m.Origin(5, 3, 3), (b"a",), 1, 0, 0)),
@@ -36,9 +36,9 @@ class Scripted(unittest.TestCase):
         ):
             with self.subTest(claim):
                 self.script.play(self.session.acquire(claim, Request(), 0, float("inf")), [BROKEN, m.LockGranted(41)])
-                self.assertEqual(self.script.messages()[-2:], [asked, asked])
+                self.assertEqual(self.script.messages()[-2:], [sent, sent])
 
-    def test_next_page_of_locks_begins_behind_the_last_name(self) -> None:
+    def test_next_page_of_locks_starts_after_the_last_name(self) -> None:
         stream = LocksStream(self.script.core, None, KeyRange.prefix("j"))
         first, second = (m.LockStatus(name, 0, 0, 0, ()) for name in (b"j1", b"j2"))
         self.script.play(stream.fetch(), [m.LockList(9, True, (first,))])
@@ -50,26 +50,26 @@ class Scripted(unittest.TestCase):
 
 class Locks(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
-        self.session = self.client.session(ttl=PATIENCE, label="worker 3")
+        self.session = self.client.session(ttl=TIMEOUT, label="worker 3")
 
     def holders(self, name: str) -> int:
         return sum(lock.holders for lock in self.client.locks(name))
 
-    def test_lock_is_shared_by_all_who_share_it_and_by_nobody_else(self) -> None:
+    def test_shared_and_exclusive_locks_exclude_each_other(self) -> None:
         with self.client.lock("report", shared=True), self.session.lock("report", shared=True):
             self.assertEqual(self.holders("report"), 2)
             self.assertFalse(self.session.lock("report").acquire(timeout=0))
         with self.session.lock("report"):
             self.assertFalse(self.client.lock("report", shared=True).acquire(timeout=0))
 
-    def test_lock_with_a_limit_has_so_many_holders(self) -> None:
+    def test_semaphore_admits_at_most_limit_holders(self) -> None:
         with self.session.lock("seat", limit=2), self.client.lock("seat", limit=2):
             self.assertFalse(self.session.lock("seat", limit=2).acquire(timeout=0))
         self.assertEqual(self.holders("seat"), 0)
 
-    def test_several_locks_are_taken_at_once_or_none_of_them(self) -> None:
+    def test_several_locks_are_acquired_atomically(self) -> None:
         with self.client.lock("to"):
             with self.assertRaises(LockNotAcquired), self.session.lock("from", "to", timeout=0.1):
                 self.fail("two hold the lock")
@@ -79,9 +79,9 @@ class Locks(unittest.TestCase):
             self.assertEqual([self.client.lock_state(name).holder for name in both.names], [(both.session.id, both.token)] * 2)
         self.assertEqual([self.holders(name) for name in ("from", "to")], [0, 0])
 
-    def test_lock_with_a_delay_stays_closed_when_its_holder_has_died(self) -> None:
+    def test_lock_delay_blocks_acquires_after_the_holder_expires(self) -> None:
         dying = self.client.session(ttl=1)
-        self.assertTrue(dying.lock("oven", delay=PATIENCE).acquire())
+        self.assertTrue(dying.lock("oven", delay=TIMEOUT).acquire())
         dying._state.reason = "nobody keeps it alive any more"
         while self.holders("oven"):
             pass
@@ -89,7 +89,7 @@ class Locks(unittest.TestCase):
         self.assertGreater(oven.closed_until_ms, 0)
         self.assertFalse(self.session.lock("oven").acquire(timeout=0.1))
 
-    def test_locks_are_told_with_who_holds_them_and_who_waits(self) -> None:
+    def test_lock_listing_shows_holders_and_waiters(self) -> None:
         with self.session.lock("job/1") as held, self.session.lock("job/2", "job/3", limit=3):
             waiting = threading.Thread(target=lambda: self.client.lock("job/1").acquire())
             waiting.start()
@@ -105,21 +105,21 @@ class Locks(unittest.TestCase):
             self.assertEqual([lock.claims[0].mode for lock in locks], [0, 3, 3])
         waiting.join()
 
-    def test_revoked_lock_passes_on_and_its_holder_hears_of_it_at_the_end(self) -> None:
+    def test_revoked_lock_is_freed_and_its_release_raises_not_holder(self) -> None:
         for lock in (self.client.lock("stuck"), self.session.lock("stuck", "other")):
             with self.subTest(lock.names), self.assertRaises(NotHolder), lock:
                 self.client.revoke_lock("stuck", lock.token)
                 self.assertEqual(self.holders("stuck"), 0)
         self.assertEqual(self.holders("other"), 0)
 
-    def test_register_refuses_a_token_that_another_has_passed(self) -> None:
+    def test_fencing_register_rejects_a_stale_token(self) -> None:
         for writer in (self.client, self.session):
             with writer.lock("printer") as lock:
                 writer.fence_advance("printer/seen", lock.token)
                 with self.assertRaises(TokenPassed):
                     writer.fence_advance("printer/seen", lock.token - 1)
 
-    def test_whatever_cannot_be_is_refused_with_a_code_and_a_reason(self) -> None:
+    def test_invalid_requests_are_rejected_with_a_code_and_a_reason(self) -> None:
         def lose(lock: Lock) -> Lock:
             lock.acquire()
             self.client.revoke_lock(lock.name, lock.token)
@@ -163,39 +163,39 @@ class SharedObjects(unittest.TestCase):
     def setUp(self) -> None:
         self.pool = ThreadPoolExecutor(2)
         self.addCleanup(self.pool.shutdown, wait=False)
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
 
     def test_two_threads_take_turns_with_one_lock_object(self) -> None:
         # Regression: the second thread overwrote the session of the first, and the lock stayed held.
-        lock = self.client.lock("turns", timeout=PATIENCE, ttl=PATIENCE)
+        lock = self.client.lock("turns", timeout=TIMEOUT, ttl=TIMEOUT)
 
         def work() -> int:
             with lock:
                 return lock.token
 
-        with self.client.lock("turns", ttl=PATIENCE):
+        with self.client.lock("turns", ttl=TIMEOUT):
             first = self.pool.submit(work)
             wait_for(lambda: self.client.lock_state("turns").waiters, "the first thread to queue")
             second = self.pool.submit(work)
             self.assertFalse(lock.acquire(timeout=0.05))
-        self.assertLess(first.result(PATIENCE), second.result(PATIENCE))
+        self.assertLess(first.result(TIMEOUT), second.result(TIMEOUT))
         self.assertEqual(list(self.client.locks("turns")), [])
 
     def test_lock_is_not_reentrant_and_stays_held_after_the_refusal(self) -> None:
-        with self.client.lock("once", ttl=PATIENCE) as lock:
+        with self.client.lock("once", ttl=TIMEOUT) as lock:
             self.assertRaises(RuntimeError, lock.acquire)
             self.assertEqual(self.client.lock_state("once").holder, (lock.session.id, lock.token))
 
     def test_end_of_a_block_after_resigning_leaves_the_next_leader_alone(self) -> None:
-        leadership = self.client.session(ttl=PATIENCE).campaign("shared", "a")
+        leadership = self.client.session(ttl=TIMEOUT).campaign("shared", "a")
         with leadership:
             leadership.resign()
-            self.pool.submit(leadership.__enter__).result(PATIENCE)
+            self.pool.submit(leadership.__enter__).result(TIMEOUT)
         self.assertIsNotNone(self.client.lock_state("shared").holder)
 
     def test_acquired_lock_stays_held_without_its_object(self) -> None:
-        self.client.lock("kept", ttl=PATIENCE).acquire()
+        self.client.lock("kept", ttl=TIMEOUT).acquire()
         self.assertFalse(self.client.lock("kept").acquire(timeout=0.1))
 
 
@@ -204,13 +204,13 @@ class Timeouts(unittest.TestCase):
         began = time.monotonic()
         with mock.patch.multiple("holdfast_client._locks", create=True, REPLY_GRACE_SECONDS=0.05, OPEN_SECONDS_MIN=0.05):
             self.assertRaises(Unavailable, lock.acquire, timeout=0.1)
-        self.assertLess(time.monotonic() - began, PATIENCE / 2)
+        self.assertLess(time.monotonic() - began, TIMEOUT / 2)
 
     def test_timeout_covers_opening_the_session(self) -> None:
         # Regression: the private session was opened with the timeout of the client.
         with socket.socket() as deaf:
             deaf.bind(("127.0.0.1", 0))
-            with Client(f"127.0.0.1:{deaf.getsockname()[1]}", timeout=PATIENCE) as client:
+            with Client(f"127.0.0.1:{deaf.getsockname()[1]}", timeout=TIMEOUT) as client:
                 self.assert_ends_early(client.lock("a"))
 
     def test_timeout_covers_a_node_that_does_not_reply(self) -> None:
@@ -218,7 +218,7 @@ class Timeouts(unittest.TestCase):
         replies = {m.SessionOpen: m.SessionOpened(5, 1, 600_000), m.SessionClose: m.SessionClosed(True), m.Ping: m.Pong()}
         node = Node(lambda request: replies.get(type(request)))
         self.addCleanup(node.close)
-        with Client(node.endpoint, timeout=PATIENCE) as client:
+        with Client(node.endpoint, timeout=TIMEOUT) as client:
             self.assert_ends_early(client.session(ttl=600).lock("a"))
 
     def test_silent_node_leaves_time_to_open_the_session_at_another(self) -> None:
@@ -233,20 +233,20 @@ class Timeouts(unittest.TestCase):
 
     def test_infinite_and_huge_timeouts_are_accepted(self) -> None:
         # Regression: an infinite timeout raised OverflowError.
-        with Client(cluster().endpoints, timeout=PATIENCE) as client:
+        with Client(cluster().endpoints, timeout=TIMEOUT) as client:
             for timeout in (float("inf"), 1e30):
                 self.assertTrue(client.lock(f"patient/{timeout}").acquire(timeout=timeout))
 
     def test_acquire_without_a_timeout_uses_that_of_the_lock(self) -> None:
-        with Client(cluster().endpoints, timeout=PATIENCE) as client, client.lock("busy", ttl=PATIENCE):
+        with Client(cluster().endpoints, timeout=TIMEOUT) as client, client.lock("busy", ttl=TIMEOUT):
             self.assertRaises(LockNotAcquired, client.lock("busy", timeout=0.05).acquire)
 
 
 class TaskLocks(unittest.IsolatedAsyncioTestCase):
     async def test_tasks_take_turns_with_one_lock_object(self) -> None:
         # Regression: concurrent tasks overwrote each other's session, and the lock stayed held.
-        async with aio.Client(cluster().endpoints, timeout=PATIENCE) as client:
-            lock = client.lock("task turns", timeout=PATIENCE, ttl=PATIENCE)
+        async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client:
+            lock = client.lock("task turns", timeout=TIMEOUT, ttl=TIMEOUT)
 
             async def work() -> int:
                 async with lock:
@@ -257,7 +257,7 @@ class TaskLocks(unittest.IsolatedAsyncioTestCase):
             self.assertEqual(tokens, sorted(set(tokens)))
 
     async def test_cancelled_acquire_of_several_locks_leaves_all_queues(self) -> None:
-        async with aio.Client(cluster().endpoints, timeout=PATIENCE) as client, await client.session() as session:
+        async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client, await client.session() as session:
             async with client.lock("from", limit=2), client.lock("from", limit=2):
                 waiting = asyncio.create_task(session.lock("to", "from", limit=2, delay=5).acquire())
                 while not [lock async for lock in client.locks("from") if lock.waiters]:

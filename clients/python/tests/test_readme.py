@@ -10,19 +10,19 @@ import unittest
 from typing import Any
 from unittest import mock
 
-from support import PACKAGE, PATIENCE, ROOT, cluster
+from support import PACKAGE, ROOT, TIMEOUT, cluster
 
 from holdfast_client import Client, KeyRange, aio
 
 
 class Readme(unittest.TestCase):
-    def test_examples_do_what_they_say(self) -> None:
+    def test_examples_print_their_documented_output(self) -> None:
         with open(os.path.join(PACKAGE, "README.md")) as file:
             examples = re.findall(r"^```python\n(.*?)^```", file.read(), re.DOTALL | re.MULTILINE)
-        with Client(cluster().endpoints, timeout=PATIENCE) as client:
+        with Client(cluster().endpoints, timeout=TIMEOUT) as client:
             client.delete(KeyRange.all())
         names: dict[str, Any] = {}
-        patient = [mock.patch.dict(kind.__init__.__kwdefaults__, timeout=PATIENCE) for kind in (Client, aio.Client)]
+        patient = [mock.patch.dict(kind.__init__.__kwdefaults__, timeout=TIMEOUT) for kind in (Client, aio.Client)]
         with mock.patch.dict(os.environ, HOLDFAST_ENDPOINTS=",".join(cluster().endpoints)), patient[0], patient[1]:
             for example in examples:
                 with self.subTest(example), contextlib.redirect_stdout(io.StringIO()) as printed:
@@ -30,7 +30,7 @@ class Readme(unittest.TestCase):
                     self.assertEqual(printed.getvalue().splitlines(), re.findall(r"^ *print\(.*\)  # (.*)$", example, re.MULTILINE))
         names["client"].close()
 
-    def test_version_is_that_of_the_project(self) -> None:
+    def test_package_version_matches_the_workspace(self) -> None:
         versions = []
         for path in (os.path.join(ROOT, "Cargo.toml"), os.path.join(PACKAGE, "pyproject.toml")):
             with open(path) as file:

@@ -11,13 +11,13 @@ import unittest
 from typing import Any
 from unittest import mock
 
-from support import PATIENCE, cluster, extra
+from support import TIMEOUT, cluster, extra
 
 from holdfast_client import Client, Code, HoldfastError, aio
 from holdfast_client._credentials import Credentials
 
 
-class Secured:
+class TlsNode:
     """A node with TLS that listens for clients on `port` and for peers on the next port."""
 
     def __init__(self, port: int = 19521) -> None:
@@ -47,25 +47,25 @@ class Secured:
     def command(self, *arguments: str) -> str:
         """Runs a CLI command as the administrator and returns its output."""
         shown = ["--cacert", self.file("ca.crt"), "--cert", self.file("admin.crt"), "--key", self.file("admin.key")]
-        command = [self.program, *arguments, "--endpoints", self.endpoint, "--timeout", f"{PATIENCE:.0f}s", *shown]
+        command = [self.program, *arguments, "--endpoints", self.endpoint, "--timeout", f"{TIMEOUT:.0f}s", *shown]
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
     def admin(self) -> dict[str, Any]:
         """The `Client` arguments for connecting as the administrator."""
-        return {"cacert": self.file("ca.crt"), "cert": self.file("admin.crt"), "key": self.file("admin.key"), "timeout": PATIENCE}
+        return {"cacert": self.file("ca.crt"), "cert": self.file("admin.crt"), "key": self.file("admin.key"), "timeout": TIMEOUT}
 
 
 class Security(unittest.TestCase):
-    secured: Secured
+    secured: TlsNode
 
     @classmethod
     def setUpClass(cls) -> None:
-        cls.secured = Secured()
+        cls.secured = TlsNode()
         cls.addClassCleanup(shutil.rmtree, cls.secured.dir)
         cls.addClassCleanup(cls.secured.node.wait)
         cls.addClassCleanup(cls.secured.node.kill)
 
-    def test_certificate_lets_both_clients_in(self) -> None:
+    def test_certificate_authenticates_both_clients(self) -> None:
         with Client(self.secured.endpoint, **self.secured.admin()) as client:
             client.put("secured", "yes")
 
@@ -84,7 +84,7 @@ class Security(unittest.TestCase):
 
         self.assertGreater(extra("uvloop").run(write()), 0)
 
-    def test_others_are_told_what_is_missing(self) -> None:
+    def test_authentication_errors_name_the_missing_credential(self) -> None:
         ca = self.secured.file("ca.crt")
         cases: list[tuple[dict[str, Any], str]] = [
             ({}, "requires TLS"),
@@ -92,13 +92,13 @@ class Security(unittest.TestCase):
             ({"cacert": ca, "token": "guess"}, "token is unknown"),
         ]
         for given, says in cases:
-            with self.subTest(given=given), Client(self.secured.endpoint, timeout=PATIENCE, **given) as client:
+            with self.subTest(given=given), Client(self.secured.endpoint, timeout=TIMEOUT, **given) as client:
                 with self.assertRaises(HoldfastError) as refused:
                     client.get("secured")
                 self.assertEqual(refused.exception.code, Code.UNAUTHENTICATED)
                 self.assertIn(says, refused.exception.message)
 
-    def test_old_certificate_is_shown_until_the_new_files_fit_each_other(self) -> None:
+    def test_old_certificate_is_used_until_the_new_files_match(self) -> None:
         given = self.secured.admin()
         for name in ("cert", "key"):
             given[name] = shutil.copy(given[name], self.secured.file(f"renewed.{name}"))
@@ -110,7 +110,7 @@ class Security(unittest.TestCase):
         with self.assertRaises(OSError):
             Credentials(*files, None, None, None)
 
-    def test_half_of_what_is_needed_is_refused_at_once(self) -> None:
+    def test_incomplete_credentials_are_rejected_by_the_constructor(self) -> None:
         cases: list[dict[str, Any]] = [{"cert": "a"}, {"cert": "a", "key": "b"}, {"user": "a"}]
         for given in cases:
             with self.subTest(given=given), self.assertRaises(ValueError):
@@ -120,12 +120,12 @@ class Security(unittest.TestCase):
 class Logins(unittest.TestCase):
     """The user `app` may read and write under `app/`, and has no client certificate."""
 
-    secured: Secured
+    secured: TlsNode
     token: str
 
     @classmethod
     def setUpClass(cls) -> None:
-        secured = cls.secured = Secured(19523)
+        secured = cls.secured = TlsNode(19523)
         cls.addClassCleanup(shutil.rmtree, secured.dir)
         cls.addClassCleanup(secured.node.wait)
         cls.addClassCleanup(secured.node.kill)
@@ -136,7 +136,7 @@ class Logins(unittest.TestCase):
 
     def assert_is_app(self, **login: Any) -> None:
         """Asserts that both clients have exactly the permissions of the user `app`."""
-        given: dict[str, Any] = {"cacert": self.secured.file("ca.crt"), "timeout": PATIENCE, **login}
+        given: dict[str, Any] = {"cacert": self.secured.file("ca.crt"), "timeout": TIMEOUT, **login}
         with Client(self.secured.endpoint, **given) as client:
             client.put("app/last", self.id())
             with self.assertRaises(HoldfastError) as refused:
@@ -152,10 +152,10 @@ class Logins(unittest.TestCase):
 
         self.assertEqual(asyncio.run(read()), self.id().encode())
 
-    def test_password_makes_a_client_its_user(self) -> None:
+    def test_password_authenticates_a_user(self) -> None:
         self.assert_is_app(user="app", password="opened")
 
-    def test_token_makes_a_client_its_user(self) -> None:
+    def test_token_authenticates_a_user(self) -> None:
         self.assert_is_app(token=self.token)
 
     def test_password_comes_from_the_file_that_the_environment_names(self) -> None:

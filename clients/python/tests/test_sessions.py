@@ -9,7 +9,7 @@ import unittest
 from typing import Any, Callable
 
 from script import BROKEN, REFUSED, Script, advance
-from support import PATIENCE, cluster
+from support import TIMEOUT, cluster
 
 from holdfast_client import (
     Client,
@@ -31,7 +31,7 @@ from holdfast_client import (
 from holdfast_client import _messages as m
 from holdfast_client._locks import Claim, LockState
 from holdfast_client._sessions import FOREVER_MS, RESERVED, WINDOW, Listener, SessionState
-from holdfast_client._steps import Ask
+from holdfast_client._steps import Send
 
 JOB = Claim((b"job",))
 
@@ -45,14 +45,14 @@ class Scripted(unittest.TestCase):
         self.session = self.script.play(SessionState.open(self.core, 9.0, "test", None), [m.SessionOpened(5, 1, 9000)])
         (self.keep_alive,) = self.core.spawned
         self.core.spawned.clear()
-        self.script.asked.clear()
+        self.script.sent.clear()
         self.lock = LockState(self.core, JOB, self.session, 9.0, None)
 
     def listen(self, function: Callable[[State], object]) -> None:
         """Registers a listener that is called at the moment of the change, since the script has no concurrency."""
 
         class Immediate(Listener):
-            def tell(self, core: object, state: State) -> None:
+            def notify(self, core: object, state: State) -> None:
                 function(state)
 
         self.session.listeners.append(Immediate(function))
@@ -66,14 +66,14 @@ class Scripted(unittest.TestCase):
         with self.assertRaises(OutcomeUnknown):
             self.script.play(self.session.put("city", "Bonn", 1.0), iter([BROKEN] + [REFUSED] * 99))
 
-    def test_lowest_unanswered_sequence_is_that_of_the_oldest_call_under_way(self) -> None:
+    def test_lowest_unanswered_sequence_tracks_the_oldest_call_in_flight(self) -> None:
         waiting = self.lock.acquire(None)
-        self.assertIsInstance(advance(waiting), Ask)
+        self.assertIsInstance(advance(waiting), Send)
         self.script.play(self.session.put("a", "1", None), [m.PutDone(9)])
         self.script.play(self.session.put("a", "2", None), [m.PutDone(10)])
         self.assertEqual([put.origin for put in self.script.messages()], [m.Origin(5, 2, 1), m.Origin(5, 3, 1)])
 
-    def test_full_window_is_waited_for_and_then_refused(self) -> None:
+    def test_write_waits_for_a_full_window_and_then_fails(self) -> None:
         waiting = self.lock.acquire(None)
         advance(waiting)
         calls = [self.session.put("a", "1", None) for _ in range(WINDOW - RESERVED - 1)]
@@ -86,7 +86,7 @@ class Scripted(unittest.TestCase):
         self.script.play(self.session.transaction([Delete("chief")], None), [m.TransactionDone(9, ())])
         self.script.play(self.session.release(b"other", 41, None), [m.LockReleased()])
 
-    def test_acquire_that_is_sent_again_states_what_is_left_of_its_time(self) -> None:
+    def test_retried_acquire_sends_its_remaining_wait(self) -> None:
         def lost_after_a_second() -> Any:
             self.core.now += 1
             return BROKEN
@@ -97,7 +97,7 @@ class Scripted(unittest.TestCase):
         self.assertEqual((first.wait_ms, first.origin), (3000, second.origin))
         self.assertLessEqual(second.wait_ms, 2000)
 
-    def test_acquire_that_nobody_waits_for_is_withdrawn_and_its_lock_given_back(self) -> None:
+    def test_abandoned_acquire_is_withdrawn_and_its_lock_released(self) -> None:
         waiting = self.lock.acquire(None)
         advance(waiting)
         waiting.close()
@@ -109,7 +109,7 @@ class Scripted(unittest.TestCase):
         self.script.play(self.session.put("a", "1", None), [m.PutDone(9)])
         self.assertEqual(self.script.messages()[-1].origin, m.Origin(5, 3, 3))
 
-    def test_life_counts_from_the_sending_of_what_was_answered(self) -> None:
+    def test_ttl_counts_from_sending_the_acknowledged_keep_alive(self) -> None:
         states: list[tuple[float, State]] = []
         self.listen(lambda state: states.append((self.core.now - 1000, state)))
 
@@ -137,7 +137,7 @@ class Scripted(unittest.TestCase):
         self.script.play(delivery, [])
         self.assertEqual(states, [State.JEOPARDY, State.LOST])
 
-    def test_session_that_is_heard_again_is_safe(self) -> None:
+    def test_session_in_jeopardy_becomes_safe_after_a_keep_alive(self) -> None:
         states: list[State] = []
         self.listen(states.append)
 
@@ -167,7 +167,7 @@ class Scripted(unittest.TestCase):
 
 class Sessions(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
         self.client.delete(KeyRange.all())
 
@@ -197,11 +197,11 @@ class Sessions(unittest.TestCase):
             holder = self.client.lock_state("job").holder
             self.assertEqual(holder, (first.session.id, first.token))
             token = first.token
-        with self.client.lock("job", timeout=PATIENCE) as second:
+        with self.client.lock("job", timeout=TIMEOUT) as second:
             self.assertGreater(second.token, token)
         self.assertIsNone(self.client.lock_state("job").holder)
 
-    def test_lock_goes_to_who_waits(self) -> None:
+    def test_released_lock_goes_to_the_waiter(self) -> None:
         held, order = self.client.lock("job"), []
         held.acquire()
 
@@ -241,15 +241,15 @@ class Sessions(unittest.TestCase):
             self.assertIsNone(self.client.lock_state("c").holder)
         self.assertIsNone(self.client.lock_state("a").holder)
 
-    def test_lost_lock_is_an_error_at_the_end_but_does_not_cover_another(self) -> None:
+    def test_lost_lock_raises_on_exit_without_masking_another_error(self) -> None:
         with self.assertRaises(SessionLost), self.client.lock("job") as lock:
             lock.session.close()
         with self.assertRaises(ZeroDivisionError), self.client.lock("job") as lock:
             lock.session.close()
             raise ZeroDivisionError
 
-    def test_closed_client_gives_back_its_locks(self) -> None:
-        other = Client(cluster().endpoints, timeout=PATIENCE)
+    def test_closed_client_releases_its_locks(self) -> None:
+        other = Client(cluster().endpoints, timeout=TIMEOUT)
         other.lock("job").acquire()
         other.close()
         self.assertTrue(self.client.lock("job").acquire(timeout=0))
@@ -257,7 +257,7 @@ class Sessions(unittest.TestCase):
 
 class TaskSessions(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
-        self.client = aio.Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = aio.Client(cluster().endpoints, timeout=TIMEOUT)
         self.addAsyncCleanup(self.client.close)
 
     async def test_session_and_locks(self) -> None:

@@ -21,7 +21,7 @@ from typing import Any, Callable, TypeVar
 
 from forking import Child
 from interrupting import interrupt_at
-from support import PATIENCE, cluster, wait_for
+from support import TIMEOUT, cluster, wait_for
 
 from holdfast_client import Client, HoldfastError, KeyRange, Put, SessionLost, aio
 
@@ -39,7 +39,7 @@ def in_rounds(test: Callable[[Stress, Client, str], None]) -> Callable[[Stress],
     def run(self: Stress) -> None:
         for number in range(ROUNDS):
             prefix = f"stress/{test.__name__}/{number}/"
-            with Client(cluster().endpoints, timeout=PATIENCE) as client:
+            with Client(cluster().endpoints, timeout=TIMEOUT) as client:
                 test(self, client, prefix)
             self.assertEqual(list(self.observer.locks(KeyRange.prefix(prefix))), [])
 
@@ -50,7 +50,7 @@ def in_threads(function: Callable[[], T]) -> list[T]:
     start = threading.Barrier(THREADS)
 
     def run(_: int) -> T:
-        start.wait(PATIENCE)
+        start.wait(TIMEOUT)
         return function()
 
     with ThreadPoolExecutor(THREADS) as pool:
@@ -59,7 +59,7 @@ def in_threads(function: Callable[[], T]) -> list[T]:
 
 class Stress(unittest.TestCase):
     def setUp(self) -> None:
-        self.observer = Client(cluster().endpoints, timeout=PATIENCE)
+        self.observer = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.observer.close)
         self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())
         sys.setswitchinterval(1e-5)
@@ -72,7 +72,7 @@ class Stress(unittest.TestCase):
     @in_rounds
     def test_threads_share_locks_and_a_session(self, client: Client, prefix: str) -> None:
         session = client.session(ttl=TTL)
-        locks = [client.lock(prefix, ttl=TTL, timeout=PATIENCE), session.lock(prefix, timeout=PATIENCE)]
+        locks = [client.lock(prefix, ttl=TTL, timeout=TIMEOUT), session.lock(prefix, timeout=TIMEOUT)]
         inside = threading.Lock()
 
         def work() -> list[tuple[int, int]]:
@@ -109,7 +109,7 @@ class Stress(unittest.TestCase):
 
     @in_rounds
     def test_fork_while_threads_use_the_client(self, client: Client, prefix: str) -> None:
-        session, lock, forked = client.session(ttl=TTL), client.lock(prefix, ttl=TTL, timeout=PATIENCE), threading.Event()
+        session, lock, forked = client.session(ttl=TTL), client.lock(prefix, ttl=TTL, timeout=TIMEOUT), threading.Event()
 
         def count() -> int:
             with lock:
@@ -192,13 +192,13 @@ class Stress(unittest.TestCase):
             finally:
                 client.close()
             for call in calls:
-                self.assertRaisesRegex(HoldfastError, "closed", call.result, PATIENCE)
-            second_close.result(PATIENCE)
+                self.assertRaisesRegex(HoldfastError, "closed", call.result, TIMEOUT)
+            second_close.result(TIMEOUT)
 
     @in_rounds
     def test_close_races_with_tasks_that_acquire_and_are_cancelled(self, _: Client, prefix: str) -> None:
         async def main() -> None:
-            async with aio.Client(cluster().endpoints, timeout=PATIENCE) as client:
+            async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client:
                 await client.lock(prefix, ttl=TTL).acquire()
                 session = await client.session(ttl=TTL)
                 locks = [client.lock(prefix, ttl=TTL), client.lock(prefix, ttl=TTL), session.lock(prefix)]
@@ -206,7 +206,7 @@ class Stress(unittest.TestCase):
                 for task in random.sample(tasks, random.randrange(len(tasks))):
                     await client.get(prefix)
                     task.cancel()
-            for result in await asyncio.wait_for(asyncio.gather(*tasks, return_exceptions=True), PATIENCE):
+            for result in await asyncio.wait_for(asyncio.gather(*tasks, return_exceptions=True), TIMEOUT):
                 self.assertIsInstance(result, (HoldfastError, asyncio.CancelledError))
 
         asyncio.run(main())

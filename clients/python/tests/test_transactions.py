@@ -6,7 +6,7 @@ import threading
 import unittest
 from typing import Callable
 
-from support import PATIENCE, cluster
+from support import TIMEOUT, cluster
 
 from holdfast_client import (
     Add,
@@ -40,11 +40,11 @@ from holdfast_client import (
 
 class Transactions(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
         self.client.delete(KeyRange.all())
 
-    def test_every_operation_says_what_it_came_to(self) -> None:
+    def test_every_operation_returns_its_result(self) -> None:
         self.client.put("job/1", "a")
         done = self.client.transaction(
             [
@@ -66,7 +66,7 @@ class Transactions(unittest.TestCase):
         # The conditions of an `If` see the state before the transaction.
         self.assertEqual(decided, Decided(True, (Added(1),)))
 
-    def test_conditions_compare_as_they_read(self) -> None:
+    def test_conditions_evaluate_like_their_operators(self) -> None:
         first = self.client.put("a", "m")
         second = self.client.put("a", "m")
         true = [
@@ -90,21 +90,21 @@ class Transactions(unittest.TestCase):
                     (decided,) = self.client.transaction([If([condition], then=[])]).results
                     self.assertEqual(decided, Decided(holds, ()))
 
-    def test_keys_with_a_number_sort_as_they_were_made(self) -> None:
+    def test_sequential_keys_sort_in_creation_order(self) -> None:
         made = [self.client.transaction([PutSequential("job/", value)]).results[0] for value in ("a", "b")]
         found = self.client.range(KeyRange.prefix("job/"))
         self.assertEqual([Created(key) for key, _ in found], made)
 
-    def test_register_refuses_a_token_that_another_has_passed(self) -> None:
+    def test_fencing_register_rejects_a_stale_token(self) -> None:
         self.client.transaction([Advance("printer", 7)])
         with self.assertRaises(TokenPassed):
             self.client.transaction([Advance("printer", 6)])
 
-    def test_condition_is_not_decided_by_python(self) -> None:
+    def test_condition_is_not_a_python_boolean(self) -> None:
         with self.assertRaisesRegex(TypeError, "Require or If"):
             bool(Version("a") == 0)
 
-    def test_requirement_that_does_not_hold_undoes_everything(self) -> None:
+    def test_failed_require_aborts_the_transaction(self) -> None:
         with self.assertRaises(ConditionFailed):
             self.client.transaction([Put("a", "1"), Require(absent("a"))])
         self.assertIsNone(self.client.get("a"))
@@ -116,9 +116,9 @@ class Transactions(unittest.TestCase):
         with self.assertRaises(NotACounter):
             self.client.add("city")
 
-    def test_drafts_of_many_threads_lose_no_update(self) -> None:
+    def test_optimistic_txns_of_many_threads_lose_no_update(self) -> None:
         def count() -> None:
-            draft = self.client.draft(timeout=PATIENCE)
+            draft = self.client.draft(timeout=TIMEOUT)
             for _ in range(5):
                 while True:
                     draft.put("sum", str(int(draft.get("sum") or 0) + 1))
@@ -133,7 +133,7 @@ class Transactions(unittest.TestCase):
         item = self.client.get("sum")
         self.assertEqual(item and item.value, b"20")
 
-    def test_draft_sees_one_revision_and_its_own_writes(self) -> None:
+    def test_optimistic_txn_sees_one_revision_and_its_own_writes(self) -> None:
         self.client.put("a", "1")
         self.client.put("b", "2")
         draft = self.client.draft()
@@ -144,7 +144,7 @@ class Transactions(unittest.TestCase):
         self.assertEqual(draft.range(KeyRange.all()), {b"b": b"2", b"d": b"4"})
         self.assertIsNone(draft.get("a"))
 
-    def test_draft_that_read_a_range_finds_every_change_of_it(self) -> None:
+    def test_optimistic_txn_conflicts_with_any_change_to_a_range_it_read(self) -> None:
         changes: dict[str, Callable[[], object]] = {
             "a new key": lambda: self.client.put("k/3", "new"),
             "a deleted key": lambda: self.client.delete("k/1"),
@@ -164,7 +164,7 @@ class Transactions(unittest.TestCase):
                 draft.put("sum", str(len(draft.range(KeyRange.prefix("k/")))))
                 self.assertTrue(draft.commit())
 
-    def test_draft_that_never_succeeds_ends_with_its_timeout(self) -> None:
+    def test_optimistic_txn_that_keeps_conflicting_times_out(self) -> None:
         draft = self.client.draft(timeout=0.3)
         with self.assertRaises(ConditionFailed):
             while True:

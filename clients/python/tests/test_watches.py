@@ -10,11 +10,11 @@ from typing import Optional
 
 from fake_node import Node
 from script import BROKEN, REFUSED, Script, advance
-from support import PATIENCE, cluster, wait_for
+from support import TIMEOUT, cluster, wait_for
 
-from holdfast_client import Client, Compacted, Event, EventKind, HoldfastError, Item, KeyRange, Moment, Put, Unavailable, aio
+from holdfast_client import ChangePosition, Client, Compacted, Event, EventKind, HoldfastError, Item, KeyRange, Put, Unavailable, aio
 from holdfast_client import _messages as m
-from holdfast_client._steps import Ask, Flow
+from holdfast_client._steps import Flow, Send
 from holdfast_client._types import RangeItem
 from holdfast_client._watches import WatchStream
 
@@ -30,39 +30,39 @@ class Scripted(unittest.TestCase):
         self.script = Script()
         self.script.runs_background = True
         watch = m.Watch("k", None, EventKind.ANY, False, False, False)
-        self.stream = self.script.play(WatchStream(self.script.core, None, watch).open(), [BROKEN, m.Events(Moment(4), False, ())])
+        self.stream = self.script.play(WatchStream(self.script.core, None, watch).open(), [BROKEN, m.Events(ChangePosition(4), False, ())])
 
-    def asked_after(self) -> list[Optional[Moment]]:
+    def asked_after(self) -> list[Optional[ChangePosition]]:
         return [watch.after for watch in self.script.messages()]
 
-    def test_each_request_begins_where_the_last_answer_has_ended(self) -> None:
-        self.script.play(self.stream.fetch(), [BROKEN, REFUSED, m.Events(Moment(6, 2), True, (event(6), event(7)))])
+    def test_each_request_resumes_from_the_last_response(self) -> None:
+        self.script.play(self.stream.fetch(), [BROKEN, REFUSED, m.Events(ChangePosition(6, 2), True, (event(6), event(7)))])
         self.stream.ready.clear()
-        self.script.play(self.stream.fetch(), [m.Events(Moment(9), False, (event(9),))])
-        self.assertEqual(self.asked_after(), [None, None, *[Moment(4)] * 3, Moment(6, 2)])
+        self.script.play(self.stream.fetch(), [m.Events(ChangePosition(9), False, (event(9),))])
+        self.assertEqual(self.asked_after(), [None, None, *[ChangePosition(4)] * 3, ChangePosition(6, 2)])
 
-    def test_place_is_that_of_what_was_taken(self) -> None:
-        self.script.play(self.stream.fetch(), [m.Events(Moment(9), False, (event(6), event(6), event(8)))])
+    def test_position_tracks_consumed_events(self) -> None:
+        self.script.play(self.stream.fetch(), [m.Events(ChangePosition(9), False, (event(6), event(6), event(8)))])
         places = [self.stream.upto()]
         while self.stream.ready:
             self.stream.ready.popleft()
             places.append(self.stream.upto())
-        self.assertEqual(places, [Moment(5), Moment(5), Moment(7), Moment(9)])
+        self.assertEqual(places, [ChangePosition(5), ChangePosition(5), ChangePosition(7), ChangePosition(9)])
 
-    def test_watch_goes_on_after_an_outage_that_was_reported(self) -> None:
+    def test_watch_resumes_after_a_reported_outage(self) -> None:
         with self.assertRaises(Unavailable):
             self.script.play(self.stream.fetch(), iter(lambda: BROKEN, None))
-        self.script.play(self.stream.fetch(), [m.Events(Moment(6), False, (event(6),))])
+        self.script.play(self.stream.fetch(), [m.Events(ChangePosition(6), False, (event(6),))])
         self.assertEqual(list(self.stream.ready), [event(6)])
-        self.assertEqual(set(self.asked_after()), {None, Moment(4)})
+        self.assertEqual(set(self.asked_after()), {None, ChangePosition(4)})
 
     def start_long_poll(self) -> Flow[None]:
         """Lets a `next` time out at revision 8, and returns its long poll, which was sent from revision 4."""
         waiting = self.stream.next(2.0)
         advance(waiting)
         poll = self.script.core.spawned.pop()
-        self.assertIsInstance(advance(poll), Ask)
-        self.assertEqual(self.script.play(waiting, [m.Events(Moment(8), False, ())]), [])
+        self.assertIsInstance(advance(poll), Send)
+        self.assertEqual(self.script.play(waiting, [m.Events(ChangePosition(8), False, ())]), [])
         return poll
 
     def answer(self, poll: Flow[None], reply: m.Events) -> None:
@@ -70,24 +70,24 @@ class Scripted(unittest.TestCase):
         if reply.events:
             self.assertRaises(StopIteration, poll.send, reply)
         else:
-            self.assertIsInstance(advance(poll, reply), Ask)
+            self.assertIsInstance(advance(poll, reply), Send)
 
-    def test_silence_is_told_with_how_far_it_goes(self) -> None:
+    def test_timeout_without_events_advances_the_position(self) -> None:
         self.start_long_poll()
-        self.assertEqual(self.stream.upto(), Moment(8))
+        self.assertEqual(self.stream.upto(), ChangePosition(8))
         self.assertFalse(self.script.messages()[-1].wait)
 
     def test_progress_that_arrives_after_a_timeout_is_kept(self) -> None:
         # Regression: a timeout dropped the request, and with it the node's progress report.
-        self.answer(self.start_long_poll(), m.Events(Moment(20), False, ()))
-        self.assertEqual(self.stream.upto(), Moment(20))
+        self.answer(self.start_long_poll(), m.Events(ChangePosition(20), False, ()))
+        self.assertEqual(self.stream.upto(), ChangePosition(20))
 
     def test_late_reply_never_moves_the_position_back(self) -> None:
-        self.answer(self.start_long_poll(), m.Events(Moment(6), False, ()))
-        self.assertEqual(self.stream.upto(), Moment(8))
+        self.answer(self.start_long_poll(), m.Events(ChangePosition(6), False, ()))
+        self.assertEqual(self.stream.upto(), ChangePosition(8))
 
     def test_event_in_two_overlapping_replies_is_delivered_once(self) -> None:
-        poll, reply = self.start_long_poll(), m.Events(Moment(9), False, (event(9),))
+        poll, reply = self.start_long_poll(), m.Events(ChangePosition(9), False, (event(9),))
         self.assertEqual(self.script.play(self.stream.next(0), [reply]), [event(9)])
         self.answer(poll, reply)
         self.assertFalse(self.stream.ready)
@@ -95,27 +95,29 @@ class Scripted(unittest.TestCase):
     def test_retry_of_a_long_poll_does_not_wait_again(self) -> None:
         # Regression: after a failover the second node waited its full 30 s, beyond the deadline, and the watch raised
         # Unavailable.
-        self.script.play(self.stream.fetch(), [BROKEN, m.Events(Moment(5), False, ()), m.Events(Moment(6), False, (event(6),))])
+        self.script.play(
+            self.stream.fetch(), [BROKEN, m.Events(ChangePosition(5), False, ()), m.Events(ChangePosition(6), False, (event(6),))]
+        )
         self.assertEqual([watch.wait for watch in self.script.messages()[-3:]], [True, False, True])
 
-    def test_mirror_goes_from_the_keys_to_their_changes(self) -> None:
+    def test_mirror_delivers_current_keys_and_then_changes(self) -> None:
         stream = WatchStream(self.script.core, None, m.Watch(KeyRange.all(), None, EventKind.ANY, False, False, False)).mirror()
         first, second = RangeItem(b"a", ITEM), RangeItem(b"b", ITEM)
         self.assertEqual(len(self.script.play(stream.next(None), [m.RangePage(12, True, (first,))])), 1)
         self.assertIsNone(stream.upto())
         self.assertEqual(len(self.script.play(stream.next(None), [m.RangePage(12, False, (second,))])), 1)
-        self.assertEqual(stream.upto(), Moment(12))
-        self.script.play(stream.next(None), [m.Events(Moment(13), False, (event(13),))])
-        self.assertEqual(self.script.messages()[-1].after, Moment(12))
+        self.assertEqual(stream.upto(), ChangePosition(12))
+        self.script.play(stream.next(None), [m.Events(ChangePosition(13), False, (event(13),))])
+        self.assertEqual(self.script.messages()[-1].after, ChangePosition(12))
 
 
 class Watches(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
         self.client.delete(KeyRange.all())
 
-    def test_watch_tells_what_happens_from_its_beginning_on(self) -> None:
+    def test_watch_delivers_changes_after_its_start(self) -> None:
         self.client.put("job/0", "before")
         watcher = self.client.watch(KeyRange.prefix("job/"), previous=True)
         first = self.client.put("job/1", "a")
@@ -124,7 +126,7 @@ class Watches(unittest.TestCase):
         events = [next(watcher), next(watcher)]
         told = [(event.revision, event.key, event.item and event.item.value, event.previous and event.previous.value) for event in events]
         self.assertEqual(told, [(first, b"job/1", b"a", None), (second, b"job/1", None, b"a")])
-        self.assertEqual(watcher.upto, Moment(second))
+        self.assertEqual(watcher.upto, ChangePosition(second))
         self.assertEqual(watcher.next(timeout=0.1), [])
 
     def test_watch_can_be_filtered_and_begin_in_the_past(self) -> None:
@@ -138,7 +140,7 @@ class Watches(unittest.TestCase):
         with self.assertRaises(Compacted):
             self.client.watch("a", after=before - 1)
 
-    def test_mirror_is_a_copy(self) -> None:
+    def test_mirror_delivers_existing_keys_and_deletions(self) -> None:
         self.client.put("a", "1")
         self.client.put("b", "2")
         mirror = self.client.mirror(KeyRange.all())
@@ -147,11 +149,11 @@ class Watches(unittest.TestCase):
         self.client.delete("a")
         self.assertEqual([(event.key, event.item) for event in mirror.next()], [(b"a", None)])
 
-    def test_reader_finds_its_place_again(self) -> None:
+    def test_consumer_offset_is_stored_and_removed(self) -> None:
         revision = self.client.put("a", "1")
-        self.client.keep_place("index", revision)
+        self.client.commit_offset("index", revision)
         self.assertEqual(self.client.readers(), [(b"index", revision)])
-        self.client.keep_place("index", 0)
+        self.client.commit_offset("index", 0)
         self.assertEqual(self.client.readers(), [])
 
     def test_no_event_is_lost_or_doubled_when_the_leader_is_killed(self) -> None:
@@ -168,16 +170,16 @@ class Watches(unittest.TestCase):
         watching = threading.Thread(target=watch, daemon=True)
         watching.start()
         written = []
-        with self.client.session(ttl=PATIENCE) as session:
+        with self.client.session(ttl=TIMEOUT) as session:
             for number in range(count):
                 if number == count // 2:
-                    self.assertTrue(told.acquire(timeout=PATIENCE))
+                    self.assertTrue(told.acquire(timeout=TIMEOUT))
                     leader = cluster().leader()
                     cluster().kill(leader)
                     self.addCleanup(cluster().start, leader)
                 key = b"n/%03d" % number
                 written.append((session.transaction([Put(key, "")]).revision, key))
-        watching.join(PATIENCE)
+        watching.join(TIMEOUT)
         self.assertEqual(seen, written)
 
 
@@ -194,12 +196,12 @@ class LongPolls(unittest.TestCase):
             self.polls.append(request)
             return None
         if isinstance(request, m.Put):
-            return m.PutDone(20), m.Events(Moment(20), False, ())
-        return m.Events(Moment(4), False, ()) if isinstance(request, m.Watch) else m.Pong()
+            return m.PutDone(20), m.Events(ChangePosition(20), False, ())
+        return m.Events(ChangePosition(4), False, ()) if isinstance(request, m.Watch) else m.Pong()
 
     def test_timeouts_share_one_long_poll_and_open_no_new_connections(self) -> None:
         # Regression: each `next` that timed out dropped its request and its connection.
-        with Client(self.node.endpoint, timeout=PATIENCE) as client:
+        with Client(self.node.endpoint, timeout=TIMEOUT) as client:
             watcher = client.watch("quiet")
             while not self.polls:
                 watcher.next(timeout=0.01)
@@ -211,28 +213,28 @@ class LongPolls(unittest.TestCase):
     def test_cancelled_iteration_keeps_the_progress_of_its_request(self) -> None:
         # Regression: the reply to a cancelled request was discarded, so a quiet watch fell behind until it was compacted.
         async def cancel() -> None:
-            async with aio.Client(self.node.endpoint, timeout=PATIENCE) as client:
+            async with aio.Client(self.node.endpoint, timeout=TIMEOUT) as client:
                 watcher = await client.watch("quiet")
                 waiting = asyncio.ensure_future(watcher.__anext__())
                 await asyncio.to_thread(wait_for, lambda: self.polls, "the long poll")
                 waiting.cancel()
                 await asyncio.wait([waiting])
                 await client.put("other", "x")
-                await asyncio.to_thread(wait_for, lambda: watcher.upto == Moment(20), "the progress")
+                await asyncio.to_thread(wait_for, lambda: watcher.upto == ChangePosition(20), "the progress")
 
         asyncio.run(cancel())
 
     def test_close_ends_an_iteration_in_another_thread(self) -> None:
-        with ThreadPoolExecutor(1) as pool, Client(self.node.endpoint, timeout=PATIENCE) as client:
+        with ThreadPoolExecutor(1) as pool, Client(self.node.endpoint, timeout=TIMEOUT) as client:
             watcher = client.watch("quiet")
             events = pool.submit(lambda: list(watcher))
             wait_for(lambda: self.polls, "the long poll")
             watcher.close()
-            self.assertEqual(events.result(PATIENCE), [])
+            self.assertEqual(events.result(TIMEOUT), [])
             self.assertRaisesRegex(HoldfastError, "closed", watcher.next)
 
     def test_dropped_watcher_closes_the_connection_of_its_long_poll(self) -> None:
-        with Client(self.node.endpoint, timeout=PATIENCE) as client:
+        with Client(self.node.endpoint, timeout=TIMEOUT) as client:
             watcher = client.watch("quiet")
             while not self.polls:
                 watcher.next(timeout=0.01)
@@ -241,8 +243,8 @@ class LongPolls(unittest.TestCase):
 
 
 class TaskWatches(unittest.IsolatedAsyncioTestCase):
-    async def test_events_come_as_they_happen(self) -> None:
-        async with aio.Client(cluster().endpoints, timeout=PATIENCE) as client:
+    async def test_watch_and_mirror_deliver_events_in_order(self) -> None:
+        async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client:
             watcher = await client.watch("city")
             revisions = [await client.put("city", str(number)) for number in range(3)]
             self.assertEqual([(await watcher.__anext__()).revision for _ in range(3)], revisions)

@@ -7,12 +7,12 @@ import unittest
 from typing import Any
 
 from script import BROKEN, REFUSED, Script
-from support import PATIENCE, cluster
+from support import TIMEOUT, cluster
 
 from holdfast_client import Client, Code, Compacted, HoldfastError, Item, OutcomeUnknown, Put, Require, Unavailable
 from holdfast_client import _messages as m
 from holdfast_client._calls import Writes
-from holdfast_client._drafts import DraftState
+from holdfast_client._optimistic import OptimisticTxnState
 
 STORED = m.TransactionDone(10, ())
 CONFLICT = m.Error(Code.CONDITION_FAILED, m.Certainty.NOT_DONE, "changed")
@@ -24,7 +24,7 @@ class Errors(unittest.TestCase):
 
     def setUp(self) -> None:
         self.script = Script()
-        self.draft = DraftState(self.script.core, Writes(self.script.core), None)
+        self.draft = OptimisticTxnState(self.script.core, Writes(self.script.core), None)
         self.script.play(self.draft.get("sum"), [HUNDRED])
         self.draft.write("sum", "90")
 
@@ -75,7 +75,7 @@ class Errors(unittest.TestCase):
 
 class Ttls(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=PATIENCE)
+        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
         self.client.delete("lease")
 
@@ -83,7 +83,7 @@ class Ttls(unittest.TestCase):
         item = self.client.get("lease")
         return item is not None and item.expires is not None
 
-    def test_draft_puts_a_key_with_a_ttl(self) -> None:
+    def test_optimistic_txn_puts_a_key_with_a_ttl(self) -> None:
         draft = self.client.draft()
         draft.put("lease", "a", ttl=600)
         self.assertEqual(draft.get("lease"), b"a")

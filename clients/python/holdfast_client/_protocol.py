@@ -5,29 +5,29 @@ from __future__ import annotations
 from typing import Any, Optional
 
 from ._codec import Malformed
-from ._frames import RELAYED_SINCE, Body, FrameReader, encode_body, encode_frame
+from ._frames import FORWARDING_SINCE, Body, FrameReader, encode_body, encode_frame
 from ._messages import Certainty, Error, Hello, Ping, Welcome
 from .errors import Code
 
 VERSION_MIN = 1
 VERSION_MAX = 3
 
-GREETING_BYTES_MAX = 4096
+HANDSHAKE_BYTES_MAX = 4096
 """The limit on a message body until the handshake is complete."""
 FIELDS_BYTES = 4096
 """The allowance in a message body for fields other than keys and values."""
 PAGE_BYTES = 1_052_672
 """The limit on the body of a paginated response."""
 
-QUIET_SECONDS = 0.5
+PING_SECONDS = 0.5
 """The client pings a node that has a request outstanding and has transferred no bytes for this long."""
-QUIET_SECONDS_MAX = 5.0
+PING_SECONDS_MAX = 5.0
 """The ping interval doubles after each ping, up to this limit, because a lock or watch may wait for hours."""
 DEAD_SECONDS = 1.5
 """The client closes the connection if the node transfers no bytes for this long after a ping."""
 
 
-class Conversation:
+class ConnectionState:
     """Every request gets exactly one response: the node's, or a local `Error` that states whether it may have taken effect."""
 
     def __init__(self, address: str, client: str, cluster_id: Optional[int], now: float, login: bytes = b"") -> None:
@@ -37,45 +37,45 @@ class Conversation:
         """The error that closed the connection, or `None` while it is open."""
         self.outgoing = bytearray()
         """The bytes waiting to be sent. The owner of the socket removes them from the front."""
-        self.answers: dict[int, Any] = {}
+        self.responses: dict[int, Any] = {}
         """The responses by request ID, until the caller collects them."""
-        self._owed: dict[int, bool] = {}
+        self._outstanding: dict[int, bool] = {}
         """Maps the ID of each outstanding request to whether a caller is waiting for its response."""
         self._last_id = 0
-        self._moved_at = now
+        self._active_at = now
         self._probed_at: Optional[float] = None
-        self._quiet = QUIET_SECONDS
-        self._reader = FrameReader(GREETING_BYTES_MAX)
-        self._request_bytes_max = GREETING_BYTES_MAX
+        self._ping_interval = PING_SECONDS
+        self._reader = FrameReader(HANDSHAKE_BYTES_MAX)
+        self._request_bytes_max = HANDSHAKE_BYTES_MAX
         hello = encode_body(Hello(VERSION_MIN, VERSION_MAX, cluster_id, client))
-        self.greeting_id = self._send(hello._replace(data=hello.data + login))
+        self.hello_id = self._send(hello._replace(data=hello.data + login))
 
-    def ask(self, request: Body, now: float) -> int:
+    def send(self, request: Body, now: float) -> int:
         """Queues a request and returns its ID. A request that cannot be sent gets an error response immediately."""
         refusal = self.ended or self._refusal(request)
         if refusal is None:
-            if not self._owed:
+            if not self._outstanding:
                 # The connection was idle, so the node's silence counts only from now.
-                self.moved(now)
-            self._quiet = QUIET_SECONDS
+                self.record_activity(now)
+            self._ping_interval = PING_SECONDS
             return self._send(request)
         self._last_id += 1
-        self.answers[self._last_id] = refusal
+        self.responses[self._last_id] = refusal
         return self._last_id
 
     def forget(self, request_id: int) -> None:
         """Discards the response to a request whose caller has stopped waiting."""
-        self.answers.pop(request_id, None)
-        if request_id in self._owed:
-            self._owed[request_id] = False
+        self.responses.pop(request_id, None)
+        if request_id in self._outstanding:
+            self._outstanding[request_id] = False
 
-    def owed(self) -> int:
+    def outstanding(self) -> int:
         """The number of outstanding requests."""
-        return len(self._owed)
+        return len(self._outstanding)
 
     def receive(self, data: bytes, now: float) -> None:
         """Processes received bytes. Empty `data` means that the node closed the connection."""
-        self.moved(now)
+        self.record_activity(now)
         if not data:
             self.end("the node closed the connection")
             return
@@ -90,29 +90,29 @@ class Conversation:
         # Requests are sent only after the handshake, so before it none can have taken effect.
         self._end(Error(code, Certainty.UNKNOWN if self.welcome else Certainty.NOT_DONE, f"{self.address}: {reason}"))
 
-    def moved(self, now: float) -> None:
+    def record_activity(self, now: float) -> None:
         """Records that the node sent or accepted bytes, which shows that it is alive."""
-        self._moved_at, self._probed_at = now, None
+        self._active_at, self._probed_at = now, None
 
     def is_silent_since(self, time: float) -> bool:
         """Whether the node has shown no sign of life after this time."""
-        return self._moved_at <= time
+        return self._active_at <= time
 
     def check_at(self) -> float:
         """The time at which to call `check` if there is no traffic until then."""
-        if not self._owed or self.welcome is None:
+        if not self._outstanding or self.welcome is None:
             return float("inf")  # The connect timeout covers the handshake.
-        return self._moved_at + self._quiet if self._probed_at is None else self._probed_at + DEAD_SECONDS
+        return self._active_at + self._ping_interval if self._probed_at is None else self._probed_at + DEAD_SECONDS
 
     def check(self, now: float) -> None:
         """Pings a silent node that has a request outstanding, and fails the connection if an earlier ping went unanswered."""
         if now < self.check_at():
             return
         if self._probed_at is not None:
-            self.end(f"the node was unresponsive for {now - self._moved_at:.1f} s")
+            self.end(f"the node was unresponsive for {now - self._active_at:.1f} s")
             return
-        self._probed_at, self._quiet = now, min(2 * self._quiet, QUIET_SECONDS_MAX)
-        self._owed[self._send(encode_body(Ping()))] = False
+        self._probed_at, self._ping_interval = now, min(2 * self._ping_interval, PING_SECONDS_MAX)
+        self._outstanding[self._send(encode_body(Ping()))] = False
 
     def _refusal(self, request: Body) -> Optional[Error]:
         if self.welcome is None:
@@ -128,10 +128,10 @@ class Conversation:
         return Error(code, Certainty.NOT_DONE, f"{self.address}: {problem}")
 
     def _send(self, body: Body) -> int:
-        if self.welcome is None or self.welcome.version < RELAYED_SINCE:
-            body = body._replace(is_relayed=False)
+        if self.welcome is None or self.welcome.version < FORWARDING_SINCE:
+            body = body._replace(is_forwardable=False)
         self._last_id += 1
-        self._owed[self._last_id] = True
+        self._outstanding[self._last_id] = True
         self.outgoing += encode_frame(self._last_id, body)
         return self._last_id
 
@@ -139,15 +139,15 @@ class Conversation:
         if request_id == 0 and isinstance(message, Error):
             # This error applies to all outstanding requests. A node that shuts down cleanly has executed none of them.
             self._end(message)
-        elif request_id not in self._owed:
+        elif request_id not in self._outstanding:
             raise Malformed(f"received a response with unknown request ID {request_id}")
         else:
             if isinstance(message, Welcome):
-                self._welcomed(message)
-            if self._owed.pop(request_id):
-                self.answers[request_id] = message
+                self._on_welcome(message)
+            if self._outstanding.pop(request_id):
+                self.responses[request_id] = message
 
-    def _welcomed(self, welcome: Welcome) -> None:
+    def _on_welcome(self, welcome: Welcome) -> None:
         if self.welcome or not VERSION_MIN <= welcome.version <= VERSION_MAX:
             raise Malformed(f"unexpected handshake response with protocol version {welcome.version}")
         self.welcome = welcome
@@ -159,6 +159,6 @@ class Conversation:
         if self.ended is None:
             # Later requests are never sent, so they certainly do not take effect.
             self.ended = reason._replace(certainty=Certainty.NOT_DONE)
-            self.answers.update((request_id, reason) for request_id, wanted in self._owed.items() if wanted)
-            self._owed.clear()
+            self.responses.update((request_id, reason) for request_id, wanted in self._outstanding.items() if wanted)
+            self._outstanding.clear()
             self.outgoing.clear()

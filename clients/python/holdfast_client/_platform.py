@@ -37,11 +37,11 @@ def endpoints_of(given: Endpoints) -> list[str]:
     if not endpoints:
         raise ValueError("no endpoints; specify at least one node as host:port")
     for endpoint in endpoints:
-        place_of(endpoint)
+        split_endpoint(endpoint)
     return endpoints
 
 
-def place_of(endpoint: str) -> tuple[str, int]:
+def split_endpoint(endpoint: str) -> tuple[str, int]:
     """Splits an endpoint into host and port. An IPv6 address is written in brackets."""
     host, _, port = endpoint.rpartition(":")
     if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:

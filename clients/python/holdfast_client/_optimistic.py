@@ -7,7 +7,7 @@ from typing import Optional, TypeVar
 from . import _messages as messages
 from ._calls import RangeStream, Writes
 from ._codec import Text, to_bytes
-from ._core import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN, Core
+from ._core import BACKOFF_SECONDS_MAX, BACKOFF_SECONDS_MIN, Core
 from ._messages import Certainty, Error
 from ._steps import Flow, Wait
 from ._transactions import Condition, Delete, ModRevision, Operation, Put, Require
@@ -17,7 +17,7 @@ from .errors import Code, Compacted, ConditionFailed, HoldfastError, error_of
 T = TypeVar("T")
 
 
-class DraftState:
+class OptimisticTxnState:
     """The state of an optimistic transaction, shared by the threaded and asyncio clients.
 
     After an exception the application may retry either the failed call or its whole read-modify-write loop. Neither may apply a
@@ -26,7 +26,7 @@ class DraftState:
 
     _revision: int
     """The revision of all reads; 0 before the first read."""
-    _is_spoiled: bool
+    _is_invalidated: bool
     """Whether a failed read discarded part of this round. The commit then fails, in case the application repeated only that read."""
 
     def __init__(self, core: Core, writes: Writes, timeout: Optional[float]) -> None:
@@ -36,18 +36,18 @@ class DraftState:
         self._until: Optional[float] = None
         """The deadline for retrying conflicts; `None` before the first read."""
         self._tries = 0
-        self._unsettled: list[Operation] = []
+        self._retry_operations: list[Operation] = []
         """The transaction of a commit that raised. It is sent again only if the very next call is another commit."""
-        self._is_doubtful = False
+        self._may_have_applied = False
         """Whether an earlier attempt may have stored that transaction."""
         self._begin()
 
     def get(self, key: Text) -> Flow[Optional[bytes]]:
-        self._unsettled = []
+        self._retry_operations = []
         key = to_bytes(key)
         if key in self._written:
             return self._value_written(key)
-        self._begin_time()
+        self._retry_deadline()
         get = messages.GetAt(Consistency.LINEARIZABLE, self._revision, key)
         got = yield from self._checked(self._core.call(lambda: get, self._core.until(self._timeout), messages.Got))
         self._revision = got.revision
@@ -55,9 +55,9 @@ class DraftState:
         return got.item.value if got.item else None
 
     def range(self, keys: Keys) -> Flow[dict[bytes, bytes]]:
-        self._unsettled = []
+        self._retry_operations = []
         keys = range_of(keys)
-        self._begin_time()
+        self._retry_deadline()
         scan = messages.Scan(Consistency.LINEARIZABLE, self._revision, keys, Order.ASCENDING, 0, False, EVERYTHING)
         stream = RangeStream(self._core, self._timeout, scan)
         while (yield from self._checked(stream.fetch())):
@@ -73,21 +73,21 @@ class DraftState:
 
     def write(self, key: Text, value: Optional[Text], life: int = 0) -> None:
         """Buffers a put, or a delete if `value` is `None`."""
-        self._unsettled = []
+        self._retry_operations = []
         key = to_bytes(key)
         self._written[key] = Delete(key) if value is None else Put(key, to_bytes(value), life)
 
     def commit(self) -> Flow[bool]:
-        until, is_spoiled = self._begin_time(), self._is_spoiled
-        if self._written and not is_spoiled:
+        until, is_invalidated = self._retry_deadline(), self._is_invalidated
+        if self._written and not is_invalidated:
             # Unlike an `If`, a `Require` has no result that the node would have to reconstruct from history for a retry.
-            self._unsettled = [*map(Require, self._seen), *self._written.values()]
-            self._is_doubtful = False
+            self._retry_operations = [*map(Require, self._seen), *self._written.values()]
+            self._may_have_applied = False
         self._begin()
-        is_stored = not is_spoiled and (yield from self._store(self._unsettled))
-        self._unsettled = []
+        is_stored = not is_invalidated and (yield from self._store(self._retry_operations))
+        self._retry_operations = []
         if not is_stored:
-            yield from self._begin_again(until)
+            yield from self._back_off(until)
             return False
         self._until, self._tries = None, 0
         return True
@@ -95,17 +95,17 @@ class DraftState:
     def _store(self, operations: list[Operation]) -> Flow[bool]:
         if not operations:
             return True
-        was_doubtful, self._is_doubtful = self._is_doubtful, True
+        may_have_applied_before, self._may_have_applied = self._may_have_applied, True
         try:
             yield from self._writes.transaction(operations, self._timeout)
         except HoldfastError as error:
             if error.certainty is Certainty.DONE:
                 return True
-            self._is_doubtful = was_doubtful or error.certainty is Certainty.UNKNOWN
-            if isinstance(error, ConditionFailed) and not was_doubtful:
+            self._may_have_applied = may_have_applied_before or error.certainty is Certainty.UNKNOWN
+            if isinstance(error, ConditionFailed) and not may_have_applied_before:
                 return False
             self._until = None
-            if was_doubtful and error.certainty is Certainty.NOT_DONE:
+            if may_have_applied_before and error.certainty is Certainty.NOT_DONE:
                 # Even a conflict proves nothing: the earlier attempt may have caused it.
                 raise error_of(
                     Error(error.code, Certainty.UNKNOWN, f"an earlier commit got no response, and its retry failed: {error}")
@@ -121,7 +121,7 @@ class DraftState:
             self._until = None
             if self._written or isinstance(error, Compacted):
                 self._begin()
-                self._is_spoiled = True
+                self._is_invalidated = True
             raise
 
     def _value_written(self, key: bytes) -> Optional[bytes]:
@@ -132,11 +132,11 @@ class DraftState:
         self._revision = 0
         self._seen: dict[Condition, None] = {}
         self._written: dict[bytes, Operation] = {}
-        self._is_spoiled = False
+        self._is_invalidated = False
 
-    def _begin_again(self, until: float) -> Flow[None]:
+    def _back_off(self, until: float) -> Flow[None]:
         self._tries += 1
-        pause = min(PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN * 2 ** min(self._tries, 10)) * self._core.random.random()
+        pause = min(BACKOFF_SECONDS_MAX, BACKOFF_SECONDS_MIN * 2 ** min(self._tries, 10)) * self._core.random.random()
         yield Wait(min(until, self._core.now + pause))
         if self._core.now >= until:
             self._until, tries, self._tries = None, self._tries, 0
@@ -146,7 +146,7 @@ class DraftState:
     def _read(self, condition: Condition) -> None:
         self._seen[condition] = None
 
-    def _begin_time(self) -> float:
+    def _retry_deadline(self) -> float:
         """Starts the retry deadline if necessary, and returns it.
 
         The deadline never interrupts a call, because that would leave the outcome of a commit unknown.

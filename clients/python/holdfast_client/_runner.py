@@ -6,9 +6,9 @@ from typing import Any, Callable, TypeVar, Union
 
 from ._core import Core
 from ._credentials import Credentials
-from ._ground import now
+from ._platform import now
 from ._process import current_process
-from ._steps import Ask, Flow, Tell, Undo, Wait
+from ._steps import Callback, Flow, Send, Undo, Wait
 
 T = TypeVar("T")
 
@@ -17,7 +17,7 @@ Cleanups = list[Callable[[], object]]
 LISTENER_FAILED = "a session listener raised an exception"
 
 
-class Running:
+class BaseRunner:
     """Advances the flows of one core. The subclass ensures that only one flow executes at a time."""
 
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
@@ -49,7 +49,7 @@ class Running:
         """Starts the flows of `Core.spawned` in the background."""
         raise NotImplementedError
 
-    def _advance(self, flow: Flow[Any], outcome: Any, cleanups: Cleanups) -> Union[Ask, Wait, Tell]:
+    def _advance(self, flow: Flow[Any], outcome: Any, cleanups: Cleanups) -> Union[Send, Wait, Callback]:
         """Executes a flow up to its next step. Raises `StopIteration` with the result at its end."""
         self.core.now = now()
         try:

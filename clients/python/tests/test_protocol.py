@@ -1,0 +1,159 @@
+"""The protocol state of one connection, driven with scripted bytes."""
+
+from __future__ import annotations
+
+import os
+import unittest
+from typing import Any
+
+from support import GOLDEN
+
+from holdfast_client import Code
+from holdfast_client import _messages as m
+from holdfast_client._frames import HEADER, FrameReader, encode_body, encode_frame
+from holdfast_client._protocol import DEAD_SECONDS, PING_SECONDS, ConnectionState
+from holdfast_client._types import Consistency
+
+WELCOME = m.Welcome(3, 77, 1, None, 4096, 1 << 20, 4096, 1 << 24)
+GET = encode_body(m.Get(Consistency.LINEARIZABLE, "city"))
+GOT = m.Got(9, None)
+
+
+def frame(request_id: int, message: Any) -> bytes:
+    return encode_frame(request_id, encode_body(message))
+
+
+class ConnectionStates(unittest.TestCase):
+    def setUp(self) -> None:
+        self.state = ConnectionState("a:1", "test", None, 0.0)
+
+    def handshake(self) -> None:
+        self.state.receive(frame(self.state.hello_id, WELCOME), 0.0)
+        self.assertEqual(self.state.responses.pop(self.state.hello_id), WELCOME)
+        self.state.outgoing.clear()
+
+    def assert_ended(self, request_id: int, code: Code, certainty: m.Certainty) -> None:
+        answer = self.state.responses.pop(request_id)
+        self.assertEqual((answer.code, answer.certainty), (code, certainty), answer.message)
+        later = self.state.responses.pop(self.state.send(GET, 0.0))
+        self.assertEqual((later.code, later.certainty), (code, m.Certainty.NOT_DONE))
+
+    def test_hello_is_sent_first_with_the_client_name(self) -> None:
+        (hello,) = FrameReader(4096).receive(bytes(self.state.outgoing))
+        self.assertEqual(hello.message, m.Hello(1, 3, None, "test"))
+
+    def test_reordered_and_fragmented_responses_match_their_requests(self) -> None:
+        self.handshake()
+        first, second = self.state.send(GET, 0.0), self.state.send(GET, 0.0)
+        for byte in frame(second, GOT) + frame(first, GOT._replace(revision=10)):
+            self.state.receive(bytes([byte]), 0.0)
+        self.assertEqual(self.state.responses, {first: GOT._replace(revision=10), second: GOT})
+        self.assertEqual(self.state.outstanding(), 0)
+
+    def test_response_to_an_abandoned_request_is_dropped(self) -> None:
+        self.handshake()
+        given_up, other = self.state.send(GET, 0.0), self.state.send(GET, 0.0)
+        self.state.forget(given_up)
+        self.state.receive(frame(given_up, GOT) + frame(other, GOT), 0.0)
+        self.assertEqual(self.state.responses, {other: GOT})
+
+    def test_connection_that_breaks_leaves_every_request_unknown(self) -> None:
+        self.handshake()
+        request = self.state.send(GET, 0.0)
+        self.state.receive(b"", 0.0)
+        self.assert_ended(request, Code.UNAVAILABLE, m.Certainty.UNKNOWN)
+
+    def test_failure_before_the_handshake_is_not_done(self) -> None:
+        self.state.receive(b"", 0.0)
+        self.assert_ended(self.state.hello_id, Code.UNAVAILABLE, m.Certainty.NOT_DONE)
+
+    def test_clean_shutdown_fails_outstanding_requests_as_not_done(self) -> None:
+        self.handshake()
+        request = self.state.send(GET, 0.0)
+        self.state.receive(frame(0, m.Error(Code.SHUTTING_DOWN, m.Certainty.NOT_DONE, "bye")), 0.0)
+        self.state.receive(b"", 0.0)
+        self.assert_ended(request, Code.SHUTTING_DOWN, m.Certainty.NOT_DONE)
+
+    def test_silent_node_is_pinged_and_then_disconnected(self) -> None:
+        self.handshake()
+        request = self.state.send(GET, 0.0)
+        self.state.outgoing.clear()
+        self.state.check(PING_SECONDS / 2)
+        self.assertFalse(self.state.outgoing)
+        self.state.check(PING_SECONDS)
+        (ping,) = FrameReader(0).receive(bytes(self.state.outgoing))
+        self.assertEqual(type(ping.message), m.Ping)
+        # A pong is enough to keep a long wait alive.
+        self.state.receive(frame(ping.request_id, m.Pong()), PING_SECONDS)
+        self.assertFalse(self.state.responses)
+        # The next ping comes after twice the interval.
+        self.state.check(3 * PING_SECONDS)
+        self.state.check(3 * PING_SECONDS + DEAD_SECONDS / 2)
+        self.assertIsNone(self.state.ended)
+        self.state.check(3 * PING_SECONDS + DEAD_SECONDS)
+        self.assert_ended(request, Code.UNAVAILABLE, m.Certainty.UNKNOWN)
+
+    def test_idle_connection_is_not_pinged(self) -> None:
+        self.handshake()
+        self.state.check(1e6)
+        self.assertFalse(self.state.outgoing)
+
+    def test_silence_counts_from_the_request_after_an_idle_hour(self) -> None:
+        self.handshake()
+        self.state.send(GET, 3600.0)
+        self.state.outgoing.clear()
+        self.state.check(3600.0 + PING_SECONDS / 2)
+        self.assertFalse(self.state.outgoing)
+        # Even if the client checks late, the node gets its full timeout from the time of the ping.
+        self.state.check(3600.0 + 2 * DEAD_SECONDS)
+        self.state.check(3600.0 + 2 * DEAD_SECONDS)
+        self.assertTrue(self.state.outgoing)
+        self.assertIsNone(self.state.ended)
+
+    def test_oversized_request_is_not_sent(self) -> None:
+        self.handshake()
+        answer = self.state.responses.pop(self.state.send(encode_body(m.Put(m.NO_SESSION, "k", b"x" * (2 << 20))), 0.0))
+        self.assertEqual((answer.code, answer.certainty), (Code.TOO_LARGE, m.Certainty.NOT_DONE))
+        self.assertFalse(self.state.outgoing)
+
+    def test_unsupported_request_is_not_sent_to_an_older_node(self) -> None:
+        self.state.receive(frame(self.state.hello_id, WELCOME._replace(version=1)), 0.0)
+        self.state.outgoing.clear()
+        for request in (m.Compact(9), m.LockRelease(m.NO_SESSION, "job", 41)):
+            answer = self.state.responses.pop(self.state.send(encode_body(request), 0.0))
+            self.assertEqual(answer.code, Code.UNSUPPORTED_VERSION)
+        self.assertFalse(self.state.outgoing)
+        self.state.send(GET, 0.0)
+        self.assertTrue(self.state.outgoing)
+
+    def test_bad_frames_end_the_connection(self) -> None:
+        good = frame(2, GOT)
+        longest = HEADER.pack(b"HFD", 1, 0, 0xFFFFFFFF, 0xA0, 0, 0, 2)
+        trailing = bytearray(frame(2, m.Error(1, m.Certainty.NOT_DONE, "")))
+        trailing[12] = m.kind_of(m.Got)
+        bad = {
+            "another protocol": b"HTTP/1.1 400 Bad Request\r\n\r\n",
+            "a length beyond the limit, before its body": longest,
+            "a flipped bit": good[:-1] + bytes([good[-1] ^ 1]),
+            "a request that was never made": frame(9, GOT),
+            "a second welcome": frame(2, WELCOME),
+        }
+        for name, data in bad.items():
+            with self.subTest(name):
+                self.setUp()
+                self.handshake()
+                request = self.state.send(GET, 0.0)
+                self.state.receive(data, 0.0)
+                self.assert_ended(request, Code.BAD_FRAME, m.Certainty.UNKNOWN)
+
+    def test_every_flipped_byte_of_every_golden_file_is_detected(self) -> None:
+        for name in sorted(os.listdir(GOLDEN)):
+            with open(os.path.join(GOLDEN, name), "rb") as file:
+                golden = file.read()
+            for place in range(len(golden)):
+                damaged = golden[:place] + bytes([golden[place] ^ 0x55]) + golden[place + 1 :]
+                try:
+                    # A corrupted length that is still within the limit makes the reader wait for more bytes.
+                    self.assertEqual(list(FrameReader(4096).receive(damaged)), [], f"{name}, byte {place}")
+                except ValueError:
+                    pass
