@@ -74,17 +74,17 @@ class Node:
                 return time.monotonic() - began
         raise SystemExit("the node does not serve")
 
-    def go_over(self, word: str, keys: int, value_bytes: int) -> subprocess.Popen[str]:
-        command = [self.bench, word, "--endpoints", self.endpoint, "--keys", str(keys)]
+    def start_bench(self, subcommand: str, keys: int, value_bytes: int) -> subprocess.Popen[str]:
+        command = [self.bench, subcommand, "--endpoints", self.endpoint, "--keys", str(keys)]
         command += ["--value-bytes", str(value_bytes), "--json"]
         return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
-    def report(self, word: str, keys: int, value_bytes: int) -> dict[str, Any]:
-        running = self.go_over(word, keys, value_bytes)
-        said = running.communicate()[0]
+    def report(self, subcommand: str, keys: int, value_bytes: int) -> dict[str, Any]:
+        running = self.start_bench(subcommand, keys, value_bytes)
+        output = running.communicate()[0]
         if running.returncode != 0:
-            raise SystemExit(f"{word}: {said}")
-        found: dict[str, Any] = json.loads(said.splitlines()[-1])
+            raise SystemExit(f"{subcommand}: {output}")
+        found: dict[str, Any] = json.loads(output.splitlines()[-1])
         return found
 
     def resident_mib(self) -> tuple[int, int]:

@@ -61,7 +61,7 @@ class Cluster:
         self.work = tempfile.mkdtemp(prefix=f"{name}-", dir=parent)
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         self.own_flags: dict[int, list[str]] = {}
-        # The credentials with which `ask` connects.
+        # The credentials with which `cli` connects.
         self.client_flags: list[str] = []
 
     def __enter__(self) -> Self:
@@ -105,7 +105,7 @@ class Cluster:
             for node, process in self.nodes.items():
                 if process.poll() is not None:
                     sys.exit(f"node {node} exited with code {process.returncode}")
-            nodes = self.ask("status") or []
+            nodes = self.cli("status") or []
             return len(nodes) == 3 and all(node["reachable"] and node["leader"] and (node["lag"] or 0) < 1000 for node in nodes)
 
         wait_for("all nodes to follow a leader", is_healthy)
@@ -118,7 +118,7 @@ class Cluster:
         with open(f"{self.work}/log{node}") as log:
             return log.read()
 
-    def ask(self, *arguments: str) -> Any:
+    def cli(self, *arguments: str) -> Any:
         """Runs a CLI command and returns its parsed JSON output, or None if it fails."""
         command = [self.program, *arguments, "--endpoints", self.endpoints, "-o", "json", *self.client_flags]
         done = subprocess.run(command, check=False, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
@@ -127,7 +127,7 @@ class Cluster:
     def leader(self) -> int:
         """Waits until all three nodes respond and exactly one leads, and returns the leader."""
         for _ in range(600):
-            nodes = self.ask("status") or []
+            nodes = self.cli("status") or []
             leaders = [node["node"] for node in nodes if node.get("role") == "leader"]
             if len(nodes) == 3 and len(leaders) == 1 and all(node.get("role") for node in nodes):
                 return int(leaders[0])

@@ -47,9 +47,9 @@ function table(selector, headings, rows, nothing) {
   $(selector).replaceChildren(element('thead', {}, [head]), element('tbody', {}, lines))
 }
 
-class Refused extends Error {}
+class AccessDenied extends Error {}
 
-async function ask(path) {
+async function request(path) {
   let answer
   try {
     // A request that may prompt the user for a password has no timeout.
@@ -61,7 +61,7 @@ async function ask(path) {
   const is_json = answer.headers.get('content-type') === 'application/json'
   const body = is_json ? await answer.json() : await answer.text()
   const may_see = answer.status !== 401 && answer.status !== 403
-  if (!answer.ok) throw new (may_see ? Error : Refused)(is_json ? body.error : body)
+  if (!answer.ok) throw new (may_see ? Error : AccessDenied)(is_json ? body.error : body)
   return body
 }
 
@@ -89,7 +89,7 @@ function span(seconds) {
 
 // Overview
 
-function figure(metrics, name) {
+function metric(metrics, name) {
   const line = metrics.split('\n').find((line) => line.startsWith(`${name} `))
   return line && Number(line.slice(name.length))
 }
@@ -186,7 +186,7 @@ let status
 let samples = []
 
 async function refresh_status() {
-  status = await ask('/status')
+  status = await request('/status')
   $('#node').textContent = `node ${status.node}, ${status.role}, version ${status.version}, cluster ${status.cluster_id.slice(0, 8)}`
   document.title = `${status.role} ${status.node} · holdfast`
 }
@@ -203,15 +203,15 @@ function show_plots(history) {
 async function overview() {
   if (!status) return
   await Promise.all([
-    ask('/console/history').then(show_plots),
-    ask('/console/members').then(show_members),
-    ask('/metrics').then(show_figures),
+    request('/console/history').then(show_plots),
+    request('/console/members').then(show_members),
+    request('/metrics').then(show_stats),
   ])
 }
 
-function show_figures(metrics) {
+function show_stats(metrics) {
   const size = (name) => {
-    const mib = (figure(metrics, name) ?? 0) / 1048576
+    const mib = (metric(metrics, name) ?? 0) / 1048576
     return mib < 10240 ? `${Math.round(mib)} MiB` : `${Math.round(mib / 1024).toLocaleString('en')} GiB`
   }
   const figures = {
@@ -233,15 +233,15 @@ function show_figures(metrics) {
 // A paginated list. Each page continues after the last row of the previous one.
 
 class List {
-  // `place` returns the pagination cursor for the rows after a given row.
-  constructor(section, path, name, place, render) {
-    Object.assign(this, { section, path, name, place, render, query: '', rows: [] })
-    $('button.more', $(section))?.addEventListener('click', () => show(() => this.go_on()))
+  // `cursor` returns the pagination cursor for the rows after a given row.
+  constructor(section, path, name, cursor, render) {
+    Object.assign(this, { section, path, name, cursor, render, query: '', rows: [] })
+    $('button.more', $(section))?.addEventListener('click', () => show(() => this.next_page()))
   }
 
   async read(after) {
     const separator = this.query && after ? '&' : ''
-    const answer = await ask(`${this.path}?${this.query}${separator}${after}`)
+    const answer = await request(`${this.path}?${this.query}${separator}${after}`)
     $('.more', $(this.section)).hidden = !answer.more
     return answer[this.name]
   }
@@ -251,8 +251,8 @@ class List {
     this.render(this.rows)
   }
 
-  async go_on() {
-    this.rows = this.rows.concat(await this.read(`after=${this.place(this.rows.at(-1))}`))
+  async next_page() {
+    this.rows = this.rows.concat(await this.read(`after=${this.cursor(this.rows.at(-1))}`))
     this.render(this.rows)
   }
 }
@@ -269,7 +269,7 @@ const keys = new List('#keys', '/console/keys', 'items', (item) => escaped(item,
 })
 
 async function open_key(item) {
-  const key = await ask(`/console/key?key=${escaped(item, 'key')}`)
+  const key = await request(`/console/key?key=${escaped(item, 'key')}`)
   const value = $('#value')
   value.hidden = false
   $('h2', value).textContent = shown(item, 'key')
@@ -280,7 +280,7 @@ async function open_key(item) {
   value.scrollIntoView({ block: 'nearest' })
 }
 
-const who = (claim) => {
+const claimant = (claim) => {
   const mode = claim.mode === 'exclusive' ? '' : `, ${claim.mode}`
   const since = claim.since_ms ? ` since ${when(claim.since_ms)}` : ''
   const token = claim.token ? `, fencing token ${claim.token}` : ''
@@ -289,7 +289,7 @@ const who = (claim) => {
 
 function claims(list, count) {
   const rest = count - list.length
-  return element('div', {}, [...list.map(who), ...(rest > 0 ? [`and ${rest.toLocaleString('en')} more`] : [])])
+  return element('div', {}, [...list.map(claimant), ...(rest > 0 ? [`and ${rest.toLocaleString('en')} more`] : [])])
 }
 
 const locks = new List('#locks', '/console/locks', 'locks', (lock) => escaped(lock, 'name'), (rows) => {
@@ -323,13 +323,13 @@ const PARTS = {
 }
 
 const current = () => (location.hash.slice(1) in PARTS ? location.hash.slice(1) : 'overview')
-let silence = ''
+let connection_error = ''
 let problem
 
-function complain() {
+function show_error() {
   // Most users may read only some prefixes, so suggest entering one.
-  const is_named = problem instanceof Refused && $('form', $(`#${current()}`))
-  const text = silence || (is_named ? `${problem.message}. Enter a prefix that you have permission to read.` : problem?.message)
+  const is_named = problem instanceof AccessDenied && $('form', $(`#${current()}`))
+  const text = connection_error || (is_named ? `${problem.message}. Enter a prefix that you have permission to read.` : problem?.message)
   $('#problem').hidden = !text
   $('#problem').textContent = text ?? ''
 }
@@ -345,26 +345,26 @@ async function show(act) {
   // The user may have switched to another section during the request.
   if (part !== current()) return
   problem = found
-  complain()
+  show_error()
 }
 
-async function look() {
+async function poll() {
   if (!document.hidden) {
     try {
       await refresh_status()
-      silence = ''
+      connection_error = ''
     } catch (error) {
-      silence = error.message
+      connection_error = error.message
     }
-    complain()
+    show_error()
     const part = PARTS[current()]
     // Stop polling after an authorization error, so that the browser does not keep prompting for a password.
-    if (!silence && !(problem instanceof Refused) && part.is_live()) await show(part.show)
+    if (!connection_error && !(problem instanceof AccessDenied) && part.is_live()) await show(part.show)
   }
-  setTimeout(look, INTERVAL_MS)
+  setTimeout(poll, INTERVAL_MS)
 }
 
-function turn() {
+function navigate() {
   for (const name of Object.keys(PARTS)) $(`#${name}`).hidden = name !== current()
   for (const link of document.querySelectorAll('nav a')) {
     if (link.hash === `#${current()}`) link.setAttribute('aria-current', 'page')
@@ -382,6 +382,6 @@ for (const list of [keys, locks]) {
     show(() => list.begin())
   })
 }
-window.addEventListener('hashchange', turn)
-turn()
-look()
+window.addEventListener('hashchange', navigate)
+navigate()
+poll()
