@@ -6,7 +6,7 @@
 //! To drive the core with your own disk and network, start from [`Node::turn`]. It does everything
 //! that the core requires of its caller. The numbered comments refer to the contract in the crate
 //! documentation.
-#![expect(clippy::print_stdout, reason = "it is here to tell what happens")]
+#![expect(clippy::print_stdout, reason = "the example prints its progress")]
 
 use std::error::Error;
 
@@ -43,11 +43,11 @@ impl Disk {
 }
 
 fn position(index: LogIndex) -> usize {
-    usize::try_from(index.0 - 1).expect("what is in memory can be counted")
+    usize::try_from(index.0 - 1).expect("an in-memory index fits in usize")
 }
 
 /// A message in flight, with its connection.
-struct Flying {
+struct InFlight {
     from: NodeId,
     to: NodeId,
     link: Link,
@@ -64,35 +64,35 @@ struct Node {
 
 impl Node {
     /// Creates a new node. A restarting node passes its stored state to [`Raft::recover`] instead.
-    fn new(id: NodeId, founders: &Membership) -> Result<Node, RecoverError> {
-        let stored = Stored::founding(founders.clone());
+    fn new(id: NodeId, initial_members: &Membership) -> Result<Node, RecoverError> {
+        let stored = Stored::bootstrap(initial_members.clone());
         let raft = Raft::recover(Config::new(id), stored, id.0)?;
         Ok(Node { raft, disk: Disk::default(), state: Vec::new(), out: Ready::default() })
     }
 
     /// Runs one event-loop iteration: feeds the inputs to the core and executes its output.
-    fn turn(&mut self, inbox: Vec<Flying>, now: Micros, network: &mut Vec<Flying>) {
+    fn turn(&mut self, inbox: Vec<InFlight>, now: Micros, network: &mut Vec<InFlight>) {
         // 1. Report the writes that have become durable.
         if let Some(upto) = self.disk.finished.take() {
             self.raft.wrote(upto);
         }
         // 2. Pass each message with the connection it arrived on. An error must close that
         //    connection.
-        for Flying { from, link, message, .. } in inbox {
-            self.raft.step(from, link, message).expect("nobody here breaks a rule");
+        for InFlight { from, link, message, .. } in inbox {
+            self.raft.step(from, link, message).expect("all peers follow the protocol");
         }
         // 6. Tick at most once per iteration, after the messages.
         self.raft.tick(now);
 
         let mut out = std::mem::take(&mut self.out);
         while self.raft.ready(&mut out) == More::Yes {
-            self.obey(&mut out, network);
+            self.execute(&mut out, network);
         }
-        self.obey(&mut out, network);
+        self.execute(&mut out, network);
         self.out = out;
     }
 
-    fn obey(&mut self, out: &mut Ready, network: &mut Vec<Flying>) {
+    fn execute(&mut self, out: &mut Ready, network: &mut Vec<InFlight>) {
         let from = self.raft.id();
         out.events.iter().for_each(|event| self.report(event));
         // 1. Submit writes to the disk in write-number order.
@@ -103,7 +103,7 @@ impl Node {
         //    durable.
         network.extend(out.messages.drain(..).map(|envelope| {
             let (to, link, message) = (envelope.to, envelope.link, envelope.message);
-            Flying { from, to, link, message }
+            InFlight { from, to, link, message }
         }));
         // 4. Apply committed entries in order, exactly once.
         for batch in out.committed.drain(..) {
@@ -129,8 +129,8 @@ impl Node {
             println!("node {id} leads term {term}");
         } else if *event == Event::MembershipChanged {
             let Membership { voters, outgoing, .. } = self.raft.membership();
-            let and = if outgoing.is_some() { ", and those before them" } else { "" };
-            println!("node {id} knows that these decide: {:?}{and}", voters.ids);
+            let and = if outgoing.is_some() { ", jointly with the previous voters" } else { "" };
+            println!("node {id} has the voters: {:?}{and}", voters.ids);
         }
     }
 }
@@ -138,7 +138,7 @@ impl Node {
 #[derive(Default)]
 struct Cluster {
     nodes: Vec<Node>,
-    network: Vec<Flying>,
+    network: Vec<InFlight>,
     now: Micros,
 }
 
@@ -158,20 +158,20 @@ impl Cluster {
             self.now.0 += 10_000;
             for node in &mut self.nodes {
                 let id = node.raft.id();
-                let inbox = self.network.extract_if(.., |flying| flying.to == id).collect();
+                let inbox = self.network.extract_if(.., |in_flight| in_flight.to == id).collect();
                 node.turn(inbox, self.now, &mut self.network);
             }
         }
-        self.nodes.iter_mut().find(|node| is_done(node)).expect("one was found above")
+        self.nodes.iter_mut().find(|node| is_done(node)).expect("the loop found such a node")
     }
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let [one, two, three] = [1, 2, 3].map(NodeId);
-    let founders = Membership::of_voters([one, two]);
+    let initial_members = Membership::of_voters([one, two]);
     let mut cluster = Cluster::default();
     for id in [one, two, three] {
-        cluster.nodes.push(Node::new(id, &founders)?);
+        cluster.nodes.push(Node::new(id, &initial_members)?);
     }
     for (a, b, link) in [(0, 1, Link(1)), (0, 2, Link(2)), (1, 2, Link(3))] {
         cluster.connect(a, b, link);
@@ -183,13 +183,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     // A server would reply to its client once the proposed entry is applied.
     cluster.run_until(|node| node.raft.applied_index() >= last.index);
 
-    let everybody = Membership::of_voters([one, two, three]);
+    let all_voters = Membership::of_voters([one, two, three]);
     let leader = cluster.run_until(|node| node.raft.is_leader_ready());
-    leader.raft.propose_membership(everybody.clone())?;
+    leader.raft.propose_membership(all_voters.clone())?;
     // The change is complete once the target membership is in force and its entry is committed.
     cluster.run_until(|Node { raft, .. }| {
         raft.id() == three
-            && *raft.membership() == everybody
+            && *raft.membership() == all_voters
             && raft.membership_index() <= raft.commit_index()
     });
     Ok(())

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::{DoubtId, LogIndex, Membership, NodeId, Term};
+use crate::{LogIndex, Membership, NodeId, RecoveryId, Term};
 
 /// The purpose of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -22,7 +22,7 @@ pub enum Kind {
     /// A [`Membership`](crate::Membership), encoded. Always alone in its batch.
     Membership,
     /// Ends one member's recovery from possible data loss. The payload is the node ID and the
-    /// [`DoubtId`], each a little-endian u64. Always alone in its batch.
+    /// [`RecoveryId`], each a little-endian u64. Always alone in its batch.
     Barrier,
 }
 
@@ -30,10 +30,10 @@ pub enum Kind {
 const BARRIER_BYTES: usize = 16;
 
 /// Encodes the payload of a barrier entry.
-pub(crate) fn barrier_for(id: NodeId, doubt: DoubtId) -> Bytes {
+pub(crate) fn barrier_for(id: NodeId, recovery_id: RecoveryId) -> Bytes {
     let mut payload = BytesMut::with_capacity(BARRIER_BYTES);
     payload.put_u64_le(id.0);
-    payload.put_u64_le(doubt.0);
+    payload.put_u64_le(recovery_id.0);
     payload.freeze()
 }
 
@@ -123,7 +123,7 @@ impl Batch {
     }
 
     /// Whether the payload is valid for the batch's kind.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let payload = || self.payload(self.first);
         match self.kind {
             Kind::Normal => true,
@@ -171,7 +171,7 @@ impl Batch {
     pub fn ends(&self) -> impl ExactSizeIterator<Item = u32> + '_ {
         let start = self.start_of(self.view.start);
         (0..self.len()).map(move |at| {
-            let at = u32::try_from(at).expect("a view counts in u32");
+            let at = u32::try_from(at).expect("a view has u32 offsets");
             self.end_of(self.view.start + at) - start
         })
     }
@@ -213,7 +213,7 @@ impl Batch {
     fn position(&self, index: LogIndex) -> u32 {
         assert!(self.first <= index);
         assert!(index <= self.last());
-        let offset = u32::try_from(index.0 - self.first.0).expect("a view counts in u32");
+        let offset = u32::try_from(index.0 - self.first.0).expect("a view has u32 offsets");
         self.view.start + offset
     }
 
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn slice_equals_the_same_entries_made_anew() {
+    fn slice_equals_a_new_batch_of_the_same_entries() {
         let made = Batch::new(
             Term(2),
             LogIndex(6),
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_do_not_fit_together_make_no_batch() {
+    fn from_body_rejects_inconsistent_arguments() {
         let make = |first, kind, ends: &[u32], body: &'static [u8]| {
             Batch::from_body(Term(1), LogIndex(first), kind, ends, Bytes::from_static(body))
         };

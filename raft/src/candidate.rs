@@ -46,7 +46,7 @@ pub(crate) fn pre_vote(core: &Core) -> Message {
 /// A node that is collecting votes, or waiting for its own vote to become durable.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Candidate {
-    has_asked: bool,
+    has_requested: bool,
     /// Whether this election is a leadership transfer. Voters then grant their vote even though the
     /// leader is alive.
     transfer: bool,
@@ -55,25 +55,25 @@ pub(crate) struct Candidate {
 
 impl Candidate {
     pub(crate) fn new(transfer: bool) -> Candidate {
-        Candidate { has_asked: false, transfer, granted: Vec::new() }
+        Candidate { has_requested: false, transfer, granted: Vec::new() }
     }
 
     /// Requests votes once the candidate's own vote is durable. If it requested them earlier, it
     /// could be elected, crash, forget the term, and campaign in the same term again.
-    pub(crate) fn maybe_ask_for_votes(&mut self, core: &mut Core) -> Option<Next> {
+    pub(crate) fn maybe_request_votes(&mut self, core: &mut Core) -> Option<Next> {
         let durable = core.log.durable();
-        let is_promised = durable.hard_state == core.hard_state();
-        if self.has_asked || !(is_promised || core.bugs().vote_request_at_once()) {
+        let is_vote_durable = durable.hard_state == core.hard_state();
+        if self.has_requested || !(is_vote_durable || core.bugs().vote_request_at_once()) {
             return None;
         }
-        assert!(!is_promised || durable.index == core.log.last_index());
-        self.has_asked = true;
+        assert!(!is_vote_durable || durable.index == core.log.last_index());
+        self.has_requested = true;
         core.send_to_all(&self.request(core));
         self.count(core, core.config.id)
     }
 
     pub(crate) fn peer_up(&self, core: &mut Core, peer: NodeId) {
-        if self.has_asked {
+        if self.has_requested {
             core.send(peer, self.request(core));
         }
     }
@@ -85,12 +85,12 @@ impl Candidate {
         from: NodeId,
         granted: bool,
     ) -> Option<Next> {
-        if granted && self.has_asked { self.count(core, from) } else { None }
+        if granted && self.has_requested { self.count(core, from) } else { None }
     }
 
     pub(crate) fn assert_invariants(&self, core: &Core) {
-        let is_promised = core.log.durable().hard_state == core.hard_state();
-        assert!(is_promised || !self.has_asked || core.bugs().vote_request_at_once());
+        let is_vote_durable = core.log.durable().hard_state == core.hard_state();
+        assert!(is_vote_durable || !self.has_requested || core.bugs().vote_request_at_once());
     }
 
     fn request(&self, core: &Core) -> Message {

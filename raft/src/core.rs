@@ -5,18 +5,18 @@
 
 mod apply;
 mod check;
-mod doubt;
 mod install;
 mod log;
 mod recover;
+mod recovering;
 mod time;
 mod votes;
 
 use crate::core::apply::Replay;
-use crate::core::doubt::Doubt;
 use crate::core::install::Install;
 use crate::core::log::Log;
-use crate::core::time::Turns;
+use crate::core::recovering::Recovering;
+use crate::core::time::FastFailover;
 use crate::mutant::Bugs;
 use crate::rng::Rng;
 use crate::{
@@ -43,7 +43,7 @@ pub(crate) struct Core {
     applied_index: LogIndex,
     replay: Replay,
     install: Option<Install>,
-    doubt: Option<Doubt>,
+    recovering: Option<Recovering>,
     /// Whether an unreadable entry may contain a newer membership.
     pub(crate) lacks_members: bool,
     /// How many bytes of entries this node has space for.
@@ -56,21 +56,21 @@ pub(crate) struct Core {
     ticks: u64,
     /// The tick at which this node starts a pre-vote, unless it is the leader.
     election_at: u64,
-    turns: Option<Turns>,
+    failover: Option<FastFailover>,
     /// With leases enabled, the node grants no vote to a new leader before this tick.
     vote_withheld_until: u64,
     /// The tick since which this node has known no leader. It is in the future while a leader is
     /// alive.
     leaderless_since: u64,
     /// The tick at which the disk last made progress.
-    disk_moved: u64,
+    disk_progress_at: u64,
 
     /// The open connections, to members and non-members, sorted by node ID.
     links: Vec<(NodeId, Link)>,
     /// The newest read round.
     round: Round,
     /// The last ID assigned to a load, a snapshot send or install, or a read request.
-    last_number: u64,
+    last_assigned_id: u64,
     /// Output collected for the next `ready` call.
     out: Ready,
     /// The role, term and leader in the last `RoleChanged` event.
@@ -116,7 +116,7 @@ impl Core {
         self.term = term;
         self.vote = vote;
         self.vote_reply_due = None;
-        self.end_turns();
+        self.end_fast_failover();
         if let Some(install) = &mut self.install {
             install.is_outdated = true;
         }
@@ -133,7 +133,7 @@ impl Core {
 
     /// Appends entries, whether proposed locally or received from the leader.
     pub(crate) fn append(&mut self, batch: Batch) {
-        self.look_for_barrier(&batch);
+        self.track_barrier(&batch);
         self.change_log(|log| log.append(batch));
     }
 
@@ -149,9 +149,9 @@ impl Core {
     /// Rewrites the faulty entries for which `batches` has copies. Returns whether the membership
     /// changed as a result.
     pub(crate) fn repair(&mut self, batches: &[Batch]) -> bool {
-        let sound: Vec<&Batch> =
+        let valid: Vec<&Batch> =
             batches.iter().filter(|b| self.check_contents(b).is_ok()).collect();
-        self.change_log(|log| sound.into_iter().for_each(|batch| log.repair(batch)))
+        self.change_log(|log| valid.into_iter().for_each(|batch| log.repair(batch)))
     }
 
     /// Applies `change` to the log and returns whether the membership changed. A membership is in
@@ -169,7 +169,7 @@ impl Core {
     /// Records that the writes up to `upto` are durable. Returns the first entry that became
     /// readable again, if any.
     pub(crate) fn wrote(&mut self, upto: WriteNumber) -> Option<LogIndex> {
-        self.disk_moves();
+        self.disk_progressed();
         let readable = self.log.readable_upto();
         self.log.writes.wrote(upto);
         (self.log.readable_upto() > readable).then(|| readable.next())
@@ -225,7 +225,7 @@ impl Core {
 
     fn report(&self) -> PeerReport {
         let (last_index, credit_bytes) = (self.log.last_index(), self.credit_bytes);
-        PeerReport { last_index, credit_bytes, doubt: self.doubt() }
+        PeerReport { last_index, credit_bytes, doubt: self.recovery_id() }
     }
 
     pub(crate) fn append_reply(&self, outcome: AppendOutcome) -> Message {
@@ -237,7 +237,7 @@ impl Core {
     }
 
     /// Replies to a request from an older term with the current term. Stale replies are ignored.
-    pub(crate) fn answer_outdated(&mut self, from: NodeId, message: &Message) {
+    pub(crate) fn reply_to_stale(&mut self, from: NodeId, message: &Message) {
         let term = self.term;
         let reply = match message {
             Message::Append { prev, .. }
@@ -266,7 +266,7 @@ impl Core {
     /// Fills `out` with all pending work, given the current role and leader.
     pub(crate) fn fill(&mut self, out: &mut Ready, role: RoleKind, leader: Option<NodeId>) -> More {
         self.maybe_grant_vote();
-        let more = self.hand_out();
+        let more = self.emit_committed();
         out.clear();
         std::mem::swap(out, &mut self.out);
         out.write = self.log.writes.seal(self.hard_state(), self.log.last_index(), self.ticks);
@@ -289,7 +289,7 @@ impl Core {
     }
 
     /// Completes the caller's reads with `outcome`.
-    pub(crate) fn answer_reads(
+    pub(crate) fn complete_reads(
         &mut self,
         tokens: impl IntoIterator<Item = ReadToken>,
         outcome: Result<LogIndex, ReadError>,
@@ -297,9 +297,9 @@ impl Core {
         self.out.reads.extend(tokens.into_iter().map(|token| ReadReady { token, outcome }));
     }
 
-    pub(crate) fn fresh_number(&mut self) -> u64 {
-        self.last_number += 1;
-        self.last_number
+    pub(crate) fn next_id(&mut self) -> u64 {
+        self.last_assigned_id += 1;
+        self.last_assigned_id
     }
 
     pub(crate) fn round(&self) -> Round {

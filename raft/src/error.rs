@@ -1,5 +1,5 @@
 //! Errors for rejected inputs.
-#![expect(missing_docs, reason = "the name of a field says what it holds")]
+#![expect(missing_docs, reason = "the field names are self-explanatory")]
 
 use thiserror::Error;
 

@@ -4,7 +4,7 @@
 mod reads;
 
 use crate::core::Core;
-use crate::follower::reads::Questions;
+use crate::follower::reads::PendingReads;
 use crate::{
     AppendOutcome, Batch, LogId, LogIndex, Message, Micros, NodeId, ReadError, Round, SendId,
     SnapshotMeta, StepError,
@@ -35,9 +35,9 @@ pub(crate) struct Follower {
     /// The last index acknowledged on the current connection to the leader.
     acknowledged: Option<LogIndex>,
     /// An acknowledgement is due once the entries up to this index are durable.
-    answer_from: Option<LogIndex>,
+    ack_due_at: Option<LogIndex>,
     /// Reads that are waiting for a read index from the leader.
-    questions: Questions,
+    reads: PendingReads,
 }
 
 impl Follower {
@@ -50,14 +50,14 @@ impl Follower {
             leader_lease: LeaderLease::Unknown,
             matched: core.commit_index(),
             acknowledged: None,
-            answer_from: None,
-            questions: Questions::default(),
+            ack_due_at: None,
+            reads: PendingReads::default(),
         }
     }
 
     /// Leaves the follower role and fails its pending reads. `leader` is the new leader, if known.
     pub(crate) fn end(mut self, core: &mut Core, leader: Option<NodeId>) {
-        core.answer_reads(self.questions.drain(), Err(ReadError::NotLeader { leader }));
+        core.complete_reads(self.reads.drain(), Err(ReadError::NotLeader { leader }));
     }
 
     pub(crate) fn leader(&self) -> Option<NodeId> {
@@ -79,8 +79,8 @@ impl Follower {
     /// fails pending reads.
     pub(crate) fn peer_lost(&mut self, core: &mut Core, peer: NodeId) {
         if self.leader == Some(peer) {
-            (self.acknowledged, self.answer_from) = (None, None);
-            core.answer_reads(self.questions.drain(), Err(ReadError::Unanswered));
+            (self.acknowledged, self.ack_due_at) = (None, None);
+            core.complete_reads(self.reads.drain(), Err(ReadError::Unanswered));
         }
     }
 
@@ -92,13 +92,13 @@ impl Follower {
         let is_free = self.leader_lease == LeaderLease::Waived && !core.withholds_vote();
         if self.leader == Some(peer) && (is_free || core.bugs().lease_ends_with_link()) {
             self.heard = None;
-            core.begin_turns();
+            core.start_fast_failover();
         }
     }
 
     /// Sends pending read requests and any acknowledgement that is due.
     pub(crate) fn ready(&mut self, core: &mut Core) {
-        self.ask_leader(core);
+        self.request_read_index(core);
         self.maybe_acknowledge(core);
     }
 
@@ -134,7 +134,7 @@ impl Follower {
         }
         let upto = batches.last().map_or(prev.index, Batch::last);
         core.check_against_install(upto, batches)?;
-        merge(core, conflict.or(needless_cut(core, upto, batches)), batches);
+        merge(core, conflict.or(injected_truncation(core, upto, batches)), batches);
         self.matched = self.matched.max(upto);
         // Entries and probes need a reply; a commit notice does not. Probes and notices are both
         // empty appends, and one that does not advance the commit index is a probe.
@@ -142,7 +142,7 @@ impl Follower {
             && commit.min(self.matched) > core.commit_index()
             && self.acknowledged.is_some_and(|acknowledged| prev.index <= acknowledged);
         if !is_notice {
-            self.owe_answer(self.acknowledged.map_or(prev.index, |index| index.next().min(upto)));
+            self.schedule_ack(self.acknowledged.map_or(prev.index, |index| index.next().min(upto)));
         }
         core.commit_to(commit.min(self.committable_index(core)));
         Ok(())
@@ -154,7 +154,7 @@ impl Follower {
         // The hint never goes below the commit index: the leader has every committed entry.
         let agrees = core.log.terms.last_at_most(prev);
         let hint = agrees.map_or(committed, |hint| hint.max(committed));
-        self.answer(core, core.append_reply(AppendOutcome::Rejected { prev, hint }));
+        self.reply(core, core.append_reply(AppendOutcome::Rejected { prev, hint }));
     }
 
     /// Replies to a heartbeat immediately, because the reply does not depend on the disk.
@@ -164,12 +164,13 @@ impl Follower {
         (commit, match_index): (LogIndex, LogIndex),
         (round, sent_at): (Round, Micros),
     ) {
-        core.look_for_loss(match_index);
+        core.detect_data_loss(match_index);
         core.commit_to(commit.min(self.committable_index(core)));
         core.heard_heartbeat();
-        let said = if sent_at == Micros(0) { LeaderLease::Waived } else { LeaderLease::Possible };
-        self.leader_lease = self.leader_lease.max(said);
-        self.answer(core, core.heartbeat_reply(round, sent_at));
+        let observed =
+            if sent_at == Micros(0) { LeaderLease::Waived } else { LeaderLease::Possible };
+        self.leader_lease = self.leader_lease.max(observed);
+        self.reply(core, core.heartbeat_reply(round, sent_at));
     }
 
     /// Handles the leader's snapshot offer.
@@ -182,7 +183,7 @@ impl Follower {
     ) -> Result<(), StepError> {
         let index = meta.last.index;
         if index <= core.appliable_index() {
-            self.owe_answer(index);
+            self.schedule_ack(index);
         } else if index <= self.matched && !core.log.contains(meta.last) {
             return Err(StepError::ContradictsMatched { index });
         } else {
@@ -194,22 +195,22 @@ impl Follower {
     // Acknowledgements.
 
     /// Schedules an acknowledgement for when the entries up to `from` are durable.
-    pub(crate) fn owe_answer(&mut self, from: LogIndex) {
-        self.answer_from = Some(self.answer_from.map_or(from, |owed| owed.min(from)));
+    pub(crate) fn schedule_ack(&mut self, from: LogIndex) {
+        self.ack_due_at = Some(self.ack_due_at.map_or(from, |due| due.min(from)));
     }
 
     /// Records that a snapshot ending at `last` is installed, and schedules its acknowledgement.
     pub(crate) fn installed(&mut self, last: LogIndex) {
         self.matched = self.matched.max(last);
-        self.owe_answer(last);
+        self.schedule_ack(last);
     }
 
     /// Acknowledges the durable, matching entries if an acknowledgement is due. Appends covered by
     /// one write share one acknowledgement. If an unreadable entry blocks progress, the node
     /// replies immediately so that the leader finds out.
     fn maybe_acknowledge(&mut self, core: &mut Core) {
-        let Some(from) = self.answer_from.filter(|_| self.leader.is_some()) else { return };
-        let match_index = self.promised_index(core);
+        let Some(from) = self.ack_due_at.filter(|_| self.leader.is_some()) else { return };
+        let match_index = self.acknowledgeable_index(core);
         let readable = core.log.readable_upto();
         let is_blocked = match_index == readable && readable < self.matched;
         if !term_is_durable(core) || (match_index < from && !is_blocked) {
@@ -217,11 +218,11 @@ impl Follower {
         }
         self.acknowledged = Some(match_index);
         let has_more = match_index < self.matched && !is_blocked;
-        self.answer_from = has_more.then(|| match_index.next());
-        self.answer(core, core.append_reply(AppendOutcome::Accepted { match_index }));
+        self.ack_due_at = has_more.then(|| match_index.next());
+        self.reply(core, core.append_reply(AppendOutcome::Accepted { match_index }));
     }
 
-    fn answer(&self, core: &mut Core, message: Message) {
+    fn reply(&self, core: &mut Core, message: Message) {
         if let Some(leader) = self.leader {
             core.send(leader, message);
         }
@@ -252,11 +253,11 @@ impl Follower {
     }
 
     /// The last index up to which the log matches the leader's, is durable and is readable.
-    fn promised_index(&self, core: &Core) -> LogIndex {
+    fn acknowledgeable_index(&self, core: &Core) -> LogIndex {
         let bugs = core.bugs();
-        let sound = core.log.sound_index();
-        let sound = if bugs.faulty_acknowledged() { core.log.durable().index } else { sound };
-        if bugs.ack_without_durable_entries() { self.matched } else { self.matched.min(sound) }
+        let intact = core.log.intact_index();
+        let intact = if bugs.faulty_acknowledged() { core.log.durable().index } else { intact };
+        if bugs.ack_without_durable_entries() { self.matched } else { self.matched.min(intact) }
     }
 }
 
@@ -266,7 +267,7 @@ fn term_is_durable(core: &Core) -> bool {
 
 /// The index at which a deliberate bug truncates entries that do not conflict. `None` without the
 /// bug.
-fn needless_cut(core: &Core, upto: LogIndex, batches: &[Batch]) -> Option<LogIndex> {
+fn injected_truncation(core: &Core, upto: LogIndex, batches: &[Batch]) -> Option<LogIndex> {
     let bugs = core.bugs();
     let cuts = if batches.is_empty() {
         bugs.empty_append_truncates()
@@ -279,12 +280,12 @@ fn needless_cut(core: &Core, upto: LogIndex, batches: &[Batch]) -> Option<LogInd
 #[cfg(feature = "explore")]
 impl Follower {
     /// Normalizes the follower for the model checker (`raft/explore.rs`).
-    pub(crate) fn rest(&mut self, core: &Core) {
+    pub(crate) fn normalize(&mut self, core: &Core) {
         if self.leader.is_some() {
             // Let the follower take part in elections: a refusal is equivalent to a lost request.
             (self.heard, self.leader_lease) = (Some(core.long_ago()), LeaderLease::Unknown);
             // Schedule an acknowledgement, as if the leader had probed again.
-            (self.acknowledged, self.answer_from) = (None, Some(LogIndex(0)));
+            (self.acknowledged, self.ack_due_at) = (None, Some(LogIndex(0)));
         }
     }
 }

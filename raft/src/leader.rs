@@ -32,7 +32,7 @@ pub(crate) struct Leader {
     reads: Reads,
     transfer: Option<Transfer>,
     /// Whether this leader has sent `TimeoutNow` in its term.
-    has_handed_over: bool,
+    has_sent_timeout_now: bool,
     /// The first entry of this term.
     noop: LogIndex,
     /// This term's slow-to-apply entries that the leader has not applied yet.
@@ -49,12 +49,12 @@ impl Leader {
             progress: Vec::new(),
             reads: Reads::default(),
             transfer: None,
-            has_handed_over: false,
+            has_sent_timeout_now: false,
             noop: core.log.last_index().next(),
             long: VecDeque::new(),
             heartbeat_at: core.ticks(),
         };
-        leader.follow_membership(core);
+        leader.sync_membership(core);
         append(core, Kind::Noop, Bytes::new());
         leader
     }
@@ -66,7 +66,7 @@ impl Leader {
             core.stepped_down();
             return Some(Next::Follower { term: core.term() });
         }
-        self.question_silent_peers(core);
+        self.reprobe_silent_peers(core);
         self.append_barriers(core);
         // The quorum may have shrunk to peers that already replied.
         self.maybe_complete_rounds(core);
@@ -80,17 +80,17 @@ impl Leader {
     pub(crate) fn ready(&mut self, core: &mut Core) {
         while self.long.pop_front_if(|long| *long <= core.applied_index()).is_some() {}
         self.begin_round(core);
-        let told = self.told_index(core);
-        self.progress.iter_mut().for_each(|progress| progress.replicate(core, told));
+        let announced = self.announced_index(core);
+        self.progress.iter_mut().for_each(|progress| progress.replicate(core, announced));
         self.forget_removed(core);
-        self.maybe_hand_over(core);
+        self.maybe_send_timeout_now(core);
     }
 
     /// Leaves the leader role: fails all reads, stops all snapshot transfers, and reports the
     /// uncommitted proposals. `leader` is the new leader, if known.
     pub(crate) fn end(self, core: &mut Core, leader: Option<NodeId>) {
         core.reset_election_timer();
-        core.answer_reads(self.reads.into_tokens(), Err(ReadError::NotLeader { leader }));
+        core.complete_reads(self.reads.into_tokens(), Err(ReadError::NotLeader { leader }));
         self.progress.iter().for_each(|progress| progress.stop_sending(core));
         if core.log.last_index() > core.commit_index() {
             core.emit(Event::ProposalsLost { first: core.commit_index().next() });
@@ -118,12 +118,12 @@ impl Leader {
     }
 
     pub(crate) fn peer_up(&self, core: &mut Core, id: NodeId) {
-        let told = self.told_index(core);
-        self.peer(id).inspect(|progress| progress.send_heartbeat(core, told));
+        let announced = self.announced_index(core);
+        self.peer(id).inspect(|progress| progress.send_heartbeat(core, announced));
     }
 
-    /// See [`Raft::receives_from`](crate::Raft::receives_from).
-    pub(crate) fn receives_from(&mut self, core: &Core, id: NodeId) {
+    /// See [`Raft::partial_message_received`](crate::Raft::partial_message_received).
+    pub(crate) fn partial_message_received(&mut self, core: &Core, id: NodeId) {
         if let Some(progress) = self.peer_mut(id) {
             progress.heard = core.ticks();
         }
@@ -144,8 +144,8 @@ impl Leader {
 
     fn send_heartbeats(&mut self, core: &mut Core) {
         self.heartbeat_at = core.ticks() + u64::from(core.config.heartbeat_ticks);
-        let told = self.told_index(core);
-        self.progress.iter().for_each(|progress| progress.send_heartbeat(core, told));
+        let announced = self.announced_index(core);
+        self.progress.iter().for_each(|progress| progress.send_heartbeat(core, announced));
     }
 
     /// The largest value that a commit quorum has reached. The leader contributes `own`, and each
@@ -157,7 +157,7 @@ impl Leader {
         of: impl Fn(&Progress) -> T,
     ) -> T {
         core.log.membership().reached_by_commit_quorum(|id| {
-            let counted = || self.peer(id).filter(|progress| !progress.is_in_doubt());
+            let counted = || self.peer(id).filter(|progress| !progress.is_recovering());
             if id == core.config.id { own } else { counted().map_or(T::default(), &of) }
         })
     }
@@ -198,15 +198,15 @@ impl Leader {
     /// The last entry whose effects may be visible on another node. The commit of a slow-to-apply
     /// entry is not announced until the leader has applied it, so until then the leader's own reads
     /// need not wait for that entry.
-    fn shown_index(&self, core: &Core) -> LogIndex {
+    fn visible_index(&self, core: &Core) -> LogIndex {
         let commit = core.commit_index();
         let long = self.long.iter().find(|long| **long > core.applied_index());
         long.map_or(commit, |long| commit.min(long.prev()))
     }
 
     /// The commit index to announce to peers.
-    fn told_index(&self, core: &Core) -> LogIndex {
-        if core.bugs().long_entry_told() { core.commit_index() } else { self.shown_index(core) }
+    fn announced_index(&self, core: &Core) -> LogIndex {
+        if core.bugs().long_entry_told() { core.commit_index() } else { self.visible_index(core) }
     }
 
     pub(crate) fn propose_noop(&self, core: &mut Core) -> Result<LogId, ProposeError> {
@@ -256,7 +256,7 @@ impl Leader {
         if !self.has_quorum(core) {
             return Some(StepDownCause::QuorumSilent);
         }
-        if self.transfer.is_some() { None } else { reason_to_go(core) }
+        if self.transfer.is_some() { None } else { reason_to_resign(core) }
     }
 
     /// Whether a commit quorum has replied within the election timeout. A leader without a quorum
@@ -268,7 +268,7 @@ impl Leader {
 }
 
 /// Why this node should give up leadership, if it should.
-fn reason_to_go(core: &Core) -> Option<StepDownCause> {
+fn reason_to_resign(core: &Core) -> Option<StepDownCause> {
     let (index, membership) = core.log.memberships.newest();
     if core.disk_is_stalled() {
         Some(StepDownCause::DiskStalled)
@@ -286,7 +286,7 @@ fn reason_to_go(core: &Core) -> Option<StepDownCause> {
 /// The index up to which the leader counts itself towards a quorum.
 fn own_match_index(core: &Core) -> LogIndex {
     let counts_all = core.bugs().leader_counts_last_index();
-    if counts_all { core.log.last_index() } else { core.log.sound_index() }
+    if counts_all { core.log.last_index() } else { core.log.intact_index() }
 }
 
 fn is_countable(core: &Core, index: LogIndex) -> bool {
@@ -296,9 +296,9 @@ fn is_countable(core: &Core, index: LogIndex) -> bool {
 #[cfg(feature = "explore")]
 impl Leader {
     /// Normalizes the leader for the model checker (`raft/explore.rs`).
-    pub(crate) fn rest(&mut self, core: &Core) {
+    pub(crate) fn normalize(&mut self, core: &Core) {
         self.heartbeat_at = core.ticks();
-        self.progress.iter_mut().for_each(|progress| progress.rest(core));
+        self.progress.iter_mut().for_each(|progress| progress.normalize(core));
     }
 
     /// Marks every peer as silent for an election timeout.

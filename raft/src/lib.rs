@@ -33,7 +33,7 @@
 //! ```
 //! use raft::{Config, LogIndex, Membership, Micros, NodeId, Raft, Ready, Stored};
 //!
-//! let stored = Stored::founding(Membership::of_voters([NodeId(1)]));
+//! let stored = Stored::bootstrap(Membership::of_voters([NodeId(1)]));
 //! let mut raft = Raft::recover(Config::new(NodeId(1)), stored, 42)?;
 //! let mut out = Ready::default();
 //! while raft.applied_index() == LogIndex(0) {

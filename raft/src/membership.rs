@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_a_membership_is_refused() {
+    fn invalid_memberships_are_rejected() {
         let refused = |membership: Membership| {
             membership.check().is_err() && Membership::decode(&membership.encode()).is_none()
         };
@@ -341,7 +341,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoded_membership_decodes_and_every_cut_of_it_is_refused(
+        fn membership_round_trips_and_truncated_encodings_are_rejected(
             membership in some_membership(),
         ) {
             let bytes = membership.encode();

@@ -1,7 +1,7 @@
 //! Messages between members. The caller frames, authenticates and delivers them, in any order.
-#![expect(missing_docs, reason = "the name of a field says what it holds")]
+#![expect(missing_docs, reason = "the field names are self-explanatory")]
 
-use crate::{Batch, DoubtId, LogId, LogIndex, Membership, Micros, Round, SendId, Term};
+use crate::{Batch, LogId, LogIndex, Membership, Micros, RecoveryId, Round, SendId, Term};
 
 /// A Raft message. Each carries its sender's term, except that a pre-vote carries the proposed
 /// term.
@@ -94,7 +94,7 @@ pub struct PeerReport {
     pub credit_bytes: u32,
     /// Set while the follower is recovering from possible data loss. Its replies then count towards
     /// no quorum.
-    pub doubt: Option<DoubtId>,
+    pub doubt: Option<RecoveryId>,
 }
 
 /// The result of an append on the follower.

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn quorums_are_taken_for_intersecting_exactly_when_they_are() {
+    fn intersect_matches_brute_force() {
         for voters in 1..=7 {
             let sizes = 1..=u8::try_from(voters).unwrap();
             for election in sizes.clone() {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_no_set_of_voters_has_are_refused() {
+    fn impossible_quorum_sizes_are_rejected() {
         assert!(!Quorums { election: 4, commit: 3 }.intersect(3));
         assert!(!Quorums { election: 3, commit: 4 }.intersect(3));
         assert!(!Quorums { election: 3, commit: 0 }.intersect(3));

@@ -5,7 +5,7 @@
 
 #[cfg(feature = "explore")]
 pub(crate) mod explore;
-mod questions;
+mod queries;
 
 use bytes::Bytes;
 
@@ -53,7 +53,7 @@ impl Raft {
         let next = match &mut self.role {
             Role::Leader(leader) => leader.tick(core),
             Role::Follower(follower) => {
-                follower.give_up_questions(core);
+                follower.expire_reads(core);
                 core.maybe_campaign()
             }
             Role::PreCandidate(_) | Role::Candidate(_) => core.maybe_campaign(),
@@ -76,7 +76,7 @@ impl Raft {
         match &mut self.role {
             Role::Leader(leader) => leader.ready(core),
             Role::Follower(follower) => follower.ready(core),
-            Role::Candidate(candidate) => next = candidate.maybe_ask_for_votes(core),
+            Role::Candidate(candidate) => next = candidate.maybe_request_votes(core),
             Role::PreCandidate(_) => {}
         }
         self.change_role(next);
@@ -104,7 +104,7 @@ impl Raft {
         if !is_in_range(&message) {
             return Err(StepError::OutOfRange { from });
         }
-        if self.core.link_to(from) != Some(link) || !self.settles_term(from, &message) {
+        if self.core.link_to(from) != Some(link) || !self.check_term(from, &message) {
             return Ok(());
         }
         self.core.check(from, &message)?;
@@ -113,7 +113,7 @@ impl Raft {
 
     /// Applies the term rules common to all messages: adopts a newer term, and replies to an older
     /// term with the current one. Returns whether the message should be handled.
-    fn settles_term(&mut self, from: NodeId, message: &Message) -> bool {
+    fn check_term(&mut self, from: NodeId, message: &Message) -> bool {
         let term = message.term();
         if matches!(message, Message::PreVote { .. } | Message::PreVoteReply { .. }) {
             return true; // The term of a pre-vote is only a proposal.
@@ -123,7 +123,7 @@ impl Raft {
             return false;
         }
         if term < self.core.term() {
-            self.core.answer_outdated(from, message);
+            self.core.reply_to_stale(from, message);
             return false;
         }
         if term > self.core.term() {
@@ -181,12 +181,12 @@ impl Raft {
                 Message::TimeoutNow { .. },
             ) => {
                 // The voters still hear the old leader, so a pre-vote would fail.
-                next = core.may_stand().then_some(Next::Candidate { transfer: true });
+                next = core.may_campaign().then_some(Next::Candidate { transfer: true });
             }
             (_, Message::Vote { last, .. }) => core.handle_vote(from, last),
             (_, Message::PreVote { term, last }) => {
                 let hears_a_leader = self.hears_a_leader();
-                next = self.core.answer_pre_vote(from, (term, last), hears_a_leader);
+                next = self.core.handle_pre_vote(from, (term, last), hears_a_leader);
             }
             // A late reply to an earlier role, or a request that this role does not serve.
             (
@@ -214,13 +214,13 @@ impl Raft {
     /// Partial bytes prove that the sender was alive when it sent them, not that it is still the
     /// leader. So a follower postpones its own campaign and tells the leader that it is reachable.
     /// But it votes as if it had heard nothing, and its reply confirms neither reads nor leases.
-    pub fn receives_from(&mut self, from: NodeId, link: Link) {
+    pub fn partial_message_received(&mut self, from: NodeId, link: Link) {
         let core = &mut self.core;
         if core.link_to(from) != Some(link) {
             return;
         }
         match &mut self.role {
-            Role::Leader(leader) => leader.receives_from(core, from),
+            Role::Leader(leader) => leader.partial_message_received(core, from),
             Role::Follower(follower) if follower.leader() == Some(from) => {
                 core.wait_for_leader();
                 // Round 0 and time 0 confirm no read and no lease.
@@ -250,16 +250,16 @@ impl Raft {
             return Err(StepError::TwoLeaders { from, leader, term: self.core.term() });
         }
         self.core.wait_for_leader();
-        let has_missed_it = matches!(self.role, Role::PreCandidate(_));
+        let was_pre_candidate = matches!(self.role, Role::PreCandidate(_));
         if known.is_none() {
             self.change_role(Some(Next::Follower { term: self.core.term() }));
         }
         if let Role::Follower(follower) = &mut self.role {
             follower.hear(&self.core, from);
-            if has_missed_it {
+            if was_pre_candidate {
                 // Becoming a pre-candidate discarded any pending acknowledgement, and after a
                 // snapshot transfer the leader does nothing but wait for one.
-                follower.owe_answer(self.core.commit_index());
+                follower.schedule_ack(self.core.commit_index());
             }
         }
         Ok(())
@@ -352,8 +352,8 @@ impl Raft {
         let mut next = None;
         match (&mut self.role, readable_again) {
             (Role::Leader(leader), _) => leader.maybe_commit(core),
-            (Role::Follower(follower), Some(from)) => follower.owe_answer(from),
-            (Role::Candidate(candidate), _) => next = candidate.maybe_ask_for_votes(core),
+            (Role::Follower(follower), Some(from)) => follower.schedule_ack(from),
+            (Role::Candidate(candidate), _) => next = candidate.maybe_request_votes(core),
             (Role::Follower(_) | Role::PreCandidate(_), _) => {}
         }
         self.change_role(next);
@@ -361,8 +361,8 @@ impl Raft {
 
     /// Reports that part of a write is durable. Writes can be large and can queue up, so the disk
     /// counts as stalled only if it makes no progress at all.
-    pub fn disk_moves(&mut self) {
-        self.core.disk_moves();
+    pub fn disk_progressed(&mut self) {
+        self.core.disk_progressed();
     }
 
     /// Reports that the state machine has applied the entries up to and including `upto`. An index
@@ -396,7 +396,7 @@ impl Raft {
     /// the leader. It is initially unlimited; 0 stops the leader from sending entries.
     pub fn set_credit(&mut self, bytes: u32) {
         if std::mem::replace(&mut self.core.credit_bytes, bytes) == 0 && bytes > 0 {
-            self.owe_answer(LogIndex(0));
+            self.schedule_ack(LogIndex(0));
         }
     }
 
@@ -406,18 +406,18 @@ impl Raft {
         if self.core.repair(batches)
             && let Ok((leader, core)) = self.leading()
         {
-            leader.follow_membership(core);
+            leader.sync_membership(core);
         }
     }
 
     /// Ends this node's recovery, so that it counts towards quorums from its next message on.
     ///
-    /// Requires: [`Raft::can_end_doubt`], and the caller has durably removed the recovery ID. Other
-    /// nodes rely on this one from now on, so a crash must not restart the recovery.
-    pub fn end_doubt(&mut self) {
-        assert!(self.can_end_doubt());
-        self.core.end_doubt();
-        self.owe_answer(LogIndex(0)); // Send the first acknowledgement that counts.
+    /// Requires: [`Raft::can_end_recovery`], and the caller has durably removed the recovery ID.
+    /// Other nodes rely on this one from now on, so a crash must not restart the recovery.
+    pub fn end_recovery(&mut self) {
+        assert!(self.can_end_recovery());
+        self.core.end_recovery();
+        self.schedule_ack(LogIndex(0)); // Send the first acknowledgement that counts.
     }
 
     /// Reports that the snapshot is durable and loaded into the state machine, or that the install
@@ -433,9 +433,9 @@ impl Raft {
     }
 
     /// On a follower, schedules an acknowledgement for when the entries up to `from` are durable.
-    fn owe_answer(&mut self, from: LogIndex) {
+    fn schedule_ack(&mut self, from: LogIndex) {
         if let Role::Follower(follower) = &mut self.role {
-            follower.owe_answer(from);
+            follower.schedule_ack(from);
         }
     }
 

@@ -1,9 +1,9 @@
 //! The core's output, and the status types that the caller can query.
-#![expect(missing_docs, reason = "the name of a field says what it holds")]
+#![expect(missing_docs, reason = "the field names are self-explanatory")]
 
 use crate::{
-    Batch, DoubtId, HardState, InstallId, Link, LoadId, LogIndex, Message, NodeId, ReadError,
-    ReadToken, SendId, SnapshotMeta, Term, WriteNumber,
+    Batch, HardState, InstallId, Link, LoadId, LogIndex, Message, NodeId, ReadError, ReadToken,
+    RecoveryId, SendId, SnapshotMeta, Term, WriteNumber,
 };
 
 /// Work for the caller, in one reusable buffer. No part has to wait for another part.
@@ -165,7 +165,7 @@ pub enum Event {
         last: LogIndex,
     },
     /// This node has finished recovering, and counts as a voter again.
-    DoubtEnded { doubt: DoubtId },
+    DoubtEnded { doubt: RecoveryId },
 }
 
 /// Why a leader stepped down voluntarily.

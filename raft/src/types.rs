@@ -94,7 +94,7 @@ pub struct InstallId(pub u64);
 /// Identifies one recovery of a node from possible data loss. It is drawn at random when the
 /// recovery starts, and persisted before any later write. Never 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct DoubtId(pub u64);
+pub struct RecoveryId(pub u64);
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -3,14 +3,14 @@
 
 use raft::{Config, Link, NodeId, RoleKind, Term};
 
-use crate::common::stories;
+use crate::common::scripted;
 use crate::common::world::World;
 
 const TURN_TICKS: u64 = 5;
 const ELECTION_TICKS: u64 = 25;
 
 /// A cluster in which node 1 leads term 1 and all followers have just acknowledged its heartbeat.
-fn led(count: u64, seed: u64) -> World {
+fn with_leader(count: u64, seed: u64) -> World {
     let mut world = World::new(count, seed, Config::new);
     world.elect(1);
     world.ticks(1, TURN_TICKS);
@@ -35,8 +35,8 @@ fn expect_leader(world: &mut World, id: u64, term: u64) {
 
 /// A cluster in which node 2 lacks an entry that node 3 has.
 fn with_node_2_behind() -> World {
-    let mut world = led(3, 7);
-    world.propose(1).expect("it leads");
+    let mut world = with_leader(3, 7);
+    world.propose(1).expect("the node is the leader");
     world.settle_among(&[1, 3]);
     world
 }
@@ -44,7 +44,7 @@ fn with_node_2_behind() -> World {
 #[test]
 fn killed_leader_is_replaced_at_the_next_tick_by_one_election() {
     for count in [3, 4, 5] {
-        let (mut world, rest) = (led(count, 7), (2..=count).collect::<Vec<_>>());
+        let (mut world, rest) = (with_leader(count, 7), (2..=count).collect::<Vec<_>>());
         world.crash(1, 0, 0);
         pass(&mut world, &rest, 1);
         expect_leader(&mut world, 2, 2);
@@ -54,8 +54,8 @@ fn killed_leader_is_replaced_at_the_next_tick_by_one_election() {
 }
 
 #[test]
-fn voter_that_is_down_has_no_turn() {
-    let mut world = led(5, 7);
+fn failover_does_not_wait_for_a_voter_that_is_down() {
+    let mut world = with_leader(5, 7);
     world.crash(2, 0, 0);
     world.crash(1, 0, 0);
     pass(&mut world, &[3, 4, 5], 1);
@@ -63,7 +63,7 @@ fn voter_that_is_down_has_no_turn() {
 }
 
 #[test]
-fn follower_with_the_shorter_log_costs_one_turn() {
+fn lagging_follower_delays_failover_by_one_attempt() {
     let mut world = with_node_2_behind();
     world.crash(1, 0, 0);
     pass(&mut world, &[2, 3], 1 + TURN_TICKS);
@@ -72,7 +72,7 @@ fn follower_with_the_shorter_log_costs_one_turn() {
 
 /// The first pre-vote of the only node that can win is rejected.
 #[test]
-fn follower_that_learns_of_the_break_later_is_asked_again() {
+fn pre_vote_is_retried_for_a_follower_that_detects_the_failure_late() {
     let mut world = with_node_2_behind();
     world.lose(3, 1);
     pass(&mut world, &[2, 3], 1 + TURN_TICKS);
@@ -83,8 +83,8 @@ fn follower_that_learns_of_the_break_later_is_asked_again() {
 }
 
 #[test]
-fn candidate_with_a_slow_disk_is_not_overtaken_at_a_later_turn() {
-    let mut world = led(3, 7);
+fn candidate_with_a_slow_disk_is_not_preempted() {
+    let mut world = with_leader(3, 7);
     world.node(2).disk_hangs = true;
     world.crash(1, 0, 0);
     pass(&mut world, &[2, 3], 4 * TURN_TICKS);
@@ -94,8 +94,8 @@ fn candidate_with_a_slow_disk_is_not_overtaken_at_a_later_turn() {
 }
 
 #[test]
-fn links_that_break_one_after_the_other_depose_nobody() {
-    let mut world = led(3, 7);
+fn successive_link_failures_do_not_depose_the_leader() {
+    let mut world = with_leader(3, 7);
     for (id, ticks) in [(2, 0), (3, 2 * TURN_TICKS), (2, 4 * ELECTION_TICKS), (3, 1)] {
         world.cut(1, id);
         pass(&mut world, &[1, 2, 3], ticks);
@@ -106,8 +106,8 @@ fn links_that_break_one_after_the_other_depose_nobody() {
 }
 
 #[test]
-fn link_that_is_replaced_is_not_broken() {
-    let mut world = led(3, 7);
+fn replaced_link_does_not_trigger_failover() {
+    let mut world = with_leader(3, 7);
     world.raft(2).peer_up(NodeId(1), Link(99));
     world.ticks(2, ELECTION_TICKS - 1);
     assert!(world.raft(2).hears_a_leader());
@@ -115,14 +115,14 @@ fn link_that_is_replaced_is_not_broken() {
 
 #[test]
 fn broken_link_to_another_follower_changes_nothing() {
-    let mut world = led(3, 7);
+    let mut world = with_leader(3, 7);
     world.cut(2, 3);
     world.ticks(2, ELECTION_TICKS - 1);
     assert!(world.raft(2).hears_a_leader());
 }
 
 #[test]
-fn leader_that_has_not_said_yet_whether_it_has_leases_is_waited_for() {
+fn no_fast_failover_before_the_first_heartbeat() {
     let mut world = World::new(3, 7, Config::new);
     world.elect(1);
     world.crash(1, 0, 0);
@@ -132,13 +132,13 @@ fn leader_that_has_not_said_yet_whether_it_has_leases_is_waited_for() {
 
 #[test]
 fn lease_outlasts_the_connections_of_its_leader() {
-    stories::lease_outlasts_the_connections_of_its_leader(&|_| {});
+    scripted::lease_outlasts_the_connections_of_its_leader(&|_| {});
 }
 
 #[test]
 fn silent_leader_is_waited_for_between_one_election_timeout_and_one_and_a_half() {
     for seed in 0..50 {
-        let mut world = led(3, seed);
+        let mut world = with_leader(3, seed);
         world.ticks(2, ELECTION_TICKS - 1);
         assert_eq!(world.node(2).role(), RoleKind::Follower);
         world.ticks(2, 1 + ELECTION_TICKS / 2);

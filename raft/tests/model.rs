@@ -50,7 +50,7 @@ fn invariants_hold_and_the_cluster_recovers_whatever_happens() {
         ("changes of the membership", counts.changes),
         ("transfers", counts.transfers),
         ("repairs", counts.repairs),
-        ("doubts", counts.doubts),
+        ("recoveries", counts.recoveries),
     ] {
         assert!(count > seeds / 20, "only {count} {what}");
     }
@@ -61,7 +61,7 @@ fn invariants_hold_and_the_cluster_recovers_whatever_happens() {
 fn corpus_breaks_no_invariant() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/raft_step");
     let mut count = 0;
-    for input in std::fs::read_dir(corpus).expect("it is committed") {
+    for input in std::fs::read_dir(corpus).expect("the corpus is in the repository") {
         crate::common::model::raft_step(&std::fs::read(input.unwrap().path()).unwrap());
         count += 1;
     }

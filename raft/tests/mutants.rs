@@ -5,47 +5,45 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::common::model::run;
-use crate::common::stories::{self, Story};
+use crate::common::scripted::{self, ScriptedCase};
 use raft::{Config, Mutant};
 
 /// A mutant that passes this many seeds has survived. The unmodified core passes as many.
 const SEEDS_MAX: u64 = 6_000;
 
 /// The mutants that random histories rarely catch, each with its scripted case.
-const STORIES: [(Mutant, Story); 9] = [
-    (Mutant::LeaseEndsWithLink, stories::lease_outlasts_the_connections_of_its_leader),
-    (Mutant::StaleRejectionLowers, stories::stale_refusal_does_not_move_the_search),
-    (Mutant::LeaseKeptInTransfer, stories::lease_is_void_once_leadership_was_offered),
-    (Mutant::VotesInDoubt, stories::member_in_doubt_votes_for_nobody),
-    (Mutant::HandsOutUnapplied, stories::what_waits_to_be_applied_takes_no_memory),
-    (Mutant::UnappliedKept, stories::what_waits_to_be_applied_takes_no_memory),
-    (Mutant::LossIgnored, stories::node_with_an_older_copy_of_its_disk_doubts_until_it_is_level),
-    (
-        Mutant::LongEntryTold,
-        stories::long_entry_is_shown_by_nobody_before_its_leader_has_applied_it,
-    ),
-    (Mutant::LostPeerCounts, stories::loss_of_what_was_acknowledged_and_not_committed_is_seen),
+const SCRIPTED_CASES: [(Mutant, ScriptedCase); 9] = [
+    (Mutant::LeaseEndsWithLink, scripted::lease_outlasts_the_connections_of_its_leader),
+    (Mutant::StaleRejectionLowers, scripted::stale_rejection_does_not_lower_next_index),
+    (Mutant::LeaseKeptInTransfer, scripted::leadership_transfer_revokes_the_lease),
+    (Mutant::VotesInDoubt, scripted::recovering_member_does_not_vote),
+    (Mutant::HandsOutUnapplied, scripted::apply_backlog_is_not_kept_in_memory),
+    (Mutant::UnappliedKept, scripted::apply_backlog_is_not_kept_in_memory),
+    (Mutant::LossIgnored, scripted::node_restored_from_an_old_copy_recovers_and_catches_up),
+    (Mutant::LongEntryTold, scripted::slow_entry_is_not_visible_before_the_leader_applies_it),
+    (Mutant::LostPeerCounts, scripted::loss_of_an_acknowledged_uncommitted_entry_is_detected),
 ];
 
 /// Describes the scripted case or first seed that kills the mutant, with the panic message.
 fn killed_by(mutant: Mutant) -> Option<String> {
-    let harm = |config: &mut Config| config.mutant = Some(mutant);
-    let complaint = |run: &dyn Fn()| {
+    let inject = |config: &mut Config| config.mutant = Some(mutant);
+    let panic_message = |run: &dyn Fn()| {
         let panic = catch_unwind(AssertUnwindSafe(run)).err();
-        panic.map(|panic| said(panic.as_ref()))
+        panic.map(|panic| message_of(panic.as_ref()))
     };
-    if let Some((_, story)) = STORIES.iter().find(|story| story.0 == mutant) {
-        return complaint(&|| story(&harm)).map(|said| format!("its story: {said}"));
+    if let Some((_, case)) = SCRIPTED_CASES.iter().find(|case| case.0 == mutant) {
+        return panic_message(&|| case(&inject))
+            .map(|message| format!("its scripted case: {message}"));
     }
     (0..SEEDS_MAX).find_map(|seed| {
         let run = || {
-            run(seed, harm);
+            run(seed, inject);
         };
-        complaint(&run).map(|said| format!("seed {seed}: {said}"))
+        panic_message(&run).map(|message| format!("seed {seed}: {message}"))
     })
 }
 
-fn said(panic: &(dyn Any + Send)) -> String {
+fn message_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(|&text| text.to_owned()));
     text.unwrap_or_default().lines().take(3).collect::<Vec<_>>().join(" ")
@@ -56,30 +54,30 @@ fn expect_kills(mutants: impl Iterator<Item = Mutant>) {
     let kills: Vec<_> = mutants.map(|mutant| (mutant, killed_by(mutant))).collect();
     for (mutant, kill) in &kills {
         match kill {
-            Some(said) => eprintln!("{mutant:?}: {said}"),
+            Some(message) => eprintln!("{mutant:?}: {message}"),
             None => eprintln!("{mutant:?}: ALIVE"),
         }
     }
     assert!(kills.iter().all(|(_, kill)| kill.is_some()));
 }
 
-fn has_story(mutant: Mutant) -> bool {
-    STORIES.iter().any(|story| story.0 == mutant)
+fn has_scripted_case(mutant: Mutant) -> bool {
+    SCRIPTED_CASES.iter().any(|case| case.0 == mutant)
 }
 
 #[test]
-fn every_mutant_with_a_story_is_killed_by_it() {
-    expect_kills(STORIES.into_iter().map(|story| story.0));
+fn every_mutant_with_a_scripted_case_is_killed_by_it() {
+    expect_kills(SCRIPTED_CASES.into_iter().map(|case| case.0));
 }
 
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn every_other_mutant_is_killed_by_random_histories() {
-    expect_kills(Mutant::ALL.into_iter().filter(|mutant| !has_story(*mutant)));
+    expect_kills(Mutant::ALL.into_iter().filter(|mutant| !has_scripted_case(*mutant)));
 }
 
 #[test]
-fn unharmed_core_passes_under_the_same_feature() {
+fn unmodified_core_passes_with_the_mutants_feature() {
     for seed in 0..200 {
         run(seed, |_| {});
     }

@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 
 use crate::common::id;
-use crate::common::talk::{
-    append, batch, granted, hard_state, heartbeat, matched, report, said, step, terms, world,
+use crate::common::messages::{
+    append, batch, granted, hard_state, heartbeat, matched, report, sent_messages, step, terms,
+    world,
 };
-use crate::common::world::{Flying, World};
+use crate::common::world::{InFlight, World};
 use raft::{
     AppendOutcome, Config, Event, HardState, Kind, LogIndex, Message, NodeId, ProposeError,
     RoleKind, StepDownCause, Term,
@@ -45,7 +46,7 @@ fn candidate_and_leader_of_an_older_term_become_followers() {
 
 /// A request from an older term is rejected.
 #[test]
-fn request_of_a_stale_term_is_refused_and_told_the_newer_one() {
+fn stale_request_is_rejected_with_the_current_term() {
     let mut world = world(3);
     world.restore(1, hard_state(4), &[1, 4]);
     let vote = Message::Vote { term: Term(3), last: id(3, 9), transfer: false };
@@ -53,7 +54,7 @@ fn request_of_a_stale_term_is_refused_and_told_the_newer_one() {
         step(&mut world, 2, 1, message).unwrap();
     }
     assert_eq!(terms(&mut world, 1), [1, 4]);
-    let replies = said(&world, 1, 2);
+    let replies = sent_messages(&world, 1, 2);
     assert_eq!(replies.len(), 3);
     assert!(replies.iter().all(|reply| reply.term() == Term(4) && matched(reply).is_none()));
     assert!(!replies.iter().any(granted));
@@ -63,7 +64,7 @@ fn request_of_a_stale_term_is_refused_and_told_the_newer_one() {
 
 /// A node always starts as a follower, whatever its previous role.
 #[test]
-fn every_start_is_as_a_follower() {
+fn node_starts_as_a_follower() {
     let mut world = world(3);
     world.elect(1);
     world.crash(1, 0, 0);
@@ -82,7 +83,7 @@ fn leader_sends_a_heartbeat_to_each_follower_every_interval() {
         world.tick(1);
         world.ready(1);
         for to in [2, 3] {
-            let here = said(&world, 1, to);
+            let here = sent_messages(&world, 1, to);
             beats += here.iter().filter(|m| matches!(m, Message::Heartbeat { .. })).count();
         }
         world.settle();
@@ -114,7 +115,7 @@ fn silence_makes_a_follower_ask_for_pre_votes_in_the_next_term() {
     world.campaign(1);
     for peer in [2, 3] {
         let asked = Message::PreVote { term: Term(4), last: id(3, 2) };
-        assert_eq!(said(&world, 1, peer), [asked]);
+        assert_eq!(sent_messages(&world, 1, peer), [asked]);
     }
     assert_eq!((world.raft(1).term(), world.raft(1).role()), (Term(3), RoleKind::PreCandidate));
 }
@@ -122,7 +123,7 @@ fn silence_makes_a_follower_ask_for_pre_votes_in_the_next_term() {
 /// A candidate increments its term, votes for itself, and requests votes from all members in
 /// parallel. Its own vote is durable before it sends any request.
 #[test]
-fn candidate_votes_for_itself_durably_and_then_asks_everybody() {
+fn candidate_persists_its_own_vote_before_requesting_votes() {
     let mut world = world(5);
     world.campaign(1);
     for from in [2, 3] {
@@ -140,7 +141,7 @@ fn candidate_votes_for_itself_durably_and_then_asks_everybody() {
     world.ready(1);
     for peer in 2..=5 {
         let asked = Message::Vote { term: Term(1), last: id(0, 0), transfer: false };
-        assert_eq!(said(&world, 1, peer), [asked]);
+        assert_eq!(sent_messages(&world, 1, peer), [asked]);
     }
 }
 
@@ -170,7 +171,7 @@ fn candidate_wins_with_a_majority_and_not_with_less() {
 
 /// A node grants one vote per term, first come, first served.
 #[test]
-fn vote_goes_to_the_first_who_asks_and_to_no_other_even_after_a_restart() {
+fn vote_goes_to_the_first_candidate_and_survives_a_restart() {
     let mut world = world(3);
     let ask = || Message::Vote { term: Term(2), last: id(0, 0), transfer: false };
     step(&mut world, 2, 1, ask()).unwrap();
@@ -178,8 +179,8 @@ fn vote_goes_to_the_first_who_asks_and_to_no_other_even_after_a_restart() {
     world.ready(1);
     world.sync(1, 1);
     world.ready(1);
-    assert_eq!(said(&world, 1, 2), [Message::VoteReply { term: Term(2), granted: true }]);
-    assert_eq!(said(&world, 1, 3), [Message::VoteReply { term: Term(2), granted: false }]);
+    assert_eq!(sent_messages(&world, 1, 2), [Message::VoteReply { term: Term(2), granted: true }]);
+    assert_eq!(sent_messages(&world, 1, 3), [Message::VoteReply { term: Term(2), granted: false }]);
 
     world.crash(1, 0, 0);
     world.wire.clear();
@@ -188,8 +189,8 @@ fn vote_goes_to_the_first_who_asks_and_to_no_other_even_after_a_restart() {
     step(&mut world, 3, 1, ask()).unwrap();
     step(&mut world, 2, 1, ask()).unwrap();
     world.ready(1);
-    assert_eq!(said(&world, 1, 3), [Message::VoteReply { term: Term(2), granted: false }]);
-    assert_eq!(said(&world, 1, 2), [Message::VoteReply { term: Term(2), granted: true }]);
+    assert_eq!(sent_messages(&world, 1, 3), [Message::VoteReply { term: Term(2), granted: false }]);
+    assert_eq!(sent_messages(&world, 1, 2), [Message::VoteReply { term: Term(2), granted: true }]);
 }
 
 /// A candidate accepts a leader of its own term.
@@ -243,14 +244,14 @@ fn split_votes_end() {
 /// The leader sends a new entry to all followers before it is durable locally (thesis, section
 /// 10.2.1).
 #[test]
-fn leader_sends_a_new_entry_to_everybody_before_it_is_durable_itself() {
+fn leader_replicates_an_entry_before_it_is_durable_locally() {
     let mut world = world(3);
     world.elect(1);
     let proposed = world.propose(1).unwrap();
     world.ready(1);
     assert!(world.raft(1).durable_index() < proposed.index);
     for peer in [2, 3] {
-        let messages = said(&world, 1, peer);
+        let messages = sent_messages(&world, 1, peer);
         let [Message::Append { prev, batches, .. }] = &messages[..] else {
             panic!("{messages:?}");
         };
@@ -310,7 +311,7 @@ fn followers_learn_of_commits_at_once_and_apply_in_order() {
 
 /// A follower rejects an append unless its log contains the preceding entry.
 #[test]
-fn append_is_refused_where_the_previous_entry_is_missing_or_another() {
+fn append_is_rejected_if_the_previous_entry_is_missing_or_conflicts() {
     for (prev, accepted) in
         [(id(0, 0), true), (id(1, 1), true), (id(2, 2), true), (id(1, 2), false), (id(3, 3), false)]
     {
@@ -320,7 +321,7 @@ fn append_is_refused_where_the_previous_entry_is_missing_or_another() {
         world.ready(1);
         world.sync(1, 1);
         world.ready(1);
-        let replies = said(&world, 1, 2);
+        let replies = sent_messages(&world, 1, 2);
         assert_eq!(matched(&replies[0]), accepted.then_some(prev.index.0), "{prev:?}");
     }
 }
@@ -379,7 +380,7 @@ fn search_for_the_common_point_takes_a_round_trip_per_term_not_per_entry() {
     world.elect_among(1, &[1, 3]);
     let mut refusals = 0;
     loop {
-        let between = |f: &Flying| f.from.0 != 3 && f.envelope.to.0 != 3;
+        let between = |f: &InFlight| f.from.0 != 3 && f.envelope.to.0 != 3;
         for id in [1, 2] {
             world.ready(id);
             world.sync(id, 9);
@@ -420,7 +421,7 @@ fn vote_is_denied_to_a_candidate_with_an_older_log() {
         world.ready(1);
         world.sync(1, 1);
         world.ready(1);
-        let grants = said(&world, 1, 2).iter().filter(|message| granted(message)).count();
+        let grants = sent_messages(&world, 1, 2).iter().filter(|message| granted(message)).count();
         assert_eq!(grants, if votes { 2 } else { 0 }, "{log:?} {last:?}");
     }
 }
@@ -454,7 +455,7 @@ fn entry_of_an_earlier_term_is_not_committed_by_counting() {
 
 /// A follower adopts the leader's commit index only as far as its log is known to match (figure 2).
 #[test]
-fn follower_commits_what_matches_and_not_what_lies_behind_it() {
+fn follower_commits_only_matching_entries() {
     for (prev, batches, leader_commit, commit) in [
         (id(1, 1), vec![], 1, 1),
         (id(1, 1), vec![], 2, 1),
@@ -500,7 +501,7 @@ fn vote_and_pre_vote_are_not_considered_while_a_leader_is_heard() {
         world.ready(node);
         assert_eq!(world.raft(node).term(), Term(1));
         assert_eq!(
-            said(&world, node, 3),
+            sent_messages(&world, node, 3),
             [Message::PreVoteReply { term: Term(1), granted: false }]
         );
     }
@@ -509,7 +510,7 @@ fn vote_and_pre_vote_are_not_considered_while_a_leader_is_heard() {
 /// A vote request for a leadership transfer is considered even while the leader is alive (thesis,
 /// section 4.2.3).
 #[test]
-fn vote_that_the_leader_asked_for_is_considered_while_it_is_heard() {
+fn transfer_vote_is_considered_while_the_leader_is_alive() {
     let mut world = world(3);
     world.elect(1);
     let last = id(9, 9);
@@ -566,7 +567,7 @@ fn snapshot_reaches_a_follower_whose_entries_are_gone_from_the_leaders_log() {
 
 /// A new leader learns the commit index by committing a no-op entry.
 #[test]
-fn leader_begins_its_term_with_an_entry_that_carries_nothing() {
+fn leader_begins_its_term_with_a_noop() {
     let mut world = world(3);
     world.elect(2);
     let entry = &world.node(2).disk.volatile.entries[0];
@@ -577,13 +578,13 @@ fn leader_begins_its_term_with_an_entry_that_carries_nothing() {
 /// Before serving a read, the leader confirms its leadership with a round of heartbeats sent after
 /// the read arrived.
 #[test]
-fn read_waits_for_a_majority_that_answers_after_it_was_asked() {
+fn read_waits_for_a_majority_to_confirm_leadership() {
     let mut world = world(5);
     world.elect(1);
     world.read(1).unwrap();
     world.ready(1);
     assert!(world.node(1).read.is_empty());
-    let heartbeats: Vec<Flying> = std::mem::take(&mut world.wire);
+    let heartbeats: Vec<InFlight> = std::mem::take(&mut world.wire);
     let mut answers = Vec::new();
     for beat in heartbeats {
         let to = beat.envelope.to.0;

@@ -13,10 +13,10 @@ const CONTEXT_LINES: usize = 3;
 
 fn scenarios() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
-    let files = std::fs::read_dir(folder).expect("it lies beside this file");
+    let files = std::fs::read_dir(folder).expect("the scenarios directory exists");
     let wanted = std::env::var("SCENARIO").unwrap_or_default();
     let mut scenarios: Vec<PathBuf> = files
-        .map(|file| file.expect("it can be listed").path())
+        .map(|file| file.expect("the directory is readable").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
         .filter(|path| path.to_string_lossy().contains(&wanted))
         .collect();
@@ -25,7 +25,7 @@ fn scenarios() -> Vec<PathBuf> {
 }
 
 #[test]
-fn scenarios_unfold_as_they_are_written() {
+fn scenarios_match_their_golden_traces() {
     let accepts = std::env::var_os("UPDATE").is_some();
     let (mut differing, mut broken) = (0, 0);
     for path in scenarios() {
@@ -44,7 +44,7 @@ fn scenarios_unfold_as_they_are_written() {
         }
     }
     assert_eq!(broken, 0, "scenarios break an invariant, or cannot be played");
-    assert_eq!(differing, 0, "scenarios differ; UPDATE=1 accepts what is marked with +");
+    assert_eq!(differing, 0, "scenarios differ; UPDATE=1 accepts the lines marked with +");
 }
 
 /// A line diff of the two texts, with context.
@@ -84,7 +84,7 @@ fn difference(expected: &str, actual: &str) -> String {
 }
 
 #[test]
-fn difference_shows_what_only_one_text_has_and_the_lines_around_it() {
+fn difference_shows_changed_lines_with_context() {
     let old = "a\nb\nc\nd\ne\nf\ng\nh";
     let new = "a\nb\nc\nd\nE\nE\nf\ng\nh";
     assert_eq!(difference(old, new), "  b\n  c\n  d\n- e\n+ E\n+ E\n  f\n  g\n  h");

@@ -2,13 +2,13 @@
 //! of a test's name is the rule's label in `docs/internals/raft.md`.
 
 use crate::common::id;
-use crate::common::random::Random;
-use crate::common::stories;
-use crate::common::talk::{
-    accepted, append, batch, granted, hard_state, heartbeat, matched, report, said, step, terms,
-    world,
+use crate::common::messages::{
+    accepted, append, batch, granted, hard_state, heartbeat, matched, report, sent_messages, step,
+    terms, world,
 };
-use crate::common::world::{Flying, World};
+use crate::common::random::Random;
+use crate::common::scripted;
+use crate::common::world::{InFlight, World};
 use bytes::Bytes;
 use raft::{
     AppendOutcome, Batch, Config, Event, InstallId, Kind, LoadId, LogIndex, Membership, Message,
@@ -23,14 +23,14 @@ fn status(world: &mut World, leader: u64, peer: u64) -> PeerStatus {
 }
 
 /// A three-node cluster led by node 1, with both followers up to date.
-fn led() -> World {
+fn with_leader() -> World {
     let mut world = world(3);
     world.elect(1);
     world
 }
 
-/// Like [`led`], with a custom configuration.
-fn led_with(change: impl Fn(&mut Config)) -> World {
+/// Like [`with_leader`], with a custom configuration.
+fn with_leader_and(change: impl Fn(&mut Config)) -> World {
     let mut world = World::new(3, 7, |id| {
         let mut config = Config::new(id);
         change(&mut config);
@@ -50,7 +50,7 @@ fn entries_sent(world: &World, to: u64) -> Vec<(u64, u64)> {
         let Message::Append { batches, .. } = message else { return None };
         Some((batches.first()?.first().0, batches.last()?.last().0))
     };
-    said(world, 1, to).iter().filter_map(span).collect()
+    sent_messages(world, 1, to).iter().filter_map(span).collect()
 }
 
 // A: durability.
@@ -67,8 +67,8 @@ fn a1_single_voter_commits_nothing_before_its_own_disk_has_it() {
 }
 
 #[test]
-fn a1_leader_counts_itself_only_when_its_disk_has_answered() {
-    let mut world = led();
+fn a1_leader_counts_only_its_durable_entries() {
+    let mut world = with_leader();
     let proposed = world.propose(1).unwrap();
     world.ready(1);
     step(&mut world, 2, 1, accepted(1, proposed.index.0)).unwrap();
@@ -80,7 +80,7 @@ fn a1_leader_counts_itself_only_when_its_disk_has_answered() {
 /// A write of a deposed leader's entries completes after they were replaced. It must not mark the
 /// new leader's entries at the same indices as durable.
 #[test]
-fn a2_completion_of_an_old_write_acknowledges_nothing_that_replaced_its_entries() {
+fn a2_completed_old_write_does_not_acknowledge_replacement_entries() {
     let mut world = world(5);
     for node in 1..=5 {
         world.restore(node, hard_state(1), &[1; 10]);
@@ -99,13 +99,13 @@ fn a2_completion_of_an_old_write_acknowledges_nothing_that_replaced_its_entries(
 
     world.sync(2, 1);
     world.ready(2);
-    assert_eq!(said(&world, 2, 3).iter().filter_map(matched).collect::<Vec<_>>(), [12]);
+    assert_eq!(sent_messages(&world, 2, 3).iter().filter_map(matched).collect::<Vec<_>>(), [12]);
 }
 
 /// If a candidate requested votes before its own was durable, it could be elected, replicate
 /// entries, crash, forget the term, and be elected in that term again.
 #[test]
-fn a3_candidate_that_crashes_before_its_vote_is_durable_was_seen_by_nobody() {
+fn a3_candidate_sends_nothing_before_its_vote_is_durable() {
     let mut world = world(3);
     world.campaign(1);
     step(&mut world, 2, 1, Message::PreVoteReply { term: Term(1), granted: true }).unwrap();
@@ -121,7 +121,7 @@ fn a3_candidate_that_crashes_before_its_vote_is_durable_was_seen_by_nobody() {
 /// Unsolicited votes must not count: a leader whose term is not durable could crash and lead that
 /// term again.
 #[test]
-fn a3_vote_that_comes_before_it_was_asked_for_elects_nobody() {
+fn a3_unsolicited_votes_do_not_count() {
     let mut world = world(3);
     world.campaign(1);
     step(&mut world, 2, 1, Message::PreVoteReply { term: Term(1), granted: true }).unwrap();
@@ -139,10 +139,10 @@ fn a3_vote_is_granted_only_when_it_is_durable() {
     let vote = Message::Vote { term: Term(4), last: id(0, 0), transfer: false };
     step(&mut world, 2, 1, vote).unwrap();
     world.ready(1);
-    assert!(world.wire.iter().all(|flying| !granted(&flying.envelope.message)));
+    assert!(world.wire.iter().all(|in_flight| !granted(&in_flight.envelope.message)));
     world.sync(1, 1);
     world.ready(1);
-    assert_eq!(said(&world, 1, 2), [Message::VoteReply { term: Term(4), granted: true }]);
+    assert_eq!(sent_messages(&world, 1, 2), [Message::VoteReply { term: Term(4), granted: true }]);
 }
 
 /// The probed entries are durable, but the term in which they were accepted is not. After a
@@ -153,10 +153,10 @@ fn a4_acknowledgement_waits_for_its_term_to_be_durable() {
     world.restore(1, hard_state(1), &[1, 1]);
     step(&mut world, 2, 1, append(2, id(1, 2), 0, vec![])).unwrap();
     world.ready(1);
-    assert!(said(&world, 1, 2).is_empty());
+    assert!(sent_messages(&world, 1, 2).is_empty());
     world.sync(1, 1);
     world.ready(1);
-    assert_eq!(said(&world, 1, 2).iter().filter_map(matched).collect::<Vec<_>>(), [2]);
+    assert_eq!(sent_messages(&world, 1, 2).iter().filter_map(matched).collect::<Vec<_>>(), [2]);
 }
 
 #[test]
@@ -173,13 +173,13 @@ fn a4_many_appends_covered_by_one_write_make_one_acknowledgement() {
     world.wire.clear();
     world.sync(1, usize::MAX);
     world.ready(1);
-    assert_eq!(said(&world, 1, 2).iter().filter_map(matched).collect::<Vec<_>>(), [5]);
+    assert_eq!(sent_messages(&world, 1, 2).iter().filter_map(matched).collect::<Vec<_>>(), [5]);
 }
 
 #[test]
 #[should_panic(expected = "oldest.number <= upto")]
-fn a6_acknowledging_a_write_twice_is_a_mistake_of_the_caller() {
-    let mut world = led();
+fn a6_acknowledging_a_write_twice_panics() {
+    let mut world = with_leader();
     world.raft(1).wrote(WriteNumber(1));
 }
 
@@ -214,7 +214,7 @@ fn b2_acknowledgement_of_another_term_does_not_count() {
 
 #[test]
 fn b1_follower_answers_entries_and_probes_but_no_commit_notice() {
-    let mut world = led();
+    let mut world = with_leader();
     let proposed = world.propose(1).unwrap();
     world.settle();
     world.wire.clear();
@@ -232,12 +232,12 @@ fn b1_follower_answers_entries_and_probes_but_no_commit_notice() {
     assert!(fresh.wire.is_empty());
     step(&mut world, 1, 2, notice).unwrap();
     world.ready(2);
-    assert_eq!(said(&world, 2, 1).len(), 1);
+    assert_eq!(sent_messages(&world, 2, 1).len(), 1);
 }
 
 #[test]
-fn b1_commit_is_told_once_per_peer_when_nothing_else_is_sent() {
-    let mut world = led();
+fn b1_idle_leader_sends_one_commit_notice_per_peer() {
+    let mut world = with_leader();
     let proposed = world.propose(1).unwrap();
     world.ready(1);
     world.wire.clear();
@@ -246,7 +246,7 @@ fn b1_commit_is_told_once_per_peer_when_nothing_else_is_sent() {
     world.ready(1);
     world.ready(1);
     for peer in [2, 3] {
-        let told = said(&world, 1, peer);
+        let told = sent_messages(&world, 1, peer);
         let [Message::Append { commit, batches, .. }] = &told[..] else { panic!("{told:?}") };
         assert_eq!((*commit, batches.len()), (proposed.index, 0));
     }
@@ -291,10 +291,10 @@ fn c1_read_waits_until_an_entry_of_the_leaders_own_term_has_committed() {
 /// since.
 #[test]
 fn c2_answer_to_an_earlier_round_confirms_no_later_read() {
-    let mut world = led();
+    let mut world = with_leader();
     world.read(1).unwrap();
     world.ready(1);
-    let first: Vec<Flying> = std::mem::take(&mut world.wire);
+    let first: Vec<InFlight> = std::mem::take(&mut world.wire);
     world.read(1).unwrap();
     world.ready(1);
     world.wire.clear();
@@ -312,18 +312,18 @@ fn c2_answer_to_an_earlier_round_confirms_no_later_read() {
 }
 
 #[test]
-fn c2_one_round_serves_every_read_of_a_turn() {
-    let mut world = led();
+fn c2_one_round_serves_all_pending_reads() {
+    let mut world = with_leader();
     (0..50).for_each(|_| assert!(world.read(1).is_some()));
     world.ready(1);
-    assert_eq!(said(&world, 1, 2).len(), 1);
+    assert_eq!(sent_messages(&world, 1, 2).len(), 1);
     world.settle();
     assert_eq!(world.node(1).read.len(), 50);
 }
 
 #[test]
 fn c3_every_read_of_a_leader_that_steps_down_is_answered_with_an_error() {
-    let mut world = led();
+    let mut world = with_leader();
     world.read(1).unwrap();
     world.ready(1);
     world.read(1).unwrap();
@@ -335,33 +335,33 @@ fn c3_every_read_of_a_leader_that_steps_down_is_answered_with_an_error() {
 
 #[test]
 fn c3_reads_above_the_limit_are_refused_at_once() {
-    let mut world = led_with(|config| config.reads_max = 2);
+    let mut world = with_leader_and(|config| config.reads_max = 2);
     for node in [1, 2] {
         assert_eq!(world.raft(node).read(ReadToken(1)), Ok(()));
         assert_eq!(world.raft(node).read(ReadToken(2)), Ok(()));
         assert_eq!(world.raft(node).read(ReadToken(3)), Err(ReadError::Full));
     }
     world.campaign(3);
-    let nobody = Err(ReadError::NotLeader { leader: None });
-    assert_eq!(world.raft(3).read(ReadToken(1)), nobody);
+    let no_leader = Err(ReadError::NotLeader { leader: None });
+    assert_eq!(world.raft(3).read(ReadToken(1)), no_leader);
 }
 
 #[test]
-fn c4_long_entry_is_shown_by_nobody_before_its_leader_has_applied_it() {
-    stories::long_entry_is_shown_by_nobody_before_its_leader_has_applied_it(&|_| {});
+fn c4_slow_entry_is_not_visible_before_the_leader_applies_it() {
+    scripted::slow_entry_is_not_visible_before_the_leader_applies_it(&|_| {});
 }
 
 #[test]
-fn c5_lease_is_void_once_leadership_was_offered() {
-    stories::lease_is_void_once_leadership_was_offered(&|_| {});
+fn c5_leadership_transfer_revokes_the_lease() {
+    scripted::leadership_transfer_revokes_the_lease(&|_| {});
 }
 
 /// Regression: a late vote rejection raised the term of a member that backed a lease. The member
 /// forgot the leader and immediately voted for another, while reads were still served under the
 /// lease.
 #[test]
-fn c5_answer_that_a_lease_rests_on_binds_whatever_becomes_of_the_term() {
-    let mut world = led_with(|config| config.lease = Some(config.lease_max()));
+fn c5_follower_honours_a_lease_across_a_term_change() {
+    let mut world = with_leader_and(|config| config.lease = Some(config.lease_max()));
     world.ticks(1, 10);
     world.settle();
     let refusal = Message::VoteReply { term: Term(2), granted: false };
@@ -373,7 +373,7 @@ fn c5_answer_that_a_lease_rests_on_binds_whatever_becomes_of_the_term() {
         world.ready(2);
         world.sync(2, usize::MAX);
         world.ready(2);
-        said(world, 2, 3).iter().any(granted)
+        sent_messages(world, 2, 3).iter().any(granted)
     };
     assert!(!asks(&mut world));
     let timeout = u64::from(world.node(2).config.election_ticks);
@@ -384,9 +384,9 @@ fn c5_answer_that_a_lease_rests_on_binds_whatever_becomes_of_the_term() {
 /// A sole voter may have been one of two just before it restarted, and may have acknowledged the
 /// other's heartbeat.
 #[test]
-fn c5_voter_that_starts_alone_waits_until_no_lease_can_rest_on_it() {
+fn c5_restarted_sole_voter_waits_for_leases_to_expire() {
     for lease in [None, Some(Config::new(NodeId(1)).lease_max())] {
-        let stored = Stored::founding(Membership::of_voters([NodeId(1)]));
+        let stored = Stored::bootstrap(Membership::of_voters([NodeId(1)]));
         let config = Config { lease, ..Config::new(NodeId(1)) };
         let mut raft = Raft::recover(config, stored, 1).unwrap();
         raft.tick(Micros(1));
@@ -398,9 +398,9 @@ fn c5_voter_that_starts_alone_waits_until_no_lease_can_rest_on_it() {
 /// trusted because node 2 could not lead without it. It started with the initial membership and an
 /// empty log, elected itself, and served an empty database.
 #[test]
-fn a11_node_of_a_cluster_that_has_run_does_not_lead_with_an_empty_log() {
+fn a11_rebuilt_node_does_not_lead_with_an_empty_log() {
     for (stands_from, role) in [(0, RoleKind::Leader), (1, RoleKind::Follower)] {
-        let stored = Stored::founding(Membership::of_voters([NodeId(1)]));
+        let stored = Stored::bootstrap(Membership::of_voters([NodeId(1)]));
         let config = Config { stands_from: LogIndex(stands_from), ..Config::new(NodeId(1)) };
         let mut raft = Raft::recover(config, stored, 1).unwrap();
         (1..1_000).for_each(|at| {
@@ -417,14 +417,14 @@ fn a11_node_of_a_cluster_that_has_run_does_not_lead_with_an_empty_log() {
 /// on one of the original three. That node campaigned as a last resort, won with two votes of
 /// three, and led while a majority of the five had another leader.
 #[test]
-fn a12_node_that_cannot_read_who_the_members_are_does_not_stand() {
+fn a12_node_with_an_unreadable_membership_does_not_campaign() {
     for told_at in [None, Some(1), Some(999)] {
         let stored = Stored {
             hard_state: hard_state(1),
             terms: vec![(Term(1), LogIndex(1))],
             last_index: LogIndex(3),
             faulty: vec![(LogIndex(2), LogIndex(2))],
-            ..Stored::founding(Membership::of_voters([1, 2, 3].map(NodeId)))
+            ..Stored::bootstrap(Membership::of_voters([1, 2, 3].map(NodeId)))
         };
         let mut raft = Raft::recover(Config::new(NodeId(1)), stored, 1).unwrap();
         raft.peer_up(NodeId(2), raft::Link(1));
@@ -449,25 +449,25 @@ fn a12_node_that_cannot_read_who_the_members_are_does_not_stand() {
 /// Regression: a follower numbers its read requests from 1 after each restart, and mistook the
 /// reply to an old request for the reply to a new one.
 #[test]
-fn c2_question_is_answered_over_its_own_connection_or_not_at_all() {
+fn c2_read_reply_is_sent_only_on_the_requests_connection() {
     for is_cut in [false, true] {
-        let mut world = led();
+        let mut world = with_leader();
         step(&mut world, 2, 1, Message::Read { term: Term(1), request: 3 }).unwrap();
         world.ready(1);
         if is_cut {
             world.cut(1, 2);
             world.connect(1, 2);
         }
-        let beats = said(&world, 1, 3).into_iter().filter_map(|message| {
+        let beats = sent_messages(&world, 1, 3).into_iter().filter_map(|message| {
             let Message::Heartbeat { round, sent_at, .. } = message else { return None };
             Some((round, sent_at))
         });
-        let (round, sent_at) = beats.last().expect("it makes sure that it leads");
+        let (round, sent_at) = beats.last().expect("the leader starts a read round");
         let reply = Message::HeartbeatReply { term: Term(1), round, sent_at, report: report(1) };
         step(&mut world, 3, 1, reply).unwrap();
         world.ready(1);
-        let answers = said(&world, 1, 2);
-        let is_answered = answers.iter().any(|said| matches!(said, Message::ReadReply { .. }));
+        let answers = sent_messages(&world, 1, 2);
+        let is_answered = answers.iter().any(|sent| matches!(sent, Message::ReadReply { .. }));
         assert_eq!(is_answered, !is_cut);
     }
 }
@@ -477,18 +477,18 @@ fn c2_question_is_answered_over_its_own_connection_or_not_at_all() {
 /// and sent nothing more until the next proposal.
 #[test]
 fn b_follower_that_had_lost_its_leader_learns_of_a_commit_while_nothing_is_proposed() {
-    let mut world = led();
+    let mut world = with_leader();
     world.cut(1, 2);
     world.propose(1).unwrap();
     world.ready(1);
     world.sync(1, usize::MAX);
-    let to_follower = |f: &Flying| f.envelope.to == NodeId(3);
+    let to_follower = |f: &InFlight| f.envelope.to == NodeId(3);
     while let Some(at) = world.wire.iter().position(to_follower) {
         world.deliver_at(at);
     }
     world.settle_among(&[3]);
     world.campaign(3);
-    let is_reply = |f: &Flying| matches!(f.envelope.message, Message::AppendReply { .. });
+    let is_reply = |f: &InFlight| matches!(f.envelope.message, Message::AppendReply { .. });
     while let Some(at) = world.wire.iter().position(is_reply) {
         world.deliver_at(at);
     }
@@ -503,8 +503,8 @@ fn b_follower_that_had_lost_its_leader_learns_of_a_commit_while_nothing_is_propo
 }
 
 #[test]
-fn call_about_a_snapshot_that_nobody_waits_for_is_ignored() {
-    let mut world = led();
+fn offer_for_an_unknown_snapshot_send_is_ignored() {
+    let mut world = with_leader();
     let membership = Membership::of_voters((1..=3).map(NodeId));
     for leader in [1, 2] {
         let meta = SnapshotMeta { last: id(1, 1_000), membership: membership.clone() };
@@ -543,23 +543,23 @@ fn d2_granting_a_pre_vote_promises_nothing() {
     world.ready(1);
     world.sync(1, 1);
     world.ready(1);
-    assert!(said(&world, 1, 3).iter().any(granted));
+    assert!(sent_messages(&world, 1, 3).iter().any(granted));
 }
 
 #[test]
 fn d2_pre_candidate_knows_no_leader_and_helps_others() {
-    let mut world = led();
+    let mut world = with_leader();
     world.campaign(2);
     assert_eq!(world.raft(2).leader(), None);
     let last = id(1, 1);
     step(&mut world, 3, 2, Message::PreVote { term: Term(2), last }).unwrap();
     world.ready(2);
-    assert!(said(&world, 2, 3).iter().any(granted));
+    assert!(sent_messages(&world, 2, 3).iter().any(granted));
 }
 
 #[test]
-fn d4_member_that_returns_from_isolation_unseats_nobody() {
-    let mut world = led();
+fn d4_member_returning_from_isolation_does_not_unseat_the_leader() {
+    let mut world = with_leader();
     world.cut(1, 3);
     world.cut(2, 3);
     for _ in 0..500 {
@@ -578,8 +578,8 @@ fn d4_member_that_returns_from_isolation_unseats_nobody() {
 /// One of three links is broken. The member that cannot reach the leader must not unseat it through
 /// the member that can.
 #[test]
-fn d4_broken_link_between_leader_and_one_follower_unseats_nobody() {
-    let mut world = led();
+fn d4_one_broken_link_does_not_unseat_the_leader() {
+    let mut world = with_leader();
     world.cut(1, 3);
     for _ in 0..500 {
         (1..=3).for_each(|id| world.tick(id));
@@ -591,14 +591,18 @@ fn d4_broken_link_between_leader_and_one_follower_unseats_nobody() {
 
 #[test]
 fn d7_leader_whose_disk_hangs_steps_down_and_stays_down_until_a_write_completes() {
-    let mut world = led();
+    let mut world = with_leader();
     let timeout = u64::from(world.node(1).config.election_ticks);
     world.propose(1).unwrap();
     world.ready(1);
     for tick in 1..=3 * timeout {
         assert_eq!(world.raft(1).role(), RoleKind::Leader, "tick {tick}");
         let target = world.raft(1).transfer_target();
-        assert_eq!(target.is_some(), tick > 2 * timeout, "nobody can take over in time");
+        assert_eq!(
+            target.is_some(),
+            tick > 2 * timeout,
+            "the transfer starts after two election timeouts"
+        );
         world.tick(1);
         for peer in [2, 3] {
             step(&mut world, peer, 1, accepted(1, 1)).unwrap();
@@ -617,8 +621,8 @@ fn d7_leader_whose_disk_hangs_steps_down_and_stays_down_until_a_write_completes(
 /// Regression: during a burst of large values each write completed soon after the previous one, but
 /// the last ones had queued for so long that the leader considered its disk stalled.
 #[test]
-fn d7_disk_that_is_behind_and_gets_on_does_not_hang() {
-    let mut world = led();
+fn d7_backlogged_disk_that_makes_progress_is_not_stalled() {
+    let mut world = with_leader();
     let timeout = u64::from(world.node(1).config.election_ticks);
     for _ in 0..10 {
         world.propose(1).unwrap();
@@ -643,8 +647,8 @@ fn d7_disk_that_is_behind_and_gets_on_does_not_hang() {
 }
 
 #[test]
-fn d7_leader_that_steps_down_says_which_proposals_are_in_doubt() {
-    let mut world = led();
+fn d7_leader_that_steps_down_reports_uncommitted_proposals() {
+    let mut world = with_leader();
     let proposed = world.propose(1).unwrap();
     world.ready(1);
     step(&mut world, 2, 1, heartbeat(2)).unwrap();
@@ -656,8 +660,8 @@ fn d7_leader_that_steps_down_says_which_proposals_are_in_doubt() {
 /// Regression: a 1 MB value took one second to cross a slow network. Heartbeats queued behind it,
 /// the followers elected another leader, and the new leader sent the value again.
 #[test]
-fn d8_leader_leads_on_while_a_large_entry_is_on_its_way() {
-    let mut world = led();
+fn d8_leader_survives_the_slow_transfer_of_a_large_entry() {
+    let mut world = with_leader();
     world.propose(1).unwrap();
     world.ready(1);
     let timeout = u64::from(world.node(1).config.election_ticks);
@@ -672,7 +676,7 @@ fn d8_leader_leads_on_while_a_large_entry_is_on_its_way() {
             world.ready(peer);
         }
         // The followers' replies are small and travel the other way, so they are not delayed.
-        while let Some(at) = world.wire.iter().position(|flying| flying.envelope.to.0 == 1) {
+        while let Some(at) = world.wire.iter().position(|in_flight| in_flight.envelope.to.0 == 1) {
             world.deliver_at(at);
         }
     }
@@ -685,8 +689,8 @@ fn d8_leader_leads_on_while_a_large_entry_is_on_its_way() {
 /// The leader has died, but bytes that it sent earlier still trickle in at node 2. Node 2 must not
 /// stop node 3 from being elected.
 #[test]
-fn d8_bytes_of_a_leader_that_has_died_keep_nobody_from_being_elected() {
-    let mut world = led();
+fn d8_partial_message_from_a_dead_leader_does_not_block_an_election() {
+    let mut world = with_leader();
     world.cut(1, 3);
     let timeout = u64::from(world.node(1).config.election_ticks);
     for _ in 0..3 * timeout {
@@ -700,8 +704,8 @@ fn d8_bytes_of_a_leader_that_has_died_keep_nobody_from_being_elected() {
 }
 
 #[test]
-fn d8_neither_reads_nor_leases_rest_on_part_of_a_message() {
-    let mut world = led_with(|config| config.lease = Some(config.lease_max()));
+fn d8_partial_message_confirms_neither_reads_nor_leases() {
+    let mut world = with_leader_and(|config| config.lease = Some(config.lease_max()));
     let timeout = u64::from(world.node(1).config.election_ticks);
     for _ in 0..timeout {
         world.now = Micros(world.now.0 + 10_000);
@@ -728,25 +732,25 @@ fn d8_neither_reads_nor_leases_rest_on_part_of_a_message() {
 }
 
 #[test]
-fn a10_node_with_an_older_copy_of_its_disk_doubts_until_it_is_level() {
-    stories::node_with_an_older_copy_of_its_disk_doubts_until_it_is_level(&|_| {});
+fn a10_node_restored_from_an_old_copy_recovers_and_catches_up() {
+    scripted::node_restored_from_an_old_copy_recovers_and_catches_up(&|_| {});
 }
 
 #[test]
-fn a10_loss_of_what_was_acknowledged_and_not_committed_is_seen() {
-    stories::loss_of_what_was_acknowledged_and_not_committed_is_seen(&|_| {});
+fn a10_loss_of_an_acknowledged_uncommitted_entry_is_detected() {
+    scripted::loss_of_an_acknowledged_uncommitted_entry_is_detected(&|_| {});
 }
 
 #[test]
-fn a10_member_in_doubt_votes_for_nobody() {
-    stories::member_in_doubt_votes_for_nobody(&|_| {});
+fn a10_recovering_member_does_not_vote() {
+    scripted::recovering_member_does_not_vote(&|_| {});
 }
 
 // E: flow control.
 
 #[test]
 fn e1_window_is_empty_after_a_lost_connection_and_entries_are_sent_again() {
-    let mut world = led();
+    let mut world = with_leader();
     world.propose(1).unwrap();
     world.ready(1);
     assert!(status(&mut world, 1, 2).inflight_bytes > 0);
@@ -761,9 +765,9 @@ fn e1_window_is_empty_after_a_lost_connection_and_entries_are_sent_again() {
 }
 
 #[test]
-fn e1_entries_and_acknowledgements_lost_without_a_lost_connection_are_made_good() {
+fn e1_replication_recovers_from_messages_lost_on_a_live_connection() {
     for lose_answers in [false, true] {
-        let mut world = led();
+        let mut world = with_leader();
         world.propose(1).unwrap();
         world.ready(1);
         if lose_answers {
@@ -789,14 +793,14 @@ fn e1_entries_and_acknowledgements_lost_without_a_lost_connection_are_made_good(
 
 #[test]
 fn e1_message_of_an_earlier_connection_is_dropped() {
-    let mut world = led();
+    let mut world = with_leader();
     world.propose(1).unwrap();
     world.ready(1);
-    let old: Vec<Flying> = std::mem::take(&mut world.wire);
+    let old: Vec<InFlight> = std::mem::take(&mut world.wire);
     world.cut(1, 2);
     world.connect(1, 2);
-    for flying in old.into_iter().filter(|flying| flying.envelope.to.0 == 2) {
-        world.deliver(flying);
+    for in_flight in old.into_iter().filter(|in_flight| in_flight.envelope.to.0 == 2) {
+        world.deliver(in_flight);
     }
     assert_eq!(world.raft(2).last_index(), LogIndex(1));
 }
@@ -804,13 +808,13 @@ fn e1_message_of_an_earlier_connection_is_dropped() {
 /// Only the rejection of the latest probe may lower the next index; acting on an earlier one would
 /// make probing loop.
 #[test]
-fn e3_stale_refusal_does_not_move_the_search() {
-    stories::stale_refusal_does_not_move_the_search(&|_| {});
+fn e3_stale_rejection_does_not_lower_next_index() {
+    scripted::stale_rejection_does_not_lower_next_index(&|_| {});
 }
 
 #[test]
-fn e5_no_entries_go_to_a_peer_without_room_and_they_go_as_soon_as_it_has_some() {
-    let mut world = led();
+fn e5_peer_gets_entries_only_while_it_has_credit() {
+    let mut world = with_leader();
     world.raft(2).set_credit(0);
     for _ in 0..10 {
         (1..=3).for_each(|id| world.tick(id));
@@ -826,25 +830,25 @@ fn e5_no_entries_go_to_a_peer_without_room_and_they_go_as_soon_as_it_has_some() 
 }
 
 #[test]
-fn e5_leader_knows_for_how_much_a_majority_has_room() {
-    let mut world = led();
+fn e5_leader_tracks_the_credit_of_a_quorum() {
+    let mut world = with_leader();
     let majority_has = |world: &mut World, credits: [u32; 3]| {
         (1..=3).zip(credits).for_each(|(id, credit)| world.raft(id).set_credit(credit));
         for _ in 0..10 {
             (1..=3).for_each(|id| world.tick(id));
             world.settle();
         }
-        assert_eq!(world.raft(2).quorum_credit_bytes(), None, "it follows");
+        assert_eq!(world.raft(2).quorum_credit_bytes(), None, "node 2 is a follower");
         world.raft(1).quorum_credit_bytes()
     };
-    assert_eq!(majority_has(&mut world, [9, 7, 0]), Some(7), "two of three have as much");
-    assert_eq!(majority_has(&mut world, [0, 7, 8]), Some(7), "it counts itself");
+    assert_eq!(majority_has(&mut world, [9, 7, 0]), Some(7), "two of three have this much credit");
+    assert_eq!(majority_has(&mut world, [0, 7, 8]), Some(7), "the leader counts itself");
     assert_eq!(majority_has(&mut world, [9, 0, 0]), Some(0));
 }
 
 #[test]
 fn e5_empty_entry_of_a_leader_commits_like_any_other() {
-    let mut world = led();
+    let mut world = with_leader();
     let before = world.raft(1).commit_index();
     let proposed = world.raft(1).propose_noop().unwrap();
     assert!(world.raft(2).propose_noop().is_err());
@@ -856,7 +860,7 @@ fn e5_empty_entry_of_a_leader_commits_like_any_other() {
 
 #[test]
 fn e5_window_holds_its_limits_in_bytes_and_in_messages() {
-    let mut world = led_with(|config| {
+    let mut world = with_leader_and(|config| {
         config.append_bytes_max = 100;
         config.window_bytes_max = 1_000;
         config.window_count_max = 4;
@@ -874,7 +878,7 @@ fn e5_window_holds_its_limits_in_bytes_and_in_messages() {
 
 #[test]
 fn e5_single_entry_above_the_window_travels_alone() {
-    let mut world = led_with(|config| {
+    let mut world = with_leader_and(|config| {
         config.append_bytes_max = 100;
         config.window_bytes_max = 100;
     });
@@ -887,7 +891,7 @@ fn e5_single_entry_above_the_window_travels_alone() {
     while world.raft(2).last_index() < LogIndex(4) {
         world.settle_among(&[2]);
         sent.append(&mut entries_sent(&world, 2));
-        let to_or_from = |f: &Flying| f.from.0 != 3 && f.envelope.to.0 != 3;
+        let to_or_from = |f: &InFlight| f.from.0 != 3 && f.envelope.to.0 != 3;
         let at = world.wire.iter().position(to_or_from).unwrap();
         world.deliver_at(at);
         world.ready(1);
@@ -898,7 +902,7 @@ fn e5_single_entry_above_the_window_travels_alone() {
 
 #[test]
 fn e5_proposals_above_the_limit_of_uncommitted_bytes_are_refused_until_some_commit() {
-    let mut world = led_with(|config| config.uncommitted_bytes_max = 10_000);
+    let mut world = with_leader_and(|config| config.uncommitted_bytes_max = 10_000);
     let taken = (0..100).take_while(|_| propose_bytes(&mut world, 1_000).is_ok()).count();
     assert!((5..10).contains(&taken));
     let refused = propose_bytes(&mut world, 1_000);
@@ -908,8 +912,8 @@ fn e5_proposals_above_the_limit_of_uncommitted_bytes_are_refused_until_some_comm
 }
 
 #[test]
-fn e5_payload_above_the_limit_is_refused_for_good() {
-    let mut world = led_with(|config| config.entry_bytes_max = 10);
+fn e5_oversized_payload_is_rejected() {
+    let mut world = with_leader_and(|config| config.entry_bytes_max = 10);
     assert!(propose_bytes(&mut world, 10).is_ok());
     let refused = ProposeError::TooLarge { bytes: 11, bytes_max: 10 };
     assert_eq!(propose_bytes(&mut world, 11), Err(refused));
@@ -917,12 +921,12 @@ fn e5_payload_above_the_limit_is_refused_for_good() {
 
 /// A cluster whose leader caches no entries and whose third member lags.
 fn lagging() -> World {
-    let mut world = led_with(|config| config.cache_bytes_max = 0);
+    let mut world = with_leader_and(|config| config.cache_bytes_max = 0);
     world.cut(1, 3);
     world.cut(2, 3);
     (0..10).for_each(|_| assert!(world.propose(1).is_some()));
     world.settle();
-    world.is_prompt = false;
+    world.applies_immediately = false;
     world.connect_all();
     world
 }
@@ -936,7 +940,7 @@ fn e6_entries_that_are_not_in_memory_are_read_back_one_request_at_a_time() {
     assert_eq!(world.node(1).loads.len(), 1);
     assert_eq!(world.node(1).loads[0].first, LogIndex(2));
     world.answer_load(1);
-    world.is_prompt = true;
+    world.applies_immediately = true;
     world.settle();
     assert_eq!(world.raft(3).applied_index(), LogIndex(12));
 }
@@ -954,15 +958,15 @@ fn e6_peer_whose_entries_are_gone_from_the_log_is_sent_a_snapshot() {
     assert_eq!(status(&mut world, 1, 3).state, PeerState::Snapshot);
     world.ready(1);
     assert!(world.node(1).loads.is_empty());
-    assert_eq!(world.node(1).sendings.len(), 1);
-    world.is_prompt = true;
+    assert_eq!(world.node(1).snapshot_sends.len(), 1);
+    world.applies_immediately = true;
     world.settle();
     assert_eq!(world.node(3).installs, 1);
     assert_eq!(world.raft(3).applied_index(), LogIndex(11));
 }
 
 #[test]
-fn e6_answer_to_a_request_of_an_earlier_connection_is_ignored() {
+fn e6_load_for_an_earlier_connection_is_ignored() {
     let mut world = lagging();
     world.settle();
     let load = world.node(1).loads.remove(0);
@@ -972,31 +976,31 @@ fn e6_answer_to_a_request_of_an_earlier_connection_is_ignored() {
     world.connect_all();
     world.ready(1);
     assert!(entries_sent(&world, 3).is_empty());
-    world.is_prompt = true;
+    world.applies_immediately = true;
     world.settle();
     assert_eq!(world.raft(3).applied_index(), LogIndex(11));
 }
 
 #[test]
 fn e6_committed_entries_of_an_earlier_run_are_read_back_for_applying() {
-    let mut world = led();
+    let mut world = with_leader();
     (0..10).for_each(|_| assert!(world.propose(1).is_some()));
     world.settle();
     world.crash(2, 9, 0);
     world.start(2);
-    assert_eq!(world.raft(2).commit_index(), LogIndex(0), "what is committed is learnt anew");
-    world.is_prompt = false;
+    assert_eq!(world.raft(2).commit_index(), LogIndex(0), "the commit index is not persisted");
+    world.applies_immediately = false;
     world.connect_all();
     world.settle();
     assert_eq!(world.node(2).loads.len(), 1);
-    world.is_prompt = true;
+    world.applies_immediately = true;
     world.settle();
     assert_eq!(world.raft(2).applied_index(), LogIndex(11));
 }
 
 #[test]
-fn e6_committed_entries_come_in_portions() {
-    let mut world = led_with(|config| config.committed_bytes_per_ready = 100);
+fn e6_committed_entries_come_in_bounded_chunks() {
+    let mut world = with_leader_and(|config| config.committed_bytes_per_ready = 100);
     for _ in 0..10 {
         propose_bytes(&mut world, 40).unwrap();
     }
@@ -1012,7 +1016,7 @@ fn e6_committed_entries_come_in_portions() {
         portions.push(out.committed.iter().map(raft::Batch::len).sum::<usize>());
         assert_eq!(more, if last == LogIndex(11) { More::No } else { More::Yes });
         assert_eq!(world.raft(1).ready(&mut out), More::No);
-        assert_eq!(out.committed, [], "what came before is not applied yet");
+        assert_eq!(out.committed, [], "the previous chunk is not applied yet");
         world.raft(1).applied(last);
     }
     assert_eq!(portions.iter().sum::<usize>(), 10);
@@ -1020,14 +1024,14 @@ fn e6_committed_entries_come_in_portions() {
 }
 
 #[test]
-fn e6_what_waits_to_be_applied_takes_no_memory() {
-    stories::what_waits_to_be_applied_takes_no_memory(&|_| {});
+fn e6_apply_backlog_is_not_kept_in_memory() {
+    scripted::apply_backlog_is_not_kept_in_memory(&|_| {});
 }
 
 /// A follower that lags far behind receives many entries before it learns that any of them is
 /// committed.
 #[test]
-fn e6_what_a_follower_holds_uncommitted_takes_no_memory() {
+fn e6_follower_evicts_uncommitted_entries() {
     let mut world = World::new(5, 7, |id| {
         let mut config = Config::new(id);
         config.cache_bytes_max = 1_000;
@@ -1044,7 +1048,7 @@ fn e6_what_a_follower_holds_uncommitted_takes_no_memory() {
         (LogIndex(51), LogIndex(1))
     );
     assert!(world.raft(2).cached_bytes() <= 1_000);
-    assert!(world.raft(1).cached_bytes() > 50 * 400, "a leader counts it");
+    assert!(world.raft(1).cached_bytes() > 50 * 400, "a leader keeps uncommitted entries");
     world.connect_all();
     world.settle();
     assert!((1..=5).all(|id| world.raft(id).applied_index() == LogIndex(51)));
@@ -1054,7 +1058,7 @@ fn e6_what_a_follower_holds_uncommitted_takes_no_memory() {
 /// limit.
 #[test]
 fn e6_cache_without_a_limit_keeps_everything() {
-    let mut world = led_with(|config| config.cache_bytes_max = u64::MAX);
+    let mut world = with_leader_and(|config| config.cache_bytes_max = u64::MAX);
     (0..10).for_each(|_| assert!(propose_bytes(&mut world, 400).is_ok()));
     world.settle();
     assert!(world.raft(1).cached_bytes() > 10 * 400);
@@ -1064,7 +1068,7 @@ fn e6_cache_without_a_limit_keeps_everything() {
 /// no new load started in the meantime.
 #[test]
 fn e6_next_entries_are_read_back_while_others_are_applied() {
-    let mut world = led_with(|config| {
+    let mut world = with_leader_and(|config| {
         config.committed_bytes_per_ready = 100;
         config.load_bytes_max = 130;
     });
@@ -1072,15 +1076,15 @@ fn e6_next_entries_are_read_back_while_others_are_applied() {
     world.settle();
     world.crash(2, 9, 0);
     world.start(2);
-    world.is_prompt = false;
+    world.applies_immediately = false;
     world.connect_all();
     world.settle();
     world.answer_load(2);
     world.ready(2);
-    let given = world.node(2).to_apply.back().expect("what was read back").last();
+    let given = world.node(2).to_apply.back().expect("the load was handed out").last();
     let next: Vec<LogIndex> = world.node(2).loads.iter().map(|load| load.first).collect();
     assert_eq!(next, [given.next()]);
-    world.is_prompt = true;
+    world.applies_immediately = true;
     world.settle();
     assert_eq!(world.raft(2).applied_index(), LogIndex(11));
 }
@@ -1109,11 +1113,11 @@ fn offered(log: &[u64], meta: &SnapshotMeta) -> (Raft, InstallId, Ready) {
         hard_state: hard_state(6),
         terms,
         last_index: LogIndex(log.len() as u64),
-        ..Stored::founding(meta.membership.clone())
+        ..Stored::bootstrap(meta.membership.clone())
     };
-    let mut raft = Raft::recover(Config::new(NodeId(1)), stored, 1).expect("a sound log");
+    let mut raft = Raft::recover(Config::new(NodeId(1)), stored, 1).expect("a valid log");
     raft.peer_up(NodeId(2), raft::Link(1));
-    raft.step(NodeId(2), raft::Link(1), offer(6, meta.clone())).expect("a sound offer");
+    raft.step(NodeId(2), raft::Link(1), offer(6, meta.clone())).expect("a valid offer");
     let mut out = Ready::default();
     raft.ready(&mut out);
     let [SnapshotOrder::Install { id, .. }] = out.snapshots[..] else { panic!("{out:?}") };
@@ -1162,22 +1166,22 @@ fn f1_failed_install_is_refused_and_offered_again() {
 }
 
 /// Like [`offered`], after which the leader stays silent until the node becomes a pre-candidate.
-fn offered_and_left_alone() -> (Raft, InstallId, Ready) {
+fn offered_then_leader_silent() -> (Raft, InstallId, Ready) {
     let (mut raft, install, mut out) = offered(&[1], &meta(5, 3));
     for now in 1..=50 {
         raft.tick(Micros(now * 10_000));
     }
     raft.ready(&mut out);
     assert_eq!((raft.role(), raft.leader()), (RoleKind::PreCandidate, None));
-    assert!(out.snapshots.is_empty(), "the term is the same, and so is its leader");
+    assert!(out.snapshots.is_empty(), "the install continues within its term");
     (raft, install, out)
 }
 
 /// Regression: the leader sends no probes while it waits for a transfer to end. The follower
 /// withheld its rejection because it knew no leader, so the leader waited forever.
 #[test]
-fn f1_failed_install_is_refused_also_while_the_leader_is_out_of_hearing() {
-    let (mut raft, install, mut out) = offered_and_left_alone();
+fn f1_failed_install_is_reported_while_the_leader_is_silent() {
+    let (mut raft, install, mut out) = offered_then_leader_silent();
     raft.snapshot_received(install, false);
     raft.ready(&mut out);
     let refused = out.messages.iter().find_map(|envelope| {
@@ -1189,18 +1193,18 @@ fn f1_failed_install_is_refused_also_while_the_leader_is_out_of_hearing() {
 }
 
 #[test]
-fn f1_install_that_ends_while_the_leader_is_out_of_hearing_is_acknowledged_when_it_is_back() {
-    let (mut raft, install, mut out) = offered_and_left_alone();
+fn f1_install_is_acknowledged_when_a_silent_leader_returns() {
+    let (mut raft, install, mut out) = offered_then_leader_silent();
     raft.snapshot_received(install, true);
     raft.ready(&mut out);
-    raft.wrote(out.write.take().expect("the log goes").number);
+    raft.wrote(out.write.take().expect("the log is reset").number);
     raft.step(NodeId(2), raft::Link(1), heartbeat(6)).unwrap();
     raft.ready(&mut out);
     assert_eq!(out.messages.iter().find_map(|e| matched(&e.message)), Some(3));
 }
 
 #[test]
-fn f1_append_that_contradicts_a_snapshot_on_its_way_is_an_error() {
+fn f1_append_that_contradicts_an_incoming_snapshot_is_an_error() {
     let (mut raft, install, mut out) = offered(&[1], &meta(5, 3));
     let append = |term| append(6, id(1, 1), 0, vec![batch(term, 2, 3)]);
     let error = raft.step(NodeId(2), raft::Link(1), append(6));
@@ -1231,19 +1235,19 @@ fn f6_install_ends_when_the_log_has_caught_up() {
 }
 
 #[test]
-fn f6_offer_of_what_is_already_committed_is_answered_with_an_acknowledgement() {
-    let mut world = led();
+fn f6_offer_of_an_already_committed_snapshot_is_acknowledged() {
+    let mut world = with_leader();
     world.propose(1).unwrap();
     world.settle();
     step(&mut world, 1, 2, offer(1, meta(1, 1))).unwrap();
     world.ready(2);
     assert!(world.node(2).installing.is_none());
-    assert_eq!(said(&world, 2, 1).iter().filter_map(matched).collect::<Vec<_>>(), [2]);
+    assert_eq!(sent_messages(&world, 2, 1).iter().filter_map(matched).collect::<Vec<_>>(), [2]);
 }
 
 /// A cluster whose leader (node 1) has ordered a snapshot transfer to the lagging node 3.
-fn sending() -> World {
-    let mut world = led();
+fn with_snapshot_send() -> World {
+    let mut world = with_leader();
     world.cut(1, 3);
     world.cut(2, 3);
     (0..5).for_each(|_| assert!(world.propose(1).is_some()));
@@ -1251,9 +1255,9 @@ fn sending() -> World {
     world.crash(3, 0, 0);
     world.start(3);
     world.snapshot(1, 0);
-    world.is_prompt = false;
+    world.applies_immediately = false;
     world.connect_all();
-    while world.node(1).sendings.is_empty() {
+    while world.node(1).snapshot_sends.is_empty() {
         world.ready(1);
         world.sync(3, 9);
         world.ready(3);
@@ -1266,7 +1270,7 @@ fn sending() -> World {
 
 #[test]
 fn f4_purge_floor_is_no_higher_than_a_snapshot_that_is_being_sent() {
-    let mut world = sending();
+    let mut world = with_snapshot_send();
     assert_eq!(status(&mut world, 1, 3).state, PeerState::Snapshot);
     world.offer_snapshots(1);
     let offered = world.node(1).disk.snapshot.meta.last.index;
@@ -1281,14 +1285,14 @@ fn f4_purge_floor_is_no_higher_than_a_snapshot_that_is_being_sent() {
 
 #[test]
 fn f4_snapshot_that_falls_behind_the_log_is_followed_by_another() {
-    let mut world = sending();
+    let mut world = with_snapshot_send();
     world.offer_snapshots(1);
     (0..5).for_each(|_| assert!(world.propose(1).is_some()));
     world.settle_among(&[1, 2]);
     world.apply(1, 99);
     world.snapshot(1, 0);
     assert!(world.raft(1).log_start().index > LogIndex(6));
-    world.is_prompt = true;
+    world.applies_immediately = true;
     for _ in 0..20 {
         (1..=3).for_each(|id| world.tick(id));
         world.settle();
@@ -1300,19 +1304,19 @@ fn f4_snapshot_that_falls_behind_the_log_is_followed_by_another() {
 #[test]
 fn f4_transfer_that_fails_or_loses_its_connection_is_tried_again() {
     for lose_connection in [false, true] {
-        let mut world = sending();
+        let mut world = with_snapshot_send();
         world.offer_snapshots(1);
         if lose_connection {
             world.cut(1, 3);
             world.ready(1);
-            assert!(world.node(1).sendings.is_empty(), "the order to stop has come");
+            assert!(world.node(1).snapshot_sends.is_empty(), "the transfer was stopped");
             world.connect_all();
         } else {
-            let send = world.node(1).sendings.remove(0).id;
+            let send = world.node(1).snapshot_sends.remove(0).id;
             world.raft(1).snapshot_sent(NodeId(3), send, false);
             assert_eq!(status(&mut world, 1, 3).state, PeerState::Probe);
         }
-        world.is_prompt = true;
+        world.applies_immediately = true;
         for _ in 0..20 {
             (1..=3).for_each(|id| world.tick(id));
             world.settle();
@@ -1325,24 +1329,24 @@ fn f4_transfer_that_fails_or_loses_its_connection_is_tried_again() {
 /// still move to the replicate state.
 #[test]
 fn f5_snapshot_up_to_the_last_entry_ends_in_replication() {
-    let mut world = sending();
+    let mut world = with_snapshot_send();
     world.offer_snapshots(1);
     assert_eq!(world.raft(1).last_index(), world.nodes[0].disk.snapshot.meta.last.index);
-    world.is_prompt = true;
+    world.applies_immediately = true;
     world.settle();
     assert_eq!(world.node(3).installs, 1);
     assert_eq!(status(&mut world, 1, 3).state, PeerState::Replicate);
-    assert!(world.node(1).sendings.is_empty());
+    assert!(world.node(1).snapshot_sends.is_empty());
 }
 
 #[test]
 fn f5_any_acknowledgement_that_reaches_the_log_ends_a_transfer() {
-    let mut world = sending();
+    let mut world = with_snapshot_send();
     world.offer_snapshots(1);
     step(&mut world, 3, 1, accepted(1, 6)).unwrap();
     world.ready(1);
     assert_eq!(status(&mut world, 1, 3).state, PeerState::Replicate);
-    assert!(world.node(1).sendings.is_empty(), "the order to stop has come");
+    assert!(world.node(1).snapshot_sends.is_empty(), "the transfer was stopped");
 }
 
 // Invalid input from callers and peers.
@@ -1358,7 +1362,7 @@ fn message_that_breaks_a_rule_is_an_error_and_changes_no_log() {
     let huge = u64::MAX / 2;
     let other = Membership::of_voters([NodeId(1)]);
     let other = SnapshotMeta { last: id(3, 4), membership: other };
-    let nobody = SnapshotMeta { last: id(3, 9), membership: Membership::default() };
+    let no_voters = SnapshotMeta { last: id(3, 9), membership: Membership::default() };
     let garbage = |kind| {
         let garbage = Batch::new(Term(3), LogIndex(5), kind, &[Bytes::from_static(b"garbage")]);
         append(3, id(3, 4), 0, vec![garbage])
@@ -1377,15 +1381,15 @@ fn message_that_breaks_a_rule_is_an_error_and_changes_no_log() {
         (append(huge, id(0, 0), 0, vec![]), "out of range"),
         (append(3, id(0, huge), 0, vec![]), "out of range"),
         (offer(3, other), "differs from the membership"),
-        (offer(3, nobody), "entry 9 is invalid"),
+        (offer(3, no_voters), "entry 9 is invalid"),
         (garbage(Kind::Membership), "entry 5 is invalid"),
         (garbage(Kind::Noop), "entry 5 is invalid"),
         (garbage(Kind::Barrier), "entry 5 is invalid"),
     ];
-    for (message, complaint) in cases {
+    for (message, expected) in cases {
         let mut world = follower();
-        let error = step(&mut world, 2, 1, message.clone()).expect_err(complaint);
-        assert!(error.to_string().contains(complaint), "{error} for {message:?}");
+        let error = step(&mut world, 2, 1, message.clone()).expect_err(expected);
+        assert!(error.to_string().contains(expected), "{error} for {message:?}");
         assert_eq!(terms(&mut world, 1), [1, 2, 3, 3]);
     }
     let mut world = follower();
@@ -1397,8 +1401,8 @@ fn message_that_breaks_a_rule_is_an_error_and_changes_no_log() {
 /// Regression: a member with larger log files accepts larger entries. A follower that could not
 /// store such an entry exited, and did so again after every restart.
 #[test]
-fn entry_above_the_own_limit_is_an_error_and_appended_by_nobody() {
-    let mut world = led_with(|config| config.entry_bytes_max = 10);
+fn oversized_entry_is_an_error_and_is_not_appended() {
+    let mut world = with_leader_and(|config| config.entry_bytes_max = 10);
     let payloads = |sizes: &[usize]| -> Vec<Bytes> {
         sizes.iter().map(|&bytes| Bytes::from(vec![7; bytes])).collect()
     };
@@ -1421,7 +1425,7 @@ fn purged_member() -> Raft {
         applied: LogIndex(10),
         ..Stored::default()
     };
-    let mut raft = Raft::recover(Config::new(NodeId(1)), stored, 1).expect("a sound log");
+    let mut raft = Raft::recover(Config::new(NodeId(1)), stored, 1).expect("a valid log");
     raft.peer_up(NodeId(2), raft::Link(1));
     raft
 }
@@ -1491,8 +1495,8 @@ fn faulty(random: &mut Random) -> Message {
 }
 
 #[test]
-fn answer_to_what_was_never_asked_is_an_error_for_a_leader() {
-    let mut world = led();
+fn unsolicited_reply_is_an_error_for_a_leader() {
+    let mut world = with_leader();
     let (from, index) = (NodeId(2), LogIndex(9));
     let error = step(&mut world, 2, 1, accepted(1, 9)).expect_err("beyond the log");
     assert_eq!(error, StepError::AcknowledgesUnknown { from, index });
@@ -1506,18 +1510,18 @@ fn answer_to_what_was_never_asked_is_an_error_for_a_leader() {
 }
 
 #[test]
-fn message_of_whoever_is_not_connected_is_dropped() {
-    let mut world = led();
+fn message_from_disconnected_peer_is_dropped() {
+    let mut world = with_leader();
     let before = world.raft(1).clone();
-    for stranger in [NodeId(1), NodeId(4)] {
-        world.raft(1).step(stranger, raft::Link(1), heartbeat(9)).unwrap();
+    for unconnected in [NodeId(1), NodeId(4)] {
+        world.raft(1).step(unconnected, raft::Link(1), heartbeat(9)).unwrap();
     }
     assert_eq!(format!("{before:?}"), format!("{:?}", world.raft(1)));
 }
 
 #[test]
-fn answers_that_nobody_waits_for_are_ignored() {
-    let mut world = led();
+fn stale_completions_are_ignored() {
+    let mut world = with_leader();
     let before = world.raft(1).clone();
     world.raft(1).loaded(LoadId(99), Some(vec![batch(1, 1, 1)]));
     world.raft(1).snapshot_received(InstallId(99), true);
@@ -1533,7 +1537,7 @@ fn answers_that_nobody_waits_for_are_ignored() {
 type Damage = (&'static str, fn(&mut Stored));
 
 #[test]
-fn stored_state_that_cannot_be_is_refused() {
+fn invalid_stored_state_is_rejected() {
     let membership = meta(0, 0).membership;
     let good = || Stored {
         hard_state: hard_state(5),
@@ -1580,9 +1584,9 @@ fn stored_state_that_cannot_be_is_refused() {
         ("do not end at", |s| s.terms.clear()),
         ("out of range", |s| s.hard_state.term = Term(u64::MAX)),
     ];
-    for (complaint, change) in cases {
-        let error = recover(&change).expect_err(complaint);
-        assert!(error.to_string().contains(complaint), "{error} instead of {complaint}");
+    for (expected, change) in cases {
+        let error = recover(&change).expect_err(expected);
+        assert!(error.to_string().contains(expected), "{error} instead of {expected}");
     }
     let config = Config { reads_max: 0, ..Config::new(NodeId(1)) };
     let error = Raft::recover(config, good(), 1).err();

@@ -27,7 +27,7 @@ impl Cluster {
     /// Creates a three-member cluster and elects the first member.
     fn new() -> Cluster {
         let voters: Vec<NodeId> = (1..=3).map(NodeId).collect();
-        let stored = || Stored::founding(Membership::of_voters(voters.iter().copied()));
+        let stored = || Stored::bootstrap(Membership::of_voters(voters.iter().copied()));
         let recover = |&id: &NodeId| Raft::recover(Config::new(id), stored(), id.0);
         let nodes: Result<Vec<Raft>, _> = voters.iter().map(recover).collect();
         let nodes = nodes.expect("the bootstrap state is valid");

@@ -36,11 +36,11 @@ impl Core {
     }
 
     /// Adds committed entries to the output, from the cache or from a completed load.
-    pub(super) fn hand_out(&mut self) -> More {
+    pub(super) fn emit_committed(&mut self) -> More {
         if self.applied_index < self.applying_index && !self.bugs().hands_out_unapplied() {
             return More::No;
         }
-        let mut room = self.config.committed_bytes_per_ready;
+        let mut available_bytes = self.config.committed_bytes_per_ready;
         let upto = self.appliable_index();
         let out = &mut self.out.committed;
         while self.applying_index < upto {
@@ -53,7 +53,7 @@ impl Core {
                 // one is applied.
                 crate::batch::take_front(loaded, next, upto, u64::MAX, out)
             } else if self.log.cached_from() <= next {
-                self.log.cache.take(next, upto, room, out)
+                self.log.cache.take(next, upto, available_bytes, out)
             } else {
                 if self.replay.load.is_none() {
                     self.replay.load = Some(self.load(next, upto));
@@ -63,9 +63,9 @@ impl Core {
             if out.len() == before {
                 return More::Yes;
             }
-            self.applying_index = out.last().expect("just grown").last();
+            self.applying_index = out.last().expect("an entry was just added").last();
             self.replay.loaded.retain(|batch| batch.last() > self.applying_index);
-            room = room.saturating_sub(bytes);
+            available_bytes = available_bytes.saturating_sub(bytes);
         }
         More::No
     }
@@ -73,7 +73,7 @@ impl Core {
     /// Asks the caller to read evicted entries from the log, starting at `first` and ending no
     /// later than `upto`.
     pub(crate) fn load(&mut self, first: LogIndex, upto: LogIndex) -> LoadId {
-        let (id, bytes_max) = (LoadId(self.fresh_number()), self.config.load_bytes_max);
+        let (id, bytes_max) = (LoadId(self.next_id()), self.config.load_bytes_max);
         let last = self.log.cached_from().prev().min(upto);
         self.out.loads.push(Load { id, first, last, bytes_max });
         id

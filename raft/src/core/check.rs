@@ -39,7 +39,7 @@ impl Core {
     /// Checks that the payload is valid for its kind and within the size limit. The log cannot
     /// store a larger entry, now or later: the operator must give this node the leader's limits.
     pub(crate) fn check_contents(&self, batch: &Batch) -> Result<(), StepError> {
-        if !batch.is_sound() {
+        if !batch.is_valid() {
             return Err(StepError::Malformed { index: batch.first() });
         }
         let bytes_max = self.config.entry_bytes_max;

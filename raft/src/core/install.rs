@@ -29,7 +29,7 @@ impl Core {
             return;
         }
         self.stop_install();
-        let id = InstallId(self.fresh_number());
+        let id = InstallId(self.next_id());
         self.order(SnapshotOrder::Install { id, meta: meta.clone(), from, send });
         self.install = Some(Install { id, meta, from, send, is_outdated: false });
     }

@@ -70,8 +70,8 @@ impl Log {
     }
 
     /// The last index up to which all entries are durable and readable, and so may be acknowledged.
-    pub(crate) fn sound_index(&self) -> LogIndex {
-        self.writes.sound_index()
+    pub(crate) fn intact_index(&self) -> LogIndex {
+        self.writes.intact_index()
     }
 
     /// Entries that are present but unreadable, including those whose repair is not durable yet.
@@ -206,7 +206,7 @@ impl Log {
 #[cfg(feature = "explore")]
 impl Log {
     /// Adds a recovered batch to the cache, for the model checker (`raft/explore.rs`).
-    pub(crate) fn remember(&mut self, batch: Batch) {
+    pub(crate) fn fill_cache(&mut self, batch: Batch) {
         self.cache.push(batch);
     }
 }

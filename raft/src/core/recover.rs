@@ -3,14 +3,14 @@
 use crate::core::Core;
 use crate::core::apply::Replay;
 use crate::core::check::NUMBER_MAX;
-use crate::core::doubt::Doubt;
 use crate::core::log::faulty::Faulty;
 use crate::core::log::terms::TermRuns;
 use crate::core::log::{Log, Memberships};
+use crate::core::recovering::Recovering;
 use crate::rng::Rng;
 use crate::{
-    Config, DoubtId, HardState, LogId, LogIndex, Membership, Micros, Ready, RecoverError, RoleKind,
-    Round, SnapshotMeta, Term,
+    Config, HardState, LogId, LogIndex, Membership, Micros, Ready, RecoverError, RecoveryId,
+    RoleKind, Round, SnapshotMeta, Term,
 };
 
 /// The durable state of a node.
@@ -39,13 +39,13 @@ pub struct Stored {
     /// count them as present.
     pub faulty: Vec<(LogIndex, LogIndex)>,
     /// Set if this node may have lost votes or acknowledgements; see
-    /// [`Raft::doubt`](crate::Raft::doubt).
-    pub doubt: Option<DoubtId>,
+    /// [`Raft::recovery_id`](crate::Raft::recovery_id).
+    pub doubt: Option<RecoveryId>,
 }
 
 impl Stored {
     /// The state of a member that has never run.
-    pub fn founding(membership: Membership) -> Stored {
+    pub fn bootstrap(membership: Membership) -> Stored {
         let snapshot = SnapshotMeta { last: LogId::default(), membership };
         Stored { snapshot, ..Stored::default() }
     }
@@ -95,10 +95,10 @@ impl Stored {
         let snapshot = self.snapshot.last.index;
         let is_applied =
             |range: &(LogIndex, LogIndex)| range.1 > snapshot && range.0 <= self.applied;
-        let is_sound = self.faulty.iter().all(is_in_log)
+        let is_valid = self.faulty.iter().all(is_in_log)
             && self.faulty.is_sorted_by(|a, b| a.1 < b.0)
             && (self.applied == snapshot || !self.faulty.iter().any(is_applied));
-        if is_sound { Ok(()) } else { Err(RecoverError::Faulty) }
+        if is_valid { Ok(()) } else { Err(RecoverError::Faulty) }
     }
 
     fn term_runs(&self) -> Result<TermRuns, RecoverError> {
@@ -147,12 +147,12 @@ impl Core {
             now: Micros(0),
             ticks: 0,
             election_at: 0,
-            turns: None,
+            failover: None,
             // The node may have acknowledged a heartbeat, and so granted a lease, just before it
             // stopped.
             vote_withheld_until: u64::from(config.election_ticks),
             leaderless_since: u64::from(config.election_ticks),
-            disk_moved: 0,
+            disk_progress_at: 0,
             term: known,
             vote: stored.hard_state.vote.filter(|_| !is_behind),
             vote_reply_due: None,
@@ -162,11 +162,11 @@ impl Core {
             applied_index: stored.applied,
             replay: Replay::default(),
             install: None,
-            doubt: stored.doubt.map(Doubt::new),
+            recovering: stored.doubt.map(Recovering::new),
             lacks_members: false,
             credit_bytes: u32::MAX,
             round: Round(0),
-            last_number: 0,
+            last_assigned_id: 0,
             out: Ready::default(),
             reported: (RoleKind::Follower, known, None),
             config,

@@ -6,7 +6,7 @@ use crate::core::{Core, Next};
 /// The fast-failover schedule: after the connection to the leader breaks, the remaining voters take
 /// turns to start a pre-vote.
 #[derive(Clone, Copy, Hash, Debug)]
-pub(super) struct Turns {
+pub(super) struct FastFailover {
     /// The tick at which the connection broke. The schedule ends one election timeout later.
     since: u64,
     /// The ticks between two attempts of this node.
@@ -43,7 +43,7 @@ impl Core {
     pub(crate) fn reset_election_timer(&mut self) {
         let timeout = self.election_timeout();
         self.election_at = self.ticks + self.rng.within(timeout, timeout);
-        self.turns = None;
+        self.failover = None;
     }
 
     /// Restarts the election timer after contact with the leader. Clients wait for the first
@@ -51,27 +51,27 @@ impl Core {
     pub(crate) fn wait_for_leader(&mut self) {
         let timeout = self.election_timeout();
         self.election_at = self.ticks + self.rng.within(timeout, timeout.div_ceil(2));
-        self.turns = None;
+        self.failover = None;
     }
 
     /// Schedules a pre-vote without waiting for the election timeout. All followers of a killed
     /// leader get here at the same moment, so they start in order of node ID, one heartbeat
     /// interval apart. They retry, because a voter rejects pre-votes until it sees its own
     /// connection break.
-    pub(crate) fn begin_turns(&mut self) {
-        let (own, turn_ticks) = (self.config.id, u64::from(self.config.heartbeat_ticks));
+    pub(crate) fn start_fast_failover(&mut self) {
+        let (own, stagger_ticks) = (self.config.id, u64::from(self.config.heartbeat_ticks));
         let linked = self.links.iter().map(|known| known.0);
-        let rivals = linked.filter(|&id| self.log.membership().is_voter(id));
-        let before = rivals.clone().filter(|&id| id < own).count() as u64;
-        let round_ticks = (rivals.count() as u64 + 1) * turn_ticks;
-        self.election_at = self.election_at.min(self.ticks + 1 + before * turn_ticks);
-        self.turns = Some(Turns { since: self.ticks, round_ticks });
+        let other_voters = linked.filter(|&id| self.log.membership().is_voter(id));
+        let before = other_voters.clone().filter(|&id| id < own).count() as u64;
+        let round_ticks = (other_voters.count() as u64 + 1) * stagger_ticks;
+        self.election_at = self.election_at.min(self.ticks + 1 + before * stagger_ticks);
+        self.failover = Some(FastFailover { since: self.ticks, round_ticks });
     }
 
     /// Cancels the fast-failover schedule once an election has begun, which another attempt would
     /// only disturb.
-    pub(super) fn end_turns(&mut self) {
-        if self.turns.is_some() {
+    pub(super) fn end_fast_failover(&mut self) {
+        if self.failover.is_some() {
             self.reset_election_timer();
         }
     }
@@ -81,11 +81,11 @@ impl Core {
         if self.ticks < self.election_at {
             return None;
         }
-        match self.turns.filter(|turns| self.is_recent(turns.since)) {
-            Some(turns) => self.election_at = self.ticks + turns.round_ticks,
+        match self.failover.filter(|failover| self.is_recent(failover.since)) {
+            Some(failover) => self.election_at = self.ticks + failover.round_ticks,
             None => self.reset_election_timer(),
         }
-        self.may_stand().then_some(Next::PreCandidate)
+        self.may_campaign().then_some(Next::PreCandidate)
     }
 
     /// Records a heartbeat: the leader counts as alive, and may hold a lease, for one election
@@ -100,14 +100,15 @@ impl Core {
         self.leaderless_since = self.leaderless_since.max(self.ticks);
     }
 
-    pub(crate) fn disk_moves(&mut self) {
-        self.disk_moved = self.ticks;
+    pub(crate) fn disk_progressed(&mut self) {
+        self.disk_progress_at = self.ticks;
     }
 
     /// Whether a write has been pending for two election timeouts with no disk progress. The node's
     /// votes and acknowledgements would then come too late to be useful.
     pub(crate) fn disk_is_stalled(&self) -> bool {
-        let issued = self.log.writes.oldest_issued().map(|issued| issued.max(self.disk_moved));
+        let issued =
+            self.log.writes.oldest_issued().map(|issued| issued.max(self.disk_progress_at));
         issued.is_some_and(|issued| self.ticks - issued >= 2 * self.election_timeout())
             && !self.bugs().no_stall_step_down()
     }
@@ -116,12 +117,12 @@ impl Core {
 #[cfg(feature = "explore")]
 impl Core {
     /// Normalizes the clock, timers and random generator for the model checker (`raft/explore.rs`).
-    pub(crate) fn rest(&mut self, now: u64, election_at: u64) {
+    pub(crate) fn normalize(&mut self, now: u64, election_at: u64) {
         self.rng = crate::rng::Rng::new(0);
-        (self.ticks, self.election_at, self.disk_moved) = (now, election_at, 0);
+        (self.ticks, self.election_at, self.disk_progress_at) = (now, election_at, 0);
         (self.vote_withheld_until, self.leaderless_since) = (0, 0);
-        self.turns = None;
-        self.log.writes.rest(now);
+        self.failover = None;
+        self.log.writes.normalize(now);
     }
 
     /// The tick one election timeout ago.

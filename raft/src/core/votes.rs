@@ -11,11 +11,11 @@ impl Core {
     /// Whether this node may campaign. It must be able to lead, and be a voter in the last
     /// committed membership or a later one, because the entry that removes it may exist only in its
     /// own log.
-    pub(crate) fn may_stand(&self) -> bool {
+    pub(crate) fn may_campaign(&self) -> bool {
         let has_vote = |membership: &Membership| membership.is_voter(self.config.id);
         self.log.memberships.since(self.commit_index).any(has_vote)
             && !self.disk_is_stalled()
-            && self.doubt.is_none()
+            && self.recovering.is_none()
             && self.log.last_index() >= self.config.stands_from
             && (self.log.faulty().is_empty() || self.is_last_resort())
     }
@@ -34,7 +34,7 @@ impl Core {
     ///
     /// A rejection carries this node's term, which a lagging pre-candidate adopts. So a long log in
     /// a low term and a short log in a high term cannot block each other forever.
-    pub(crate) fn answer_pre_vote(
+    pub(crate) fn handle_pre_vote(
         &mut self,
         from: NodeId,
         (term, last): (Term, LogId),
@@ -44,7 +44,7 @@ impl Core {
             && self.is_up_to_date(last)
             && !hears_a_leader
             && !self.disk_is_stalled()
-            && self.doubt.is_none();
+            && self.recovering.is_none();
         let answer = if granted { term } else { self.term };
         self.send(from, Message::PreVoteReply { term: answer, granted });
         (granted && self.bugs().pre_vote_raises_term()).then_some(Next::Follower { term })
@@ -75,7 +75,7 @@ impl Core {
 
     fn may_vote_for(&self, candidate: NodeId) -> bool {
         let is_free = self.vote.is_none_or(|vote| vote == candidate) || self.bugs().votes_twice();
-        is_free && (self.doubt.is_none() || self.bugs().votes_in_doubt())
+        is_free && (self.recovering.is_none() || self.bugs().votes_in_doubt())
     }
 
     /// Whether a log that ends at `last` is at least as up-to-date as this one.
@@ -91,8 +91,8 @@ impl Core {
     /// cannot read the latest membership would count votes by an old membership while others commit
     /// by the new one.
     fn is_last_resort(&self) -> bool {
-        let patience = LAST_RESORT_TIMEOUTS * self.election_timeout();
-        self.ticks >= self.leaderless_since + patience
+        let wait_ticks = LAST_RESORT_TIMEOUTS * self.election_timeout();
+        self.ticks >= self.leaderless_since + wait_ticks
             && !self.lacks_members
             && !self.log.membership().elects(&[self.config.id])
     }

@@ -9,32 +9,33 @@ use crate::{LogIndex, Message, ReadError, ReadToken};
 
 /// One read-index request to the leader, with the reads that it serves.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Question {
+struct ReadRequest {
     request: u64,
     /// The tick at which the request was sent.
-    asked: u64,
+    sent_at: u64,
     tokens: Vec<ReadToken>,
 }
 
 /// A follower's pending reads.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Questions {
+pub(crate) struct PendingReads {
     waiting: Vec<ReadToken>,
-    asked: VecDeque<Question>,
+    in_flight: VecDeque<ReadRequest>,
 }
 
-impl Questions {
+impl PendingReads {
     fn count(&self) -> usize {
-        self.waiting.len() + self.asked.iter().map(|question| question.tokens.len()).sum::<usize>()
+        self.waiting.len()
+            + self.in_flight.iter().map(|pending| pending.tokens.len()).sum::<usize>()
     }
 
     /// Removes the requests that match `is_over` and returns their tokens.
-    fn take(&mut self, is_over: impl Fn(&Question) -> bool) -> Vec<ReadToken> {
+    fn take(&mut self, is_over: impl Fn(&ReadRequest) -> bool) -> Vec<ReadToken> {
         let mut taken = Vec::new();
-        self.asked.retain_mut(|question| {
-            let ends = is_over(question);
+        self.in_flight.retain_mut(|pending| {
+            let ends = is_over(pending);
             if ends {
-                taken.append(&mut question.tokens);
+                taken.append(&mut pending.tokens);
             }
             !ends
         });
@@ -54,21 +55,21 @@ impl Follower {
         if self.leader.is_none() {
             return Err(ReadError::NotLeader { leader: None });
         }
-        if self.questions.count() >= core.config.reads_max as usize {
+        if self.reads.count() >= core.config.reads_max as usize {
             return Err(ReadError::Full);
         }
-        self.questions.waiting.push(token);
+        self.reads.waiting.push(token);
         Ok(())
     }
 
     /// Sends the leader one request for all reads that have arrived since the last `Ready`.
-    pub(super) fn ask_leader(&mut self, core: &mut Core) {
-        let Some(leader) = self.leader.filter(|_| !self.questions.waiting.is_empty()) else {
+    pub(super) fn request_read_index(&mut self, core: &mut Core) {
+        let Some(leader) = self.leader.filter(|_| !self.reads.waiting.is_empty()) else {
             return;
         };
-        let request = core.fresh_number();
-        let tokens = std::mem::take(&mut self.questions.waiting);
-        self.questions.asked.push_back(Question { request, asked: core.ticks(), tokens });
+        let request = core.next_id();
+        let tokens = std::mem::take(&mut self.reads.waiting);
+        self.reads.in_flight.push_back(ReadRequest { request, sent_at: core.ticks(), tokens });
         core.send(leader, Message::Read { term: core.term(), request });
     }
 
@@ -79,14 +80,14 @@ impl Follower {
         request: u64,
         index: Option<LogIndex>,
     ) {
-        let tokens = self.questions.take(|question| question.request == request);
-        core.answer_reads(tokens, index.ok_or(ReadError::Full));
+        let tokens = self.reads.take(|pending| pending.request == request);
+        core.complete_reads(tokens, index.ok_or(ReadError::Full));
     }
 
     /// Fails requests older than an election timeout, because the request or its reply may have
     /// been lost.
-    pub(crate) fn give_up_questions(&mut self, core: &mut Core) {
-        let late = self.questions.take(|question| !core.is_recent(question.asked));
-        core.answer_reads(late, Err(ReadError::Unanswered));
+    pub(crate) fn expire_reads(&mut self, core: &mut Core) {
+        let late = self.reads.take(|pending| !core.is_recent(pending.sent_at));
+        core.complete_reads(late, Err(ReadError::Unanswered));
     }
 }

@@ -1,4 +1,4 @@
-//! Appends the barrier entries that end a member's recovery; see `core/doubt.rs`.
+//! Appends the barrier entries that end a member's recovery; see `core/recovering.rs`.
 
 use crate::Kind;
 use crate::batch::barrier_for;
@@ -18,14 +18,16 @@ impl Leader {
         }
         let committed = core.commit_index();
         for progress in &mut self.progress {
-            let Some(doubt) = progress.report.doubt else { continue };
-            let is_under_way = progress.barrier.is_some_and(|barrier| {
+            let Some(recovery_id) = progress.report.doubt else { continue };
+            let is_in_flight = progress.barrier.is_some_and(|barrier| {
                 let is_there = barrier.index <= committed.min(progress.match_index);
-                barrier.doubt == doubt && (!is_there || core.is_recent(barrier.appended))
+                barrier.recovery_id == recovery_id
+                    && (!is_there || core.is_recent(barrier.appended))
             });
-            if !is_under_way {
-                let index = append(core, Kind::Barrier, barrier_for(progress.id, doubt)).index;
-                progress.barrier = Some(Barrier { doubt, index, appended: core.ticks() });
+            if !is_in_flight {
+                let index =
+                    append(core, Kind::Barrier, barrier_for(progress.id, recovery_id)).index;
+                progress.barrier = Some(Barrier { recovery_id, index, appended: core.ticks() });
             }
         }
     }

@@ -42,7 +42,7 @@ impl Leader {
 
     fn append_membership(&mut self, core: &mut Core, next: &Membership) -> LogId {
         let id = append(core, Kind::Membership, next.encode());
-        self.follow_membership(core);
+        self.sync_membership(core);
         id
     }
 
@@ -57,7 +57,7 @@ impl Leader {
 
     /// Tracks progress for every member of the newest membership, and marks the other peers as
     /// removed.
-    pub(crate) fn follow_membership(&mut self, core: &Core) {
+    pub(crate) fn sync_membership(&mut self, core: &Core) {
         let (since, membership) = core.log.memberships.newest();
         for progress in &mut self.progress {
             let is_member = membership.contains(progress.id);

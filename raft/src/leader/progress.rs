@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use crate::core::Core;
 use crate::leader::window::Window;
 use crate::{
-    Batch, DoubtId, LoadId, LogIndex, Micros, NodeId, PeerReport, PeerState, PeerStatus, Round,
+    Batch, LoadId, LogIndex, Micros, NodeId, PeerReport, PeerState, PeerStatus, RecoveryId, Round,
     SendId, SnapshotOrder,
 };
 
@@ -30,7 +30,7 @@ pub(super) struct Progress {
     /// The newest read round that the peer acknowledged.
     pub(super) round: Round,
     /// The send time of the newest heartbeat that the peer acknowledged.
-    pub(super) answered_at: Micros,
+    pub(super) acked_heartbeat_at: Micros,
     /// The newest commit index sent to the peer.
     pub(super) commit_sent: LogIndex,
     /// The barrier appended for the peer's recovery.
@@ -43,7 +43,7 @@ pub(super) struct Progress {
 /// A barrier entry appended for a recovering member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Barrier {
-    pub(super) doubt: DoubtId,
+    pub(super) recovery_id: RecoveryId,
     pub(super) index: LogIndex,
     /// The tick at which the barrier was appended.
     pub(super) appended: u64,
@@ -54,7 +54,7 @@ pub(super) enum State {
     /// Searching for the last index at which the logs agree, one empty append at a time.
     Probe {
         /// The tick at which the last probe was sent.
-        asked: Option<u64>,
+        probed_at: Option<u64>,
     },
     /// The logs agree before `next_index`, and entries are pipelined.
     Replicate(Replicate),
@@ -73,7 +73,7 @@ pub(super) struct Replicate {
     /// acknowledgement.
     pub(super) waiting_since: u64,
     /// Whether to send an empty append that requests an acknowledgement again.
-    pub(super) asks_again: bool,
+    pub(super) needs_reprobe: bool,
     /// The outstanding request for entries that are not in memory.
     pub(super) load: Option<LoadId>,
     /// Entries read back from the log and waiting to be sent.
@@ -88,11 +88,11 @@ impl Progress {
             match_index: LogIndex(0),
             is_confirmed: false,
             next_index: last.next(),
-            state: State::Probe { asked: None },
+            state: State::Probe { probed_at: None },
             report: PeerReport { last_index: LogIndex(0), credit_bytes: u32::MAX, doubt: None },
             heard: ticks,
             round: Round(0),
-            answered_at: Micros(0),
+            acked_heartbeat_at: Micros(0),
             commit_sent: LogIndex(0),
             barrier: None,
             removed: None,
@@ -106,7 +106,7 @@ impl Progress {
 
     /// Whether the peer is recovering from possible data loss. Its replies then count towards no
     /// quorum.
-    pub(super) fn is_in_doubt(&self) -> bool {
+    pub(super) fn is_recovering(&self) -> bool {
         self.report.doubt.is_some()
     }
 
@@ -119,7 +119,7 @@ impl Progress {
         if has_lost {
             self.match_index = LogIndex(0);
             self.round = Round(0);
-            self.answered_at = Micros(0);
+            self.acked_heartbeat_at = Micros(0);
             self.become_probe(core, core.log.last_index().next(), None);
         }
     }
@@ -154,16 +154,16 @@ impl Progress {
         let next = next.max(self.match_index.next());
         if next < self.next_index {
             self.next_index = next;
-            self.state = State::Probe { asked: None };
+            self.state = State::Probe { probed_at: None };
         }
     }
 
-    /// Restarts probing from `next` and forgets the appends in flight. With `asked`, the first
+    /// Restarts probing from `next` and forgets the appends in flight. With `probed_at`, the first
     /// probe waits until one heartbeat interval after that tick.
-    pub(super) fn become_probe(&mut self, core: &mut Core, next: LogIndex, asked: Option<u64>) {
+    pub(super) fn become_probe(&mut self, core: &mut Core, next: LogIndex, probed_at: Option<u64>) {
         self.stop_sending(core);
         self.next_index = next.max(self.match_index.next());
-        self.state = State::Probe { asked };
+        self.state = State::Probe { probed_at };
     }
 
     /// Starts pipelining the entries after `match_index`.
@@ -195,7 +195,7 @@ impl Progress {
             last_index: self.report.last_index,
             inflight_bytes,
             active: core.link_to(self.id).is_some() && core.is_recent(self.heard),
-            is_in_doubt: self.is_in_doubt(),
+            is_in_doubt: self.is_recovering(),
         }
     }
 
@@ -207,13 +207,13 @@ impl Progress {
 #[cfg(feature = "explore")]
 impl Progress {
     /// Normalizes the progress for the model checker (`raft/explore.rs`).
-    pub(super) fn rest(&mut self, core: &Core) {
+    pub(super) fn normalize(&mut self, core: &Core) {
         let sent = self.next_index.prev();
         self.heard = core.ticks();
         self.report.last_index = LogIndex(0);
         self.commit_sent = LogIndex(0); // Equivalent to a duplicated commit notice.
         match &mut self.state {
-            State::Probe { asked } => *asked = asked.map(|_| core.ticks()),
+            State::Probe { probed_at } => *probed_at = probed_at.map(|_| core.ticks()),
             State::Replicate(replicate) => {
                 replicate.waiting_since = core.long_ago();
                 // The search never reaches a window limit, so only whether the window is empty

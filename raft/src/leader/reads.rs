@@ -17,7 +17,7 @@ use crate::{Link, LogIndex, Message, Micros, NodeId, ReadError, ReadToken, Round
 
 /// The origin of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     Caller(ReadToken),
     /// A follower's request. It is tied to its connection, because on another connection the same
     /// number may identify a different request.
@@ -34,51 +34,51 @@ struct ReadRound {
     /// The commit index when the round began.
     index: LogIndex,
     /// The last entry whose effects may have been visible on another node when the round began.
-    shown: LogIndex,
-    askers: Vec<Asker>,
+    visible: LogIndex,
+    requesters: Vec<Requester>,
 }
 
 /// A leader's pending reads.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Reads {
-    waiting: Vec<Asker>,
+    waiting: Vec<Requester>,
     rounds: VecDeque<ReadRound>,
 }
 
 impl Reads {
     /// The number of pending reads.
     fn count(&self) -> usize {
-        let confirming: usize = self.rounds.iter().map(|round| round.askers.len()).sum();
+        let confirming: usize = self.rounds.iter().map(|round| round.requesters.len()).sum();
         self.waiting.len() + confirming
     }
 
-    fn add(&mut self, core: &Core, asker: Asker) -> Result<(), ReadError> {
+    fn add(&mut self, core: &Core, requester: Requester) -> Result<(), ReadError> {
         if self.count() >= core.config.reads_max as usize {
             return Err(ReadError::Full);
         }
-        self.waiting.push(asker);
+        self.waiting.push(requester);
         Ok(())
     }
 
-    /// Assigns all waiting reads to `round`. Local reads will get the read index `shown`, and
+    /// Assigns all waiting reads to `round`. Local reads will get the read index `visible`, and
     /// followers' reads `index`.
-    fn begin(&mut self, round: Round, index: LogIndex, shown: LogIndex) {
+    fn begin(&mut self, round: Round, index: LogIndex, visible: LogIndex) {
         assert!(self.rounds.back().is_none_or(|newest| newest.round < round));
-        let askers = std::mem::take(&mut self.waiting);
-        self.rounds.push_back(ReadRound { round, index, shown, askers });
+        let requesters = std::mem::take(&mut self.waiting);
+        self.rounds.push_back(ReadRound { round, index, visible, requesters });
     }
 
     /// Completes the rounds up to `upto` and returns their reads. A quorum has acknowledged `upto`,
     /// so there was no newer leader when that round began.
-    fn complete(&mut self, upto: Round) -> Vec<(Asker, LogIndex)> {
+    fn complete(&mut self, upto: Round) -> Vec<(Requester, LogIndex)> {
         let mut answered = Vec::new();
         while let Some(round) = self.rounds.pop_front_if(|round| round.round <= upto) {
-            let ReadRound { index, shown, askers, .. } = round;
-            answered.extend(askers.into_iter().map(|asker| match asker {
-                Asker::Caller(_) => (asker, shown),
+            let ReadRound { index, visible, requesters, .. } = round;
+            answered.extend(requesters.into_iter().map(|requester| match requester {
+                Requester::Caller(_) => (requester, visible),
                 // The leader may already expose part of a slow-to-apply entry, and a follower's
                 // read must not return older data.
-                Asker::Follower { .. } => (asker, index),
+                Requester::Follower { .. } => (requester, index),
             }));
         }
         answered
@@ -87,22 +87,22 @@ impl Reads {
     /// Returns the tokens of all local reads. Followers learn from the new term that their requests
     /// are lost.
     pub(super) fn into_tokens(self) -> impl Iterator<Item = ReadToken> {
-        let confirming = self.rounds.into_iter().flat_map(|round| round.askers);
-        confirming.chain(self.waiting).filter_map(|asker| match asker {
-            Asker::Caller(token) => Some(token),
-            Asker::Follower { .. } => None,
+        let confirming = self.rounds.into_iter().flat_map(|round| round.requesters);
+        confirming.chain(self.waiting).filter_map(|requester| match requester {
+            Requester::Caller(token) => Some(token),
+            Requester::Follower { .. } => None,
         })
     }
 }
 
 impl Leader {
     pub(crate) fn read(&mut self, core: &Core, token: ReadToken) -> Result<(), ReadError> {
-        self.reads.add(core, Asker::Caller(token))
+        self.reads.add(core, Requester::Caller(token))
     }
 
     pub(crate) fn handle_read(&mut self, core: &mut Core, from: NodeId, request: u64) {
-        let link = core.link_to(from).expect("the question came over it");
-        if self.reads.add(core, Asker::Follower { id: from, link, request }).is_err() {
+        let link = core.link_to(from).expect("the request arrived on this link");
+        if self.reads.add(core, Requester::Follower { id: from, link, request }).is_err() {
             core.send(from, Message::ReadReply { term: core.term(), request, index: None });
         }
     }
@@ -115,7 +115,7 @@ impl Leader {
             return;
         }
         let round = core.begin_round();
-        self.reads.begin(round, core.commit_index(), self.shown_index(core));
+        self.reads.begin(round, core.commit_index(), self.visible_index(core));
         if self.has_lease(core) || core.bugs().read_without_round() {
             self.complete_rounds(core, round);
         } else {
@@ -130,14 +130,14 @@ impl Leader {
     }
 
     fn complete_rounds(&mut self, core: &mut Core, upto: Round) {
-        for (asker, index) in self.reads.complete(upto) {
-            match asker {
-                Asker::Caller(token) => core.answer_reads([token], Ok(index)),
-                Asker::Follower { id, link, request } if core.link_to(id) == Some(link) => {
+        for (requester, index) in self.reads.complete(upto) {
+            match requester {
+                Requester::Caller(token) => core.complete_reads([token], Ok(index)),
+                Requester::Follower { id, link, request } if core.link_to(id) == Some(link) => {
                     let (term, index) = (core.term(), Some(index));
                     core.send(id, Message::ReadReply { term, request, index });
                 }
-                Asker::Follower { .. } => {}
+                Requester::Follower { .. } => {}
             }
         }
     }
@@ -146,8 +146,9 @@ impl Leader {
     /// less than one lease duration ago.
     pub(crate) fn has_lease(&self, core: &Core) -> bool {
         let Some(lease) = core.config.lease else { return false };
-        let sent_at = self.reached_by_quorum(core, core.now(), |progress| progress.answered_at);
-        let is_revoked = self.has_handed_over && !core.bugs().lease_kept_in_transfer();
+        let sent_at =
+            self.reached_by_quorum(core, core.now(), |progress| progress.acked_heartbeat_at);
+        let is_revoked = self.has_sent_timeout_now && !core.bugs().lease_kept_in_transfer();
         !is_revoked && sent_at > Micros(0) && core.now().0 < sent_at.0 + lease.0
     }
 }
@@ -162,28 +163,28 @@ mod tests {
     use super::*;
 
     fn asked(reads: &mut Reads, token: u64, round: u64) {
-        reads.waiting.push(Asker::Caller(ReadToken(token)));
+        reads.waiting.push(Requester::Caller(ReadToken(token)));
         let index = LogIndex(10 + token);
         reads.begin(Round(round), index, index);
     }
 
     #[test]
-    fn one_answer_completes_every_round_up_to_it_and_no_later_one() {
+    fn reply_completes_its_round_and_earlier_rounds_only() {
         let mut reads = Reads::default();
         for (token, round) in [(1, 4), (2, 7), (3, 8)] {
             asked(&mut reads, token, round);
         }
-        let caller = |token| (Asker::Caller(ReadToken(token)), LogIndex(10 + token));
+        let caller = |token| (Requester::Caller(ReadToken(token)), LogIndex(10 + token));
         assert_eq!(reads.complete(Round(7)), [caller(1), caller(2)]);
         assert_eq!(reads.count(), 1);
     }
 
     #[test]
-    fn failing_answers_waiting_and_confirming_reads_once_each() {
+    fn into_tokens_returns_each_local_read_once() {
         let mut reads = Reads::default();
         asked(&mut reads, 1, 1);
-        reads.waiting.push(Asker::Follower { id: NodeId(2), link: Link(1), request: 9 });
-        reads.waiting.push(Asker::Caller(ReadToken(2)));
+        reads.waiting.push(Requester::Follower { id: NodeId(2), link: Link(1), request: 9 });
+        reads.waiting.push(Requester::Caller(ReadToken(2)));
         let failed: Vec<u64> = reads.into_tokens().map(|token| token.0).collect();
         assert_eq!(failed, [1, 2]);
     }

@@ -41,7 +41,7 @@ impl Leader {
     ) {
         let Some(progress) = self.hear(core, from, report) else { return };
         progress.round = progress.round.max(round);
-        progress.answered_at = progress.answered_at.max(lease_start(core, sent_at));
+        progress.acked_heartbeat_at = progress.acked_heartbeat_at.max(lease_start(core, sent_at));
         self.maybe_complete_rounds(core);
     }
 
@@ -70,12 +70,12 @@ impl Leader {
     /// after the last entry sent. The peer accepts it if the entries arrived and rejects it
     /// otherwise. The peer's reported last index cannot be used instead, because it may include
     /// entries that were never compared.
-    pub(super) fn question_silent_peers(&mut self, core: &Core) {
+    pub(super) fn reprobe_silent_peers(&mut self, core: &Core) {
         for progress in &mut self.progress {
             let State::Replicate(replicate) = &mut progress.state else { continue };
             if !replicate.window.is_empty() && !core.is_recent(replicate.waiting_since) {
                 replicate.waiting_since = core.ticks();
-                replicate.asks_again = true;
+                replicate.needs_reprobe = true;
             }
         }
     }
@@ -134,7 +134,7 @@ impl Leader {
         let Some(progress) = self.peer_mut(peer) else { return };
         if !ok && matches!(progress.state, State::Snapshot { send: id, .. } if id == send) {
             // The caller has already stopped sending.
-            progress.state = State::Probe { asked: None };
+            progress.state = State::Probe { probed_at: None };
             progress.become_probe(core, core.log.last_index().next(), Some(core.ticks()));
         }
     }
@@ -143,12 +143,12 @@ impl Leader {
 // Replies from one peer.
 impl Progress {
     fn handle_accepted(&mut self, core: &mut Core, match_index: LogIndex) {
-        let asked = self.next_index.prev();
+        let probed_index = self.next_index.prev();
         self.acknowledged(match_index, core.ticks());
         match self.state {
             // Either the peer cannot read the next entry, or this reply is unsolicited and the
             // reply to the probe is still in flight.
-            State::Probe { .. } if match_index < asked => {
+            State::Probe { .. } if match_index < probed_index => {
                 self.become_probe(core, match_index.next(), Some(core.ticks()));
             }
             State::Probe { .. } => self.become_replicate(core),
@@ -165,10 +165,10 @@ impl Progress {
     }
 
     fn handle_rejected(&mut self, core: &mut Core, prev: LogId, hint: LogId) {
-        let is_last_question = core.log.contains(prev) && prev.index.next() == self.next_index;
+        let is_latest_probe = core.log.contains(prev) && prev.index.next() == self.next_index;
         match self.state {
             // Only the reply to the latest probe counts.
-            State::Probe { .. } if is_last_question || core.bugs().stale_rejection_lowers() => {
+            State::Probe { .. } if is_latest_probe || core.bugs().stale_rejection_lowers() => {
                 self.back_up(agreement_upto(core, hint).next());
             }
             State::Replicate(_) if prev.index > self.match_index => {
@@ -195,9 +195,9 @@ impl Progress {
         let lacks_log = core.log.term(self.next_index.prev()).is_none();
         match &self.state {
             State::Snapshot { .. } => {}
-            State::Probe { asked } => {
+            State::Probe { probed_at } => {
                 let interval = u64::from(core.config.heartbeat_ticks);
-                if asked.is_some_and(|asked| core.ticks() - asked < interval) {
+                if probed_at.is_some_and(|probed_at| core.ticks() - probed_at < interval) {
                     return;
                 }
                 if lacks_log { self.order_snapshot(core) } else { self.probe(core, commit) }
@@ -208,13 +208,13 @@ impl Progress {
     }
 
     fn probe(&mut self, core: &mut Core, commit: LogIndex) {
-        self.state = State::Probe { asked: Some(core.ticks()) };
+        self.state = State::Probe { probed_at: Some(core.ticks()) };
         self.send_append(core, (self.next_index.prev(), commit), Vec::new());
     }
 
     /// Starts a snapshot transfer, because the peer needs entries that are no longer in the log.
     fn order_snapshot(&mut self, core: &mut Core) {
-        let id = SendId(core.fresh_number());
+        let id = SendId(core.next_id());
         self.state = State::Snapshot { send: id, offered: None };
         if let Some(link) = core.link_to(self.id) {
             core.order(SnapshotOrder::Send { id, peer: self.id, link });
@@ -237,7 +237,7 @@ impl Progress {
         }
         let (known, sent) = (self.match_index, self.next_index.prev());
         let State::Replicate(replicate) = &mut self.state else { return };
-        if std::mem::take(&mut replicate.asks_again) {
+        if std::mem::take(&mut replicate.needs_reprobe) {
             self.send_append(core, (sent, commit), Vec::new());
         } else if !has_sent && self.commit_sent < commit.min(sent) && core.log.term(known).is_some()
         {
@@ -250,11 +250,12 @@ impl Progress {
     fn next_entries(&mut self, core: &mut Core) -> Option<Vec<Batch>> {
         let (next, last) = (self.next_index, core.log.last_index());
         let State::Replicate(replicate) = &mut self.state else { return None };
-        let room = room(&core.config, &replicate.window, self.report.credit_bytes);
-        if next > last || room == 0 {
+        let available_bytes =
+            send_budget(&core.config, &replicate.window, self.report.credit_bytes);
+        if next > last || available_bytes == 0 {
             return None;
         }
-        let bytes_max = room.min(u64::from(core.config.append_bytes_max));
+        let bytes_max = available_bytes.min(u64::from(core.config.append_bytes_max));
         let mut batches = Vec::new();
         let is_loaded = replicate.loaded.back().is_some_and(|batch| batch.last() >= next);
         let bytes = if is_loaded {
@@ -270,7 +271,7 @@ impl Progress {
             }
             return None;
         };
-        if bytes > room && !replicate.window.is_empty() {
+        if bytes > available_bytes && !replicate.window.is_empty() {
             return None; // An oversized entry is sent only when the window is empty.
         }
         let sent = batches.last().expect("at least one entry is always taken").last();
@@ -313,7 +314,7 @@ fn agreement_upto(core: &Core, hint: LogId) -> LogIndex {
 
 /// How many more bytes may be sent, within both the window and the peer's credit. A peer without
 /// credit gets nothing; a peer with any credit always gets one message.
-fn room(config: &Config, window: &Window, credit_bytes: u32) -> u64 {
+fn send_budget(config: &Config, window: &Window, credit_bytes: u32) -> u64 {
     let limit = config.window_bytes_max.min(u64::from(credit_bytes));
     if window.count() >= config.window_count_max as usize {
         return 0;

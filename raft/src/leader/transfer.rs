@@ -8,7 +8,7 @@
 
 use crate::core::Core;
 use crate::leader::progress::Progress;
-use crate::leader::{Leader, reason_to_go};
+use crate::leader::{Leader, reason_to_resign};
 use crate::{Event, Message, NodeId, TransferError};
 
 /// A leadership transfer in progress.
@@ -17,7 +17,7 @@ pub(crate) struct Transfer {
     pub(crate) target: NodeId,
     /// The tick at which the transfer times out.
     deadline: u64,
-    has_asked: bool,
+    has_requested: bool,
 }
 
 impl Leader {
@@ -41,7 +41,7 @@ impl Leader {
             None => self.furthest(core, None).ok_or(TransferError::Nobody)?,
         };
         let deadline = core.ticks() + core.election_timeout();
-        self.transfer = Some(Transfer { target, deadline, has_asked: false });
+        self.transfer = Some(Transfer { target, deadline, has_requested: false });
         Ok(target)
     }
 
@@ -52,7 +52,7 @@ impl Leader {
     /// Whether a peer is a voter that is connected, responsive and not recovering.
     fn can_take_over(&self, core: &Core, id: NodeId) -> bool {
         let is_heard =
-            self.peer(id).is_some_and(|peer| !peer.is_in_doubt() && core.is_recent(peer.heard));
+            self.peer(id).is_some_and(|peer| !peer.is_recovering() && core.is_recent(peer.heard));
         let is_voter = core.log.membership().voters.ids.contains(&id);
         is_voter && is_heard && core.link_to(id).is_some()
     }
@@ -66,16 +66,17 @@ impl Leader {
     }
 
     /// Sends `TimeoutNow` to the target once it has the whole log.
-    pub(super) fn maybe_hand_over(&mut self, core: &mut Core) {
-        let Some(Transfer { target, has_asked: false, .. }) = self.transfer else { return };
+    pub(super) fn maybe_send_timeout_now(&mut self, core: &mut Core) {
+        let Some(Transfer { target, has_requested: false, .. }) = self.transfer else { return };
         let last = core.log.last_index();
         // A leader with faulty entries may be unable to reach a quorum, so it leaves the commit to
         // its successor.
         let is_committed = core.commit_index() == last || !core.log.faulty().is_empty();
         let holds_all = |progress: &Progress| progress.id == target && progress.match_index == last;
         if is_committed && self.progress.iter().any(holds_all) {
-            self.transfer = self.transfer.map(|transfer| Transfer { has_asked: true, ..transfer });
-            self.has_handed_over = true;
+            self.transfer =
+                self.transfer.map(|transfer| Transfer { has_requested: true, ..transfer });
+            self.has_sent_timeout_now = true;
             core.send(target, Message::TimeoutNow { term: core.term() });
         }
     }
@@ -84,7 +85,7 @@ impl Leader {
     /// target of an automatic transfer may change, because a new leader starts the transfer before
     /// it knows its peers' progress.
     pub(super) fn drive_transfer(&mut self, core: &mut Core) {
-        let should_go = reason_to_go(core).is_some();
+        let should_resign = reason_to_resign(core).is_some();
         match self.transfer {
             Some(Transfer { target, deadline, .. })
                 if core.ticks() >= deadline && !core.bugs().transfer_never_ends() =>
@@ -92,12 +93,12 @@ impl Leader {
                 self.transfer = None;
                 core.emit(Event::TransferFailed { target });
             }
-            Some(transfer) if should_go && !transfer.has_asked => {
+            Some(transfer) if should_resign && !transfer.has_requested => {
                 let furthest = self.furthest(core, Some(transfer.target));
                 let target = furthest.unwrap_or(transfer.target);
                 self.transfer = Some(Transfer { target, ..transfer });
             }
-            None if should_go => {
+            None if should_resign => {
                 // If there is no eligible target, the leader steps down instead.
                 self.transfer(core, None).ok();
             }

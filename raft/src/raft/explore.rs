@@ -6,7 +6,7 @@
 //! behaviours.
 //!
 //! Requires the `explore` feature. Every field that counts ticks or events must be reset by the
-//! `rest` method of its struct, or the search will not terminate.
+//! `normalize` method of its struct, or the search will not terminate.
 
 use crate::raft::{Raft, Role};
 use crate::{Batch, Micros};
@@ -29,10 +29,10 @@ impl Raft {
     /// Fires a timer. Requires: the node is normalized.
     pub fn fire(&mut self, timer: Timer) {
         match timer {
-            Timer::Election => self.core.rest(NOW, NOW),
+            Timer::Election => self.core.normalize(NOW, NOW),
             Timer::Heartbeat => {
                 let interval = u64::from(self.core.config.heartbeat_ticks);
-                self.core.rest(NOW + interval, u64::MAX);
+                self.core.normalize(NOW + interval, u64::MAX);
             }
             Timer::Quorum => {
                 if let Ok((leader, core)) = self.leading() {
@@ -46,18 +46,18 @@ impl Raft {
     /// Normalizes the node's clocks and counters.
     ///
     /// Requires: [`Raft::ready`] has no more output, and no read, load or snapshot is pending.
-    pub fn rest(&mut self) {
-        self.core.rest(NOW, u64::MAX);
+    pub fn normalize(&mut self) {
+        self.core.normalize(NOW, u64::MAX);
         match &mut self.role {
-            Role::Follower(follower) => follower.rest(&self.core),
-            Role::Leader(leader) => leader.rest(&self.core),
+            Role::Follower(follower) => follower.normalize(&self.core),
+            Role::Leader(leader) => leader.normalize(&self.core),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
     }
 
     /// Fills the cache of a recovered node, so that it equals a node that never stopped. Requires:
     /// `batches` are the whole log.
-    pub fn remember(&mut self, batches: impl Iterator<Item = Batch>) {
-        batches.for_each(|batch| self.core.log.remember(batch));
+    pub fn fill_cache(&mut self, batches: impl Iterator<Item = Batch>) {
+        batches.for_each(|batch| self.core.log.fill_cache(batch));
     }
 }

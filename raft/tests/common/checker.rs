@@ -24,7 +24,7 @@ pub(crate) struct Checker {
     states: Vec<u64>,
     /// Whether a test has injected forged messages. Entries committed on forged acknowledgements
     /// need not be stored on a quorum.
-    pub(crate) hears_fakes: bool,
+    pub(crate) has_forged_messages: bool,
     leaders: BTreeMap<Term, NodeId>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
 }
@@ -54,7 +54,7 @@ impl Checker {
             && let Some(committed) = self.committed_id(from)
         {
             let held = disk.volatile.id(from);
-            assert_ne!(held, Some(committed), "node {node} cuts committed entry {from}");
+            assert_ne!(held, Some(committed), "node {node} truncates committed entry {from}");
         }
         if let Some(meta) = &write.reset {
             assert_eq!(self.committed_id(meta.last.index), Some(meta.last));
@@ -86,7 +86,7 @@ impl Checker {
 
     /// Checks that a message is backed by the sender's disk and implies no second vote or second
     /// leader in its term.
-    pub(crate) fn said(&mut self, from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
+    pub(crate) fn check_sent(&mut self, from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
         assert_promise(from, to, message, disk);
         let term = message.term();
         match message {
@@ -153,15 +153,20 @@ impl Checker {
         let by = own.volatile.id(upto).map(|id| id.term);
         while self.commit_index() < upto {
             let index = self.commit_index().next();
-            let id = own.volatile.id(index).expect("a node holds what it commits first");
+            let id = own.volatile.id(index).expect("the first node to commit an entry holds it");
             let keeps = |node: NodeId| disks[usize::try_from(node.0 - 1).unwrap()].keeps(id);
-            let is_kept = members.iter().any(|members| commits(members, keeps)) || self.hears_fakes;
+            let is_kept =
+                members.iter().any(|members| commits(members, keeps)) || self.has_forged_messages;
             assert!(is_kept, "{id:?} is committed, but too few nodes keep it");
             self.committed.push(id);
-            self.committed_in.push(by.expect("a node holds what it commits first"));
+            self.committed_in.push(by.expect("the first node to commit an entry holds it"));
         }
         if upto > own.volatile.start.index {
-            assert_eq!(own.volatile.id(upto), self.committed_id(upto), "node {node} commits else");
+            assert_eq!(
+                own.volatile.id(upto),
+                self.committed_id(upto),
+                "node {node} commits a different entry"
+            );
         }
     }
 
@@ -247,10 +252,14 @@ fn acknowledged(from: NodeId, index: LogIndex, disk: &Disk) {
     }
     let held = disk.durable.id(index);
     assert!(held.is_some(), "node {from} acknowledges {index}, which it may forget");
-    assert_eq!(held, disk.volatile.id(index), "node {from} vouches for a replaced {index}");
+    assert_eq!(
+        held,
+        disk.volatile.id(index),
+        "node {from} acknowledges the replaced entry {index}"
+    );
     let covered = disk.snapshot.meta.last.index;
     let damaged = disk.durable.damaged.range(covered.next()..=index).next();
-    assert_eq!(damaged, None, "node {from} cannot read what it acknowledges");
+    assert_eq!(damaged, None, "node {from} acknowledges an unreadable entry");
 }
 
 fn mix(state: u64, index: LogIndex, payload: &Bytes) -> u64 {

@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use raft::{
-    Batch, DoubtId, HardState, Kind, LogId, LogIndex, Membership, SnapshotMeta, Stored, Term,
+    Batch, HardState, Kind, LogId, LogIndex, Membership, RecoveryId, SnapshotMeta, Stored, Term,
     Write, WriteNumber,
 };
 
@@ -137,7 +137,7 @@ pub(crate) struct Disk {
     /// Entries up to this one may have been purged.
     pub(crate) purged: LogId,
     /// The persisted recovery ID, if the node is recovering.
-    pub(crate) doubt: Option<DoubtId>,
+    pub(crate) recovery_id: Option<RecoveryId>,
     /// The durable state before the last injected data loss.
     lost: Image,
     newest: WriteNumber,
@@ -152,7 +152,7 @@ impl Disk {
             volatile: Image::default(),
             unacknowledged: VecDeque::new(),
             purged: LogId::default(),
-            doubt: None,
+            recovery_id: None,
             lost: Image::default(),
             newest: WriteNumber(0),
         }
@@ -169,7 +169,7 @@ impl Disk {
 
     /// Drops the entries from `from` on, the term and the vote, and marks the node as recovering.
     /// Requires: the node is down.
-    pub(crate) fn lose_from(&mut self, from: LogIndex, doubt: DoubtId) {
+    pub(crate) fn lose_from(&mut self, from: LogIndex, recovery_id: RecoveryId) {
         let from = from.max(self.snapshot.meta.last.index.next());
         self.lost = self.durable.clone();
         if from <= self.durable.last_index() {
@@ -177,7 +177,7 @@ impl Disk {
         }
         let last = self.durable.id(self.durable.last_index()).unwrap_or_default();
         self.durable.hard_state = HardState { term: last.term, vote: None };
-        self.doubt = Some(doubt);
+        self.recovery_id = Some(recovery_id);
         self.volatile = self.durable.clone();
     }
 
@@ -263,7 +263,7 @@ impl Disk {
             applied: self.snapshot.meta.last.index,
             memberships: self.memberships(),
             faulty: image.damaged.iter().map(|&index| (index, index)).collect(),
-            doubt: self.doubt,
+            doubt: self.recovery_id,
         }
     }
 

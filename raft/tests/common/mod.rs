@@ -1,15 +1,15 @@
 //! The test harness shared by scripted and randomized tests: nodes on a simulated disk and network,
 //! with every invariant checked at every step.
-#![allow(dead_code, reason = "each test binary uses a part of it")]
-#![allow(clippy::unwrap_used, reason = "only tests use it, though not from functions marked so")]
+#![allow(dead_code, reason = "each test binary uses only part of the harness")]
+#![allow(clippy::unwrap_used, reason = "test code outside #[test] functions")]
 
+pub(crate) mod arbitrary_peers;
 pub(crate) mod checker;
 pub(crate) mod disk;
+pub(crate) mod messages;
 pub(crate) mod model;
 pub(crate) mod random;
-pub(crate) mod stories;
-pub(crate) mod stranger;
-pub(crate) mod talk;
+pub(crate) mod scripted;
 pub(crate) mod world;
 
 use raft::{LogId, LogIndex, Term};

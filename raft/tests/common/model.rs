@@ -8,8 +8,8 @@ use std::ops::AddAssign;
 
 use raft::{Config, Event, LogIndex, Membership, Micros, NodeId, Quorums, Raft, RoleKind, Voters};
 
+use super::arbitrary_peers;
 use super::random::Random;
-use super::stranger;
 use super::world::World;
 
 /// Coverage counters, which show that a run exercised the interesting cases.
@@ -29,7 +29,7 @@ pub(crate) struct Counts {
     pub(crate) changes: u64,
     pub(crate) transfers: u64,
     pub(crate) repairs: u64,
-    pub(crate) doubts: u64,
+    pub(crate) recoveries: u64,
 }
 
 impl AddAssign for Counts {
@@ -48,7 +48,7 @@ impl AddAssign for Counts {
         self.changes += other.changes;
         self.transfers += other.transfers;
         self.repairs += other.repairs;
-        self.doubts += other.doubts;
+        self.recoveries += other.recoveries;
     }
 }
 
@@ -81,7 +81,7 @@ enum Action {
     Credit,
     Change,
     Transfer,
-    Rescue,
+    Repair,
     Fill,
 }
 
@@ -109,18 +109,18 @@ struct Model {
 }
 
 /// The fuzz target. The bytes choose the cluster and its faults or, if the first byte is odd,
-/// arbitrary messages to a single node; see [`stranger`].
+/// arbitrary messages to a single node; see [`arbitrary_peers`].
 pub(crate) fn raft_step(bytes: &[u8]) {
     let Some((first, rest)) = bytes.split_first() else { return };
     let random = Random::of_bytes(&rest[..rest.len().min(BYTES_MAX)]);
     if first % 2 == 1 {
-        return stranger::run(random);
+        return arbitrary_peers::run(random);
     }
     let mut model = Model::new(random, 0, |_| {});
     while !model.random.is_over() {
         model.step();
     }
-    model.calm_down();
+    model.check_liveness();
     model.finish();
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn run(seed: u64, configure: impl Fn(&mut Config)) -> (u64, Counts) {
     for _ in 0..steps {
         model.step();
     }
-    model.calm_down();
+    model.check_liveness();
     (model.world.trace_hash(), model.finish())
 }
 
@@ -143,10 +143,10 @@ impl Model {
         configure(&mut config);
         let damages = voters >= 3 && random.chance(40);
         let loses = voters >= 3 && random.chance(25);
-        let founding = draw_membership(&mut random, voters, voters, damages || loses);
+        let initial = draw_membership(&mut random, voters, voters, damages || loses);
         let mut world =
-            World::founded(&founding, count, seed, |id| Config { id, ..config.clone() });
-        world.is_prompt = false;
+            World::bootstrap(&initial, count, seed, |id| Config { id, ..config.clone() });
+        world.applies_immediately = false;
         let nodes = usize::try_from(count).unwrap();
         let mut mix = draw_mix(&mut random, config.lease.is_some());
         mix.extend(loses.then_some((Action::Fill, 2)));
@@ -229,7 +229,7 @@ impl Model {
             | Action::Install
             | Action::Change
             | Action::Transfer
-            | Action::Rescue
+            | Action::Repair
             | Action::Credit => {
                 let id = self.pick_node();
                 if self.world.node(id).is_up() {
@@ -304,9 +304,9 @@ impl Model {
                 let target = self.random.chance(50).then_some(NodeId(id));
                 self.counts.transfers += u64::from(self.world.raft(to).transfer(target).is_ok());
             }
-            Action::Rescue => {
+            Action::Repair => {
                 self.counts.repairs += u64::from(!self.world.raft(id).faulty().is_empty());
-                self.world.rescue(id);
+                self.world.repair_from_peer(id);
             }
             Action::Sync
             | Action::TickAll
@@ -373,9 +373,9 @@ impl Model {
 
     fn deliver(&mut self, keep: bool) {
         let Some(at) = self.pick_message() else { return };
-        let flying = if keep { self.world.wire[at].clone() } else { self.world.wire.remove(at) };
-        let to = flying.envelope.to.0;
-        self.world.deliver(flying);
+        let in_flight = if keep { self.world.wire[at].clone() } else { self.world.wire.remove(at) };
+        let to = in_flight.envelope.to.0;
+        self.world.deliver(in_flight);
         if self.world.node(to).is_up() {
             self.maybe_ready(to);
         }
@@ -399,8 +399,8 @@ impl Model {
     /// May corrupt some of the node's newest entries, provided that another node has readable
     /// copies.
     fn maybe_damage(&mut self, id: u64) {
-        let is_in_doubt = self.world.nodes.iter().any(|node| node.disk.doubt.is_some());
-        if !self.damages || is_in_doubt || self.random.chance(25) {
+        let is_recovering = self.world.nodes.iter().any(|node| node.disk.recovery_id.is_some());
+        if !self.damages || is_recovering || self.random.chance(25) {
             return;
         }
         let last = self.world.node(id).disk.durable.last_index();
@@ -421,14 +421,15 @@ impl Model {
 
     /// May drop the node's durable log tail and vote. At most one node has lost data at a time.
     fn maybe_lose(&mut self, id: u64) {
-        let is_free =
-            |disk: &super::disk::Disk| disk.doubt.is_none() && disk.durable.damaged.is_empty();
+        let is_free = |disk: &super::disk::Disk| {
+            disk.recovery_id.is_none() && disk.durable.damaged.is_empty()
+        };
         let are_free = self.world.nodes.iter().all(|node| is_free(&node.disk));
         if self.loses && are_free && self.random.chance(40) {
             let last = self.world.node(id).disk.durable.last_index();
             let from = LogIndex(last.next().0.saturating_sub(self.random.below(6)));
             self.world.lose_from(id, from);
-            self.counts.doubts += 1;
+            self.counts.recoveries += 1;
         }
     }
 
@@ -510,7 +511,7 @@ impl Model {
     /// Drops the messages in flight one last time, with or without breaking their connections, and
     /// stops injecting faults.
     fn end_faults(&mut self) {
-        self.world.is_prompt = true;
+        self.world.applies_immediately = true;
         self.world.is_full = false;
         self.world.wire.clear();
         let with_connections = self.random.chance(60);
@@ -529,7 +530,7 @@ impl Model {
 
     /// Checks liveness: the cluster must elect a leader, commit an entry, and bring every member up
     /// to date.
-    fn calm_down(&mut self) {
+    fn check_liveness(&mut self) {
         self.end_faults();
         let timeout = u64::from(self.world.nodes[0].config.election_ticks);
         let mut wanted = None;
@@ -540,7 +541,7 @@ impl Model {
                 self.world.ready(id);
             }
             self.world.settle();
-            if wanted.is_some() && self.is_level() {
+            if wanted.is_some() && self.is_caught_up() {
                 return;
             }
             let ready = self.world.leader().filter(|&id| self.world.raft(id).is_leader_ready());
@@ -554,17 +555,19 @@ impl Model {
 
     /// Whether every member has applied the whole log and finished recovering, and every read has
     /// completed.
-    fn is_level(&mut self) -> bool {
+    fn is_caught_up(&mut self) -> bool {
         let last = self.world.checker.commit_index();
         let leader = self.world.leader().and_then(|id| self.world.nodes[at(id)].raft.as_ref());
         let Some(members) = leader.map(|leader| leader.membership().clone()) else { return false };
-        let is_level = |raft: &Raft| {
-            raft.applied_index() == last && raft.last_index() == last && raft.doubt().is_none()
+        let is_caught_up = |raft: &Raft| {
+            raft.applied_index() == last
+                && raft.last_index() == last
+                && raft.recovery_id().is_none()
         };
         !members.is_joint()
             && self.world.nodes.iter().all(|node| {
-                let raft = node.raft.as_ref().expect("all run");
-                node.open_reads() == 0 && (is_level(raft) || !members.contains(node.id))
+                let raft = node.raft.as_ref().expect("all nodes are running");
+                node.open_reads() == 0 && (is_caught_up(raft) || !members.contains(node.id))
             })
     }
 
@@ -681,7 +684,7 @@ fn draw_mix(random: &mut Random, same_clocks: bool) -> Mix {
         (Action::Credit, 4),
         (Action::Change, 6),
         (Action::Transfer, 3),
-        (Action::Rescue, 10),
+        (Action::Repair, 10),
     ];
     for (action, most) in sometimes {
         if random.chance(60) {

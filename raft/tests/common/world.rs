@@ -6,9 +6,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 use raft::{
-    Batch, Config, DoubtId, Envelope, Event, HardState, InstallId, Kind, Link, Load, LogId,
-    LogIndex, Membership, Message, Micros, More, NodeId, PeerState, Raft, ReadError, ReadReady,
-    ReadToken, Ready, RoleKind, SendId, SnapshotMeta, SnapshotOrder, StepError, Stored, Term,
+    Batch, Config, Envelope, Event, HardState, InstallId, Kind, Link, Load, LogId, LogIndex,
+    Membership, Message, Micros, More, NodeId, PeerState, Raft, ReadError, ReadReady, ReadToken,
+    Ready, RecoveryId, RoleKind, SendId, SnapshotMeta, SnapshotOrder, StepError, Stored, Term,
 };
 
 use super::checker::{Checker, commits};
@@ -19,14 +19,14 @@ const LARGEST_ENTRY_BYTES: u64 = 1 << 10;
 
 /// A message in flight.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Flying {
+pub(crate) struct InFlight {
     pub(crate) from: NodeId,
     pub(crate) envelope: Envelope,
 }
 
 /// A snapshot that one node sends to another.
 #[derive(Clone, Debug)]
-pub(crate) struct Sending {
+pub(crate) struct SnapshotSend {
     pub(crate) id: SendId,
     pub(crate) peer: NodeId,
     /// The snapshot that was offered, if any yet.
@@ -35,7 +35,7 @@ pub(crate) struct Sending {
 
 /// A snapshot that a node receives.
 #[derive(Clone, Debug)]
-pub(crate) struct Installing {
+pub(crate) struct SnapshotInstall {
     pub(crate) id: InstallId,
     pub(crate) meta: SnapshotMeta,
     pub(crate) from: NodeId,
@@ -43,7 +43,7 @@ pub(crate) struct Installing {
 }
 
 /// A node's action, recorded for the scenario trace.
-pub(crate) enum Seen {
+pub(crate) enum Recorded {
     /// The core's output, and the membership in force at that time.
     Output(NodeId, Box<Ready>, Membership),
     /// The node installed a snapshot.
@@ -52,7 +52,7 @@ pub(crate) enum Seen {
 
 /// Values that must never decrease while a node runs.
 #[derive(Clone, Copy, Default)]
-struct Marks {
+struct Watermarks {
     term: Term,
     commit: LogIndex,
     applied: LogIndex,
@@ -69,8 +69,8 @@ pub(crate) struct Node {
     pub(crate) to_apply: VecDeque<Batch>,
     pub(crate) state: u64,
     pub(crate) loads: Vec<Load>,
-    pub(crate) sendings: Vec<Sending>,
-    pub(crate) installing: Option<Installing>,
+    pub(crate) snapshot_sends: Vec<SnapshotSend>,
+    pub(crate) installing: Option<SnapshotInstall>,
     pub(crate) read: Vec<ReadReady>,
     pub(crate) events: Vec<Event>,
     pub(crate) ticks: u64,
@@ -94,12 +94,12 @@ pub(crate) struct Node {
     led_since: (Term, u64),
     /// The term and tick of the newest message from a leader.
     contact: Option<(Term, u64)>,
-    marks: Marks,
+    watermarks: Watermarks,
 }
 
 impl Node {
     pub(crate) fn raft(&mut self) -> &mut Raft {
-        self.raft.as_mut().expect("the node runs")
+        self.raft.as_mut().expect("the node is running")
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -143,18 +143,18 @@ impl Node {
 /// A simulated cluster.
 pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
-    pub(crate) wire: Vec<Flying>,
+    pub(crate) wire: Vec<InFlight>,
     pub(crate) checker: Checker,
     /// Whether committed entries are applied, and loads completed, as soon as they appear.
-    pub(crate) is_prompt: bool,
+    pub(crate) applies_immediately: bool,
     /// Whether all disks are too full to persist the end of a recovery.
     pub(crate) is_full: bool,
     /// The shared clock. A node that has ticked more often is ahead of it.
     pub(crate) now: Micros,
     /// The actions since the scenario player last took them; `None` if recording is off.
-    pub(crate) seen: Option<Vec<Seen>>,
+    pub(crate) seen: Option<Vec<Recorded>>,
     /// Whether to print every step, for replaying a seed (`RAFT_TRACE`).
-    is_told: bool,
+    is_tracing: bool,
     trace: DefaultHasher,
     last_link: u64,
     last_token: u64,
@@ -162,7 +162,7 @@ pub(crate) struct World {
     /// Entries that were proposed as slow to apply.
     long: BTreeSet<LogIndex>,
     /// The last entry that any node has applied.
-    shown: LogIndex,
+    visible: LogIndex,
     seed: u64,
 }
 
@@ -170,11 +170,11 @@ impl World {
     /// Creates `count` voters, running and connected.
     pub(crate) fn new(count: u64, seed: u64, config: impl Fn(NodeId) -> Config) -> World {
         let membership = Membership::of_voters((1..=count).map(NodeId));
-        World::founded(&membership, count, seed, config)
+        World::bootstrap(&membership, count, seed, config)
     }
 
     /// Creates `count` nodes, running and connected, with the given initial membership.
-    pub(crate) fn founded(
+    pub(crate) fn bootstrap(
         membership: &Membership,
         count: u64,
         seed: u64,
@@ -189,7 +189,7 @@ impl World {
             to_apply: VecDeque::new(),
             state: 0,
             loads: Vec::new(),
-            sendings: Vec::new(),
+            snapshot_sends: Vec::new(),
             installing: None,
             read: Vec::new(),
             events: Vec::new(),
@@ -204,23 +204,23 @@ impl World {
             members: (Membership::default(), 0),
             led_since: (Term(0), 0),
             contact: None,
-            marks: Marks::default(),
+            watermarks: Watermarks::default(),
         };
         let mut world = World {
             nodes: (1..=count).map(NodeId).map(node).collect(),
             wire: Vec::new(),
             checker: Checker::new(),
-            is_prompt: true,
+            applies_immediately: true,
             is_full: false,
             now: Micros(0),
             seen: None,
-            is_told: std::env::var_os("RAFT_TRACE").is_some(),
+            is_tracing: std::env::var_os("RAFT_TRACE").is_some(),
             trace: DefaultHasher::new(),
             last_link: 0,
             last_token: 0,
             last_payload: 0,
             long: BTreeSet::new(),
-            shown: LogIndex(0),
+            visible: LogIndex(0),
             seed,
         };
         for id in 1..=count {
@@ -231,14 +231,14 @@ impl World {
     }
 
     /// Prints a trace line if tracing is on.
-    pub(crate) fn tell(&self, what: impl FnOnce() -> String) {
-        if self.is_told {
+    pub(crate) fn print_trace(&self, what: impl FnOnce() -> String) {
+        if self.is_tracing {
             eprintln!("{}", what());
         }
     }
 
     /// Records an action if recording is on.
-    fn note(&mut self, what: Seen) {
+    fn note(&mut self, what: Recorded) {
         if let Some(seen) = &mut self.seen {
             seen.push(what);
         }
@@ -290,14 +290,15 @@ impl World {
 // Starting, stopping, connecting.
 impl World {
     pub(crate) fn start(&mut self, id: u64) {
-        self.tell(|| format!("{id} starts"));
+        self.print_trace(|| format!("{id} starts"));
         self.seed = self.seed.wrapping_add(0x9E37_79B9);
         let seed = self.seed ^ id;
         let node = self.node(id);
         let stored: Stored = node.disk.stored();
-        let raft = Raft::recover(node.config.clone(), stored, seed).expect("a disk of our own");
+        let raft =
+            Raft::recover(node.config.clone(), stored, seed).expect("the stored state is valid");
         node.state = node.disk.snapshot.state;
-        node.marks = Marks {
+        node.watermarks = Watermarks {
             term: raft.term(),
             commit: raft.commit_index(),
             applied: raft.applied_index(),
@@ -309,7 +310,7 @@ impl World {
     /// Crashes a node. Its disk keeps `writes` unacknowledged writes and `steps` steps of the next
     /// one.
     pub(crate) fn crash(&mut self, id: u64, writes: usize, steps: usize) {
-        self.tell(|| format!("{id} crashes, keeps {writes} writes and {steps} steps"));
+        self.print_trace(|| format!("{id} crashes, keeps {writes} writes and {steps} steps"));
         for peer in self.ids() {
             self.cut(id, peer);
         }
@@ -318,7 +319,7 @@ impl World {
         node.disk.crash(writes, steps);
         node.to_apply.clear();
         node.loads.clear();
-        node.sendings.clear();
+        node.snapshot_sends.clear();
         node.installing = None;
         node.reads.clear();
         node.issued.clear();
@@ -386,7 +387,7 @@ impl World {
         let node = self.node(id);
         node.ticks += 1;
         let now = now.max(Micros(node.ticks * 10_000));
-        let raft = node.raft.as_mut().expect("the node runs");
+        let raft = node.raft.as_mut().expect("the node is running");
         let was = raft.role();
         raft.tick(now);
         self.check_after_tick(id, was);
@@ -402,8 +403,11 @@ impl World {
             node.issued.front().is_some_and(|issued| node.ticks - issued > 3 * timeout);
         let role = node.role();
         if role == RoleKind::Leader {
-            let raft = node.raft.as_ref().expect("the node runs");
-            assert!(!hangs || raft.transfer_target().is_some(), "node {id} clings to leadership");
+            let raft = node.raft.as_ref().expect("the node is running");
+            assert!(
+                !hangs || raft.transfer_target().is_some(),
+                "node {id} leads with a stalled disk and starts no transfer"
+            );
             assert!(!hangs_for_long, "node {id} leads although its disk hangs");
             let is_new = node.ticks - node.led_since.1 < timeout;
             let is_heard = |peer: NodeId| {
@@ -416,7 +420,7 @@ impl World {
             let is_fine = !is_sure || commits(members, is_heard);
             assert!(is_fine, "node {id} leads although a quorum is silent");
         }
-        let members = node.raft.as_ref().expect("the node runs").membership();
+        let members = node.raft.as_ref().expect("the node is running").membership();
         if *members != node.members.0 {
             node.members = (members.clone(), node.ticks);
         }
@@ -432,20 +436,20 @@ impl World {
 
     /// Delivers the in-flight message at position `at`.
     pub(crate) fn deliver_at(&mut self, at: usize) {
-        let flying = self.wire.remove(at);
-        self.deliver(flying);
+        let in_flight = self.wire.remove(at);
+        self.deliver(in_flight);
     }
 
-    pub(crate) fn deliver(&mut self, flying: Flying) {
-        let result = self.step(flying);
-        assert_eq!(result, Ok(()), "a correct node is refused");
+    pub(crate) fn deliver(&mut self, in_flight: InFlight) {
+        let result = self.step(in_flight);
+        assert_eq!(result, Ok(()), "a correct node's message is rejected");
     }
 
     /// Passes a message to its receiver, if that node is running.
-    pub(crate) fn step(&mut self, flying: Flying) -> Result<(), StepError> {
-        let Flying { from, envelope } = flying;
+    pub(crate) fn step(&mut self, in_flight: InFlight) -> Result<(), StepError> {
+        let InFlight { from, envelope } = in_flight;
         let Envelope { to, link, message, .. } = envelope;
-        self.tell(|| format!("{from} -> {to} {link:?} {message:?}"));
+        self.print_trace(|| format!("{from} -> {to} {link:?} {message:?}"));
         if !self.node(to.0).is_up() {
             return Ok(());
         }
@@ -463,7 +467,7 @@ impl World {
             Message::Append { .. } | Message::Heartbeat { .. } | Message::Snapshot { .. }
         );
         let message_term = message.term();
-        let said = self.wire.len();
+        let sent_before = self.wire.len();
         let node = self.node(to.0);
         let result = node.raft().step(from, link, message);
         if is_current && message_term >= term {
@@ -477,9 +481,9 @@ impl World {
         if asks && is_sticky && message_term > term {
             assert_eq!(self.raft(to.0).term(), term, "node {to} lets a candidate unseat a leader");
             self.ready(to.0);
-            let granted = self.wire[said..].iter().any(|flying| {
+            let granted = self.wire[sent_before..].iter().any(|in_flight| {
                 matches!(
-                    flying.envelope.message,
+                    in_flight.envelope.message,
                     Message::PreVoteReply { granted: true, .. }
                         | Message::VoteReply { granted: true, .. }
                 )
@@ -494,7 +498,7 @@ impl World {
         let node = self.node(to);
         let Some(&link) = node.links.get(&NodeId(from)) else { return };
         let Some(raft) = &mut node.raft else { return };
-        raft.receives_from(NodeId(from), link);
+        raft.partial_message_received(NodeId(from), link);
         if raft.role() == RoleKind::Leader {
             node.heard.insert(NodeId(from), node.ticks);
         }
@@ -512,7 +516,7 @@ impl World {
         if synced > 0 {
             node.issued.iter_mut().for_each(|issued| *issued = node.ticks);
         }
-        self.tell(|| format!("{id} has synced {upto:?}"));
+        self.print_trace(|| format!("{id} has synced {upto:?}"));
         let node = self.node(id);
         if let Some(number) = node.disk.sync(count) {
             node.raft().wrote(number);
@@ -524,7 +528,7 @@ impl World {
     pub(crate) fn move_disk(&mut self, id: u64) {
         let node = self.node(id);
         node.issued.iter_mut().for_each(|issued| *issued = node.ticks);
-        node.raft().disk_moves();
+        node.raft().disk_progressed();
     }
 
     /// Proposes a new payload.
@@ -568,7 +572,7 @@ impl World {
     /// has applied.
     fn least_index(&mut self, id: u64) -> LogIndex {
         let committed = self.checker.commit_index();
-        let long = self.long.range(self.shown.next()..).next().copied();
+        let long = self.long.range(self.visible.next()..).next().copied();
         match long {
             Some(long) if self.raft(id).role() == RoleKind::Leader => committed.min(long.prev()),
             _ => committed,
@@ -584,7 +588,7 @@ impl World {
             let node = self.node(id);
             node.state = state;
             node.raft().applied(batch.last());
-            self.shown = self.shown.max(batch.last());
+            self.visible = self.visible.max(batch.last());
         }
     }
 
@@ -603,7 +607,7 @@ impl World {
     /// applied entries.
     pub(crate) fn snapshot(&mut self, id: u64, keep: u64) {
         let node = self.node(id);
-        let raft = node.raft.as_ref().expect("the node runs");
+        let raft = node.raft.as_ref().expect("the node is running");
         let applied = raft.applied_index();
         if !node.to_apply.is_empty() || applied > raft.durable_index() {
             return;
@@ -623,10 +627,12 @@ impl World {
     pub(crate) fn offer_snapshots(&mut self, id: u64) {
         let node = self.node(id);
         let snapshot = node.disk.snapshot.clone();
-        let raft = node.raft.as_mut().expect("the node runs");
-        for sending in node.sendings.iter_mut().filter(|sending| sending.snapshot.is_none()) {
-            sending.snapshot = Some(snapshot.clone());
-            raft.snapshot_offered(sending.id, snapshot.meta.clone());
+        let raft = node.raft.as_mut().expect("the node is running");
+        for transfer in
+            node.snapshot_sends.iter_mut().filter(|transfer| transfer.snapshot.is_none())
+        {
+            transfer.snapshot = Some(snapshot.clone());
+            raft.snapshot_offered(transfer.id, snapshot.meta.clone());
         }
     }
 
@@ -634,13 +640,13 @@ impl World {
     pub(crate) fn finish_install(&mut self, id: u64, ok: bool) {
         let Some(install) = self.node(id).installing.take() else { return };
         let sender = self.node(install.from.0);
-        let wanted = |s: &&Sending| (s.id, s.peer) == (install.send, NodeId(id));
-        let snapshot = sender.sendings.iter().find(wanted).and_then(|s| s.snapshot.clone());
+        let wanted = |s: &&SnapshotSend| (s.id, s.peer) == (install.send, NodeId(id));
+        let snapshot = sender.snapshot_sends.iter().find(wanted).and_then(|s| s.snapshot.clone());
         let snapshot = snapshot.filter(|snapshot| ok && snapshot.meta == install.meta);
         let sent = snapshot.is_some();
         if sender.is_up() {
             sender.raft().snapshot_sent(NodeId(id), install.send, sent);
-            sender.sendings.retain(|s| s.id != install.send || sent);
+            sender.snapshot_sends.retain(|s| s.id != install.send || sent);
         }
         let node = self.node(id);
         if let Some(snapshot) = snapshot {
@@ -649,10 +655,10 @@ impl World {
             node.to_apply.clear();
             node.disk.store_snapshot(snapshot);
             node.installs += 1;
-            self.note(Seen::Installed(NodeId(id), last));
+            self.note(Recorded::Installed(NodeId(id), last));
         }
         self.raft(id).snapshot_received(install.id, sent);
-        if self.is_prompt {
+        if self.applies_immediately {
             self.ready(id);
         }
     }
@@ -664,21 +670,21 @@ impl World {
     /// detects the loss.
     pub(crate) fn lose_from(&mut self, id: u64, from: LogIndex) {
         self.last_token += 1;
-        let doubt = DoubtId(self.last_token);
-        self.tell(|| format!("{id} loses everything from {from} on"));
-        self.node(id).disk.lose_from(from, doubt);
+        let recovery_id = RecoveryId(self.last_token);
+        self.print_trace(|| format!("{id} loses everything from {from} on"));
+        self.node(id).disk.lose_from(from, recovery_id);
         self.checker.forgets(NodeId(id));
     }
 
     /// Restores a stopped node from an older copy of its disk that ends before `from`. The node
     /// cannot detect this.
-    pub(crate) fn put_back(&mut self, id: u64, from: LogIndex) {
+    pub(crate) fn restore_old_copy(&mut self, id: u64, from: LogIndex) {
         self.lose_from(id, from);
-        self.node(id).disk.doubt = None;
+        self.node(id).disk.recovery_id = None;
     }
 
     /// Repairs one of the node's unreadable entries from any running node that can read it.
-    pub(crate) fn rescue(&mut self, id: u64) {
+    pub(crate) fn repair_from_peer(&mut self, id: u64) {
         for (term, first, last) in self.raft(id).faulty() {
             for other in self.ids().into_iter().filter(|&other| other != id) {
                 let other = self.node(other);
@@ -705,9 +711,9 @@ impl World {
     pub(crate) fn break_transfers(&mut self, id: u64) {
         self.finish_install(id, false);
         let node = self.node(id);
-        for sending in node.sendings.drain(..) {
-            let raft = node.raft.as_mut().expect("the node runs");
-            raft.snapshot_sent(sending.peer, sending.id, false);
+        for transfer in node.snapshot_sends.drain(..) {
+            let raft = node.raft.as_mut().expect("the node is running");
+            raft.snapshot_sent(transfer.peer, transfer.id, false);
         }
     }
 }
@@ -722,37 +728,37 @@ impl World {
         let now = self.now;
         self.raft(id).set_now(now);
         loop {
-            self.mind_doubt(id);
+            self.persist_recovery_state(id);
             let mut out = std::mem::take(&mut self.node(id).out);
             let more = self.raft(id).ready(&mut out);
             out.hash(&mut self.trace);
             if self.seen.is_some() {
                 let members = self.raft(id).membership().clone();
-                self.note(Seen::Output(NodeId(id), Box::new(out.clone()), members));
+                self.note(Recorded::Output(NodeId(id), Box::new(out.clone()), members));
             }
             self.take_write(id, &mut out);
             self.check_node(id);
             self.take_messages(id, &mut out);
             self.take_rest(id, &mut out);
             self.node(id).out = out;
-            if self.is_prompt {
+            if self.applies_immediately {
                 self.apply(id, usize::MAX);
                 while !self.node(id).loads.is_empty() {
                     self.answer_load(id);
                 }
             }
-            if more == More::No && !(self.is_prompt && self.has_more(id)) {
+            if more == More::No && !(self.applies_immediately && self.has_more(id)) {
                 return;
             }
         }
     }
 
     /// Persists the node's recovery ID, and ends the recovery when possible.
-    fn mind_doubt(&mut self, id: u64) {
-        self.node(id).disk.doubt = self.raft(id).doubt();
-        if !self.is_full && self.raft(id).can_end_doubt() {
-            self.node(id).disk.doubt = None;
-            self.raft(id).end_doubt();
+    fn persist_recovery_state(&mut self, id: u64) {
+        self.node(id).disk.recovery_id = self.raft(id).recovery_id();
+        if !self.is_full && self.raft(id).can_end_recovery() {
+            self.node(id).disk.recovery_id = None;
+            self.raft(id).end_recovery();
         }
     }
 
@@ -765,7 +771,7 @@ impl World {
     }
 
     fn take_write(&mut self, id: u64, out: &mut Ready) {
-        self.tell(|| format!("{id} {out:?}"));
+        self.print_trace(|| format!("{id} {out:?}"));
         if let Some(write) = out.write.take() {
             let node = &mut self.nodes[usize::try_from(id - 1).unwrap()];
             self.checker.wrote(NodeId(id), &node.disk, &write);
@@ -778,10 +784,10 @@ impl World {
     fn check_node(&mut self, id: u64) {
         let disks: Vec<&Disk> = self.nodes.iter().map(|node| &node.disk).collect();
         let node = &self.nodes[usize::try_from(id - 1).unwrap()];
-        let raft = node.raft.as_ref().expect("the node runs");
-        assert!(raft.term() >= node.marks.term);
-        assert!(raft.commit_index() >= node.marks.commit);
-        assert!(raft.applied_index() >= node.marks.applied);
+        let raft = node.raft.as_ref().expect("the node is running");
+        assert!(raft.term() >= node.watermarks.term);
+        assert!(raft.commit_index() >= node.watermarks.commit);
+        assert!(raft.applied_index() >= node.watermarks.applied);
         assert_eq!(raft.last_index(), node.disk.volatile.last_index());
         if raft.faulty().is_empty() {
             assert_eq!(*raft.membership(), node.disk.membership());
@@ -791,7 +797,10 @@ impl World {
         let then = raft.membership_at(raft.commit_index()).unwrap_or(now);
         self.checker.committed(node.id, raft.commit_index(), [then, now], &disks);
         let leads = (raft.role() == RoleKind::Leader).then(|| raft.term());
-        if leads.is_some() && leads == node.marks.led && raft.commit_index() > node.marks.commit {
+        if leads.is_some()
+            && leads == node.watermarks.led
+            && raft.commit_index() > node.watermarks.commit
+        {
             self.checker.leader_committed(raft.term(), raft.commit_index());
         }
         for peer in raft.peers().filter(|_| leads.is_some()) {
@@ -801,14 +810,14 @@ impl World {
             let limit = node.config.window_bytes_max + largest;
             assert!(peer.inflight_bytes <= limit);
         }
-        let marks = Marks {
+        let watermarks = Watermarks {
             term: raft.term(),
             commit: raft.commit_index(),
             applied: raft.applied_index(),
             led: leads,
         };
         let node = self.node(id);
-        node.marks = marks;
+        node.watermarks = watermarks;
     }
 
     fn take_messages(&mut self, id: u64, out: &mut Ready) {
@@ -816,8 +825,8 @@ impl World {
         for envelope in out.messages.drain(..) {
             let node = &self.nodes[usize::try_from(id - 1).unwrap()];
             assert_eq!(node.links.get(&envelope.to), Some(&envelope.link), "the link is down");
-            self.checker.said(from, envelope.to, &envelope.message, &node.disk);
-            self.wire.push(Flying { from, envelope });
+            self.checker.check_sent(from, envelope.to, &envelope.message, &node.disk);
+            self.wire.push(InFlight { from, envelope });
         }
     }
 
@@ -835,11 +844,11 @@ impl World {
         for order in out.snapshots.drain(..) {
             match order {
                 SnapshotOrder::Send { id, peer, .. } => {
-                    node.sendings.push(Sending { id, peer, snapshot: None });
+                    node.snapshot_sends.push(SnapshotSend { id, peer, snapshot: None });
                 }
-                SnapshotOrder::StopSending { id } => node.sendings.retain(|s| s.id != id),
+                SnapshotOrder::StopSending { id } => node.snapshot_sends.retain(|s| s.id != id),
                 SnapshotOrder::Install { id, meta, from, send } => {
-                    node.installing = Some(Installing { id, meta, from, send });
+                    node.installing = Some(SnapshotInstall { id, meta, from, send });
                 }
                 SnapshotOrder::StopInstalling { id } => {
                     node.installing.take_if(|installing| installing.id == id);
@@ -869,10 +878,10 @@ impl World {
                 raft.durable_index(),
                 raft.last_index(),
                 raft.faulty(),
-                raft.doubt(),
+                raft.recovery_id(),
                 raft.membership(),
                 node.loads,
-                node.sendings,
+                node.snapshot_sends,
                 node.installing,
                 node.open_reads(),
             )
@@ -899,17 +908,17 @@ impl World {
                 self.ready(id);
                 self.offer_snapshots(id);
                 self.finish_install(id, true);
-                self.rescue(id);
+                self.repair_from_peer(id);
                 self.ready(id);
             }
-            let inside = |f: &Flying| among.contains(&f.from) && among.contains(&f.envelope.to);
+            let inside = |f: &InFlight| among.contains(&f.from) && among.contains(&f.envelope.to);
             if let Some(at) = self.wire.iter().position(inside) {
                 self.deliver_at(at);
             } else if ids.iter().all(|&id| self.node(id).is_idle()) {
                 return;
             }
         }
-        panic!("the cluster does not come to rest");
+        panic!("the cluster does not become idle");
     }
 
     /// Makes `id` campaign and win, with all nodes voting.
@@ -942,10 +951,12 @@ impl World {
                 self.sync(id, usize::MAX);
                 self.ready(id);
             }
-            let inside = |f: &Flying| ids.contains(&f.from.0) && ids.contains(&f.envelope.to.0);
-            let at =
-                self.wire.iter().position(|flying| is_about_election(flying) && inside(flying));
-            self.deliver_at(at.expect("the others help"));
+            let inside = |f: &InFlight| ids.contains(&f.from.0) && ids.contains(&f.envelope.to.0);
+            let at = self
+                .wire
+                .iter()
+                .position(|in_flight| is_about_election(in_flight) && inside(in_flight));
+            self.deliver_at(at.expect("an election message is in flight"));
         }
     }
 
@@ -956,7 +967,7 @@ impl World {
             let timeout = u64::from(self.node(other).config.election_ticks);
             self.ticks(other, timeout);
             self.ready(other);
-            self.wire.retain(|flying| flying.from.0 != other);
+            self.wire.retain(|in_flight| in_flight.from.0 != other);
         }
     }
 
@@ -966,7 +977,7 @@ impl World {
         for _ in 0..2 * timeout {
             self.tick(id);
             self.ready(id);
-            let asks = |f: &Flying| {
+            let asks = |f: &InFlight| {
                 f.from.0 == id && matches!(f.envelope.message, Message::PreVote { .. })
             };
             if self.wire.iter().any(asks) || self.node(id).role() == RoleKind::Candidate {
@@ -978,9 +989,9 @@ impl World {
 }
 
 /// Whether a message is a vote or pre-vote request or reply.
-pub(crate) fn is_about_election(flying: &Flying) -> bool {
+pub(crate) fn is_about_election(in_flight: &InFlight) -> bool {
     matches!(
-        flying.envelope.message,
+        in_flight.envelope.message,
         Message::PreVote { .. }
             | Message::PreVoteReply { .. }
             | Message::Vote { .. }

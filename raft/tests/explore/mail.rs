@@ -50,7 +50,7 @@ pub(crate) struct Mails {
     ids: Map<Mail, MailId>,
     unions: Map<(MailId, MailId), MailId>,
     renamed: Map<(MailId, u64), MailId>,
-    namings: Vec<[NodeId; MEMBERS]>,
+    permutations: Vec<[NodeId; MEMBERS]>,
 }
 
 /// The ID of the empty message set.
@@ -58,7 +58,7 @@ pub(crate) const NO_MAIL: MailId = 0;
 
 impl Mails {
     pub(crate) fn new() -> Mails {
-        let namings = [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]];
+        let permutations = [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]];
         let mut mails = Mails {
             messages: [const { Vec::new() }; MEMBERS],
             numbers: Map::default(),
@@ -66,7 +66,7 @@ impl Mails {
             ids: Map::default(),
             unions: Map::default(),
             renamed: Map::default(),
-            namings: namings.map(|names| names.map(NodeId)).to_vec(),
+            permutations: permutations.map(|names| names.map(NodeId)).to_vec(),
         };
         assert_eq!(mails.id(Mail::default()), NO_MAIL);
         mails
@@ -74,8 +74,8 @@ impl Mails {
 
     /// Every permutation of the node IDs: `names[n - 1]` is the new ID of node `n`. The first
     /// permutation is the identity.
-    pub(crate) fn namings(&self) -> &[[NodeId; MEMBERS]] {
-        &self.namings
+    pub(crate) fn permutations(&self) -> &[[NodeId; MEMBERS]] {
+        &self.permutations
     }
 
     /// Interns a message and returns its number among the messages to its receiver.
@@ -130,12 +130,12 @@ impl Mails {
     }
 
     /// The message set `mail` for `to`, with node IDs permuted.
-    pub(crate) fn renamed(&mut self, to: NodeId, mail: MailId, naming: usize) -> MailId {
-        let key = (mail, to.0 << 32 | naming as u64);
+    pub(crate) fn renamed(&mut self, to: NodeId, mail: MailId, permutation: usize) -> MailId {
+        let key = (mail, to.0 << 32 | permutation as u64);
         if let Some(&renamed) = self.renamed.get(&key) {
             return renamed;
         }
-        let names = self.namings[naming];
+        let names = self.permutations[permutation];
         let mut renamed = Mail::default();
         for number in self.mail(mail).numbers() {
             let (from, message) = self.messages[at_of(to)][number].clone();

@@ -2,11 +2,11 @@
 
 use std::hash::{BuildHasherDefault, Hasher};
 
-#[expect(clippy::disallowed_types, reason = "this hasher has no seed, and nobody iterates")]
+#[expect(clippy::disallowed_types, reason = "this hasher has no seed, and the tests never iterate")]
 pub(crate) type Map<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<Mixer>>;
 
 /// A deterministic hash set for small keys.
-#[expect(clippy::disallowed_types, reason = "this hasher has no seed, and nobody iterates")]
+#[expect(clippy::disallowed_types, reason = "this hasher has no seed, and the tests never iterate")]
 pub(crate) type Set<K> = std::collections::HashSet<K, BuildHasherDefault<Mixer>>;
 
 /// A multiply-and-fold hasher. It is fast, and good enough for IDs that the search assigns itself.

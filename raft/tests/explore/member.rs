@@ -86,15 +86,15 @@ impl Member {
         match input {
             Input::Hear { from, message } => {
                 let result = self.raft.step(*from, LINK, message.clone());
-                assert_eq!(result, Ok(()), "a correct member is refused");
+                assert_eq!(result, Ok(()), "a correct member's message is rejected");
             }
             Input::Fire(timer) => self.raft.fire(*timer),
             Input::Propose => {
                 let payload = payload(self.raft.term(), self.raft.last_index().next());
-                self.raft.propose(payload).expect("it leads");
+                self.raft.propose(payload).expect("the node is the leader");
             }
             Input::Sync(count) => {
-                let number = self.disk.sync(*count).expect("a write is under way");
+                let number = self.disk.sync(*count).expect("a write is in flight");
                 self.raft.wrote(number);
             }
             Input::Crash { writes, steps } => {
@@ -108,7 +108,7 @@ impl Member {
 
     /// Collects all of the core's output, then normalizes the core.
     fn settle(&mut self) -> Vec<(NodeId, Message)> {
-        let mut said = Vec::new();
+        let mut sent = Vec::new();
         let mut out = Ready::default();
         loop {
             self.raft.ready(&mut out);
@@ -120,14 +120,14 @@ impl Member {
             }
             for envelope in out.messages.drain(..) {
                 assert_promise(self.id(), envelope.to, &envelope.message, &self.disk);
-                said.push((envelope.to, plain(envelope.message)));
+                sent.push((envelope.to, plain(envelope.message)));
             }
             self.apply(&out.committed);
             assert!(out.loads.is_empty() && out.snapshots.is_empty() && out.reads.is_empty());
         }
-        self.raft.rest();
+        self.raft.normalize();
         self.disk.renumber();
-        said
+        sent
     }
 
     fn write(&mut self, write: Write) {
@@ -146,7 +146,7 @@ impl Member {
         for batch in committed {
             assert_eq!(batch.first(), self.raft.applied_index().next());
             for (index, bytes) in batch.entries() {
-                let entry = self.disk.volatile.entry(index).expect("the log holds it");
+                let entry = self.disk.volatile.entry(index).expect("the log holds the entry");
                 assert_eq!((entry.term, entry.kind), (batch.term(), batch.kind()));
                 assert!(batch.kind() == Kind::Noop || bytes == payload(batch.term(), index));
             }
@@ -216,8 +216,8 @@ pub(crate) fn fingerprint(value: &impl Hash) -> u128 {
 fn start(disk: &Disk, config: &Config) -> Raft {
     let stored = disk.stored();
     let peers = stored.snapshot.membership.voters.ids.clone();
-    let mut raft = Raft::recover(config.clone(), stored, 0).expect("a disk of our own");
-    raft.remember(disk.volatile.entries.iter().zip(1..).map(|(entry, index)| {
+    let mut raft = Raft::recover(config.clone(), stored, 0).expect("the stored state is valid");
+    raft.fill_cache(disk.volatile.entries.iter().zip(1..).map(|(entry, index)| {
         let payload = std::slice::from_ref(&entry.payload);
         Batch::new(entry.term, LogIndex(index), entry.kind, payload)
     }));

@@ -5,59 +5,59 @@
 //! `RAFT_EXPLORE=2,1,1 cargo test -p holdfast-raft explore::wanted -- --nocapture` checks other
 //! bounds. The numbers are terms, entries other than no-ops, crashes and, optionally, reconnects.
 
-#![allow(clippy::unwrap_used, reason = "it is a test, though most of it lies in functions")]
+#![allow(clippy::unwrap_used, reason = "test code outside #[test] functions")]
 
-mod haste;
 mod history;
 mod mail;
 mod map;
 mod member;
+mod reduction;
 mod search;
 mod space;
 mod terms;
 
-use search::{Search, Tally};
+use search::{Counters, Search};
 use space::Bounds;
 
 /// The number of states between two progress lines.
-const TELL_EVERY: u64 = 1 << 20;
+const PROGRESS_EVERY: u64 = 1 << 20;
 
 const ONE_TERM: Bounds = Bounds { terms: 1, entries: 1, crashes: 1, reconnects: 0 };
 const TWO_TERMS: Bounds = Bounds { terms: 2, entries: 0, crashes: 1, reconnects: 0 };
 
 /// Runs the search to completion. If an invariant fails, panics with the shortest known path to the
 /// violation.
-fn explore(mut search: Search) -> Tally {
+fn explore(mut search: Search) -> Counters {
     let mut steps = Vec::new();
     loop {
         match search.advance(&mut steps) {
             Ok(true) => {}
-            Ok(false) => return search.tally,
-            Err(violation) => panic!("{}", search.tell(&violation)),
+            Ok(false) => return search.counters,
+            Err(violation) => panic!("{}", search.describe(&violation)),
         }
-        if search.tally.visited.is_multiple_of(TELL_EVERY) {
-            eprintln!("{:?}", search.tally);
+        if search.counters.visited.is_multiple_of(PROGRESS_EVERY) {
+            eprintln!("{:?}", search.counters);
         }
     }
 }
 
 #[test]
 fn three_members_keep_every_invariant_within_small_bounds() {
-    let tally = explore(Search::new(TWO_TERMS, |_| {}));
-    eprintln!("{TWO_TERMS:?}: {tally:?}");
-    assert!(tally.states > 100_000, "the search looks at too little");
+    let counters = explore(Search::new(TWO_TERMS, |_| {}));
+    eprintln!("{TWO_TERMS:?}: {counters:?}");
+    assert!(counters.states > 100_000, "the search visits too few states");
 }
 
 /// Verifies the partial-order reduction. With a second term the check would fail spuriously: before
 /// an eager step a node can acknowledge less than is durable, which only a normalized node does.
 #[test]
-fn what_members_do_at_once_keeps_them_from_nothing_within_one_term() {
+fn partial_order_reduction_is_sound_within_one_term() {
     let bounds = Bounds { reconnects: 1, ..ONE_TERM };
     let mut search = Search::new(bounds, |_| {});
-    search.is_wary = true;
-    let tally = explore(search);
-    eprintln!("{bounds:?}: {tally:?}");
-    assert!(tally.states > 30_000, "the search looks at too little");
+    search.verifies_reduction = true;
+    let counters = explore(search);
+    eprintln!("{bounds:?}: {counters:?}");
+    assert!(counters.states > 30_000, "the search visits too few states");
 }
 
 /// The search's reductions must not hide bugs.

@@ -51,14 +51,14 @@ pub(crate) struct Search {
     /// Pending states, ordered by largest fault budget and then by least progress. Most states that
     /// subsume a given state are then known before it is visited.
     queue: BTreeMap<(Reverse<Faults>, u64), VecDeque<u32>>,
-    pub(crate) tally: Tally,
+    pub(crate) counters: Counters,
     /// Whether to verify the partial-order reduction during the search.
-    pub(crate) is_wary: bool,
+    pub(crate) verifies_reduction: bool,
 }
 
 /// Search statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Counters {
     /// Distinct combinations of members and history, ignoring messages.
     pub(crate) states: u64,
     /// Distinct states including messages, not counting subsumed states.
@@ -73,7 +73,7 @@ pub(crate) struct Tally {
 pub(crate) struct Violation {
     pub(crate) what: String,
     /// The path from the initial state to the violation.
-    pub(crate) way: Vec<State>,
+    pub(crate) path: Vec<State>,
 }
 
 impl Search {
@@ -85,14 +85,14 @@ impl Search {
             found: Vec::new(),
             heads: Map::default(),
             queue: BTreeMap::new(),
-            tally: Tally::default(),
-            is_wary: false,
+            counters: Counters::default(),
+            verifies_reduction: false,
         };
         let history = search.number(History::default());
         let (members, mails) = ([0, 1, 2], [NO_MAIL; MEMBERS]);
         let faults = Faults { crashes: bounds.crashes, reconnects: bounds.reconnects };
         let first = search.settle(None, State { members, history, mails, faults });
-        search.arrive(first, 0).expect("nothing has happened");
+        search.arrive(first, 0).expect("the initial state is valid");
         search
     }
 
@@ -107,10 +107,10 @@ impl Search {
         if is_covered {
             return Ok(true);
         }
-        self.tally.visited += 1;
+        self.counters.visited += 1;
         steps.clear();
         self.steps(&state, steps);
-        self.tally.steps += steps.len() as u64;
+        self.counters.steps += steps.len() as u64;
         for &next in &*steps {
             self.arrive(next, at)?;
         }
@@ -153,7 +153,7 @@ impl Search {
         }
         state.members[at] = step.next;
         state.faults.crashes -= u8::from(step.is_crash);
-        for (mail, more) in state.mails.iter_mut().zip(step.said) {
+        for (mail, more) in state.mails.iter_mut().zip(step.sent) {
             *mail = self.space.mails.union(*mail, more);
         }
         state
@@ -175,21 +175,22 @@ impl Search {
         let mut open = [0, 1, 2].map(|at| is_new || has_changed(at));
         while let Some(at) = open.iter().position(|&is_open| is_open) {
             open[at] = false;
-            let (mail, said) =
+            let (mail, sent) =
                 self.space.settle(state.members[at], state.mails[at], done, may_crash);
             state.mails[at] = mail;
-            for to in (0..MEMBERS).filter(|&to| said[to] != NO_MAIL) {
-                let mail = self.space.mails.union(state.mails[to], said[to]);
+            for to in (0..MEMBERS).filter(|&to| sent[to] != NO_MAIL) {
+                let mail = self.space.mails.union(state.mails[to], sent[to]);
                 if mail != state.mails[to] {
                     let (mail, _) = self.space.settle(state.members[to], mail, done, may_crash);
                     open[to] |= mail != state.mails[to];
                     state.mails[to] = mail;
                 }
             }
-            if self.is_wary {
+            if self.verifies_reduction {
                 self.space.confirm((state.members[at], state.mails), may_crash);
             }
-            if let Some(step) = self.space.at_once(state.members[at], state.mails[at], may_crash) {
+            if let Some(step) = self.space.eager_step(state.members[at], state.mails[at], may_crash)
+            {
                 let mails = state.mails;
                 state = self.moved(state, at, &step);
                 let is_new = self.done(&state) != done;
@@ -239,17 +240,17 @@ impl Search {
             known = *next;
         }
         let next = self.drop_covered(head, &same);
-        let at = u32::try_from(self.found.len()).expect("the memory ends before the numbers do");
+        let at = u32::try_from(self.found.len()).expect("memory runs out before u32 does");
         self.found.push(Found { state, before, next, is_covered: false });
         self.heads.insert(key, at);
-        self.tally.with_messages += 1;
+        self.counters.with_messages += 1;
         let rank = state.members.iter().map(|&id| progress(self.space.facts(id))).sum();
         self.queue.entry((Reverse(state.faults), rank)).or_default().push_back(at);
         if head.is_none() {
-            self.tally.states += 1;
+            self.counters.states += 1;
             let members = state.members.map(|id| self.space.facts(id));
             if let Err(what) = self.histories[state.history as usize].check(&members) {
-                return Err(Box::new(Violation { what, way: self.way(at) }));
+                return Err(Box::new(Violation { what, path: self.path(at) }));
             }
         }
         Ok(())
@@ -263,7 +264,7 @@ impl Search {
         let is_covered = same.iter().any(|state| self.covers(state, &found.state));
         let found = &mut self.found[at as usize];
         (found.next, found.is_covered) = (next, is_covered);
-        self.tally.with_messages -= u64::from(is_covered);
+        self.counters.with_messages -= u64::from(is_covered);
         if is_covered { next } else { head }
     }
 
@@ -277,45 +278,46 @@ impl Search {
     }
 
     /// Formats a violation and the path to it.
-    pub(crate) fn tell(&self, violation: &Violation) -> String {
-        let states = violation.way.iter().map(|state| {
+    pub(crate) fn describe(&self, violation: &Violation) -> String {
+        let states = violation.path.iter().map(|state| {
             let members = state.members.map(|id| format!("\n  {:?}", self.space.facts(id)));
             members.concat()
         });
         violation.what.clone() + &states.collect::<Vec<_>>().join("\nthen")
     }
 
-    fn way(&self, mut at: u32) -> Vec<State> {
-        let mut way = vec![self.found[at as usize].state];
+    fn path(&self, mut at: u32) -> Vec<State> {
+        let mut path = vec![self.found[at as usize].state];
         while at > 0 {
             at = self.found[at as usize].before;
-            way.push(self.found[at as usize].state);
+            path.push(self.found[at as usize].state);
         }
-        way.reverse();
-        way
+        path.reverse();
+        path
     }
 
     /// Symmetry reduction: of all states that differ only in node IDs, the smallest represents them
     /// all. Returns every permutation that yields the smallest members.
     pub(crate) fn renamed(&mut self, state: State) -> Vec<State> {
         let mut smallest = vec![state];
-        for naming in 1..self.space.mails.namings().len() {
-            let names = self.space.mails.namings()[naming];
+        for permutation in 1..self.space.mails.permutations().len() {
+            let names = self.space.mails.permutations()[permutation];
             let place = names.map(|id| usize::try_from(id.0 - 1).unwrap());
             let mut other = state;
-            let first = place.iter().position(|&place| place == 0).expect("one of them is");
-            if self.space.renamed(state.members[first], naming) > smallest[0].members[0] {
+            let first =
+                place.iter().position(|&place| place == 0).expect("a permutation contains 0");
+            if self.space.renamed(state.members[first], permutation) > smallest[0].members[0] {
                 continue;
             }
             for (at, &place) in place.iter().enumerate() {
-                other.members[place] = self.space.renamed(state.members[at], naming);
+                other.members[place] = self.space.renamed(state.members[at], permutation);
             }
             if other.members > smallest[0].members {
                 continue;
             }
             for (at, &place) in place.iter().enumerate() {
                 let to = NodeId(at as u64 + 1);
-                other.mails[place] = self.space.mails.renamed(to, state.mails[at], naming);
+                other.mails[place] = self.space.mails.renamed(to, state.mails[at], permutation);
             }
             if other.members < smallest[0].members {
                 smallest.clear();

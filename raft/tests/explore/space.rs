@@ -8,10 +8,10 @@ use std::rc::Rc;
 
 use raft::{Config, LogIndex, Message, NodeId, RoleKind, Timer};
 
-use super::haste::Place;
 use super::mail::{Mail, MailId, Mails};
 use super::map::{Map, Set};
 use super::member::{Facts, Input, Member, fingerprint};
+use super::reduction::LocalState;
 
 /// How many members there are.
 pub(crate) const MEMBERS: usize = 3;
@@ -36,7 +36,7 @@ pub(crate) type MemberId = u32;
 pub(crate) struct Move {
     pub(crate) next: MemberId,
     /// The messages sent to each member.
-    pub(crate) said: [MailId; MEMBERS],
+    pub(crate) sent: [MailId; MEMBERS],
     pub(crate) is_crash: bool,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Space {
     moves: Map<(MemberId, MailId), Rc<[Move]>>,
     settled: Map<u128, (MailId, [MailId; MEMBERS])>,
     /// The states for which the partial-order reduction has been verified.
-    pub(crate) confirmed: Set<(Place, bool)>,
+    pub(crate) confirmed: Set<(LocalState, bool)>,
     /// How often the core was run.
     pub(crate) runs: u64,
 }
@@ -134,22 +134,22 @@ impl Space {
         let mut member = self.known[at as usize].member.clone();
         let from = member.id();
         let result = catch_unwind(AssertUnwindSafe(|| {
-            let said = member.take(input);
-            (member, said)
+            let sent = member.take(input);
+            (member, sent)
         }));
         let is_crash = matches!(input, Input::Crash { .. });
-        let mut said = [Mail::default(); MEMBERS];
+        let mut sent = [Mail::default(); MEMBERS];
         let next = match result {
             Ok((member, messages)) => {
                 for (to, message) in messages {
                     let number = self.mails.number(from, to, message);
-                    said[at_of(to)].insert(number);
+                    sent[at_of(to)].insert(number);
                 }
                 self.number(member, Some((at, input.clone())))
             }
             Err(panic) => self.broken(at, input, &text(panic.as_ref())),
         };
-        Move { next, said: said.map(|mail| self.mails.id(mail)), is_crash }
+        Move { next, sent: sent.map(|mail| self.mails.id(mail)), is_crash }
     }
 
     /// Interns an error state that represents a failed assertion.
@@ -241,7 +241,7 @@ impl Space {
             return settled;
         }
         let id = self.id(at);
-        let (mut kept, mut said) = (Mail::default(), [Mail::default(); MEMBERS]);
+        let (mut kept, mut sent) = (Mail::default(), [Mail::default(); MEMBERS]);
         let mut moves = self.alone(at).to_vec();
         for number in self.mails.mail(mail).numbers() {
             let (from, message) = self.mails.message(id, number);
@@ -257,11 +257,11 @@ impl Space {
             }
         }
         for step in moves.iter().filter(|step| step.next == at) {
-            for (all, more) in said.iter_mut().zip(step.said) {
+            for (all, more) in sent.iter_mut().zip(step.sent) {
                 all.extend(self.mails.mail(more));
             }
         }
-        let settled = (self.mails.id(kept), said.map(|mail| self.mails.id(mail)));
+        let settled = (self.mails.id(kept), sent.map(|mail| self.mails.id(mail)));
         self.settled.insert(key, settled);
         settled
     }
@@ -272,15 +272,15 @@ impl Space {
     }
 
     /// The member state with node IDs permuted, found by replaying its inputs with permuted IDs.
-    pub(crate) fn renamed(&mut self, at: MemberId, naming: usize) -> MemberId {
-        if let Some(id) = self.renamed[at as usize][naming] {
+    pub(crate) fn renamed(&mut self, at: MemberId, permutation: usize) -> MemberId {
+        if let Some(id) = self.renamed[at as usize][permutation] {
             return id;
         }
-        let names = self.mails.namings()[naming];
+        let names = self.mails.permutations()[permutation];
         let id = match self.known[at as usize].origin.clone() {
             None => u32::try_from(names[at as usize].0 - 1).unwrap(),
             Some((before, input)) => {
-                let before = self.renamed(before, naming);
+                let before = self.renamed(before, permutation);
                 let input = match input {
                     Input::Hear { from, message } => {
                         Input::Hear { from: names[at_of(from)], message }
@@ -291,7 +291,7 @@ impl Space {
                 self.run(before, &input).next
             }
         };
-        self.renamed[at as usize][naming] = Some(id);
+        self.renamed[at as usize][permutation] = Some(id);
         id
     }
 }

@@ -54,7 +54,7 @@ impl<'a> Command<'a> {
 }
 
 pub(crate) fn number<T: FromStr>(text: &str) -> T {
-    text.parse().unwrap_or_else(|_| panic!("`{text}` is no number"))
+    text.parse().unwrap_or_else(|_| panic!("`{text}` is not a number"))
 }
 
 /// Parses a list such as `1,2,3`.

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use raft::{HardState, LogIndex, NodeId, Raft, Term};
 
-use crate::common::world::{Flying, Node, World, is_about_election};
+use crate::common::world::{InFlight, Node, World, is_about_election};
 use command::{Command, number, numbers, range, run};
 use trace::Detail;
 
@@ -21,7 +21,7 @@ const SEED: u64 = 7;
 
 /// Runs `script` and returns it with the trace below each command regenerated.
 pub(crate) fn play(name: &str, script: &str) -> String {
-    assert!(script.starts_with("# "), "{name} does not begin with its story");
+    assert!(script.starts_with("# "), "{name} does not begin with a comment");
     let mut text = String::new();
     let mut player: Option<Player> = None;
     for (line, at) in script.lines().zip(1..).filter(|(line, _)| !line.starts_with(' ')) {
@@ -29,7 +29,7 @@ pub(crate) fn play(name: &str, script: &str) -> String {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let _place = Place { name, at, line };
+        let _place = Location { name, at, line };
         if let Some(player) = &mut player {
             let lines = player.play(line);
             text.extend(lines.into_iter().map(|line| format!("  {line}\n")));
@@ -41,13 +41,13 @@ pub(crate) fn play(name: &str, script: &str) -> String {
 }
 
 /// Prints the scenario's current line if a check panics.
-struct Place<'a> {
+struct Location<'a> {
     name: &'a str,
     at: u32,
     line: &'a str,
 }
 
-impl Drop for Place<'_> {
+impl Drop for Location<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}:{}: {}", self.name, self.at, self.line);
@@ -64,10 +64,10 @@ struct Player {
 impl Player {
     /// Creates the cluster from a command such as `nodes 4 voters=1,2,3 learners=4`.
     fn found(command: &Command<'_>) -> Player {
-        assert_eq!(command.verb, "nodes", "the first command says how many nodes there are");
+        assert_eq!(command.verb, "nodes", "the first command must be `nodes`");
         let count = command.node();
-        let everybody: Vec<u64> = (1..=count).collect();
-        let mut world = World::founded(&command.membership(&everybody), count, SEED, |id| {
+        let all_nodes: Vec<u64> = (1..=count).collect();
+        let mut world = World::bootstrap(&command.membership(&all_nodes), count, SEED, |id| {
             let mut config = raft::Config::new(id);
             config.lease = command.words.contains(&"lease").then(|| config.lease_max());
             if let Some(count) = command.option("window") {
@@ -87,7 +87,7 @@ impl Player {
         };
         let command = Command::parse(line);
         let before: Vec<String> = self.ids().into_iter().map(|id| self.state(id)).collect();
-        let mut lines = self.obey(&command);
+        let mut lines = self.execute(&command);
         self.ids().into_iter().for_each(|id| self.world.ready(id));
         let wanted = match command.verb {
             _ if is_quiet => Detail::Facts,
@@ -104,7 +104,7 @@ impl Player {
     }
 
     /// Executes a command and returns its direct output, without the nodes' trace.
-    fn obey(&mut self, command: &Command<'_>) -> Vec<String> {
+    fn execute(&mut self, command: &Command<'_>) -> Vec<String> {
         let mut lines = Vec::new();
         match command.verb {
             "log" => self.restore(command),
@@ -139,7 +139,7 @@ impl Player {
                 lines.extend(refusal(command.node(), outcome));
             }
             "credit" => {
-                let bytes = command.number(1).expect("how many bytes there is room for");
+                let bytes = command.number(1).expect("`credit` takes a number of bytes");
                 self.world.raft(command.node()).set_credit(bytes);
             }
 
@@ -157,7 +157,7 @@ impl Player {
                 self.stopped(command.node());
                 self.world.lose_from(command.node(), LogIndex(from));
             }
-            "repair" => self.world.rescue(command.node()),
+            "repair" => self.world.repair_from_peer(command.node()),
 
             "snapshot" => self.world.snapshot(command.node(), command.number(1).unwrap_or(0)),
             "offer" => self.world.offer_snapshots(command.node()),
@@ -205,7 +205,7 @@ impl Player {
 impl Player {
     /// Drops the node's earlier election messages, then ticks it until it starts a pre-vote.
     fn campaign(&mut self, id: u64) {
-        self.world.wire.retain(|flying| flying.from.0 != id || !is_about_election(flying));
+        self.world.wire.retain(|in_flight| in_flight.from.0 != id || !is_about_election(in_flight));
         self.world.campaign(id);
     }
 
@@ -218,7 +218,7 @@ impl Player {
         } else {
             self.world.elect_among(command.node(), &ids);
         }
-        self.world.wire.retain(|flying| !is_about_election(flying));
+        self.world.wire.retain(|in_flight| !is_about_election(in_flight));
     }
 }
 
@@ -232,9 +232,9 @@ impl Player {
         let way = way.map(|(from, to)| (number(from), number(to)));
         let (picks, names): (Vec<&str>, Vec<&str>) =
             words.partition(|word| ["oldest", "newest"].contains(word));
-        let is_meant = |flying: &Flying| {
-            let envelope = &flying.envelope;
-            way.is_none_or(|way| way == (flying.from.0, envelope.to.0))
+        let is_meant = |in_flight: &InFlight| {
+            let envelope = &in_flight.envelope;
+            way.is_none_or(|way| way == (in_flight.from.0, envelope.to.0))
                 && (names.is_empty() || names.contains(&trace::name(&envelope.message)))
         };
         let wire = &mut self.world.wire;
@@ -243,15 +243,15 @@ impl Player {
             ["newest"] => wire.iter().rposition(is_meant),
             _ => None,
         };
-        let meant: Vec<Flying> = match picked {
+        let meant: Vec<InFlight> = match picked {
             Some(at) => vec![wire.remove(at)],
-            None => wire.extract_if(.., |flying| is_meant(flying)).collect(),
+            None => wire.extract_if(.., |in_flight| is_meant(in_flight)).collect(),
         };
-        assert!(!meant.is_empty(), "nothing of the kind is on the wire");
-        for flying in meant {
+        assert!(!meant.is_empty(), "no matching message is in flight");
+        for in_flight in meant {
             if command.verb == "deliver" {
-                let to = flying.envelope.to.0;
-                self.world.deliver(flying);
+                let to = in_flight.envelope.to.0;
+                self.world.deliver(in_flight);
                 self.world.ready(to);
             }
         }
@@ -286,7 +286,7 @@ impl Player {
     fn restore(&mut self, command: &Command<'_>) {
         let mut terms: Vec<u64> = Vec::new();
         for (term, first, last) in command.words[1..].iter().map(|word| run(word)) {
-            assert_eq!(first.0, terms.len() as u64 + 1, "entries follow each other");
+            assert_eq!(first.0, terms.len() as u64 + 1, "entries must be contiguous");
             terms.extend((first.0..=last.0).map(|_| term.0));
         }
         let term = command.option("term").map(number).or(terms.last().copied());
@@ -335,7 +335,7 @@ impl Player {
 
     fn stopped(&mut self, id: u64) -> &mut Node {
         let node = self.world.node(id);
-        assert!(!node.is_up(), "node {id} runs");
+        assert!(!node.is_up(), "node {id} must be down");
         node
     }
 }
@@ -374,7 +374,7 @@ impl Player {
         for (term, first, last) in raft.faulty() {
             add(true, format!("cannot read {}", trace::span(term.0, first.0, last.0)));
         }
-        add(raft.doubt().is_some(), "in doubt".to_owned());
+        add(raft.recovery_id().is_some(), "in doubt".to_owned());
         if let Some(target) = raft.transfer_target() {
             add(true, format!("hands over to {target}"));
         }

@@ -8,7 +8,7 @@ use raft::{
     ReadReady, Ready, RoleKind, SnapshotOrder, StepDownCause, Voters, Write,
 };
 
-use crate::common::world::Seen;
+use crate::common::world::Recorded;
 
 /// The verbosity of a trace. Each level includes the ones before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,15 +22,17 @@ pub(crate) enum Detail {
 }
 
 /// Formats the recorded actions at verbosity `wanted`.
-pub(crate) fn lines(seen: &[Seen], wanted: Detail) -> Vec<String> {
+pub(crate) fn lines(seen: &[Recorded], wanted: Detail) -> Vec<String> {
     let mut lines = Vec::new();
     for what in seen {
         match what {
-            Seen::Output(node, out, members) => {
+            Recorded::Output(node, out, members) => {
                 let mut trace = Trace { node: *node, wanted, lines: &mut lines };
                 trace.output(out, members);
             }
-            Seen::Installed(node, last) => lines.push(format!("{node}: installed {}", id(*last))),
+            Recorded::Installed(node, last) => {
+                lines.push(format!("{node}: installed {}", id(*last)));
+            }
         }
     }
     lines
@@ -253,8 +255,8 @@ fn limits(report: &PeerReport) -> String {
         u32::MAX => String::new(),
         bytes => format!(", room for {bytes} bytes"),
     };
-    let doubt = if report.doubt.is_some() { ", in doubt" } else { "" };
-    credit + doubt
+    let recovering = if report.doubt.is_some() { ", in doubt" } else { "" };
+    credit + recovering
 }
 
 fn snapshot_order(order: &SnapshotOrder) -> String {

@@ -125,7 +125,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                  copy"
             );
         }
-        if self.raft.doubt().is_some() {
+        if self.raft.recovery_id().is_some() {
             return "this node was rebuilt or has just joined, and has no vote until a leader \
                 elected by the other members contacts it; if they cannot elect one without this \
                 node, see `holdfast member force-vote --help`"

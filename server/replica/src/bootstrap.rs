@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft::{DoubtId, LogIndex, NodeId};
+use raft::{LogIndex, NodeId, RecoveryId};
 use state::mutant::{self, Mutant};
 use thiserror::Error;
 
@@ -451,9 +451,9 @@ impl MembershipGate {
 /// The recovery ID of a newly admitted node. The node starts in recovery because peers that have
 /// not seen its admission may confuse it with the previous holder of its ID, and rely on that
 /// node's votes and acknowledgements.
-fn recovery_id(me: Member) -> DoubtId {
+fn recovery_id(me: Member) -> RecoveryId {
     let half = u64::try_from(me.incarnation >> 64).expect("the upper half of a u128 fits in a u64");
-    DoubtId(half | 1)
+    RecoveryId(half | 1)
 }
 
 /// Checks two members against the newer of their two memberships.
@@ -760,7 +760,7 @@ mod tests {
         let Ok(HelloOutcome::Found(record)) = hear(&mut fresh, &a) else {
             panic!("the node should be admitted")
         };
-        assert_eq!(record.doubt, Some(DoubtId(7)));
+        assert_eq!(record.doubt, Some(RecoveryId(7)));
         // An initial member has no earlier votes or acknowledgements, so it needs no recovery.
         let Ok(HelloOutcome::Found(record)) = hear(&mut gate(3), &a) else {
             panic!("the node should be admitted")

@@ -147,7 +147,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let status = self.engine.status();
         let done = status.durable_seq + status.prewrite_bytes;
         if std::mem::replace(&mut self.disk_done, done) != done {
-            self.raft.disk_moves();
+            self.raft.disk_progressed();
         }
     }
 }

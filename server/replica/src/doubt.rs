@@ -23,7 +23,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     fn maybe_begin_doubt(&mut self) -> Result<(), ReplicaError> {
-        let doubt = self.raft.doubt();
+        let doubt = self.raft.recovery_id();
         if doubt.is_none() || doubt == self.charter.doubt {
             return Ok(());
         }
@@ -41,7 +41,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     fn maybe_end_doubt(&mut self) -> Result<(), ReplicaError> {
-        if !self.raft.can_end_doubt() || self.doubts_until.is_some_and(|until| self.now < until) {
+        if !self.raft.can_end_recovery() || self.doubts_until.is_some_and(|until| self.now < until)
+        {
             return Ok(());
         }
         let charter = LocalMembership { doubt: None, ..self.charter.clone() };
@@ -58,7 +59,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             stored => {
                 stored?;
                 self.charter = charter;
-                self.raft.end_doubt();
+                self.raft.end_recovery();
             }
         }
         Ok(())

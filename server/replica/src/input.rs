@@ -310,7 +310,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             // Ignore peers, or a busy leader would keep this node's log from ever becoming idle.
             Input::Peer { .. } | Input::PeerPart { .. } if self.stop == Stop::Settling => {}
             Input::Peer { from, link, message } => self.handle_peer(from, link, message),
-            Input::PeerPart { from, link } => self.raft.receives_from(from, link),
+            Input::PeerPart { from, link } => self.raft.partial_message_received(from, link),
             Input::Stop => self.ask_stop(),
         }
     }

@@ -4,7 +4,7 @@
 use engine::format::TERM_UNKNOWN;
 use engine::{Append, Entry, HardState, Position};
 use raft::{
-    Batch, DoubtId, Kind, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Stored, Term, Write,
+    Batch, Kind, LogId, LogIndex, Membership, NodeId, RecoveryId, SnapshotMeta, Stored, Term, Write,
 };
 use thiserror::Error;
 
@@ -115,7 +115,7 @@ pub enum StoredError {
 pub fn stored_of(
     recovered: &engine::Recovered,
     snapshot: SnapshotMeta,
-    doubt: Option<DoubtId>,
+    doubt: Option<RecoveryId>,
 ) -> Result<Stored, StoredError> {
     let hard_state = raft::HardState {
         term: Term(recovered.hard_state.term),

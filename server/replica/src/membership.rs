@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use raft::{DoubtId, LogIndex, Membership, NodeId};
+use raft::{LogIndex, Membership, NodeId, RecoveryId};
 use state::bytes_reader::{Malformed, Reader, length_u32};
 
 /// A node ID together with one data directory. A wiped node gets a new incarnation.
@@ -111,7 +111,7 @@ pub struct LocalMembership {
     /// Index of the membership entry that admitted this node; 0 for initial members.
     pub admitted: LogIndex,
     /// Set while this node is recovering: it may have lost votes or acknowledged entries.
-    pub doubt: Option<DoubtId>,
+    pub doubt: Option<RecoveryId>,
     /// Whether the data directory was created by a release with TLS support. If so, running without
     /// TLS must be requested explicitly.
     pub is_guarded: bool,
@@ -153,7 +153,7 @@ impl LocalMembership {
             }
         };
         let admitted = LogIndex(reader.u64(WHAT)?);
-        let doubt = Some(reader.u64(WHAT)?).filter(|doubt| *doubt != 0).map(DoubtId);
+        let doubt = Some(reader.u64(WHAT)?).filter(|doubt| *doubt != 0).map(RecoveryId);
         let founding = InitialMembership::decode(&mut reader)?;
         reader.finish(WHAT)?;
         Ok(LocalMembership { founding, admitted, doubt, is_guarded })
@@ -333,7 +333,7 @@ mod tests {
     fn local_membership_round_trips_and_rejects_older_formats() {
         let founding = InitialMembership::new(vec![member(1, 10), member(2, 20)]).unwrap();
         let admitted = LogIndex(7);
-        let doubt = Some(DoubtId(9));
+        let doubt = Some(RecoveryId(9));
         let record = LocalMembership { founding, admitted, doubt, is_guarded: true };
         let bytes = record.encode();
         assert_eq!(LocalMembership::decode(&bytes), Ok(record.clone()));
@@ -354,7 +354,7 @@ mod tests {
     #[test]
     fn local_membership_has_fixed_bytes() {
         let founding = InitialMembership::new(vec![member(3, 0x0102)]).unwrap();
-        let (admitted, doubt) = (LogIndex(7), Some(DoubtId(9)));
+        let (admitted, doubt) = (LogIndex(7), Some(RecoveryId(9)));
         let record = LocalMembership { founding, admitted, doubt, is_guarded: true };
         let mut expected = vec![0, 0, 3, 0, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0];
         expected.extend([1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 1]);

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use raft::{
-    AppendOutcome, Batch, DoubtId, Kind, LogId, LogIndex, Membership, Message, Micros, NodeId,
-    PeerReport, Round, SendId, SnapshotMeta, Term,
+    AppendOutcome, Batch, Kind, LogId, LogIndex, Membership, Message, Micros, NodeId, PeerReport,
+    RecoveryId, Round, SendId, SnapshotMeta, Term,
 };
 use state::bytes_reader::{Malformed, Reader, length_u32};
 use thiserror::Error;
@@ -770,7 +770,7 @@ fn decode_report(reader: &mut Reader<'_>) -> Result<PeerReport, Malformed> {
     Ok(PeerReport {
         last_index: LogIndex(reader.u64(WHAT)?),
         credit_bytes: reader.u32(WHAT)?,
-        doubt: Some(reader.u64(WHAT)?).filter(|doubt| *doubt != 0).map(DoubtId),
+        doubt: Some(reader.u64(WHAT)?).filter(|doubt| *doubt != 0).map(RecoveryId),
     })
 }
 
@@ -919,7 +919,7 @@ mod tests {
             reply(accepted),
             reply(rejected),
             Message::Heartbeat { term, commit, match_index: LogIndex(11), round, sent_at },
-            Message::HeartbeatReply { term, round, sent_at, report: report(Some(DoubtId(8))) },
+            Message::HeartbeatReply { term, round, sent_at, report: report(Some(RecoveryId(8))) },
             Message::PreVote { term, last: log_id(4, 11) },
             Message::PreVoteReply { term, granted: true },
             Message::Vote { term, last: log_id(4, 11), transfer: true },

@@ -129,7 +129,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Check::new("leader", is_led, || self.why_nobody_leads()),
             if is_loaded {
                 // A replaced or rebuilt node counts toward no quorum until its recovery has ended.
-                Check::new("state", self.raft.doubt().is_none(), || {
+                Check::new("state", self.raft.recovery_id().is_none(), || {
                     "this node is catching up after it was added, replaced or rebuilt, and cannot vote yet".to_owned()
                 })
             } else {

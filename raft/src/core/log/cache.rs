@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_gives_back_what_the_cut_entries_cost() {
+    fn truncation_reduces_uncommitted_bytes() {
         let mut cache = cache();
         cache.commit(LogIndex(7));
         cache.truncate(LogIndex(9));

@@ -66,7 +66,7 @@ mod tests {
     proptest! {
         /// Compares the ranges with a plain list of indices.
         #[test]
-        fn ranges_hold_what_is_left_of_a_set(
+        fn ranges_match_a_list_of_indices(
             removals in prop::collection::vec((1_u64..30, 0_u64..8), 0..8),
             from in 1_u64..40,
             window in (1_u64..30, 0_u64..20),

@@ -51,7 +51,7 @@ impl Memberships {
         let is_new = at > 0 && self.known.get(at).is_none_or(|known| known.0 != index);
         if batch.kind() == Kind::Membership && is_new {
             let membership = Membership::decode(&batch.payload(index));
-            self.known.insert(at, (index, membership.expect("it was checked on arrival")));
+            self.known.insert(at, (index, membership.expect("the entry was validated on arrival")));
         }
     }
 

@@ -70,9 +70,9 @@ impl TermRuns {
     /// Removes the entries up to and including `start`.
     pub(super) fn purge(&mut self, start: LogId) {
         assert!(self.contains(start));
-        let keeps_on = self.run_last(start.index) > start.index;
-        self.runs.drain(..self.runs_upto(start.index) - usize::from(keeps_on));
-        if keeps_on {
+        let run_continues = self.run_last(start.index) > start.index;
+        self.runs.drain(..self.runs_upto(start.index) - usize::from(run_continues));
+        if run_continues {
             self.runs[0].1 = start.index.next();
         }
         self.start = start;
@@ -159,7 +159,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_answer_equals_that_of_a_plain_list(
+        fn queries_match_a_plain_list(
             (start, terms) in log(), bound in (0_u64..12, 0_u64..18),
         ) {
             let (runs, list) = (build(start, &terms), listed(start, &terms));
@@ -185,7 +185,7 @@ mod tests {
         }
 
         #[test]
-        fn truncated_and_purged_runs_equal_those_built_from_what_is_left(
+        fn truncated_and_purged_runs_equal_rebuilt_runs(
             (start, terms) in log(), cut in any::<prop::sample::Index>(),
         ) {
             let at = cut.index(terms.len() + 1);

@@ -10,7 +10,7 @@
 //! entries from marking their replacements as durable.
 //!
 //! Unreadable entries count as durable in `Durable.index`, because they must not be mistaken for
-//! absent. But nothing from the first of them on is acknowledged ([`WriteStream::sound_index`])
+//! absent. But nothing from the first of them on is acknowledged ([`WriteStream::intact_index`])
 //! until its repair is durable.
 
 use std::collections::VecDeque;
@@ -75,7 +75,7 @@ impl WriteStream {
     }
 
     /// The last index up to which all entries are durable and readable.
-    pub(crate) fn sound_index(&self) -> LogIndex {
+    pub(crate) fn intact_index(&self) -> LogIndex {
         let before_faulty = self.faulty.first().map(LogIndex::prev);
         before_faulty.map_or(self.durable.index, |index| index.min(self.durable.index))
     }
@@ -197,7 +197,7 @@ impl WriteStream {
 #[cfg(feature = "explore")]
 impl WriteStream {
     /// Normalizes write numbers and ticks for the model checker (`raft/explore.rs`).
-    pub(crate) fn rest(&mut self, now: u64) {
+    pub(crate) fn normalize(&mut self, now: u64) {
         for (write, number) in self.in_flight.iter_mut().zip(1..) {
             (write.number, write.issued) = (WriteNumber(number), now);
         }
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_cut_before_they_were_handed_out_need_no_truncation() {
+    fn removing_unsealed_entries_writes_no_truncation() {
         let mut stream = stream();
         stream.append(entry(1, 1));
         stream.append(entry(1, 2));
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgement_of_an_old_write_says_nothing_about_what_replaced_its_entries() {
+    fn completed_old_write_does_not_make_replacement_entries_durable() {
         let mut stream = stream();
         (1..=5).for_each(|index| stream.append(entry(1, index)));
         stream.seal(at_term(1), LogIndex(5), 0).unwrap();
@@ -274,9 +274,9 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_promised_from_a_faulty_entry_on_until_its_repair_is_durable() {
+    fn intact_index_stops_at_a_faulty_entry_until_its_repair_is_durable() {
         let mut stream = stream_with(9, Faulty::from_iter([(LogIndex(4), LogIndex(5))]));
-        assert_eq!((stream.durable().index, stream.sound_index()), (LogIndex(9), LogIndex(3)));
+        assert_eq!((stream.durable().index, stream.intact_index()), (LogIndex(9), LogIndex(3)));
         assert_eq!(
             stream.unrepaired_within(LogIndex(1), LogIndex(4)),
             [(LogIndex(4), LogIndex(4))]
@@ -285,13 +285,13 @@ mod tests {
         assert_eq!(stream.unrepaired_within(LogIndex(1), LogIndex(4)), []);
         let write = stream.seal(at_term(1), LogIndex(9), 0).unwrap();
         assert_eq!((write.repairs, write.batches), (vec![entry(1, 4)], vec![]));
-        assert_eq!(stream.sound_index(), LogIndex(3));
+        assert_eq!(stream.intact_index(), LogIndex(3));
         stream.wrote(write.number);
-        assert_eq!(stream.sound_index(), LogIndex(4));
+        assert_eq!(stream.intact_index(), LogIndex(4));
     }
 
     #[test]
-    fn faulty_entries_and_their_repairs_go_with_what_is_cut() {
+    fn truncation_removes_faulty_entries_and_their_repairs() {
         let mut stream = stream_with(9, Faulty::from_iter([(LogIndex(4), LogIndex(6))]));
         stream.repair(entry(1, 4));
         stream.repair(entry(1, 5));
@@ -301,7 +301,7 @@ mod tests {
         let write = stream.seal(at_term(2), LogIndex(5), 0).unwrap();
         assert_eq!((write.truncate_from, write.repairs), (Some(LogIndex(5)), vec![entry(1, 4)]));
         stream.wrote(write.number);
-        assert_eq!(stream.sound_index(), LogIndex(5));
+        assert_eq!(stream.intact_index(), LogIndex(5));
     }
 
     /// A log as a plain list.

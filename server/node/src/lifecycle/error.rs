@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use engine::OpenError;
 use engine::disk::open::OpenDiskError;
-use replica::bootstrap::Refusal;
 use replica::ReplicaError;
+use replica::bootstrap::Refusal;
 use state::bytes_reader::Malformed;
 use thiserror::Error;
 use tls::FileError;

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
 use engine::{Identity, OnDamage, Opened, Options};
 use protocol::{IfNotLeader, LeaderHint};
-use raft::{DoubtId, Lane, Link, LogIndex, Message, Micros, NodeId};
+use raft::{Lane, Link, LogIndex, Message, Micros, NodeId, RecoveryId};
 use replica::membership::{self, InitialMembership, LocalMembership, MemberTable};
 use replica::peer_message::PeerMessage;
 use replica::{
@@ -260,7 +260,7 @@ impl Cluster {
     /// Restarts a node in recovery with an empty disk, as `member rebuild` does.
     pub(crate) fn rebuild(&mut self, id: u64) {
         let disk = SimDisk::new(id, SimFaults::none());
-        let doubt = Some(DoubtId(7));
+        let doubt = Some(RecoveryId(7));
         let charter = LocalMembership {
             admitted: LogIndex(1),
             doubt,

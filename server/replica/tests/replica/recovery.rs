@@ -34,7 +34,7 @@ fn removal_is_rejected_while_a_remaining_voter_is_recovering() {
     assert_eq!((error.code, error.certainty), (ErrorCode::BadRequest, Certainty::NotDone));
     let names_it = error.message.contains(&format!("node {rebuilt} is unreachable or cannot vote"));
     assert!(names_it, "{}", error.message);
-    cluster.run_until(|cluster| cluster.node(rebuilt).raft().doubt().is_none().then_some(()));
+    cluster.run_until(|cluster| cluster.node(rebuilt).raft().recovery_id().is_none().then_some(()));
     cluster.put(leader);
     (0..100).for_each(|_| cluster.step());
     assert!(matches!(remove(&mut cluster, leader, other), Answer::Reply(_)));
@@ -62,10 +62,10 @@ fn node_counts_only_after_the_end_of_recovery_is_durable() {
     let messages = cluster.node(rebuilt).outbox().messages();
     assert!(!messages.iter().any(|(_, message)| counts(message)), "{messages:?}");
     cluster.restart(rebuilt);
-    assert!(cluster.node(rebuilt).raft().doubt().is_some());
-    cluster.run_until(|cluster| cluster.node(rebuilt).raft().doubt().is_none().then_some(()));
+    assert!(cluster.node(rebuilt).raft().recovery_id().is_some());
+    cluster.run_until(|cluster| cluster.node(rebuilt).raft().recovery_id().is_none().then_some(()));
     cluster.restart(rebuilt);
-    assert!(cluster.node(rebuilt).raft().doubt().is_none());
+    assert!(cluster.node(rebuilt).raft().recovery_id().is_none());
 }
 
 /// Regression: recording the end of recovery failed on a full disk, and the process exited at every
@@ -77,14 +77,14 @@ fn recovery_ends_only_when_there_is_space_to_record_it() {
     cluster.rebuild(rebuilt);
     let used = cluster.disk(rebuilt).used_bytes();
     cluster.disk(rebuilt).set_capacity(Some(used));
-    cluster.run_until(|cluster| cluster.node(rebuilt).raft().can_end_doubt().then_some(()));
+    cluster.run_until(|cluster| cluster.node(rebuilt).raft().can_end_recovery().then_some(()));
     (0..300).for_each(|_| cluster.step());
     cluster.put(leader);
-    assert!(cluster.node(rebuilt).raft().doubt().is_some());
+    assert!(cluster.node(rebuilt).raft().recovery_id().is_some());
     cluster.disk(rebuilt).set_capacity(None);
-    cluster.run_until(|cluster| cluster.node(rebuilt).raft().doubt().is_none().then_some(()));
+    cluster.run_until(|cluster| cluster.node(rebuilt).raft().recovery_id().is_none().then_some(()));
     cluster.restart(rebuilt);
-    assert!(cluster.node(rebuilt).raft().doubt().is_none());
+    assert!(cluster.node(rebuilt).raft().recovery_id().is_none());
 }
 
 /// Regression: the node continued without recording that it had lost entries, caught up, restarted,

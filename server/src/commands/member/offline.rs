@@ -11,7 +11,7 @@ use ctl::shell;
 use engine::disk::offline::OfflineDisk;
 use engine::disk::open::{Backend, open_disk};
 use engine::{DirLock, InspectLock, Meta};
-use raft::{DoubtId, LogIndex};
+use raft::{LogIndex, RecoveryId};
 use replica::membership::LocalMembership;
 use serde_json::json;
 use support::random::random;
@@ -108,7 +108,7 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
     let kept = preserve(args)?;
     change(&args.dir, &lock, |meta, charter| {
         meta.log_id = log_id;
-        charter.doubt = Some(DoubtId(doubt));
+        charter.doubt = Some(RecoveryId(doubt));
         // The cluster already has history, so this node must never lead with an empty log, even
         // after `force-vote`.
         charter.admitted = charter.admitted.max(LogIndex(1));

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use engine::HoleFate;
 use engine::format::META_PATH;
-use raft::{DoubtId, LogIndex, NodeId};
+use raft::{LogIndex, NodeId, RecoveryId};
 use replica::membership::LocalMembership;
 
 use super::Node;
@@ -26,7 +26,7 @@ impl Node {
     pub fn is_healed(&self, committed: u64) -> bool {
         let Some(replica) = self.replica() else { return false };
         let status = replica.engine().status();
-        replica.raft().doubt().is_none()
+        replica.raft().recovery_id().is_none()
             && replica.raft().faulty().is_empty()
             && status.faulty == 0
             && status.durable.index >= committed
@@ -50,7 +50,7 @@ impl Node {
     pub fn rebuild(&mut self) {
         assert!(self.process.is_none());
         let backup = self.meta.as_ref().expect("the node has been a member");
-        let (log_id, doubt) = (self.random.next_u128(), DoubtId(self.random.number() | 1));
+        let (log_id, doubt) = (self.random.next_u128(), RecoveryId(self.random.number() | 1));
         self.disk.clear_pending_faults();
         self.disk.write_file(META_PATH, backup);
         let changed = engine::change_meta(self.disk.handle(), Path::new("simulated"), |meta| {

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use raft::{Batch, Config, Event, LogIndex, Message, NodeId, PeerState, RoleKind, Term};
 
 use super::id;
-use super::talk::{hard_state, rejected, step};
+use super::messages::{hard_state, rejected, step};
 use super::world::World;
 
 /// A scripted case. Its argument adjusts each node's configuration.
-pub(crate) type Story = fn(&dyn Fn(&mut Config));
+pub(crate) type ScriptedCase = fn(&dyn Fn(&mut Config));
 
 fn world(count: u64, configure: &dyn Fn(&mut Config), change: impl Fn(&mut Config)) -> World {
     World::new(count, 7, |id| {
@@ -22,25 +22,25 @@ fn world(count: u64, configure: &dyn Fn(&mut Config), change: impl Fn(&mut Confi
 
 /// The new leader commits while the old leader's lease has not expired. The old leader must not use
 /// the lease, because voters in a transfer do not wait for leases to expire.
-pub(crate) fn lease_is_void_once_leadership_was_offered(configure: &dyn Fn(&mut Config)) {
+pub(crate) fn leadership_transfer_revokes_the_lease(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |config| config.lease = Some(config.lease_max()));
     world.elect(1);
     world.ticks(1, u64::from(world.nodes[0].config.heartbeat_ticks));
     world.settle();
     world.read(1).unwrap();
     world.ready(1);
-    assert_eq!(world.node(1).open_reads(), 0, "it has a lease");
+    assert_eq!(world.node(1).open_reads(), 0, "the leader has a lease");
     world.raft(1).transfer(Some(NodeId(2))).unwrap();
     world.ready(1);
     let asks = |message: &Message| matches!(message, Message::TimeoutNow { .. });
-    let at = world.wire.iter().position(|flying| asks(&flying.envelope.message)).unwrap();
+    let at = world.wire.iter().position(|in_flight| asks(&in_flight.envelope.message)).unwrap();
     world.deliver_at(at);
     world.cut(1, 2);
     world.cut(1, 3);
     world.settle_among(&[2, 3]);
     world.propose(2).unwrap();
     world.settle_among(&[2, 3]);
-    assert_eq!(world.node(1).role(), RoleKind::Leader, "it knows nothing of that");
+    assert_eq!(world.node(1).role(), RoleKind::Leader, "node 1 has not seen the new term");
     world.read(1).unwrap();
     world.ready(1);
     assert_eq!(world.node(1).open_reads(), 1);
@@ -48,7 +48,7 @@ pub(crate) fn lease_is_void_once_leadership_was_offered(configure: &dyn Fn(&mut 
 
 /// Node 2 votes for node 1, loses that vote with the tail of its log, and gets a vote request from
 /// node 3 in the same term.
-pub(crate) fn member_in_doubt_votes_for_nobody(configure: &dyn Fn(&mut Config)) {
+pub(crate) fn recovering_member_does_not_vote(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |_| {});
     world.elect_among(1, &[1, 2]);
     world.crash(2, usize::MAX, 0);
@@ -63,7 +63,7 @@ pub(crate) fn member_in_doubt_votes_for_nobody(configure: &dyn Fn(&mut Config)) 
 }
 
 /// Rejections of earlier probes arrive late. Acting on them would keep moving the next index back.
-pub(crate) fn stale_refusal_does_not_move_the_search(configure: &dyn Fn(&mut Config)) {
+pub(crate) fn stale_rejection_does_not_lower_next_index(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |_| {});
     world.restore(1, hard_state(1), &[1; 20]);
     world.elect_among(1, &[1, 3]);
@@ -84,10 +84,10 @@ pub(crate) fn stale_refusal_does_not_move_the_search(configure: &dyn Fn(&mut Con
 
 /// Regression: a node that started with a large apply backlog kept every newly received entry in
 /// memory.
-pub(crate) fn what_waits_to_be_applied_takes_no_memory(configure: &dyn Fn(&mut Config)) {
+pub(crate) fn apply_backlog_is_not_kept_in_memory(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |config| config.cache_bytes_max = 1_000);
     world.elect(1);
-    world.is_prompt = false;
+    world.applies_immediately = false;
     for _ in 0..50 {
         world.raft(1).propose(Bytes::from(vec![7; 400])).unwrap();
         world.settle();
@@ -98,19 +98,19 @@ pub(crate) fn what_waits_to_be_applied_takes_no_memory(configure: &dyn Fn(&mut C
         let waiting: u32 = world.node(id).to_apply.iter().map(Batch::bytes).sum();
         assert!(waiting <= 400, "{waiting} bytes were handed out");
     }
-    world.is_prompt = true;
+    world.applies_immediately = true;
     world.settle();
     assert!((1..=3).all(|id| world.raft(id).applied_index() == LogIndex(51)));
 }
 
 /// While the leader applies a slow entry, no peer learns of its commit, and the leader serves reads
 /// from the state before it.
-pub(crate) fn long_entry_is_shown_by_nobody_before_its_leader_has_applied_it(
+pub(crate) fn slow_entry_is_not_visible_before_the_leader_applies_it(
     configure: &dyn Fn(&mut Config),
 ) {
     let mut world = world(3, configure, |_| {});
     world.elect(1);
-    world.is_prompt = false;
+    world.applies_immediately = false;
     let long = world.propose_long(1).unwrap().index;
     world.propose(1).unwrap();
     world.settle();
@@ -123,7 +123,7 @@ pub(crate) fn long_entry_is_shown_by_nobody_before_its_leader_has_applied_it(
     world.settle();
     let index = |world: &mut World, id| world.node(id).read.pop().unwrap().outcome.unwrap();
     assert_eq!(index(&mut world, 1), long.prev());
-    assert_eq!(index(&mut world, 2), long.next(), "the leader may show a part of it");
+    assert_eq!(index(&mut world, 2), long.next(), "the leader may expose part of the entry");
     world.apply(1, usize::MAX);
     world.settle();
     assert!((2..=3).all(|id| world.raft(id).commit_index() == long.next()));
@@ -131,7 +131,7 @@ pub(crate) fn long_entry_is_shown_by_nobody_before_its_leader_has_applied_it(
 
 /// Regression: a node's directory was restored from an older copy while its leader stayed up. The
 /// leader considered the node up to date and probed it forever, without reporting anything.
-pub(crate) fn node_with_an_older_copy_of_its_disk_doubts_until_it_is_level(
+pub(crate) fn node_restored_from_an_old_copy_recovers_and_catches_up(
     configure: &dyn Fn(&mut Config),
 ) {
     let mut world = world(3, configure, |_| {});
@@ -142,7 +142,7 @@ pub(crate) fn node_with_an_older_copy_of_its_disk_doubts_until_it_is_level(
     world.settle();
     world.crash(2, 0, 0);
     world.crash(3, 0, 0);
-    world.put_back(3, LogIndex(3));
+    world.restore_old_copy(3, LogIndex(3));
     world.start(3);
     world.connect(1, 3);
     world.settle();
@@ -161,13 +161,13 @@ pub(crate) fn node_with_an_older_copy_of_its_disk_doubts_until_it_is_level(
     }
     assert_eq!(world.raft(1).commit_index(), world.raft(1).last_index());
     assert_eq!(world.raft(3).applied_index(), world.raft(1).last_index());
-    assert_eq!(world.raft(3).doubt(), None);
+    assert_eq!(world.raft(3).recovery_id(), None);
 }
 
 /// Regression: node 3 acknowledged an uncommitted entry and was then restored from a copy without
 /// it. The old acknowledgement still counted, and the entry was committed while only the leader had
 /// it.
-pub(crate) fn loss_of_what_was_acknowledged_and_not_committed_is_seen(
+pub(crate) fn loss_of_an_acknowledged_uncommitted_entry_is_detected(
     configure: &dyn Fn(&mut Config),
 ) {
     for leader_is_first in [false, true] {
@@ -182,7 +182,7 @@ pub(crate) fn loss_of_what_was_acknowledged_and_not_committed_is_seen(
         let acknowledged = world.raft(1).peers().find(|peer| peer.id == NodeId(3));
         assert_eq!(acknowledged.map(|peer| peer.match_index), Some(proposed));
         world.crash(3, 0, 0);
-        world.put_back(3, proposed);
+        world.restore_old_copy(3, proposed);
         // The leader's own write completes either before or after node 3 returns.
         world.node(1).disk_hangs = !leader_is_first;
         world.settle_among(&[1]);
@@ -192,7 +192,7 @@ pub(crate) fn loss_of_what_was_acknowledged_and_not_committed_is_seen(
         world.settle_among(&[1, 3]);
         world.node(1).disk_hangs = false;
         world.settle();
-        assert!(world.raft(3).doubt().is_some());
+        assert!(world.raft(3).recovery_id().is_some());
         assert_eq!(world.raft(1).commit_index(), committed);
     }
 }
@@ -213,6 +213,6 @@ pub(crate) fn lease_outlasts_the_connections_of_its_leader(configure: &dyn Fn(&m
         world.settle();
         world.read(1).unwrap();
         world.ready(1);
-        assert_eq!(world.node(1).open_reads(), 0, "it has a lease");
+        assert_eq!(world.node(1).open_reads(), 0, "the leader has a lease");
     }
 }

@@ -6,7 +6,7 @@ use raft::{
     Micros, NodeId, PeerReport, Round, StepError, Term,
 };
 
-use super::world::{Flying, World};
+use super::world::{InFlight, World};
 
 /// A cluster with the default limits.
 pub(crate) fn world(count: u64) -> World {
@@ -24,15 +24,15 @@ pub(crate) fn step(
     to: u64,
     message: Message,
 ) -> Result<(), StepError> {
-    world.checker.hears_fakes = true;
+    world.checker.has_forged_messages = true;
     let link = world.node(to).links[&NodeId(from)];
     let envelope = Envelope { to: NodeId(to), link, lane: Lane::Urgent, message };
-    world.step(Flying { from: NodeId(from), envelope })
+    world.step(InFlight { from: NodeId(from), envelope })
 }
 
 /// The messages in flight from `from` to `to`.
-pub(crate) fn said(world: &World, from: u64, to: u64) -> Vec<Message> {
-    let between = |f: &&Flying| (f.from.0, f.envelope.to.0) == (from, to);
+pub(crate) fn sent_messages(world: &World, from: u64, to: u64) -> Vec<Message> {
+    let between = |f: &&InFlight| (f.from.0, f.envelope.to.0) == (from, to);
     world.wire.iter().filter(between).map(|f| f.envelope.message.clone()).collect()
 }
 

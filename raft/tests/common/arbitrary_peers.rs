@@ -12,7 +12,7 @@ use super::random::Random;
 
 const ME: NodeId = NodeId(1);
 
-struct Stranger {
+struct Harness {
     random: Random,
     raft: Raft,
     disk: Disk,
@@ -27,14 +27,14 @@ pub(crate) fn run(random: Random) {
     let disk = Disk::new(Membership::of_voters((1..=3).map(NodeId)));
     let raft = Raft::recover(Config::new(ME), disk.stored(), 1).unwrap();
     let out = Ready::default();
-    let mut stranger = Stranger { random, raft, disk, last_link: 0, ticks: 0, out };
-    stranger.connect();
-    while !stranger.random.is_over() {
-        stranger.step();
+    let mut harness = Harness { random, raft, disk, last_link: 0, ticks: 0, out };
+    harness.connect();
+    while !harness.random.is_over() {
+        harness.step();
     }
 }
 
-impl Stranger {
+impl Harness {
     fn connect(&mut self) {
         self.last_link += 1;
         for peer in [NodeId(2), NodeId(3)] {
@@ -59,7 +59,7 @@ impl Stranger {
                 }
             }
         }
-        self.carry_out();
+        self.execute();
     }
 
     fn sync(&mut self) {
@@ -68,7 +68,7 @@ impl Stranger {
         }
     }
 
-    fn carry_out(&mut self) {
+    fn execute(&mut self) {
         let mut out = std::mem::take(&mut self.out);
         self.raft.ready(&mut out);
         if let Some(write) = out.write.take() {
@@ -127,8 +127,9 @@ impl Stranger {
 
     fn message(&mut self) -> Message {
         let term = self.term();
-        let doubt = None;
-        let report = PeerReport { last_index: self.index(), credit_bytes: 1 << 20, doubt };
+        let recovery_id = None;
+        let report =
+            PeerReport { last_index: self.index(), credit_bytes: 1 << 20, doubt: recovery_id };
         let (round, sent_at) = (Round(self.random.below(3)), Micros(0));
         let granted = self.random.chance(80);
         match self.random.below(12) {

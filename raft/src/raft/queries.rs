@@ -3,7 +3,7 @@
 use crate::leader::Leader;
 use crate::raft::{Raft, Role};
 use crate::{
-    Config, DoubtId, LoadId, LogId, LogIndex, Membership, NodeId, PeerStatus, RoleKind, Term,
+    Config, LoadId, LogId, LogIndex, Membership, NodeId, PeerStatus, RecoveryId, RoleKind, Term,
 };
 
 // Elections and leadership.
@@ -109,15 +109,15 @@ impl Raft {
     /// Set while this node is recovering from possible loss of votes or acknowledgements. Recovery
     /// can start at any time; the caller must then persist the ID before the next
     /// [`Ready::write`](crate::Ready::write).
-    pub fn doubt(&self) -> Option<DoubtId> {
-        self.core.doubt()
+    pub fn recovery_id(&self) -> Option<RecoveryId> {
+        self.core.recovery_id()
     }
 
     /// Whether this node durably holds the committed barrier that ends its recovery.
-    pub fn can_end_doubt(&self) -> bool {
+    pub fn can_end_recovery(&self) -> bool {
         self.core.holds_barrier()
             || (self.core.bugs().doubt_ends_at_once()
-                && self.doubt().is_some()
+                && self.recovery_id().is_some()
                 && self.leader().is_some())
     }
 

@@ -9,67 +9,67 @@
 //! that holds it. `spec/README.md` lists weaker rules that the model checker refuted.
 //!
 //! The caller persists the recovery ID before any later write, and removes it before calling
-//! [`Raft::end_doubt`](crate::Raft::end_doubt).
+//! [`Raft::end_recovery`](crate::Raft::end_recovery).
 
 use crate::batch::barrier_for;
 use crate::core::Core;
-use crate::{Batch, DoubtId, Event, Kind, LogIndex};
+use crate::{Batch, Event, Kind, LogIndex, RecoveryId};
 
 /// The state of a member that is recovering from possible data loss.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Doubt {
-    id: DoubtId,
+pub(super) struct Recovering {
+    id: RecoveryId,
     /// The index of this recovery's barrier, if it is in the log.
     barrier: Option<LogIndex>,
 }
 
-impl Doubt {
-    pub(super) fn new(id: DoubtId) -> Doubt {
-        Doubt { id, barrier: None }
+impl Recovering {
+    pub(super) fn new(id: RecoveryId) -> Recovering {
+        Recovering { id, barrier: None }
     }
 }
 
 impl Core {
-    pub(crate) fn doubt(&self) -> Option<DoubtId> {
-        self.doubt.as_ref().map(|doubt| doubt.id)
+    pub(crate) fn recovery_id(&self) -> Option<RecoveryId> {
+        self.recovering.as_ref().map(|recovering| recovering.id)
     }
 
     /// Starts recovering if the log ends before `acknowledged`, the index that the leader has
     /// recorded for this member. A shorter log proves data loss: the directory was restored from an
     /// older copy, or the disk dropped durable writes. Votes may be lost too.
-    pub(crate) fn look_for_loss(&mut self, acknowledged: LogIndex) {
-        let has_lost = acknowledged > self.log.last_index() && self.doubt.is_none();
+    pub(crate) fn detect_data_loss(&mut self, acknowledged: LogIndex) {
+        let has_lost = acknowledged > self.log.last_index() && self.recovering.is_none();
         if has_lost && !self.bugs().loss_ignored() {
-            self.doubt = Some(Doubt::new(DoubtId(self.rng.within(1, u64::MAX))));
+            self.recovering = Some(Recovering::new(RecoveryId(self.rng.within(1, u64::MAX))));
             self.vote_reply_due = None;
         }
     }
 
     /// Records the barrier's index if the newly appended `batch` is this member's barrier.
-    pub(super) fn look_for_barrier(&mut self, batch: &Batch) {
-        let Some(doubt) = &mut self.doubt else { return };
+    pub(super) fn track_barrier(&mut self, batch: &Batch) {
+        let Some(recovering) = &mut self.recovering else { return };
         if batch.kind() == Kind::Barrier
-            && batch.payload(batch.first()) == barrier_for(self.config.id, doubt.id)
+            && batch.payload(batch.first()) == barrier_for(self.config.id, recovering.id)
         {
-            doubt.barrier = Some(batch.first());
+            recovering.barrier = Some(batch.first());
         }
     }
 
     /// Forgets the barrier if it was among the entries removed from `from` on.
     pub(super) fn forget_barrier(&mut self, from: LogIndex) {
-        if let Some(doubt) = &mut self.doubt {
-            doubt.barrier = doubt.barrier.filter(|&barrier| barrier < from);
+        if let Some(recovering) = &mut self.recovering {
+            recovering.barrier = recovering.barrier.filter(|&barrier| barrier < from);
         }
     }
 
     /// Whether this node's barrier is committed, durable and readable.
     pub(crate) fn holds_barrier(&self) -> bool {
-        let barrier = self.doubt.as_ref().and_then(|doubt| doubt.barrier);
-        barrier.is_some_and(|barrier| barrier <= self.commit_index.min(self.log.sound_index()))
+        let barrier = self.recovering.as_ref().and_then(|recovering| recovering.barrier);
+        barrier.is_some_and(|barrier| barrier <= self.commit_index.min(self.log.intact_index()))
     }
 
-    pub(crate) fn end_doubt(&mut self) {
-        if let Some(Doubt { id, .. }) = self.doubt.take() {
+    pub(crate) fn end_recovery(&mut self) {
+        if let Some(Recovering { id, .. }) = self.recovering.take() {
             self.emit(Event::DoubtEnded { doubt: id });
         }
     }

@@ -11,11 +11,16 @@ use super::mail::MailId;
 use super::space::{Cause, MEMBERS, MemberId, Move, Space, at_of};
 
 /// A member's state, and the messages in flight to each member.
-pub(crate) type Place = (MemberId, [MailId; MEMBERS]);
+pub(crate) type LocalState = (MemberId, [MailId; MEMBERS]);
 
 impl Space {
     /// The member's next eager step, if any.
-    pub(crate) fn at_once(&mut self, at: MemberId, mail: MailId, may_crash: bool) -> Option<Move> {
+    pub(crate) fn eager_step(
+        &mut self,
+        at: MemberId,
+        mail: MailId,
+        may_crash: bool,
+    ) -> Option<Move> {
         let facts = self.facts(at);
         let is_idle = facts.role == RoleKind::Follower && !facts.knows_leader;
         let cause = if facts.broken.is_some() {
@@ -43,57 +48,57 @@ impl Space {
     /// Checks that every step the member could take now is still possible after its eager steps,
     /// reaches the same state, and sends at least the same messages. Recurses into successors that
     /// have eager steps pending.
-    pub(crate) fn confirm(&mut self, now: Place, may_crash: bool) {
+    pub(crate) fn confirm(&mut self, now: LocalState, may_crash: bool) {
         let mail = now.1[at_of(self.id(now.0))];
-        if self.at_once(now.0, mail, may_crash).is_none()
+        if self.eager_step(now.0, mail, may_crash).is_none()
             || !self.confirmed.insert((now, may_crash))
         {
             return;
         }
-        let first = self.hasten(now, may_crash);
+        let first = self.take_eager_steps(now, may_crash);
         let near = self.steps_from(first, may_crash);
         for step in self.moves(now.0, mail).iter().filter(|step| may_crash || !step.is_crash) {
             let next = self.moved(now, step);
-            let end = self.hasten(next, may_crash);
+            let end = self.take_eager_steps(next, may_crash);
             let is_reached = self.covers(&first, &end)
                 || near.iter().any(|place| self.covers(place, &end))
                 || near.iter().any(|&place| {
                     self.steps_from(place, may_crash).iter().any(|place| self.covers(place, &end))
                 });
             let [was, is] = [now.0, next.0].map(|id| self.facts(id));
-            assert!(is_reached, "in haste it misses this: {was:?}, then {is:?}");
+            assert!(is_reached, "the eager step hides this transition: {was:?}, then {is:?}");
             self.confirm(next, may_crash);
         }
     }
 
     /// The states that the member can reach in one step followed by its eager steps.
-    fn steps_from(&mut self, now: Place, may_crash: bool) -> Vec<Place> {
+    fn steps_from(&mut self, now: LocalState, may_crash: bool) -> Vec<LocalState> {
         let moves = self.moves(now.0, now.1[at_of(self.id(now.0))]);
         let next = moves.iter().filter(|step| may_crash || !step.is_crash).map(|step| {
             let next = self.moved(now, step);
-            self.hasten(next, may_crash)
+            self.take_eager_steps(next, may_crash)
         });
         next.collect()
     }
 
-    fn covers(&self, one: &Place, other: &Place) -> bool {
+    fn covers(&self, one: &LocalState, other: &LocalState) -> bool {
         let mut mails = one.1.iter().zip(other.1);
         one.0 == other.0 && mails.all(|(&one, other)| self.mails.holds(one, other))
     }
 
     /// Takes eager steps until none is left.
-    fn hasten(&mut self, mut now: Place, may_crash: bool) -> Place {
+    fn take_eager_steps(&mut self, mut now: LocalState, may_crash: bool) -> LocalState {
         let own = at_of(self.id(now.0));
         loop {
-            let said = self.settle(now.0, now.1[own], 0, may_crash).1;
-            now.1 = self.joined(now.1, said);
-            let Some(step) = self.at_once(now.0, now.1[own], may_crash) else { return now };
+            let sent = self.settle(now.0, now.1[own], 0, may_crash).1;
+            now.1 = self.joined(now.1, sent);
+            let Some(step) = self.eager_step(now.0, now.1[own], may_crash) else { return now };
             now = self.moved(now, &step);
         }
     }
 
-    fn moved(&mut self, now: Place, step: &Move) -> Place {
-        (step.next, self.joined(now.1, step.said))
+    fn moved(&mut self, now: LocalState, step: &Move) -> LocalState {
+        (step.next, self.joined(now.1, step.sent))
     }
 
     fn joined(&mut self, mails: [MailId; MEMBERS], more: [MailId; MEMBERS]) -> [MailId; MEMBERS] {
