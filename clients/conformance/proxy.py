@@ -1,7 +1,8 @@
 """A fault-injecting TCP proxy between one client and all nodes of a cluster.
 
 The proxy replaces the nodes' addresses in their replies, so every scenario has its own network and its own advertised
-addresses even on a shared cluster. It reads frame headers and knows nothing else of the protocol.
+addresses even on a shared cluster. It reads frame headers, and of the bodies only the few fields that it needs
+to track watches and to limit the protocol version.
 """
 
 from __future__ import annotations
@@ -22,7 +23,18 @@ from cluster import HOST, UNCERTIFIED_HOST
 
 HEADER = struct.Struct("<4sIIBBHQ")
 """Magic and version, checksum, body length, kind, flags, reserved, request id."""
-REQUESTS = {0x01: "hello", 0x02: "ping", 0x10: "put", 0x16: "transaction", 0x26: "watch", 0x40: "acquire", 0x43: "acquire"}
+REQUESTS = {
+    0x01: "hello",
+    0x02: "ping",
+    0x10: "put",
+    0x16: "transaction",
+    0x26: "watch",
+    0x28: "watch_open",
+    0x29: "watch_cancel",
+    0x2A: "watch_progress",
+    0x40: "acquire",
+    0x43: "acquire",
+}
 REPLIES = {
     "put": 0x90,
     "delete": 0x91,
@@ -34,6 +46,9 @@ REPLIES = {
     "lock_granted": 0xC0,
     "lock_released": 0xC2,
 }
+STATS_REQUEST = 0x07
+PROGRESS_BYTES = HEADER.size + 21
+"""The length of an `events` frame that reports only progress."""
 
 
 class Frame(NamedTuple):
@@ -46,6 +61,7 @@ class Frame(NamedTuple):
 class Request(NamedTuple):
     name: str
     sent_at: float
+    opens_stream: bool
 
 
 class Connection:
@@ -57,6 +73,8 @@ class Connection:
         self.is_silent = False
         """Whether the proxy drops all traffic in both directions, including the close of the connection."""
         self.unanswered: dict[int, Request] = {}
+        self.streams: set[int] = set()
+        """The IDs of the watch streams that have had their first reply and were neither cancelled nor ended."""
 
 
 class Proxy:
@@ -68,6 +86,8 @@ class Proxy:
         self.requests: Counter[str] = Counter()
         self.reply_to_lose: Optional[tuple[int, str]] = None
         """The kind of the next reply to drop, and the fault that follows."""
+        self.version_max: Optional[int] = None
+        """The highest protocol version that new connections can negotiate."""
         self._nodes = nodes
         self._tls = tls
         self._advertised: list[str] = []
@@ -114,7 +134,10 @@ class Proxy:
         self._faults.clear()
 
     def has_waiting_watch(self) -> bool:
-        return any(request.name == "waiting_watch" for request in self._unanswered())
+        return self.count_streams() > 0 or any(request.name == "waiting_watch" for request in self._unanswered())
+
+    def count_streams(self) -> int:
+        return sum(len(connection.streams) for connection in self._connections)
 
     def latency_max(self) -> float:
         """The longest time in seconds that a node took to answer a non-blocking request."""
@@ -149,6 +172,7 @@ class Proxy:
             raise ValueError(f"unknown fault: {fault}")
         connection.is_silent = True
         connection.unanswered.clear()
+        connection.streams.clear()
         if fault == "reset":
             connection.client.transport.abort()
 
@@ -180,16 +204,30 @@ class Proxy:
                 continue
             name = REQUESTS.get(frame.kind, "other")
             self.requests[name] += 1
-            # The last field of a watch request says whether it waits.
-            name = "waiting_watch" if name == "watch" and frame.data[-1] else name
-            connection.unanswered[frame.request_id] = Request(name, time.monotonic())
-            node.write(frame.data)
+            opens_stream, data = name == "watch_open", frame.data
+            if name in ("watch", "watch_open") and data[-1]:  # The last field says whether the first reply waits.
+                name = "waiting_watch"
+            elif name == "watch_cancel":
+                (stream,) = struct.unpack_from("<Q", data, HEADER.size)
+                connection.streams.discard(stream)
+                connection.unanswered.pop(stream, None)
+            elif name == "hello" and self.version_max:
+                data = _limit_version(data, self.version_max)
+            connection.unanswered[frame.request_id] = Request(name, time.monotonic(), opens_stream)
+            node.write(data)
 
     async def _forward_replies(self, connection: Connection, node: asyncio.StreamReader) -> None:
         while (frame := await _read_frame(node)) and not connection.is_silent:
             if request := connection.unanswered.pop(frame.request_id, None):
                 self._measure(request)
-            if self.reply_to_lose and self.reply_to_lose[0] == frame.kind:
+            is_events = frame.kind == REPLIES["events"]
+            if not is_events:
+                connection.streams.discard(frame.request_id)
+            elif request and request.opens_stream:
+                connection.streams.add(frame.request_id)
+            # Losing a progress report would not test whether events are delivered again.
+            is_progress = is_events and len(frame.data) == PROGRESS_BYTES
+            if self.reply_to_lose and self.reply_to_lose[0] == frame.kind and not is_progress:
                 fault, self.reply_to_lose = self.reply_to_lose[1], None
                 if fault == "partition":
                     self.partition("reset", range(len(self._nodes)))
@@ -197,6 +235,7 @@ class Proxy:
                     self._break(connection, fault)
             else:
                 connection.client.write(self._advertise(frame.data))
+        connection.streams.clear()
         if not connection.is_silent:
             connection.client.close()
 
@@ -204,8 +243,34 @@ class Proxy:
         body = data[HEADER.size :]
         for real, advertised in zip(self._nodes, self._advertised):
             body = body.replace(real.encode(), advertised.encode())
-        rest = data[8 : HEADER.size] + body
-        return data[:4] + struct.pack("<I", zlib.crc32(data[:4] + rest)) + rest
+        return _with_checksum(data[: HEADER.size] + body)
+
+
+async def count_watches(address: str) -> int:
+    """Reads the number of waiting watches from a node's statistics."""
+    host, port = address.split(":")
+    reader, writer = await asyncio.open_connection(host, int(port))
+    try:
+        # Protocol versions 3 to 3, no cluster ID and an empty client name.
+        for kind, body in ((0x01, struct.pack("<HHBI", 3, 3, 0, 0)), (STATS_REQUEST, b"")):
+            writer.write(_with_checksum(HEADER.pack(b"HFD\x01", 0, len(body), kind, 0, 0, 1) + body))
+            reply = await _read_frame(reader)
+    finally:
+        writer.close()
+    name = struct.pack("<I", len("watches")) + b"watches"
+    assert reply and name in reply.data, f"{address} sent no statistics: {reply}"
+    return int.from_bytes(reply.data.partition(name)[2][:8], "little")
+
+
+def _limit_version(hello: bytes, limit: int) -> bytes:
+    """Lowers the highest protocol version that a hello offers, which is the second field of its body."""
+    offset = HEADER.size + 2
+    (offered,) = struct.unpack_from("<H", hello, offset)
+    return _with_checksum(hello[:offset] + struct.pack("<H", min(offered, limit)) + hello[offset + 2 :])
+
+
+def _with_checksum(frame: bytes) -> bytes:
+    return frame[:4] + struct.pack("<I", zlib.crc32(frame[:4] + frame[8:])) + frame[8:]
 
 
 async def _read_frame(reader: asyncio.StreamReader) -> Optional[Frame]:

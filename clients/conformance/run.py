@@ -103,6 +103,7 @@ class Suite:
             if is_tls:
                 options["cacert"] = str(self._directory / "ca.crt")
             faulty, healthy = Proxy(cluster.addresses, self._tls if is_tls else None), Proxy(cluster.addresses)
+            faulty.version_max = scenario.get("version")
             cleanup.callback(faulty.close)
             cleanup.callback(healthy.close)
             run, began, failure = Run(driver, cluster, leader, faulty), time.monotonic(), None
@@ -142,6 +143,12 @@ def driver_commands(selected: Optional[list[str]]) -> dict[str, list[str]]:
     return commands
 
 
+def for_each_version(scenario: Json) -> list[Json]:
+    """One copy of a scenario for each protocol version that it lists."""
+    copies = [{**scenario, "version": version, "name": f"{scenario['name']} (version {version})"} for version in scenario.get("versions", [])]
+    return copies or [scenario]
+
+
 def data_directory() -> Path:
     """Prefers memory: the suite does not test durability, and dozens of nodes that sync to one disk stall each other."""
     if os.access(SHARED_MEMORY, os.W_OK) and shutil.disk_usage(SHARED_MEMORY).free > 1 << 30:
@@ -157,6 +164,7 @@ async def main() -> int:
         if os.sep in program and not os.path.exists(program):
             sys.exit(f"{program} does not exist: build it with `cargo test --workspace --no-run`")
     scenarios = [scenario for path in sorted(HERE.glob("scenarios/*.json")) for scenario in json.loads(path.read_bytes())]
+    scenarios = [copy for scenario in scenarios for copy in for_each_version(scenario)]
     scenarios = [scenario for scenario in scenarios if any(part in scenario["name"] for part in arguments.filter or [""])]
     if not scenarios:
         sys.exit("no scenario matches the filter")

@@ -10,13 +10,15 @@ from typing import Any, Callable
 
 from cluster import Cluster
 from driver import Driver, Json
-from proxy import REPLIES, Proxy
+from proxy import REPLIES, Proxy, count_watches
 
 STEP_SECONDS = 40.0
 """The default limit of a step. Only a failing step takes this long."""
 TIMEOUT_SECONDS = 20.0
 """The default timeout of a client's calls."""
 POLL_SECONDS = 0.05
+REPLY_CHARACTERS_MAX = 2000
+"""How much of an unexpected reply is printed."""
 RUNNER_FIELDS = ("expect", "error", "save", "start", "within")
 _SCOPES = itertools.count(1)
 
@@ -56,6 +58,8 @@ class Run:
         self._actions: dict[str, Callable[[Json], Awaitable[Json]]] = {
             "join": lambda step: self._started.pop(step["call"]),
             "collect": self._collect,
+            "fill": self._fill,
+            "count_watches": self._count_watches,
             "repeat": self._repeat,
             "concurrently": self._concurrently,
             "eventually": self._eventually,
@@ -68,6 +72,8 @@ class Run:
         self._instant_actions: dict[str, Callable[[Json], object]] = {
             "break_connections": lambda step: proxy.break_connections(step["fault"], self._nodes(step)),
             "partition": lambda step: proxy.partition(step["fault"], self._nodes(step)),
+            "limit_version": lambda step: setattr(proxy, "version_max", step["version"]),
+            "count_streams": lambda _: proxy.count_streams(),
             "heal": lambda _: proxy.heal(),
             "lose_reply": lambda step: setattr(proxy, "reply_to_lose", (REPLIES[step["reply"]], step["then"])),
             "count_requests": lambda step: proxy.requests[step["request"]],
@@ -110,7 +116,7 @@ class Run:
             is_expected = "result" in reply and ("expect" not in step or matches(step["expect"], reply["result"]))
         if is_expected and "save" in step:
             self._saved[step["save"]] = reply["result"]
-        return "" if is_expected else f"{json.dumps(written)}\n  got {json.dumps(reply)}"
+        return "" if is_expected else f"{json.dumps(written)}\n  got {json.dumps(reply)[:REPLY_CHARACTERS_MAX]}"
 
     async def _execute(self, step: Json) -> Json:
         if step["do"] in self._instant_actions:
@@ -144,6 +150,17 @@ class Run:
                 return reply
             events += reply["result"]
         return {"result": events}
+
+    async def _fill(self, step: Json) -> Json:
+        written = [[f"{step['prefix']}{number}", str(number).ljust(step["bytes"], ".")] for number in range(step["count"])]
+        for key, value in written:
+            reply = await self._call({"do": "put", "key": key, "value": value})
+            if "result" not in reply:
+                return reply
+        return {"result": written}
+
+    async def _count_watches(self, step: Json) -> Json:
+        return {"result": sum([await count_watches(self._cluster.addresses[node]) for node in self._nodes(step)])}
 
     async def _repeat(self, step: Json) -> Json:
         for _ in range(step["times"]):
