@@ -145,7 +145,9 @@ def driver_commands(selected: Optional[list[str]]) -> dict[str, list[str]]:
 
 def for_each_version(scenario: Json) -> list[Json]:
     """One copy of a scenario for each protocol version that it lists."""
-    copies = [{**scenario, "version": version, "name": f"{scenario['name']} (version {version})"} for version in scenario.get("versions", [])]
+    copies = [
+        {**scenario, "version": version, "name": f"{scenario['name']} (version {version})"} for version in scenario.get("versions", [])
+    ]
     return copies or [scenario]
 
 

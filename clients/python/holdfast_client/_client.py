@@ -94,6 +94,18 @@ class Watcher(WatcherHandle, Items[Event]):
         """
         return self._runner.run(self._state.next(timeout))
 
+    def request_progress(self, *, timeout: Optional[float] = None) -> int:
+        """Returns the cluster's current revision, and advances `upto` to it once the events up to it have been consumed.
+
+        The revision is linearizable: it includes every write that completed before this call. No event is consumed or
+        skipped. While `upto` is below the revision, `next` returns without waiting for a new change; its last batch may
+        be empty.
+
+        Raises `Unavailable` if the cluster does not respond within `timeout` seconds (default: the watcher's timeout),
+        `Compacted` if the next events are no longer retained, and `HoldfastError` if the watcher is closed.
+        """
+        return self._runner.run(self._state.request_progress(timeout))
+
     def close(self) -> None:
         """Cancels the watch. Another thread or task may call this while one is waiting for events.
 

@@ -11,6 +11,7 @@ from . import _messages as messages
 from ._frames import encode_body
 from ._messages import Certainty, Error, NodeStatus, Welcome
 from ._steps import Flow, Rejected, Send, Signal, Unreachable, Wait
+from ._subscriptions import Subscription
 from .errors import Code, HoldfastError, error_of
 
 if TYPE_CHECKING:
@@ -207,9 +208,13 @@ class Core:
         return answer
 
     def exchange(
-        self, build: Callable[[], Any], until: float, *expected: type[T], cancel: Optional[Signal] = None
+        self, build: Callable[[], Any], until: float, *expected: type[T], cancel: Optional[Signal] = None, as_stream: bool = False
     ) -> Flow[tuple[T, float]]:
-        """Like `call`, but also returns the time at which the successful attempt was sent."""
+        """Like `call`, but also returns the time at which the successful attempt was sent.
+
+        With `as_stream`, the request is a `Watch` that opens a stream if the connection supports streams. The result is then a
+        `Subscription` whose first `Events` have arrived.
+        """
         began, attempts = self.now, Attempts()
         answer: Any = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
         while True:
@@ -223,7 +228,10 @@ class Core:
                 raise _failure(message, answer._replace(code=Code.TIMEOUT, message=problem), attempts.may_have_applied)
 
             attempt_until = self._attempt_deadline(message, attempts, until)
-            answer = yield Send(address, encode_body(message, is_forwardable), attempt_until, cancel)
+            stream = encode_body(messages.WatchOpen(message._replace(wait=False)), is_forwardable) if as_stream else None
+            answer = yield Send(address, encode_body(message, is_forwardable), attempt_until, cancel, stream)
+            if isinstance(answer, Subscription):
+                answer = yield from self._confirm(answer, attempt_until, cancel)
             if isinstance(answer, expected):
                 self._unreachable.pop(address, None)
                 yield from self._learn_nodes(address, until)
@@ -243,6 +251,28 @@ class Core:
             self._check_allowed(message, attempts)
             self._choose_next_node(address, answer, attempts, is_forwardable)
             yield Wait(min(until, self.now + self._backoff(attempts.failures, answer)))
+
+    def fail_over(self, address: str, error: Error, failures: int) -> Flow[None]:
+        """Chooses the next node and backs off after a watch stream has failed. `failures` counts consecutive failed streams."""
+        if error.code in RETRYABLE:
+            attempts = Attempts()
+            attempts.note(address, error)
+            self._choose_next_node(address, error, attempts, self.now < self._forwarding_until)
+        yield Wait(self.now + self._backoff(failures, error))
+
+    def _confirm(self, subscription: Subscription, until: float, cancel: Optional[Signal]) -> Flow[Any]:
+        """Waits for a stream's first reply. Returns the subscription if the node accepted the stream, and the failure otherwise."""
+        while (reply := subscription.peek()) is None and self.now < until:
+            if self.closed or (cancel and cancel.was_notified):
+                reply = CLOSED
+                break
+            yield subscription.wait(until, cancel)
+        if isinstance(reply, messages.Events):
+            return subscription
+        subscription.cancel()
+        return (
+            Error(Code.TIMEOUT, Certainty.UNKNOWN, f"{subscription.address}: timed out waiting for a response") if reply is None else reply
+        )
 
     def _attempt_deadline(self, message: Any, attempts: Attempts, until: float) -> float:
         """An acquire may leave little time to open its session, so one silent node must not use all of it."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Sequence
 from typing import Callable, NamedTuple, Optional
 
@@ -140,6 +141,7 @@ class LeaderStream(Stream[Optional[Leader]]):
             events = yield from self._events.next(None)
         except Compacted:
             # The caller fell so far behind that the events were compacted. Restart from the current leader.
+            self._close_events()
             self._events = self._begin()
             events = yield from self._events.next(None)
         self.revision = self._events.revision
@@ -148,7 +150,11 @@ class LeaderStream(Stream[Optional[Leader]]):
         return True
 
     def _begin(self) -> WatchStream:
-        return WatchStream(self._core, self._timeout, self._watch).mirror()
+        events = WatchStream(self._core, self._timeout, self._watch).mirror()
+        # A dropped observer must not keep its watch on the node.
+        self._close_events = weakref.finalize(self, events.close)
+        self._close_events.atexit = False
+        return events
 
 
 def _leader(event: Event) -> Optional[Leader]:

@@ -95,7 +95,7 @@ class WatcherHandle(ItemsHandle[Event]):
 
     def __init__(self, runner: Any, state: WatchStream) -> None:
         super().__init__(runner, state)
-        # A dropped watcher must not keep a thread and a connection for its outstanding request.
+        # A dropped watcher must not keep its background flow and its watch on the node.
         weakref.finalize(self, state.close).atexit = False
 
     @property

@@ -254,6 +254,21 @@ class Readers(NamedTuple):
     consistency: Consistency
 
 
+@_message(0x28, since=4)
+class WatchOpen(NamedTuple):
+    watch: Watch
+
+
+@_message(0x29, since=4)
+class WatchCancel(NamedTuple):
+    stream: u64
+
+
+@_message(0x2A, since=4)
+class WatchProgress(NamedTuple):
+    pass
+
+
 @_message(0x30)
 class SessionOpen(NamedTuple):
     nonce: u128
@@ -492,6 +507,16 @@ class Events(NamedTuple):
 class ReaderList(NamedTuple):
     revision: u64
     readers: Sequence[ConsumerOffset]
+
+
+@_message(0xA9, since=4)
+class WatchCanceled(NamedTuple):
+    pass
+
+
+@_message(0xAA, since=4)
+class WatchProgressed(NamedTuple):
+    revision: u64
 
 
 @_message(0xB0)

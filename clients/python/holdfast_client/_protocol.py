@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, Optional
+from typing import Any, Callable, Optional
 
 from ._codec import Malformed
 from ._frames import FORWARDING_SINCE, Body, FrameReader, encode_body, encode_frame
-from ._messages import Certainty, Error, Hello, Ping, Welcome
+from ._messages import Certainty, Error, Events, Hello, Ping, WatchCancel, WatchOpen, Welcome, kind_of
 from .errors import Code
 
 VERSION_MIN = 1
-VERSION_MAX = 3
+VERSION_MAX = 4
 
 HANDSHAKE_BYTES_MAX = 4096
 """The limit on a message body until the handshake is complete."""
@@ -28,7 +28,10 @@ DEAD_SECONDS = 1.5
 
 
 class ConnectionState:
-    """Every request gets exactly one response: the node's, or a local `Error` that states whether it may have taken effect."""
+    """Every request gets exactly one response: the node's, or a local `Error` that states whether it may have taken effect.
+
+    A watch stream is the exception: it stays outstanding and gets any number of `Events`, until an `Error` or its cancellation.
+    """
 
     def __init__(self, address: str, client: str, cluster_id: Optional[int], now: float, login: bytes = b"") -> None:
         self.address = address
@@ -39,10 +42,17 @@ class ConnectionState:
         """The bytes waiting to be sent. The owner of the socket removes them from the front."""
         self.responses: dict[int, Any] = {}
         """The responses by request ID, until the caller collects them."""
+        self.active_at = now
+        """The time of the node's last sign of life."""
+        self.has_lost_streams = False
+        """Whether the connection ended while watch streams were open."""
         self._outstanding: dict[int, bool] = {}
         """Maps the ID of each outstanding request to whether a caller is waiting for its response."""
+        self._handlers: dict[int, Callable[[Any], object]] = {}
+        """The outstanding requests whose responses go to a function instead of `responses`."""
+        self._streams: set[int] = set()
+        """The outstanding requests that are watch streams."""
         self._last_id = 0
-        self._active_at = now
         self._probed_at: Optional[float] = None
         self._ping_interval = PING_SECONDS
         self._reader = FrameReader(HANDSHAKE_BYTES_MAX)
@@ -62,6 +72,42 @@ class ConnectionState:
         self._last_id += 1
         self.responses[self._last_id] = refusal
         return self._last_id
+
+    def submit(self, request: Body, now: float, handler: Callable[[Any], object]) -> int:
+        """Like `send`, but passes each response to `handler`. A `WatchOpen` must be sent this way."""
+        request_id = self.send(request, now)
+        if request_id in self.responses:
+            handler(self.responses.pop(request_id))
+            return request_id
+        self._handlers[request_id] = handler
+        if request.kind == kind_of(WatchOpen):
+            self._streams.add(request_id)
+        return request_id
+
+    def cancel_stream(self, stream_id: int, now: float) -> None:
+        """Cancels a watch stream if it is open. Frames of the stream that are already in flight are discarded."""
+
+        def canceled(reply: Any) -> None:
+            if isinstance(reply, Error):
+                # Only closing the connection can remove the stream now.
+                self.end(f"could not cancel a watch stream: {reply.message}")
+            self._streams.discard(stream_id)
+            self._outstanding.pop(stream_id, None)
+
+        if self._handlers.pop(stream_id, None):
+            self._outstanding[stream_id] = False
+            self.submit(encode_body(WatchCancel(stream_id)), now, canceled)
+
+    def supports(self, request: Body) -> bool:
+        """Whether the negotiated protocol version has this request."""
+        return self.welcome is not None and request.since <= self.welcome.version
+
+    def has_capacity(self, unsent: int = 0) -> bool:
+        """Whether another request fits after `unsent` others. Half of the window stays free: older nodes count blocked acquires."""
+        return self.welcome is not None and self.ended is None and self.outstanding() + unsent < self.welcome.inflight_requests_max // 2
+
+    def has_streams(self) -> bool:
+        return bool(self._streams)
 
     def forget(self, request_id: int) -> None:
         """Discards the response to a request whose caller has stopped waiting."""
@@ -92,24 +138,24 @@ class ConnectionState:
 
     def record_activity(self, now: float) -> None:
         """Records that the node sent or accepted bytes, which shows that it is alive."""
-        self._active_at, self._probed_at = now, None
+        self.active_at, self._probed_at = now, None
 
     def is_silent_since(self, time: float) -> bool:
         """Whether the node has shown no sign of life after this time."""
-        return self._active_at <= time
+        return self.active_at <= time
 
     def check_at(self) -> float:
         """The time at which to call `check` if there is no traffic until then."""
         if not self._outstanding or self.welcome is None:
             return float("inf")  # The connect timeout covers the handshake.
-        return self._active_at + self._ping_interval if self._probed_at is None else self._probed_at + DEAD_SECONDS
+        return self.active_at + self._ping_interval if self._probed_at is None else self._probed_at + DEAD_SECONDS
 
     def check(self, now: float) -> None:
         """Pings a silent node that has a request outstanding, and fails the connection if an earlier ping went unanswered."""
         if now < self.check_at():
             return
         if self._probed_at is not None:
-            self.end(f"the node was unresponsive for {now - self._active_at:.1f} s")
+            self.end(f"the node was unresponsive for {now - self.active_at:.1f} s")
             return
         self._probed_at, self._ping_interval = now, min(2 * self._ping_interval, PING_SECONDS_MAX)
         self._outstanding[self._send(encode_body(Ping()))] = False
@@ -117,7 +163,7 @@ class ConnectionState:
     def _refusal(self, request: Body) -> Optional[Error]:
         if self.welcome is None:
             return self._error(Code.BAD_REQUEST, "cannot send a request before the handshake is complete")
-        if request.since > self.welcome.version:
+        if not self.supports(request):
             problem = f"{request.name} needs protocol version {request.since}, but the node supports {self.welcome.version}; upgrade it"
             return self._error(Code.UNSUPPORTED_VERSION, problem)
         if len(request.data) > self._request_bytes_max:
@@ -144,8 +190,20 @@ class ConnectionState:
         else:
             if isinstance(message, Welcome):
                 self._on_welcome(message)
-            if self._outstanding.pop(request_id):
-                self.responses[request_id] = message
+            if request_id not in self._streams or not isinstance(message, Events):
+                self._complete(request_id, message)
+            elif request_id in self._handlers:
+                # An active stream gets the same quick failure detection as a new request.
+                self._ping_interval = PING_SECONDS
+                self._handlers[request_id](message)
+
+    def _complete(self, request_id: int, message: Any) -> None:
+        is_wanted = self._outstanding.pop(request_id, False)
+        self._streams.discard(request_id)
+        if handler := self._handlers.pop(request_id, None):
+            handler(message)
+        elif is_wanted:
+            self.responses[request_id] = message
 
     def _on_welcome(self, welcome: Welcome) -> None:
         if self.welcome or not VERSION_MIN <= welcome.version <= VERSION_MAX:
@@ -159,6 +217,7 @@ class ConnectionState:
         if self.ended is None:
             # Later requests are never sent, so they certainly do not take effect.
             self.ended = reason._replace(certainty=Certainty.NOT_DONE)
-            self.responses.update((request_id, reason) for request_id, wanted in self._outstanding.items() if wanted)
-            self._outstanding.clear()
+            self.has_lost_streams = self.has_streams()
+            for request_id in list(self._outstanding):
+                self._complete(request_id, reason)
             self.outgoing.clear()

@@ -8,7 +8,7 @@ from ._core import Core
 from ._credentials import Credentials
 from ._platform import now
 from ._process import current_process
-from ._steps import Callback, Flow, Send, Undo, Wait
+from ._steps import Callback, Flow, Send, Signal, Undo, Wait
 
 T = TypeVar("T")
 
@@ -70,11 +70,14 @@ class BaseRunner:
         self._start_spawned()
 
     def _subscribe(self, wait: Wait, wake: Callable[[], object]) -> None:
-        self.core.closing.waiters.add(wake)
-        if wait.signal:
-            wait.signal.waiters.add(wake)
+        for signal in self._signals_of(wait):
+            signal.waiters.add(wake)
+        if any(latch.was_notified for latch in wait.latches):
+            wake()
 
     def _unsubscribe(self, wait: Wait, wake: Callable[[], object]) -> None:
-        self.core.closing.waiters.discard(wake)
-        if wait.signal:
-            wait.signal.waiters.discard(wake)
+        for signal in self._signals_of(wait):
+            signal.waiters.discard(wake)
+
+    def _signals_of(self, wait: Wait) -> list[Signal]:
+        return [signal for signal in (self.core.closing, wait.signal, *wait.latches) if signal]

@@ -1,26 +1,33 @@
-"""Connections for the threaded client. Each carries one request at a time, and is pooled while idle."""
+"""Connections for the threaded client. Each carries one request at a time, and is pooled while idle.
+
+Watch streams are the exception: those on one node share a connection, which a thread of its own reads.
+"""
 
 from __future__ import annotations
 
 import _thread
 import queue
+import selectors
 import socket
 import ssl
+import threading
 from contextlib import suppress
 from typing import Any, Callable, Optional, Union
 
 from ._credentials import Credentials, code_of
 from ._frames import Body
 from ._messages import Certainty, Error, Welcome
-from ._platform import CONNECT_SECONDS, now, prepare, split_endpoint
+from ._platform import CONNECT_SECONDS, now, prepare, seconds_until, split_endpoint
 from ._process import current_process
 from ._protocol import ConnectionState
 from ._steps import Rejected, Send, Signal, Unreachable
+from ._subscriptions import Action, Subscription
 from .errors import Code
 
 READ_BYTES = 256 * 1024
 TIMER_SLACK_SECONDS = 0.02
 """A socket timeout may fire this much early by the clock of `now`."""
+WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 IDLE_MAX = 16
 """The limit on idle connections per node."""
 
@@ -76,35 +83,54 @@ class Connection:
         if tls:
             self._socket.settimeout(max(0.001, until - now()))
             self._socket = tls.wrap_socket(self._socket, server_hostname=split_endpoint(address)[0])
-        self._state = ConnectionState(address, client, cluster_id, now(), credentials.login(address))
+        self.state = ConnectionState(address, client, cluster_id, now(), credentials.login(address))
         self._was_full = False
         """Whether the last send left bytes unsent."""
 
     def handshake(self, until: float) -> Any:
         """Completes the handshake. Returns the node's `Welcome`, or an `Error`."""
-        return self._answer(self._state.hello_id, until)
+        return self._answer(self.state.hello_id, until)
 
     def send(self, request: Body, until: float) -> Any:
-        return self._answer(self._state.send(request, now()), until)
+        return self._answer(self.state.send(request, now()), until)
 
     def has_failed(self) -> bool:
-        return self._state.ended is not None
+        return self.state.ended is not None
 
     def is_idle(self) -> bool:
         """Whether the connection is open and has no outstanding request. A caller that timed out or was interrupted leaves one."""
-        return self._state.ended is None and not self._state.outstanding()
+        return self.state.ended is None and not self.state.outstanding()
 
     def is_usable(self) -> bool:
         """Whether another request can be sent. First reads any pending bytes, which may show that the node closed the connection."""
         self._socket.setblocking(False)
-        while self._state.ended is None:
+        while self.state.ended is None:
             try:
-                self._state.receive(self._socket.recv(READ_BYTES), now())
+                self.state.receive(self._socket.recv(READ_BYTES), now())
             except (BlockingIOError, ssl.SSLWantReadError):
                 return True
             except OSError as problem:
-                self._state.end(str(problem))
+                self.state.end(str(problem))
         return False
+
+    def transfer(self, wakeup: socket.socket) -> None:
+        """Sends and receives what is possible. First waits for the socket, for `wakeup` or until the next liveness check."""
+        state = self.state
+        self._socket.setblocking(False)
+        # Unlike `select`, `poll` accepts any descriptor number; unlike `epoll`, it has no state that a forked child would share.
+        with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
+            selector.register(wakeup, selectors.EVENT_READ)
+            selector.register(self._socket, selectors.EVENT_READ | (selectors.EVENT_WRITE if state.outgoing else 0))
+            selector.select(seconds_until(state.check_at()))
+        try:
+            with suppress(*WOULD_BLOCK):
+                state.receive(self._socket.recv(READ_BYTES), now())
+            with suppress(*WOULD_BLOCK):
+                if state.outgoing:
+                    del state.outgoing[: self._socket.send(state.outgoing)]
+        except OSError as problem:
+            state.end(str(problem), code_of(problem))
+        state.check(now())
 
     def shut_down(self) -> None:
         """Ends the connection, also in forked children, and wakes the thread that uses it. Safe to call from any thread."""
@@ -123,7 +149,7 @@ class Connection:
         self.close_descriptor()
 
     def _answer(self, request_id: int, until: float) -> Any:
-        state = self._state
+        state = self.state
         while request_id not in state.responses:
             time = now()
             if time >= until:
@@ -136,7 +162,7 @@ class Connection:
 
     def _pump(self, seconds: float) -> None:
         """Sends or receives some bytes, waiting at most `seconds`."""
-        state, began = self._state, now()
+        state, began = self.state, now()
         try:
             self._socket.settimeout(max(0.001, seconds))
             if not state.outgoing:
@@ -155,18 +181,80 @@ class Connection:
                 raise  # Not from the socket: signal handlers commonly raise `TimeoutError`, which is an `OSError`.
 
 
+class StreamConnection:
+    """A connection that carries watch streams, and the state of the thread that drives it until the last stream has ended.
+
+    Only background threads use it, so no asynchronous exception can leave its lock held.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        """Raises `OSError` if the process has no descriptors left."""
+        self.connection = connection
+        self._lock = threading.RLock()
+        self._actions: list[Action] = []
+        self._is_finished = False
+        self._wakeup, self._waker = socket.socketpair()
+        self._wakeup.setblocking(False)
+
+    def subscribe(self, address: str, request: Body) -> Optional[Subscription]:
+        """Opens a stream, unless the connection is full, has ended or leads to another node."""
+        state = self.connection.state
+        with self._lock:
+            if self._is_finished or state.address != address or not state.has_capacity(len(self._actions)):
+                return None
+            return Subscription(address, request, self._schedule)
+
+    def run(self) -> None:
+        """Drives the connection until it fails or has no outstanding request."""
+        try:
+            while self._execute_actions():
+                self.connection.transfer(self._wakeup)
+        except BaseException as problem:
+            self.connection.state.end(repr(problem), Code.INTERNAL)
+            self._execute_actions()
+            raise
+
+    def close_wakeup(self) -> None:
+        self._wakeup.close()
+        self._waker.close()
+
+    def _schedule(self, action: Action) -> None:
+        with self._lock:
+            if not self._is_finished:
+                self._actions.append(action)
+                if len(self._actions) == 1:
+                    self._waker.send(b"\0")
+
+    def _execute_actions(self) -> bool:
+        """Returns whether the connection still has an outstanding request."""
+        state = self.connection.state
+        with self._lock:
+            with suppress(BlockingIOError):
+                self._wakeup.recv(64)
+            for action in self._actions:
+                action(state, now())
+            self._actions.clear()
+            self._is_finished = not state.outstanding()
+            return not self._is_finished
+
+
 class Pool:
-    """The connections of a client in one process. Threads share it without a lock: each operation on a container is atomic."""
+    """The connections of a client in one process. Calls share it without a lock: each operation on a container is atomic."""
 
     def __init__(self, client: str, credentials: Credentials) -> None:
         self._client = client
         self._credentials = credentials
         self._idle: dict[str, list[Connection]] = {}
         self._busy: set[Connection] = set()
+        self._streaming: list[StreamConnection] = []
+        self._streaming_lock = threading.Lock()
+        """Makes watchers that connect at the same time share one connection. Only background threads take it."""
         self._closed = Signal()
 
     def send(self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Any:
-        """Returns the reply, or an `Error`. Calls `on_welcome` with the greeting of a new connection."""
+        """Returns the reply, a `Subscription` or an `Error`. Calls `on_welcome` with the greeting of a new connection."""
+        if step.stream and (subscription := self._subscribe(step.address, step.stream)):
+            return subscription
         connection = self._take_idle(step.address)
         is_new, connect_until = connection is None, min(step.until, now() + CONNECT_SECONDS)
         try:
@@ -174,7 +262,7 @@ class Pool:
         except (OSError, ValueError) as problem:
             return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
         signals = [self._closed, step.cancel] if step.cancel else [self._closed]
-        is_reusable = False
+        is_reusable = is_streaming = False
         try:
             self._busy.add(connection)
             for signal in signals:
@@ -186,6 +274,19 @@ class Pool:
                 if not isinstance(hello_response, Welcome):
                     return Rejected(*hello_response)
                 on_welcome(hello_response)
+            if step.stream and connection.state.supports(step.stream):
+                if step.cancel:
+                    step.cancel.waiters.discard(connection.shut_down)  # Other watchers may join this connection.
+                with self._streaming_lock:
+                    subscription = self._subscribe(step.address, step.stream)
+                    if subscription is None:
+                        subscription = self._start_streaming(connection, step.stream)
+                        is_streaming = subscription is not None
+                if subscription:
+                    is_reusable = True
+                    return subscription
+                if step.cancel:
+                    step.cancel.waiters.add(connection.shut_down)
             answer = connection.send(step.request, step.until)
             if connection.has_failed() and not any(signal.was_notified for signal in signals):
                 # A firewall or NAT that dropped this connection has probably dropped the idle ones too.
@@ -196,17 +297,56 @@ class Pool:
             for signal in signals:
                 signal.waiters.discard(connection.shut_down)
             self._busy.discard(connection)
-            self._put_back(step.address, connection, is_reusable and not any(signal.was_notified for signal in signals))
+            if not is_streaming:
+                self._put_back(step.address, connection, is_reusable and not any(signal.was_notified for signal in signals))
 
     def close(self) -> None:
         """Closes all connections, including those with a request in flight."""
         self._closed.notify()
+        for streams in list(self._streaming):
+            streams.connection.shut_down()
         self._close_idle()
 
     def close_inherited(self) -> None:
         """Closes a forked child's copies of the sockets. The parent continues to use them."""
         for connection in [*self._busy, *(connection for idle in self._idle.values() for connection in idle)]:
             connection.close_descriptor()
+        for streams in self._streaming:
+            streams.connection.close_descriptor()
+            streams.close_wakeup()
+
+    def _subscribe(self, address: str, request: Body) -> Optional[Subscription]:
+        """Opens a stream on a connection that already carries streams, if one has room."""
+        for streams in list(self._streaming):
+            if subscription := streams.subscribe(address, request):
+                return subscription
+        return None
+
+    def _start_streaming(self, connection: Connection, request: Body) -> Optional[Subscription]:
+        """Opens a stream and hands the connection to a new thread. Returns `None` if the process is out of threads or descriptors."""
+        try:
+            streams = StreamConnection(connection)
+        except OSError:
+            return None
+        subscription = streams.subscribe(connection.state.address, request)
+        if subscription:
+            with suppress(RuntimeError):
+                _thread.start_new_thread(self._run_streams, (streams,))
+                self._streaming.append(streams)
+                return subscription
+        streams.close_wakeup()
+        return None
+
+    def _run_streams(self, streams: StreamConnection) -> None:
+        try:
+            streams.run()
+        finally:
+            with self._streaming_lock:
+                self._streaming.remove(streams)
+            streams.close_wakeup()
+            if streams.connection.has_failed():
+                self._close_idle()
+            streams.connection.close()
 
     def _put_back(self, address: str, connection: Connection, is_reusable: bool) -> None:
         idle = self._idle.setdefault(address, [])

@@ -37,6 +37,8 @@ class Send(NamedTuple):
     until: float
     cancel: Optional[Signal] = None
     """Notified when the reply is no longer needed."""
+    stream: Optional[Body] = None
+    """Sent instead of `request` if the connection supports watch streams. The result is then a `Subscription`."""
 
 
 class Unreachable(Error):
@@ -52,6 +54,8 @@ class Wait(NamedTuple):
 
     until: float
     signal: Optional[Signal] = None
+    latches: tuple[Signal, ...] = ()
+    """Signals that are notified outside of flows. They also end the wait if they were notified before it began."""
 
 
 class Callback(NamedTuple):

@@ -14,6 +14,7 @@ from ._messages import Certainty, Error, Welcome
 from ._platform import CONNECT_SECONDS, now, prepare, seconds_until, split_endpoint
 from ._protocol import ConnectionState
 from ._steps import Rejected, Send, Unreachable
+from ._subscriptions import Action, Subscription
 from .errors import Code
 
 HEAD_START_SECONDS = 0.25
@@ -58,9 +59,7 @@ class Connection(asyncio.Protocol):
     async def answer(self, request_id: int, until: float) -> Any:
         answer = self._waiting[request_id] = asyncio.get_running_loop().create_future()
         try:
-            if self._pump_handle is None:
-                # Batch all requests of this event-loop iteration into one write.
-                self._pump_handle = asyncio.get_running_loop().call_soon(self._pump)
+            self._pump_soon()
             await wait_until(answer, until)
             if answer.done():
                 return answer.result()
@@ -71,21 +70,24 @@ class Connection(asyncio.Protocol):
             if self._is_retired:
                 self.retire()
 
+    def schedule(self, action: Action) -> None:
+        """Executes an action of a `Subscription`, and sends the requests that result."""
+        action(self.state, now())
+        if self.state.ended is None:
+            self._pump_soon()
+
     def retire(self) -> None:
-        """Takes no new requests, and closes once no caller waits for a reply."""
+        """Takes no new requests, and closes once no caller waits for a reply and no watch stream is open."""
         self._is_retired = True
-        if not self._waiting:
+        if not self._waiting and not self.state.has_streams():
             self.close()
 
     def has_capacity(self) -> bool:
-        """Whether the connection can take another request. Half of the window stays free, because older nodes count blocked
-        acquires.
-        """
-        welcome = self.state.welcome
-        is_open = self.state.ended is None and not self._is_retired
-        return welcome is not None and is_open and self.state.outstanding() < welcome.inflight_requests_max // 2
+        return not self._is_retired and self.state.has_capacity()
 
     def close(self) -> None:
+        # A stopped event loop never calls `connection_lost`, but the flows that consume streams continue on the next loop.
+        self.state.end("the connection was closed")
         try:
             self._transport.abort()
         except RuntimeError:
@@ -117,6 +119,11 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._writable.set()
 
+    def _pump_soon(self) -> None:
+        """Batches all requests of this event-loop iteration into one write."""
+        if self._pump_handle is None:
+            self._pump_handle = asyncio.get_running_loop().call_soon(self._pump)
+
     def _pump(self) -> None:
         """Writes pending bytes, delivers responses, and schedules the next liveness check."""
         self._pump_handle = None
@@ -128,6 +135,8 @@ class Connection(asyncio.Protocol):
         for request_id in list(self.state.responses):
             if request_id in self._waiting and not self._waiting[request_id].done():
                 self._waiting[request_id].set_result(self.state.responses.pop(request_id))
+        if self._is_retired:
+            self.retire()
         if self.state.ended:
             self._transport.abort()
         elif self.state.check_at() < self._timer_at:
@@ -157,18 +166,17 @@ class Connections:
         self._connecting: dict[str, asyncio.Task[Union[Connection, Error]]] = {}
 
     async def send(self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Any:
-        """Returns the reply, or an `Error`. Calls `on_welcome` with the node's greeting."""
+        """Returns the reply, a `Subscription` or an `Error`. Calls `on_welcome` with the node's greeting."""
         connection = await self._connection(step, cluster_id)
         if isinstance(connection, Error):
             return connection
         on_welcome(cast(Welcome, connection.state.welcome))
+        if step.stream and connection.state.supports(step.stream):
+            return Subscription(step.address, step.stream, connection.schedule)
         sent = now()
         answer = await connection.send(step.request, sent, step.until)
         if isinstance(answer, Error) and (answer.code == Code.TIMEOUT or connection.state.ended):
-            # A firewall or NAT that dropped this connection has probably dropped the other silent ones too.
-            for other in self._all():
-                if other.state.welcome and other.state.is_silent_since(sent):
-                    other.retire()
+            self._retire_silent(sent)
         return answer
 
     async def close(self) -> None:
@@ -190,6 +198,16 @@ class Connections:
 
     def _all(self) -> list[Connection]:
         return [connection for connections in self._open_connections.values() for connection in connections]
+
+    def _retire_silent(self, since: float) -> None:
+        """A firewall or NAT that dropped one connection has probably dropped the other silent ones too."""
+        for other in self._all():
+            if other.state.welcome and other.state.is_silent_since(since):
+                other.retire()
+
+    def _on_lost(self, state: ConnectionState) -> None:
+        if state.has_lost_streams:
+            self._retire_silent(state.active_at)
 
     async def _connection(self, step: Send, cluster_id: Optional[int]) -> Union[Connection, Error]:
         while True:
@@ -220,6 +238,7 @@ class Connections:
                 connection.close()
                 return connection
             self._open_connections.setdefault(address, []).append(connection)
+            connection.lost.add_done_callback(lambda _: self._on_lost(state))
             hello_response = await connection.answer(state.hello_id, until)
             if isinstance(hello_response, Welcome):
                 return connection

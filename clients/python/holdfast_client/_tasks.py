@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import threading
 from contextlib import suppress
 from typing import Any, Callable, Optional, TypeVar
 
@@ -128,11 +129,21 @@ class Runner(BaseRunner):
             task.add_done_callback(self._listeners.discard)
             await asyncio.wait([task])
             return None
-        woken = loop.create_future()
+        woken, process, thread = loop.create_future(), self.process, threading.get_ident()
 
-        def wake() -> None:
+        def resolve() -> None:
             if not woken.done() and not loop.is_closed():
                 woken.set_result(None)
+
+        def wake() -> None:
+            # A watcher's finalizer can run in any thread, and in a forked child.
+            if not process.is_current():
+                return
+            if threading.get_ident() == thread:
+                resolve()
+                return
+            with suppress(RuntimeError):  # The event loop is closed.
+                loop.call_soon_threadsafe(resolve)
 
         self._subscribe(step, wake)
         try:

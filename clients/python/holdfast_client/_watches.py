@@ -1,34 +1,53 @@
 """Watches: events in order, without gaps or duplicates.
 
-The long poll runs in the background and callers only wait for it. A caller that times out or is cancelled therefore leaves the
-request outstanding, and the progress that the node reports in its reply is never lost.
+A background flow receives the events, and callers only wait for it. A caller that times out or is cancelled therefore leaves the
+watch on the node, and the progress that the node reports is never lost. The flow uses a stream on connections with protocol
+version 4 and long polls on older ones. Both resume from the watcher's position, so the flow can switch at any reconnect.
 """
 
 from __future__ import annotations
 
-from typing import Optional
+from collections.abc import Sequence
+from typing import Optional, Union
 
 from . import _messages as messages
 from ._calls import RangeStream, Stream
 from ._core import Core
+from ._messages import Certainty, Error, Events
 from ._process import current_process
 from ._steps import Flow, Signal, Wait
+from ._subscriptions import BUFFER_BYTES_MAX, ProgressReply, Subscription, size_of
 from ._types import EVERYTHING, ChangePosition, Consistency, Event, Order
 from .errors import Code, Compacted, HoldfastError
 
 WAIT_SECONDS = 30.0
 """The longest time for which a node holds a long poll."""
+STREAM_SILENCE_SECONDS = 32.0
+"""The longest time between two frames of a healthy stream, not counting the network."""
 POLL_SECONDS = 0.1
-"""The polling interval while no background thread can be started."""
+"""The polling interval while a caller cannot rely on the background flow."""
 
 
-class LongPoll:
-    """One outstanding request."""
+class ProgressRequest:
+    """A progress request on a stream. All callers that ask before it is sent share it."""
+
+    def __init__(self) -> None:
+        self.is_done = False
+        self.revision: Optional[int] = None
+        """The reported revision; `None` if the request failed."""
+
+
+class Receiver:
+    """One run of the background flow that receives a watcher's events."""
 
     def __init__(self) -> None:
         self.process = current_process()
         self.is_done = False
         self.error: Optional[HoldfastError] = None
+        self.subscription: Optional[Subscription] = None
+        """The open stream, if any."""
+        self.progress: Optional[ProgressRequest] = None
+        """The progress request that the flow has yet to send on the stream."""
 
 
 class WatchStream(Stream[Event]):
@@ -41,15 +60,17 @@ class WatchStream(Stream[Event]):
         """The position before the first event in `ready`."""
         self._keys: Optional[RangeStream] = None
         """The initial keys that a mirror must deliver before any change."""
-        self._batches = 0
-        """The number of replies with events so far. A reply is stale if this number changed while its request was outstanding."""
-        self._poll: Optional[LongPoll] = None
+        self._ready_bytes = 0
+        """The approximate size of the events in `ready`."""
+        self._progress_target: Optional[int] = None
+        """A revision that `request_progress` returned before the events up to it had been received."""
+        self._receiver: Optional[Receiver] = None
         self._changed = Signal()
         self._closed = Signal()
 
     def open(self) -> Flow[WatchStream]:
         """Fixes the watch's start position, so that every later change is delivered."""
-        yield from self._read(wait=False)
+        yield from self._read(self._core.until(self._timeout))
         return self
 
     def mirror(self) -> WatchStream:
@@ -59,7 +80,7 @@ class WatchStream(Stream[Event]):
         return self
 
     def close(self) -> None:
-        """Cancels the long poll and wakes the callers. Safe in a finalizer."""
+        """Cancels the stream or long poll, and wakes the callers. Safe in a finalizer."""
         self._closed.notify()
         self._changed.notify()
 
@@ -70,6 +91,13 @@ class WatchStream(Stream[Event]):
         # Some events of the next revision may have been consumed. Redelivering them is better than skipping the rest.
         return max(self._before, ChangePosition(self.ready[0].revision - 1))
 
+    def pop(self) -> list[Event]:
+        if not self.ready:
+            self._check_progress_target()
+            return []
+        self._ready_bytes -= size_of(self.ready[0])
+        return [self.ready.popleft()]
+
     def fetch(self) -> Flow[bool]:
         if self._keys and not self._closed.was_notified:
             yield from self._read_keys(self._keys)
@@ -78,105 +106,241 @@ class WatchStream(Stream[Event]):
         return not self._closed.was_notified
 
     def next(self, wait: Optional[float]) -> Flow[list[Event]]:
-        """Returns the next batch of events. It is empty after `wait` seconds without a change, or if a mirror starts with no
-        keys.
+        """Returns the next batch of events.
+
+        The batch is empty after `wait` seconds without a change, if a mirror starts with no keys, or if the position reaches the
+        progress target without further events.
         """
         until = float("inf") if wait is None else self._core.now + wait
         while self._keys and not self.ready and not self._closed.was_notified:
             if (yield from self._read_keys(self._keys)):
                 return self._take_all()
-        yield from self._wait(until)
-        if not self.ready and not self._closed.was_notified:
-            try:
-                yield from self._read(wait=False)
-            except Compacted:
-                # The node may have accepted the outstanding request before the compaction. Its reply decides.
-                if not self._outstanding():
-                    raise
-        if self._closed.was_notified:
-            raise HoldfastError("the watcher is closed", Code.SHUTTING_DOWN)
+        if self._progress_target is not None and not self.ready:
+            yield from self._catch_up(self._progress_target, self._core.until(self._timeout))
+        else:
+            yield from self._wait(until)
+            if not self.ready and not self._closed.was_notified:
+                yield from self._refresh()
+        self._check_open()
         return self._take_all()
 
+    def request_progress(self, timeout: Optional[float]) -> Flow[int]:
+        """Returns a linearizable revision, and receives the events up to it as far as the buffer allows."""
+        self._check_open()
+        until = self._core.until(self._timeout if timeout is None else timeout)
+        revision = yield from self._stream_progress(until)
+        if revision is None:
+            self._check_open()
+            # The reply to a watch without a position is the current position.
+            probe = self._watch._replace(after=None, wait=False)
+            reply, _ = yield from self._core.exchange(lambda: probe, until, Events, cancel=self._closed)
+            revision = reply.upto.revision
+            if not self._keys:
+                yield from self._catch_up(revision, until)
+        self._check_open()
+        if not self._has_received(revision):
+            self._progress_target = max(revision, self._progress_target or 0)
+        return revision
+
+    def _check_open(self) -> None:
+        if self._closed.was_notified:
+            raise HoldfastError("the watcher is closed", Code.SHUTTING_DOWN)
+
+    def _is_full(self) -> bool:
+        return bool(self.ready) and self._ready_bytes >= BUFFER_BYTES_MAX
+
+    def _has_received(self, revision: int) -> bool:
+        return self._watch.after is not None and self._watch.after.revision >= revision
+
+    def _check_progress_target(self) -> None:
+        if self._progress_target is not None and self._has_received(self._progress_target):
+            self._progress_target = None
+
     def _take_all(self) -> list[Event]:
+        self._check_progress_target()
         events = list(self.ready)
         self.ready.clear()
         return events
 
-    def _outstanding(self) -> Optional[LongPoll]:
-        poll = self._poll
-        return poll if poll and not poll.is_done and poll.process.is_current() else None
+    def _running(self) -> Optional[Receiver]:
+        receiver = self._receiver
+        return receiver if receiver and not receiver.is_done and receiver.process.is_current() else None
 
     def _wait(self, until: float) -> Flow[None]:
         """Waits until events are ready, the deadline has passed or the watch is closed."""
         core = self._core
         while not self.ready and not self._closed.was_notified and core.now < until:
             core.check_open()
-            poll = self._outstanding()
-            if poll is None:
-                poll = LongPoll()
-                core.spawned.append(self._run(poll))
-                self._poll = poll
+            receiver = self._running()
+            if receiver is None:
+                receiver = Receiver()
+                core.spawned.append(self._receive(receiver))
+                self._receiver = receiver
                 # The runner now tries to start the flow, and updates `can_spawn`.
                 yield Wait(core.now)
             elif core.can_spawn:
                 yield Wait(until, self._changed)
             else:
                 yield Wait(min(until, core.now + POLL_SECONDS), self._changed)
-                yield from self._read(wait=False)
-            if poll.error and not self.ready and not self._closed.was_notified:
-                raise poll.error
+                yield from self._read(core.until(self._timeout))
+            if receiver.error and not self.ready and not self._closed.was_notified:
+                raise receiver.error
 
-    def _run(self, poll: LongPoll) -> Flow[None]:
+    def _refresh(self) -> Flow[None]:
+        """Brings the position up to date after a wait has timed out."""
+        until = self._core.until(self._timeout)
+        if (yield from self._stream_progress(until)) is None and not self.ready and not self._closed.was_notified:
+            try:
+                yield from self._read(until)
+            except Compacted:
+                # The node may have accepted the background request before the compaction. Its reply decides.
+                if not self._running():
+                    raise
+
+    def _catch_up(self, revision: int, until: float) -> Flow[None]:
+        """Receives the events up to `revision` with single requests, or as many as fit into the buffer."""
+        core = self._core
+        while not self._has_received(revision) and not self._is_full() and not self._closed.was_notified:
+            try:
+                yield from self._read(until)
+            except Compacted:
+                # A node that holds the background request reports its progress shortly after a compaction.
+                if not self._running():
+                    raise
+                yield Wait(min(until, core.now + POLL_SECONDS), self._changed)
+
+    def _stream_progress(self, until: float) -> Flow[Optional[int]]:
+        """Requests progress on the open stream. Returns the revision, or `None` if the caller must use single requests instead."""
+        core, receiver = self._core, self._running()
+        subscription = receiver.subscription if receiver else None
+        if receiver is None or subscription is None:
+            return None
+        request = receiver.progress = receiver.progress or ProgressRequest()
+        subscription.arrived.notify()
+        # The other half of the time is left for another node.
+        until = core.now + (until - core.now) / 2
+        while not request.is_done and receiver.subscription is subscription and not self._closed.was_notified and core.now < until:
+            core.check_open()
+            yield Wait(until, self._changed)
+        return request.revision
+
+    def _receive(self, receiver: Receiver) -> Flow[None]:
+        """The background flow. Ends when the buffer is full or a long poll has returned events; `_wait` then starts a new one."""
+        core, failures = self._core, 0
         try:
-            # A reply without events only reports progress, and the application may not call `next` for a long time.
-            batches = self._batches
-            while self._batches == batches and not self._closed.was_notified:
-                yield from self._read(wait=True)
+            while not self._closed.was_notified and not self._is_full():
+                reply, after = yield from self._request(core.until(self._timeout) + WAIT_SECONDS, wait=True)
+                if isinstance(reply, Events):
+                    self._apply(reply, after)
+                    # A reply without events only reports progress, and the application may not call `next` for a long time.
+                    if reply.events:
+                        return
+                    continue
+                receiver.subscription = reply
+                error, frames = yield from self._consume(receiver, reply, after)
+                receiver.subscription = receiver.progress = None
+                reply.cancel()
+                self._changed.notify()
+                if error:
+                    # The next request repeats any error that is final.
+                    failures = 1 if frames > 1 else failures + 1
+                    yield from core.fail_over(reply.address, error, failures)
         except HoldfastError as error:
-            poll.error = error
+            receiver.error = error
         finally:
-            poll.is_done = True
+            receiver.is_done = True
             self._changed.notify()
 
-    def _read(self, wait: bool) -> Flow[None]:
-        """Sends one request from the current position and applies the reply."""
-        until = self._core.until(self._timeout) + (WAIT_SECONDS if wait else 0.0)
-        after, batches = self._watch.after, self._batches
+    def _consume(
+        self, receiver: Receiver, subscription: Subscription, after: Optional[ChangePosition]
+    ) -> Flow[tuple[Optional[Error], int]]:
+        """Applies the replies of a stream that began at `after`. Returns the error that ended it, if any, and its frame count."""
+        core, frames = self._core, 0
+        until = core.until(self._timeout) + STREAM_SILENCE_SECONDS
+        progress: Optional[ProgressRequest] = None
+        while not self._closed.was_notified and not core.closed and not self._is_full():
+            if receiver.progress and not progress:
+                progress, receiver.progress = receiver.progress, None
+                subscription.request_progress()
+            reply = subscription.take()
+            if isinstance(reply, Events):
+                if not self._apply(reply, after):
+                    break
+                after, frames, until = reply.upto, frames + 1, core.until(self._timeout) + STREAM_SILENCE_SECONDS
+            elif isinstance(reply, ProgressReply) and progress:
+                if isinstance(reply.message, messages.WatchProgressed):
+                    progress.revision = reply.message.revision
+                    self._apply(Events(ChangePosition(reply.message.revision), False, ()), after)
+                progress.is_done, progress = True, None
+                self._changed.notify()
+            elif isinstance(reply, Error):
+                return reply, frames
+            elif reply is not None:
+                problem = f"{subscription.address}: protocol error: unexpected response {type(reply).__name__} on a watch stream"
+                return Error(Code.INTERNAL, Certainty.NOT_DONE, problem), frames
+            elif core.now >= until:
+                # Pings detect a dead connection. This detects a node that answers pings but no longer serves the stream.
+                return Error(Code.TIMEOUT, Certainty.NOT_DONE, f"{subscription.address}: the watch stream went silent"), frames
+            else:
+                yield subscription.wait(until, self._closed)
+        return None, frames
+
+    def _read(self, until: float) -> Flow[None]:
+        """Sends one request that does not wait, and applies the reply."""
+        reply, after = yield from self._request(until, wait=False)
+        assert isinstance(reply, Events)
+        self._apply(reply, after)
+
+    def _request(self, until: float, wait: bool) -> Flow[tuple[Union[Events, Subscription], Optional[ChangePosition]]]:
+        """Requests events from the current position. Returns the reply or, only with `wait`, a stream; and the position used."""
+        after, is_first = self._watch.after, True
 
         def build() -> messages.Watch:
-            nonlocal after, batches, wait
+            nonlocal after, is_first
             # Only the first attempt waits: a second node would wait beyond the deadline.
-            watch, wait = self._watch._replace(wait=wait), False
-            after, batches = watch.after, self._batches
+            watch = self._watch._replace(wait=wait and is_first)
+            after, is_first = watch.after, False
             return watch
 
+        expected: tuple[type[Union[Events, Subscription]], ...] = (Events, Subscription)
         while True:
             try:
-                answer, _ = yield from self._core.exchange(build, until, messages.Events, cancel=self._closed)
-                break
+                reply, _ = yield from self._core.exchange(build, until, *expected, cancel=self._closed, as_stream=wait)
+                return reply, after
             except Compacted:
                 # A concurrent request may have advanced the position beyond the compaction.
                 if self._watch.after == after:
                     raise
-        if self._batches == batches:
-            self._apply(answer)
 
-    def _apply(self, answer: messages.Events) -> None:
-        position = self._watch.after
-        upto = answer.upto if position is None else max(position, answer.upto)
+    def _apply(self, reply: Events, after: Optional[ChangePosition]) -> bool:
+        """Applies a reply that began at `after`. Returns `False` if the reply is unusable and must be requested again."""
+        position, events = self._watch.after, reply.events
+        if position is not None and position != after:
+            # A concurrent request has advanced the position into or beyond this reply.
+            if reply.upto <= position:
+                return True
+            if position.changes and events:
+                # A position counts all changes of a revision, not only the watched ones, so it does not identify an event.
+                return False
+            events = [event for event in events if event.revision > position.revision]
+        upto = reply.upto if position is None else max(position, reply.upto)
         if not self.ready:
             self._before = position
-        self._batches += bool(answer.events)
-        self.ready.extend(answer.events)
+        self._enqueue(events)
         self._watch, self.revision = self._watch._replace(after=upto), upto.revision
         self._changed.notify()
+        return True
+
+    def _enqueue(self, events: Sequence[Event]) -> None:
+        self._ready_bytes = (self._ready_bytes if self.ready else 0) + sum(map(size_of, events))
+        self.ready.extend(events)
 
     def _read_keys(self, keys: RangeStream) -> Flow[bool]:
         """Reads one page of a mirror's keys. Returns whether this call completed them."""
         yield from keys.fetch()
         if self._keys is not keys:
             return False
-        self.ready.extend([Event(item.mod_revision, 0, "", key, item, None) for key, item in keys.ready])
+        self._enqueue([Event(item.mod_revision, 0, "", key, item, None) for key, item in keys.ready])
         keys.ready.clear()
         self.revision = keys.revision
         if not keys.more:

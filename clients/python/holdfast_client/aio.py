@@ -73,11 +73,11 @@ class Items(ItemsHandle[T]):
 
     async def __anext__(self) -> T:
         has_more = True
-        while not self._state.ready:
+        while not (taken := self._state.pop()):
             if not has_more:
                 raise StopAsyncIteration
             has_more = await self._runner.run(self._state.fetch())
-        return self._state.ready.popleft()
+        return taken[0]
 
 
 class Watcher(WatcherHandle, Items[Event]):
@@ -90,6 +90,7 @@ class Watcher(WatcherHandle, Items[Event]):
     """
 
     next = _awaited(threads.Watcher.next)
+    request_progress = _awaited(threads.Watcher.request_progress)
     close = _awaited(threads.Watcher.close)
 
 

@@ -82,7 +82,7 @@ class Fork(unittest.TestCase):
             for close in (self.client.close, lock.session.close):
                 Child(close).result()
             self.assertEqual(self.client.lock_state("fork/close").holder, (lock.session.id, lock.token))
-            self.assertFalse([connection for connection in connections if connection._state.ended])
+            self.assertFalse([connection for connection in connections if connection.state.ended])
         self.assertTrue(waiter.result())
 
     def test_child_works_although_a_thread_was_inside_the_client_at_the_fork(self) -> None:

@@ -62,6 +62,7 @@ SAMPLES = {
     "hello_one_cluster": m.Hello(1, 1, CLUSTER, "golden"),
     "hello_version_2": m.Hello(1, 2, None, "golden"),
     "hello_version_3": m.Hello(1, 3, None, "golden"),
+    "hello_version_4": m.Hello(1, 4, None, "golden"),
     "history": m.History(y.Consistency.LINEARIZABLE, b"city", 0, 0),
     "history_before": m.History(y.Consistency.LINEARIZABLE, b"city", 9, 10),
     "history_page": m.HistoryPage(
@@ -213,10 +214,16 @@ SAMPLES = {
     "transfer_to_anyone": m.Transfer(None),
     "transferring": m.Transferring(2),
     "watch": m.Watch(JOBS, None, y.EventKind.ANY, False, False, True),
+    "watch_cancel": m.WatchCancel(7),
+    "watch_canceled": m.WatchCanceled(),
+    "watch_open": m.WatchOpen(m.Watch(JOBS, y.ChangePosition(9), y.EventKind.ANY, True, False, True)),
+    "watch_progress": m.WatchProgress(),
+    "watch_progressed": m.WatchProgressed(12),
     "watch_on": m.Watch(y.KeyRange(b"city", b"city\x00"), y.ChangePosition(9, 2), y.EventKind.DELETED, True, True, False),
     "welcome": m.Welcome(1, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
     "welcome_version_2": m.Welcome(2, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
     "welcome_version_3": m.Welcome(3, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
+    "welcome_version_4": m.Welcome(4, CLUSTER, 1, m.Leader(2, "127.0.0.1:7401"), 4096, 1048576, 4096, 16777216),
     "welcome_without_leader": m.Welcome(1, CLUSTER, 1, None, 4096, 1048576, 4096, 16777216),
 }
 

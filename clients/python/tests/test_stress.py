@@ -102,6 +102,7 @@ class Stress(unittest.TestCase):
                 seen.extend([event.key for event in watcher.next(timeout=random.choice([0, 0.001, 0.005]))])
 
         in_threads(write_and_watch)
+        watcher.request_progress()
         seen.extend(event.key for event in watcher.next(timeout=0))
         self.assertEqual(sorted(seen), keys)
         items = client.range(KeyRange.prefix(prefix))

@@ -92,6 +92,18 @@ class Scripted(unittest.TestCase):
         self.answer(poll, reply)
         self.assertFalse(self.stream.ready)
 
+    def test_reply_that_overlaps_the_position_delivers_only_the_later_events(self) -> None:
+        poll = self.start_long_poll()
+        self.script.play(self.stream.next(0), [m.Events(ChangePosition(9), False, (event(9),))])
+        self.answer(poll, m.Events(ChangePosition(10), False, (event(9), event(10))))
+        self.assertEqual(list(self.stream.ready), [event(10)])
+
+    def test_reply_that_overlaps_a_position_inside_a_revision_is_discarded(self) -> None:
+        poll = self.start_long_poll()
+        self.script.play(self.stream.next(0), [m.Events(ChangePosition(8, 1), True, (event(9),))])
+        self.answer(poll, m.Events(ChangePosition(9), False, (event(9), event(9))))
+        self.assertEqual((list(self.stream.ready), self.stream.upto()), ([], ChangePosition(8, 1)))
+
     def test_retry_of_a_long_poll_does_not_wait_again(self) -> None:
         # Regression: after a failover the second node waited its full 30 s, beyond the deadline, and the watch raised
         # Unavailable.
@@ -128,6 +140,13 @@ class Watches(unittest.TestCase):
         self.assertEqual(told, [(first, b"job/1", b"a", None), (second, b"job/1", None, b"a")])
         self.assertEqual(watcher.upto, ChangePosition(second))
         self.assertEqual(watcher.next(timeout=0.1), [])
+
+    def test_progress_reaches_the_newest_revision(self) -> None:
+        watcher = self.client.watch("quiet")
+        for _ in range(3):
+            revision = self.client.put("other", "x")
+            self.assertEqual((watcher.request_progress(), watcher.upto), (revision, ChangePosition(revision)))
+            self.assertEqual(watcher.next(timeout=0.05), [])
 
     def test_watch_can_be_filtered_and_begin_in_the_past(self) -> None:
         before = self.client.put("a", "1")

@@ -1,0 +1,97 @@
+"""The queue between one watch stream on a connection and the flow that consumes the stream.
+
+The connection appends replies, in the threaded client from its own thread, and one background flow takes them. The queue needs
+no lock, because each side writes only its own byte counter and the operations of a deque are atomic.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any, Callable, NamedTuple, Optional
+
+from ._frames import Body, encode_body
+from ._messages import Certainty, Error, Events, WatchProgress
+from ._protocol import ConnectionState
+from ._steps import Signal, Wait
+from ._types import Event
+from .errors import Code
+
+BUFFER_BYTES_MAX = 4 * 1024 * 1024
+"""A watcher's stream is cancelled once its unread events take this much memory."""
+EVENT_OVERHEAD_BYTES = 256
+"""The approximate memory that an event takes besides its key and values."""
+
+Action = Callable[[ConnectionState, float], object]
+"""A function that the owner of a connection calls with the connection's protocol state and the current time."""
+
+
+def size_of(event: Event) -> int:
+    """The approximate memory that an event takes, in bytes."""
+    values = (len(event.item.value) if event.item else 0) + (len(event.previous.value) if event.previous else 0)
+    return EVENT_OVERHEAD_BYTES + len(event.key) + values
+
+
+class ProgressReply(NamedTuple):
+    """The reply to a progress request. It is wrapped because an `Error` here does not end the stream."""
+
+    message: Any
+
+
+class Subscription:
+    """One watch stream. Its replies are `Events` and `ProgressReply` in the node's order, until an `Error` ends the stream."""
+
+    def __init__(self, address: str, request: Body, schedule: Callable[[Action], None]) -> None:
+        """Opens the stream. `schedule` passes actions to the owner of the connection, which calls them in order."""
+        self.address = address
+        self.arrived = Signal()
+        """Wakes the consuming flow."""
+        self._schedule = schedule
+        self._replies: deque[tuple[Any, int]] = deque()
+        """Each reply with the size of its events in bytes."""
+        self._received_bytes = 0
+        self._taken_bytes = 0
+        self._stream_id = 0
+        schedule(lambda state, now: self._open(state, request, now))
+
+    def peek(self) -> Optional[Any]:
+        """The next reply, if one has arrived. After `None`, any later reply ends `wait`."""
+        self.arrived.was_notified = False
+        return self._replies[0][0] if self._replies else None
+
+    def take(self) -> Optional[Any]:
+        """Like `peek`, but removes the reply."""
+        if self.peek() is None:
+            return None
+        reply, size = self._replies.popleft()
+        self._taken_bytes += size
+        return reply
+
+    def wait(self, until: float, cancel: Optional[Signal]) -> Wait:
+        """The step that waits for a reply, the deadline or the cancellation."""
+        return Wait(until, latches=(self.arrived, cancel) if cancel else (self.arrived,))
+
+    def request_progress(self) -> None:
+        """Sends a progress request. Its reply is queued after all events up to the reported revision."""
+        request = encode_body(WatchProgress())
+        self._schedule(lambda state, now: state.submit(request, now, lambda reply: self._append(ProgressReply(reply))))
+
+    def cancel(self) -> None:
+        """Removes the stream from the node, unless the stream has already ended."""
+        self._schedule(lambda state, now: state.cancel_stream(self._stream_id, now))
+
+    def _open(self, state: ConnectionState, request: Body, now: float) -> None:
+        def receive(reply: Any) -> None:
+            if self._received_bytes - self._taken_bytes < 2 * BUFFER_BYTES_MAX:
+                self._append(reply)
+                return
+            # The consuming flow enforces the watcher's limit, but that flow is not running.
+            state.cancel_stream(self._stream_id, state.active_at)
+            self._append(Error(Code.TOO_MANY_REQUESTS, Certainty.NOT_DONE, f"{self.address}: the client fell behind its watch stream"))
+
+        self._stream_id = state.submit(request, now, receive)
+
+    def _append(self, reply: Any) -> None:
+        size = sum(map(size_of, reply.events)) if isinstance(reply, Events) else 0
+        self._received_bytes += size
+        self._replies.append((reply, size))
+        self.arrived.notify()
