@@ -77,6 +77,11 @@ impl Driver {
                 if let ("close", Object::Client(client)) = (operation, &object) {
                     return self.close(client, &closed).await.map(|()| Value::Null);
                 }
+                if let ("close", Object::Watcher(_)) = (operation, &object) {
+                    // A Rust application closes a watcher by dropping it.
+                    self.handles.lock().await.remove(text(&request["on"]));
+                    return Ok(Value::Null);
+                }
                 let mut is_closed = closed.subscribe();
                 let outcome = tokio::select! {
                     outcome = call(object, operation, request) => outcome?,
