@@ -36,7 +36,8 @@ pub enum HelloOutcome {
     Linked,
     /// At least one of the two nodes is not a member yet. Close the link and retry later.
     Later,
-    /// This node has become a member. Persist the record, then call [`MembershipGate::become_member`].
+    /// This node has become a member. Persist the record, then call
+    /// [`MembershipGate::become_member`].
     Found(LocalMembership),
 }
 

@@ -6,8 +6,9 @@ use engine::{Location, StoredValue, ValueIndex};
 use raft::Kind;
 use state::{EntryReader, INLINE_BYTES_MAX, NewItem, State};
 
+use crate::context::Context;
+use crate::input::Outbox;
 use crate::log_store::kind_of;
-use crate::{Outbox, Replica};
 
 /// Lets [`engine::Engine::clean`] find and relocate the live values of a state.
 #[expect(missing_debug_implementations, reason = "a state is too large to print")]
@@ -51,12 +52,10 @@ impl ValueIndex for Cleanable<'_> {
     }
 }
 
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Runs a step of the garbage collector, if it has work.
-    pub(crate) fn clean(&mut self) {
-        if !self.is_replaying() && self.engine.is_cleaning_due(self.now.0) {
-            self.engine.clean(&mut Cleanable(&mut self.state.write()));
-        }
+/// Runs a step of the garbage collector, if it has work.
+pub(crate) fn collect_garbage(cx: &mut Context<'_, impl Disk, impl Outbox>) {
+    if cx.engine.is_cleaning_due(cx.now.0) {
+        cx.engine.clean(&mut Cleanable(&mut cx.state.write()));
     }
 }
 

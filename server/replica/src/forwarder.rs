@@ -1,4 +1,4 @@
-//! Forwards requests from followers to the leader, and serves forwarded requests on the leader.
+//! Forwards the requests of a follower's clients to the leader.
 //!
 //! A command is forwarded unchanged, and the leader returns only its position in the log. The
 //! follower replies once it has applied that entry, with the outcome that it computed itself, so
@@ -11,20 +11,20 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
 use engine::disk::Disk;
-use protocol::{Certainty, ErrorCode, Response};
-use raft::{Lane, Link, LogId, Micros, NodeId, RoleKind};
+use protocol::{ErrorCode, Response};
+use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId};
 use state::mutant::{self, Mutant};
 use state::{
-    Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, CommandRef, HISTORY_LEVEL, Outcome,
-    open_command, strip_credential,
+    Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, HISTORY_LEVEL, Outcome, strip_credential,
 };
 
-use crate::answers::shutting_down;
+use crate::answers::forward_outcome_unknown;
+use crate::context::Context;
+use crate::input::{Answer, Outbox, Proposal, ReplyTo};
+use crate::latency::StageTimes;
 use crate::peer_message::{Forward, ForwardReply, PeerMessage};
-use crate::waiters::Waiter;
-use crate::{AcquireWait, Answer, KnownNodes, Outbox, Proposal, Replica, ReplyTo, Stop};
+use crate::waiters::{Waiter, Waiters};
 
 /// Timeout for the leader's response and the entry's commit, while that leader remains the leader.
 const TIMEOUT_US: u64 = 5_000_000;
@@ -37,15 +37,6 @@ const IN_FLIGHT_MAX: usize = 65_536;
 const OUTCOMES_MAX: usize = 65_536;
 /// The retry delay suggested to a client when too many requests are in flight.
 const RETRY_AFTER_MS: u32 = 20;
-
-/// Identifies a request that a peer forwarded.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Requester {
-    pub(crate) peer: NodeId,
-    pub(crate) link: Link,
-    /// The request ID that the peer chose.
-    pub(crate) id: u64,
-}
 
 /// A forwarded request that the leader has not answered yet.
 #[derive(Debug)]
@@ -79,6 +70,8 @@ pub(crate) struct Forwarder {
     /// lacks a position.
     outcomes: VecDeque<(LogId, Vec<Applied>)>,
     outcomes_count: usize,
+    /// The size limit of an entry, which bounds the positions that a leader can report.
+    entry_bytes_max: usize,
 }
 
 /// The result of a command whose entry was applied before its position was known.
@@ -92,6 +85,11 @@ enum PastOutcome {
 }
 
 impl Forwarder {
+    /// Creates a forwarder for a cluster whose entries hold at most `entry_bytes_max` bytes.
+    pub(crate) fn new(entry_bytes_max: usize) -> Forwarder {
+        Forwarder { entry_bytes_max, ..Forwarder::default() }
+    }
+
     /// Whether a client is waiting for a response from the leader.
     pub(crate) fn has_pending(&self) -> bool {
         self.in_flight.values().any(|in_flight| in_flight.reply_to.is_some())
@@ -189,105 +187,70 @@ impl Forwarder {
             self.awaited.push_back(awaited);
         }
     }
-}
-
-/// The timeout, in microseconds, of a request that was sent to `sent_to`, given the current leader.
-fn timeout_us(sent_to: NodeId, current_leader: Option<NodeId>) -> u64 {
-    if current_leader == Some(sent_to) { TIMEOUT_US } else { LEADER_LOST_TIMEOUT_US }
-}
-
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Whether this node should forward the request to the leader.
-    pub(crate) fn may_relay(&self, if_not_leader: protocol::IfNotLeader) -> bool {
-        if_not_leader == protocol::IfNotLeader::Relay
-            && self.stop == Stop::No
-            && self.raft.role() != RoleKind::Leader
-    }
 
     /// Forwards a client's command to the leader.
-    pub(crate) fn relay_command(&mut self, proposal: Proposal) {
+    pub(crate) fn forward_command(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        proposal: Proposal,
+    ) {
         let Proposal { reply_to, mut command, room, wait, level, .. } = proposal;
         // A leader of an older release would reject a command with a credential as malformed.
-        if self.leader_supporting(CREDENTIAL_LEVEL).is_none()
+        if cx.peers.leader_supporting(cx.raft, CREDENTIAL_LEVEL).is_none()
             && let Cow::Owned(stripped) = strip_credential(&command)
         {
             command = stripped.into();
         }
         let wait_ms = wait.map_or(0, |wait| wait.wait_ms.unwrap_or(u64::MAX));
-        self.relay(reply_to, level, Forward::Command { room, wait_ms, command });
+        self.send(cx, reply_to, level, Forward::Command { room, wait_ms, command });
     }
 
     /// Forwards a session keep-alive to the leader.
-    pub(crate) fn relay_keep_alive(&mut self, reply_to: ReplyTo, session: u64) {
+    pub(crate) fn forward_keep_alive(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        reply_to: ReplyTo,
+        session: u64,
+    ) {
         if mutant::is(Mutant::KeptAliveByFollower)
-            && let Some(session) = self.state.read().session(session)
+            && let Some(session) = cx.state.read().session(session)
         {
             let ttl_ms = session.ttl_ms;
-            return self.out.answer(reply_to, Answer::Alive { ttl_ms });
+            return cx.out.answer(reply_to, Answer::Alive { ttl_ms });
         }
-        self.relay(reply_to, HISTORY_LEVEL, Forward::KeepAlive { session });
+        self.send(cx, reply_to, HISTORY_LEVEL, Forward::KeepAlive { session });
     }
 
     /// Requests the member list from the leader, which alone tracks replication lag.
-    pub(crate) fn relay_members(&mut self, reply_to: ReplyTo) {
-        self.relay(reply_to, CREDENTIAL_LEVEL, Forward::Members);
-    }
-
-    /// Sends a request to the leader, which must support feature level `level`.
-    fn relay(&mut self, reply_to: ReplyTo, level: u16, relay: Forward) {
-        let bytes = relay.command_bytes();
-        let (leader, link) = match self.reached_leader(level) {
-            Ok(reached) if self.forwarder.has_room(bytes) => reached,
-            Ok(_) => {
-                let message = "too many requests are being forwarded to the leader";
-                let error = protocol::Error::not_done(ErrorCode::TooManyRequests, message);
-                let error = error.with_retry_after_ms(RETRY_AFTER_MS);
-                return self.out.answer(reply_to, Answer::Error(error));
-            }
-            Err(error) => return self.out.answer(reply_to, Answer::Error(error)),
-        };
-        let since = self.now;
-        let id = self.forwarder.insert(InFlight {
-            reply_to: Some(reply_to),
-            leader,
-            link,
-            since,
-            bytes,
-        });
-        // Keep-alives must not queue behind commands, or sessions could expire.
-        let lane = if bytes == 0 { Lane::Urgent } else { Lane::Bulk };
-        self.out.send(leader, link, lane, PeerMessage::Relay { id, relay });
-    }
-
-    /// Returns the leader and its link, if the leader is connected and supports `level`.
-    fn reached_leader(&self, level: u16) -> Result<(NodeId, Link), protocol::Error> {
-        let leader = self.raft.leader().ok_or_else(|| self.not_leader())?;
-        if self.peers.link(leader).is_none() {
-            let message = format!("the leader, node {leader}, is unreachable from this node");
-            return Err(protocol::Error::not_done(ErrorCode::Unavailable, message));
-        }
-        // An older release would reject the request as malformed.
-        self.leader_supporting(level.max(HISTORY_LEVEL)).ok_or_else(|| self.not_leader())
-    }
-
-    /// The leader and the link to it, if the leader is a peer that supports this feature level.
-    pub(crate) fn leader_supporting(&self, level: u16) -> Option<(NodeId, Link)> {
-        let leader = self.raft.leader()?;
-        let link = self.peers.link(leader)?;
-        self.levels.supports(leader, link, level).then_some((leader, link))
+    pub(crate) fn forward_member_list(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        reply_to: ReplyTo,
+    ) {
+        self.send(cx, reply_to, CREDENTIAL_LEVEL, Forward::Members);
     }
 
     /// Handles the leader's response to a forwarded request.
-    pub(crate) fn handle_relayed(&mut self, from: NodeId, id: u64, relayed: ForwardReply) {
-        let Some(InFlight { leader, .. }) = self.forwarder.in_flight.get(&id) else { return };
+    pub(crate) fn handle_reply(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        (from, id): (NodeId, u64),
+        relayed: ForwardReply,
+        applied: LogIndex,
+        waiters: &mut Waiters,
+        times: &StageTimes,
+    ) {
+        let Some(InFlight { leader, .. }) = self.in_flight.get(&id) else { return };
         if *leader != from {
             return;
         }
         match relayed {
-            ForwardReply::Placed { entry, position } => self.handle_position(id, entry, position),
-            ForwardReply::Alive { ttl_ms } => self.answer_relayed(id, Answer::Alive { ttl_ms }),
+            ForwardReply::Placed { entry, position } => {
+                self.handle_position(cx, id, (entry, position), applied, waiters, times);
+            }
+            ForwardReply::Alive { ttl_ms } => self.complete(cx, id, Answer::Alive { ttl_ms }),
             ForwardReply::Members(members) => {
-                self.answer_relayed(id, Answer::Reply(Box::new(Response::Members(members))));
+                self.complete(cx, id, Answer::Reply(Box::new(Response::Members(members))));
             }
             ForwardReply::Refused { code, retry_after_ms, message } => {
                 // These codes describe the remote node, and the client would attribute them to this
@@ -297,131 +260,181 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 let code = if is_about_sender { ErrorCode::Unavailable } else { code };
                 let mut error = protocol::Error::not_done(code, format!("node {from}: {message}"));
                 error.retry_after_ms = Some(retry_after_ms).filter(|millis| *millis > 0);
-                self.answer_relayed(id, Answer::Error(error));
-            }
-        }
-    }
-
-    fn answer_relayed(&mut self, id: u64, answer: Answer) {
-        if let Some(reply_to) = self.forwarder.take(id).and_then(|in_flight| in_flight.reply_to) {
-            self.out.answer(reply_to, answer);
-        }
-    }
-
-    /// Handles the log position of a forwarded command. The client gets the outcome that this node
-    /// computes, or has computed, for that position.
-    fn handle_position(&mut self, id: u64, entry: LogId, position: u32) {
-        let past_outcome = self.forwarder.past_outcome(entry, position);
-        let Some(InFlight { reply_to: Some(reply_to), leader, since, .. }) =
-            self.forwarder.take(id)
-        else {
-            return;
-        };
-        let waiter = Waiter { reply_to: Some(reply_to), wait: None };
-        let positions = self.options.raft.entry_bytes_max as usize / COMMAND_HEADER_BYTES;
-        if entry.index > self.applied.index && (position as usize) < positions {
-            self.forwarder.placed(Awaited { entry, leader, since });
-            return self.waiters.placed(entry, position, waiter);
-        }
-        match past_outcome {
-            PastOutcome::Applied(applied) => self.settle_waiter(entry, applied, waiter),
-            PastOutcome::Replaced => self.out.answer(reply_to, Answer::Error(self.not_leader())),
-            PastOutcome::Forgotten => {
-                self.out.answer(reply_to, Answer::Error(forward_outcome_unknown()))
+                self.complete(cx, id, Answer::Error(error));
             }
         }
     }
 
     /// Fails the forwarded requests of a closed link with an unknown outcome.
-    pub(crate) fn relays_lost(&mut self, peer: NodeId, link: Link) {
+    pub(crate) fn fail_link(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        peer: NodeId,
+        link: Link,
+    ) {
         let is_over = |in_flight: &InFlight| (in_flight.leader, in_flight.link) == (peer, link);
-        for reply_to in self.forwarder.take_if(is_over) {
-            self.out.answer(reply_to, Answer::Error(forward_outcome_unknown()));
+        for reply_to in self.take_if(is_over) {
+            cx.fail(reply_to, forward_outcome_unknown());
         }
     }
 
     /// Fails the forwarded requests that have timed out.
-    pub(crate) fn mind_relays(&mut self) {
-        let (now, current_leader) = (self.now.0, self.raft.leader());
-        let (committed, applied) = (self.raft.commit_index(), self.applied.index);
-        let last = self.raft.last_index();
+    pub(crate) fn tick(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        applied: LogIndex,
+        waiters: &mut Waiters,
+    ) {
+        let (now, current_leader) = (cx.now.0, cx.raft.leader());
+        let committed = cx.raft.commit_index();
+        let last = cx.raft.last_index();
         let is_over = |since: Micros, leader| now >= since.0 + timeout_us(leader, current_leader);
-        let mut late = self.forwarder.late(|in_flight| is_over(in_flight.since, in_flight.leader));
-        self.forwarder.awaited.retain(|Awaited { entry, leader, since }| {
+        let mut late = self.late(|in_flight| is_over(in_flight.since, in_flight.leader));
+        self.awaited.retain(|Awaited { entry, leader, since }| {
             // An entry in the local log does not time out while its leader remains, because a large
             // delete can delay the entries after it.
             let known =
                 if current_leader == Some(*leader) { committed.max(last) } else { committed };
             let is_late = entry.index > known && is_over(*since, *leader);
             if is_late {
-                late.extend(self.waiters.timed_out(*entry));
+                late.extend(waiters.timed_out(*entry));
             }
             !is_late && entry.index > applied
         });
         for reply_to in late {
-            self.out.answer(reply_to, Answer::Error(forward_outcome_unknown()));
+            cx.fail(reply_to, forward_outcome_unknown());
         }
     }
 
-    /// Handles a request that a peer forwarded to this node.
-    pub(crate) fn handle_relay(&mut self, requester: Requester, relay: Forward) {
-        let (room, wait_ms, command) = match relay {
-            Forward::Command { room, wait_ms, command } => (room, wait_ms, command),
-            Forward::KeepAlive { .. } if self.stop != Stop::No => {
-                return self.refuse_asker(requester, shutting_down(Certainty::NotDone));
+    /// Sends a request to the leader, which must support feature level `level`.
+    fn send(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        reply_to: ReplyTo,
+        level: u16,
+        relay: Forward,
+    ) {
+        let bytes = relay.command_bytes();
+        let (leader, link) = match connected_leader(cx, level) {
+            Ok(reached) if self.has_room(bytes) => reached,
+            Ok(_) => {
+                let message = "too many requests are being forwarded to the leader";
+                let error = protocol::Error::not_done(ErrorCode::TooManyRequests, message);
+                let error = error.with_retry_after_ms(RETRY_AFTER_MS);
+                return cx.fail(reply_to, error);
             }
-            Forward::KeepAlive { session } => return self.reads.open_forwarded(requester, session),
-            Forward::Scan { revision } => return self.revision_pins.note(revision),
-            Forward::Members if self.raft.role() != RoleKind::Leader => {
-                return self.refuse_asker(requester, self.not_leader());
-            }
-            Forward::Members => {
-                let members = Box::new(self.members(&KnownNodes::default()));
-                return self.answer_asker(requester, ForwardReply::Members(members));
-            }
+            Err(error) => return cx.fail(reply_to, error),
         };
-        let decoded = match open_command(&command) {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                tracing::warn!(
-                    from = %requester.peer,
-                    %error,
-                    "peer forwarded a malformed command; closing its connection"
-                );
-                return self.out.close(requester.peer, requester.link);
-            }
-        };
-        if let Some(error) = self.refusal(command.len(), room, decoded.command.level()) {
-            return self.refuse_asker(requester, error);
+        let since = cx.now;
+        let id = self.insert(InFlight { reply_to: Some(reply_to), leader, link, since, bytes });
+        // Keep-alives must not queue behind commands, or sessions could expire.
+        let lane = if bytes == 0 { Lane::Urgent } else { Lane::Bulk };
+        cx.out.send(leader, link, lane, PeerMessage::Relay { id, relay });
+    }
+
+    fn complete(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>, id: u64, answer: Answer) {
+        if let Some(reply_to) = self.take(id).and_then(|in_flight| in_flight.reply_to) {
+            cx.out.answer(reply_to, answer);
         }
-        let wait = if let CommandRef::LockAcquire { name, .. } = decoded.command {
-            let (session, sequence) = (decoded.origin.session, decoded.origin.sequence);
-            let name = Bytes::copy_from_slice(name);
-            Some(AcquireWait { session, sequence, name, wait_ms: Some(wait_ms) })
-        } else {
-            None
+    }
+
+    /// Handles the log position of a forwarded command. The client gets the outcome that this node
+    /// computes, or has computed, for that position.
+    fn handle_position(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        id: u64,
+        (entry, position): (LogId, u32),
+        applied: LogIndex,
+        waiters: &mut Waiters,
+        times: &StageTimes,
+    ) {
+        let past_outcome = self.past_outcome(entry, position);
+        let Some(InFlight { reply_to: Some(reply_to), leader, since, .. }) = self.take(id) else {
+            return;
         };
-        let waiter = wait.map(|wait| Waiter { reply_to: None, wait: Some(wait) });
-        self.take_command(&command, waiter, Some(requester));
-    }
 
-    pub(crate) fn refuse_asker(&mut self, requester: Requester, error: protocol::Error) {
-        assert_eq!(error.certainty, Certainty::NotDone, "peers treat a rejection as not executed");
-        let protocol::Error { code, message, retry_after_ms, .. } = error;
-        let retry_after_ms = retry_after_ms.unwrap_or(0);
-        self.answer_asker(requester, ForwardReply::Refused { code, retry_after_ms, message });
-    }
-
-    pub(crate) fn answer_asker(&mut self, requester: Requester, relayed: ForwardReply) {
-        let Requester { peer, link, id } = requester;
-        self.out.send(peer, link, Lane::Urgent, PeerMessage::Relayed { id, relayed });
+        let positions = self.entry_bytes_max / COMMAND_HEADER_BYTES;
+        if entry.index > applied && (position as usize) < positions {
+            self.placed(Awaited { entry, leader, since });
+            return waiters.placed(
+                entry,
+                position,
+                Waiter { reply_to: Some(reply_to), wait: None },
+            );
+        }
+        match past_outcome {
+            PastOutcome::Applied(applied) => {
+                waiters.complete_command(cx, entry, applied, Some(reply_to), times);
+            }
+            PastOutcome::Replaced => cx.fail(reply_to, cx.not_leader()),
+            PastOutcome::Forgotten => {
+                cx.fail(reply_to, forward_outcome_unknown());
+            }
+        }
     }
 }
 
-pub(crate) fn forward_outcome_unknown() -> protocol::Error {
-    let is_mutant = mutant::is(Mutant::RelayedToldNotDone);
-    let certainty = if is_mutant { Certainty::NotDone } else { Certainty::Unknown };
-    let message =
-        "the request was forwarded to the leader, but this node did not learn its outcome in time";
-    protocol::Error::new(ErrorCode::Unavailable, certainty, message)
+/// The timeout, in microseconds, of a request that was sent to `sent_to`, given the current leader.
+fn timeout_us(sent_to: NodeId, current_leader: Option<NodeId>) -> u64 {
+    if current_leader == Some(sent_to) { TIMEOUT_US } else { LEADER_LOST_TIMEOUT_US }
+}
+
+/// Returns the leader and its link, if the leader is connected and supports `level`.
+fn connected_leader(
+    cx: &Context<'_, impl Disk, impl Outbox>,
+    level: u16,
+) -> Result<(NodeId, Link), protocol::Error> {
+    let leader = cx.raft.leader().ok_or_else(|| cx.not_leader())?;
+    if cx.peers.link(leader).is_none() {
+        let message = format!("the leader, node {leader}, is unreachable from this node");
+        return Err(protocol::Error::not_done(ErrorCode::Unavailable, message));
+    }
+    // An older release would reject the request as malformed.
+    cx.peers.leader_supporting(cx.raft, level.max(HISTORY_LEVEL)).ok_or_else(|| cx.not_leader())
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::Certainty;
+
+    use super::*;
+    use crate::testing::{Fixture, LINK, reply_to};
+
+    /// Returns a follower of node 2 that has forwarded client request 1 under ID 1.
+    fn with_request() -> (Fixture, Forwarder) {
+        let (mut node, mut forwarder) = (Fixture::follower(), Forwarder::new(1 << 20));
+        forwarder.forward_keep_alive(&mut node.cx(), reply_to(1), 5);
+        assert!(matches!(node.out.messages[..], [(NodeId(2), PeerMessage::Relay { id: 1, .. })]));
+        (node, forwarder)
+    }
+
+    #[test]
+    fn only_the_leader_that_was_asked_can_respond() {
+        let (mut node, mut forwarder) = with_request();
+        for (from, is_pending) in [(3, true), (2, false)] {
+            let (reply, times) = (ForwardReply::Alive { ttl_ms: 9 }, StageTimes::default());
+            forwarder.handle_reply(
+                &mut node.cx(),
+                (NodeId(from), 1),
+                reply,
+                LogIndex(0),
+                &mut Waiters::default(),
+                &times,
+            );
+            assert_eq!(forwarder.has_pending(), is_pending);
+        }
+        assert!(matches!(node.out.answers[..], [(1, Answer::Alive { ttl_ms: 9 })]));
+    }
+
+    #[test]
+    fn timed_out_request_fails_once_and_stays_in_flight() {
+        let (mut node, mut forwarder) = with_request();
+        node.now.0 += TIMEOUT_US;
+        forwarder.tick(&mut node.cx(), LogIndex(0), &mut Waiters::default());
+        assert_eq!(forwarder.in_flight.len(), 1);
+        forwarder.fail_link(&mut node.cx(), NodeId(2), LINK);
+        assert!(forwarder.in_flight.is_empty());
+        assert_eq!(node.out.take_errors(), [(1, ErrorCode::Unavailable, Certainty::Unknown)]);
+    }
 }

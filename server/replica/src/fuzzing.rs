@@ -1,4 +1,5 @@
-//! What the fuzz target `peer_frames` runs: any bytes on a link to a peer, before its hello and after it.
+//! What the fuzz target `peer_frames` runs: any bytes on a link to a peer, before its hello and
+//! after it.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ fn read_wire(bytes: &[u8]) {
     }
 }
 
-/// A record at the front of the input: a kind, the length of a body (u16), and as much of that as there is.
+/// A record at the front of the input: a kind, the length of a body (u16), and as much of that as
+/// there is.
 fn next_record<'a>(records: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let [kind, low, high, rest @ ..] = records else { return None };
     let body_bytes = usize::from(u16::from_le_bytes([*low, *high]));

@@ -1,21 +1,18 @@
 //! The inputs and outputs of the replica's event loop.
 
 use bytes::Bytes;
-use engine::disk::Disk;
 use engine::{Pin, ReadError, ValueRequest};
 use protocol::{
-    Certainty, ChangePosition, IfNotLeader, KeyRange, LeaderHint, MemberChange, NodeStatus,
-    Response, Watch,
+    ChangePosition, IfNotLeader, KeyRange, LeaderHint, MemberChange, NodeStatus, Response, Watch,
 };
 use raft::{Lane, Link, LogIndex, Micros, NodeId};
 use state::Outcome;
 use tokio::sync::oneshot;
 
-use crate::answers::shutting_down;
-use crate::membership::{ClusterView, KnownNodes, Member, MemberTable};
+use crate::latency::LatencyBreakdown;
+use crate::membership::{ClusterView, KnownNodes, MemberTable};
 use crate::peer_message::{PeerMessage, SpaceNeed};
-use crate::values::Purpose;
-use crate::{LatencyBreakdown, Replica, ReportTo, Stop};
+use crate::report::ReportTo;
 
 /// Identifies a client connection within one run of this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -249,69 +246,4 @@ pub trait Outbox {
     fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable);
     /// Wakes the peers and clients for which output was queued.
     fn flush(&mut self);
-}
-
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    pub(crate) fn handle_input(&mut self, input: Input) {
-        match input {
-            Input::Propose(mut proposal) => {
-                proposal.reply_to = proposal.reply_to.arrived(self.arrived);
-                self.handle_proposal(proposal);
-            }
-            Input::Read(reply_to) | Input::KeepAlive { reply_to, .. } if self.stop != Stop::No => {
-                let error = shutting_down(Certainty::NotDone);
-                self.out.answer(reply_to, Answer::Error(error));
-            }
-            Input::Read(reply_to) => self.reads.open(reply_to.arrived(self.arrived)),
-            Input::Scan { revision } => self.revision_pins.note(revision),
-            Input::Watch { reply_to, watch, after } => {
-                self.wait_for_change(reply_to, &watch, after);
-            }
-            Input::Fetch { reply_to, wanted, pin } => {
-                let reply_to = reply_to.arrived(self.arrived);
-                self.values.read(&mut self.engine, Purpose::Fetch(reply_to), wanted);
-                // The engine's read now keeps the slots from being reused.
-                drop(pin);
-            }
-            Input::KeepAlive { reply_to, if_not_leader, session } => {
-                if self.may_relay(if_not_leader) {
-                    self.relay_keep_alive(reply_to, session);
-                } else {
-                    self.reads.open_keep_alive(reply_to, session);
-                }
-            }
-            Input::Status(reply_to) => {
-                let status = Box::new(self.node_status());
-                self.out.answer(reply_to, Answer::Status(status));
-            }
-            Input::Figures(reply_to) => {
-                let figures = Response::Figures(self.figures());
-                self.out.answer(reply_to, Answer::Reply(Box::new(figures)));
-            }
-            // The requester may have stopped waiting.
-            Input::Report(to) => drop(to.send(Box::new(self.report()))),
-            Input::Watches(to) => drop(to.send(self.watches.ranges())),
-            Input::Members { reply_to, ask, nodes } => {
-                self.handle_members_ask(reply_to, ask, &nodes);
-            }
-            Input::PeerUp { peer, incarnation, known, link, advertise } => {
-                self.peers.up(Member { id: peer, incarnation }, known, link, advertise);
-                self.mind_members();
-                self.raft.peer_up(peer, link);
-                self.tell_levels(peer, link);
-                self.part_from_namesakes();
-                self.out.leader(self.leader_hint());
-            }
-            Input::PeerLost { peer, link } => {
-                self.peers.lost(peer, link);
-                self.raft.peer_lost(peer, link);
-                self.relays_lost(peer, link);
-            }
-            // Ignore peers, or a busy leader would keep this node's log from ever becoming idle.
-            Input::Peer { .. } | Input::PeerPart { .. } if self.stop == Stop::Settling => {}
-            Input::Peer { from, link, message } => self.handle_peer(from, link, message),
-            Input::PeerPart { from, link } => self.raft.partial_message_received(from, link),
-            Input::Stop => self.ask_stop(),
-        }
-    }
 }

@@ -5,115 +5,180 @@
 //! log entry. Until then, any node can be rolled back to the previous release. Afterwards, a node
 //! that supports only lower levels exits.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 
 use engine::disk::Disk;
+use parking_lot::RwLock;
+use protocol::ErrorCode;
 use raft::{Lane, Link, Micros, NodeId};
 use state::mutant::{self, Mutant};
-use state::{FIRST_LEVEL, SUPPORTED_LEVEL, encode_raise};
+use state::{
+    CREDENTIAL_LEVEL, FIRST_LEVEL, SUPPORTED_LEVEL, State, encode_raise, strip_credential,
+};
 
+use crate::context::Context;
+use crate::error::ReplicaError;
+use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
-use crate::{Outbox, Replica, ReplicaError, Stop};
 
 /// Interval between attempts to raise the level. Raising is idempotent, so a lost proposal is
 /// simply repeated.
 const RAISE_RETRY_US: u64 = 1_000_000;
 
-/// The feature levels of this node and its peers.
+/// The feature level of the state, and the levels that this release and its peers have reached.
 #[derive(Debug)]
-pub(crate) struct Levels {
+pub(crate) struct FeatureLevels {
+    /// The highest level that this release supports.
     supported: u16,
     /// The highest level that any peer has reported for its state.
-    heard: u16,
-    /// The level that each peer supports, and the link over which it announced that level.
-    peers: BTreeMap<NodeId, (Link, u16)>,
+    reported: u16,
     /// The state's level as of the last check.
-    pub(crate) reached: u16,
+    reached: u16,
     /// When the leader next checks whether the level can be raised.
     next_attempt: Micros,
 }
 
-impl Default for Levels {
-    fn default() -> Levels {
-        Levels {
+impl FeatureLevels {
+    pub(crate) fn new() -> FeatureLevels {
+        FeatureLevels {
             supported: SUPPORTED_LEVEL,
-            heard: FIRST_LEVEL,
-            peers: BTreeMap::new(),
+            reported: FIRST_LEVEL,
             reached: FIRST_LEVEL,
             next_attempt: Micros(0),
         }
     }
-}
 
-impl Levels {
-    pub(crate) fn heard(&mut self, (peer, link): (NodeId, Link), state: u16, supported: u16) {
-        self.heard = self.heard.max(state);
-        self.peers.insert(peer, (link, supported));
+    /// Limits the supported level, to simulate an older release.
+    pub(crate) fn set_supported(&mut self, level: u16) {
+        self.supported = level;
+    }
+
+    /// Records the level of a peer's state. Any announcement may allow the level to be raised.
+    pub(crate) fn observe(&mut self, state: u16) {
+        self.reported = self.reported.max(state);
         self.next_attempt = Micros(0);
     }
 
-    /// Whether the peer announced support for `level` over this link.
-    pub(crate) fn supports(&self, peer: NodeId, link: Link, level: u16) -> bool {
-        self.peers.get(&peer).is_some_and(|known| known.0 == link && known.1 >= level)
-    }
-}
-
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Limits the supported feature level, to simulate an older release in upgrade tests.
-    ///
-    /// Must be called before the first turn.
-    pub fn support_levels_upto(&mut self, level: u16) {
-        self.levels.supported = level;
-    }
-
     /// Announces this node's feature levels over a new link.
-    pub(crate) fn tell_levels(&mut self, peer: NodeId, link: Link) {
-        let (state, supported) = (self.state.read().level(), self.levels.supported);
+    pub(crate) fn announce(
+        &self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        peer: NodeId,
+        link: Link,
+    ) {
+        let (state, supported) = (cx.state.read().level(), self.supported);
         if supported > FIRST_LEVEL {
-            self.out.send(peer, link, Lane::Urgent, PeerMessage::Levels { state, supported });
+            cx.out.send(peer, link, Lane::Urgent, PeerMessage::Levels { state, supported });
         }
     }
 
     /// Fails if this release is too old for the cluster. On the leader, raises the level when
     /// possible.
-    pub(crate) fn mind_level(&mut self) -> Result<(), ReplicaError> {
-        let state = self.state.read().level();
-        let (level, supported) = (state.max(self.levels.heard), self.levels.supported);
+    pub(crate) fn check(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        timestamp_ms: u64,
+    ) -> Result<(), ReplicaError> {
+        let state = cx.state.read().level();
+        let (level, supported) = (state.max(self.reported), self.supported);
         if level > supported {
             return Err(ReplicaError::Level { level, supported });
         }
-        if state > self.levels.reached {
+        if state > self.reached {
             tracing::info!(
                 feature_level = state,
                 "feature level raised: members can no longer be rolled back to a release that \
                  does not support it"
             );
-            self.levels.reached = state;
+            self.reached = state;
         }
-        let may_raise = state < supported && self.stop == Stop::No && self.raft.is_leader_ready();
-        if !may_raise || self.now < self.levels.next_attempt {
+        let may_raise = state < supported && cx.is_running() && cx.raft.is_leader_ready();
+        if !may_raise || cx.now < self.next_attempt {
             return Ok(());
         }
-        self.levels.next_attempt = Micros(self.now.0 + RAISE_RETRY_US);
-        let common = self.common_level();
+        self.next_attempt = Micros(cx.now.0 + RAISE_RETRY_US);
+        let common = self.common_level(cx);
         if common > state
-            && let Err(error) = self.raft.propose(encode_raise(self.wall_ms, common))
+            && let Err(error) = cx.raft.propose(encode_raise(timestamp_ms, common))
         {
             tracing::debug!(%error, "the feature level cannot be raised yet");
         }
         Ok(())
     }
 
+    /// Returns the error for a command that needs a higher `level` than the state has.
+    pub(crate) fn rejection(
+        &self,
+        state: &RwLock<State>,
+        level: u16,
+        is_replaying: bool,
+    ) -> Option<protocol::Error> {
+        if self.reached < level && state.read().level() < level {
+            if is_replaying {
+                let message =
+                    "this node has just started and does not know the cluster's feature level yet";
+                return Some(protocol::Error::not_done(ErrorCode::Unavailable, message));
+            }
+            let message = "a member runs a release that does not support this request; upgrade \
+                all members first";
+            return Some(protocol::Error::not_done(ErrorCode::UpgradePending, message));
+        }
+        None
+    }
+
+    /// Removes the credential from a command if the current level does not allow one in the log.
+    pub(crate) fn downgrade<'a>(&self, command: &'a [u8]) -> Cow<'a, [u8]> {
+        if self.reached >= CREDENTIAL_LEVEL {
+            Cow::Borrowed(command)
+        } else {
+            strip_credential(command)
+        }
+    }
+
     /// The highest level that every member supports. A disconnected member counts as supporting
     /// only the first.
-    fn common_level(&self) -> u16 {
-        let supported = |id: NodeId| match self.levels.peers.get(&id) {
-            _ if id == self.raft.id() => self.levels.supported,
-            Some((link, supported)) if self.peers.link(id) == Some(*link) => *supported,
-            _ => FIRST_LEVEL,
+    fn common_level(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> u16 {
+        let supported = |id: NodeId| {
+            if id == cx.raft.id() {
+                self.supported
+            } else {
+                cx.peers.level(id).unwrap_or(FIRST_LEVEL)
+            }
         };
-        let members = self.raft.membership().members().into_iter().map(supported);
+        let members = cx.raft.membership().members().into_iter().map(supported);
         let common = if mutant::is(Mutant::LevelOfAny) { members.max() } else { members.min() };
         common.unwrap_or(FIRST_LEVEL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Fixture, LINK};
+
+    #[test]
+    fn node_stops_when_a_peer_reports_an_unsupported_level() {
+        let (mut node, mut levels) = (Fixture::follower(), FeatureLevels::new());
+        levels.observe(SUPPORTED_LEVEL);
+        levels.check(&mut node.cx(), 0).unwrap();
+        levels.observe(SUPPORTED_LEVEL + 1);
+        assert!(matches!(levels.check(&mut node.cx(), 0), Err(ReplicaError::Level { .. })));
+    }
+
+    #[test]
+    fn disconnected_member_holds_back_the_common_level() {
+        let (mut node, levels) = (Fixture::follower(), FeatureLevels::new());
+        assert_eq!(levels.common_level(&node.cx()), SUPPORTED_LEVEL);
+        node.peers.lost(NodeId(3), LINK);
+        assert_eq!(levels.common_level(&node.cx()), FIRST_LEVEL);
+    }
+
+    #[test]
+    fn missing_level_is_retryable_only_during_replay() {
+        let (state, levels) = (RwLock::new(State::new()), FeatureLevels::new());
+        let code = |level, is_replaying| Some(levels.rejection(&state, level, is_replaying)?.code);
+        assert_eq!(code(FIRST_LEVEL, false), None);
+        assert_eq!(code(SUPPORTED_LEVEL, true), Some(ErrorCode::Unavailable));
+        assert_eq!(code(SUPPORTED_LEVEL, false), Some(ErrorCode::UpgradePending));
     }
 }

@@ -14,6 +14,6 @@ fn mutants_of_single_parts_are_caught() {
     Mutant::RemovedNotTold
         .assert_caught_by("peers::tests::link_to_a_removed_member_closes_after_a_grace_period");
     Mutant::AskedWhileOwed.assert_caught_by(
-        "log_repair::tests::link_with_an_overdue_response_gets_no_further_request",
+        "repair::log_repair::tests::link_with_an_overdue_response_gets_no_further_request",
     );
 }

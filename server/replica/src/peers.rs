@@ -1,16 +1,12 @@
-//! Tracks the links to peers and their client addresses, and dispatches peer messages.
+//! What this node knows about its peers: links, incarnations, client addresses and feature levels.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use engine::disk::Disk;
-use raft::{Lane, Link, LogIndex, Membership, Micros, NodeId};
+use protocol::{LeaderHint, PeerState, PeerStatus};
+use raft::{Link, LogIndex, Membership, Micros, NodeId, Raft, RoleKind};
 use state::mutant::{self, Mutant};
 
 use crate::membership::{ClusterView, Member, MemberTable};
-use crate::peer_message::PeerMessage;
-use crate::snapshots::SendContext;
-use crate::value_fetch::FetchReply;
-use crate::{Outbox, Replica, Requester};
 
 /// How long a removed node is given to learn of its removal from the log.
 const REMOVAL_GRACE_US: u64 = 1_000_000;
@@ -32,9 +28,21 @@ struct Peer {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     seen: BTreeMap<NodeId, Peer>,
+    /// The feature level that each peer supports, and the link over which it announced that level.
+    levels: BTreeMap<NodeId, (Link, u16)>,
+    /// Whether the last response to a log repair request was empty.
+    lacks_entries: bool,
+    /// The client address of this node.
+    own_address: String,
 }
 
 impl Peers {
+    /// Creates an empty table for a node with this client address.
+    pub(crate) fn new(own_address: String) -> Peers {
+        Peers { own_address, ..Peers::default() }
+    }
+
+    /// Records a new link, with the identity and the cluster view from the peer's hello.
     pub(crate) fn up(
         &mut self,
         member: Member,
@@ -100,6 +108,7 @@ impl Peers {
         removed
     }
 
+    /// Records that a link was closed. A newer link to the peer is unaffected.
     pub(crate) fn lost(&mut self, peer: NodeId, link: Link) {
         if let Some(seen) = self.seen.get_mut(&peer)
             && seen.link == Some(link)
@@ -114,6 +123,7 @@ impl Peers {
         linked.map(|(id, _)| *id).collect()
     }
 
+    /// The current link to a peer, if it is connected.
     pub(crate) fn link(&self, peer: NodeId) -> Option<Link> {
         self.seen.get(&peer)?.link
     }
@@ -122,69 +132,69 @@ impl Peers {
     pub(crate) fn advertise(&self, peer: NodeId) -> &str {
         self.seen.get(&peer).map_or("", |seen| &seen.advertise)
     }
-}
 
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    pub(crate) fn handle_peer(&mut self, from: NodeId, link: Link, message: PeerMessage) {
-        match message {
-            PeerMessage::Raft(message) => {
-                if let Err(error) = self.raft.step(from, link, message) {
-                    tracing::warn!(
-                        %from,
-                        %error,
-                        "peer violated the protocol; closing its connection"
-                    );
-                    self.out.close(from, link);
-                }
-            }
-            PeerMessage::SnapshotPull { send, offset } => {
-                let Replica { senders, engine, values, out, .. } = self;
-                if !senders.pull(&mut SendContext { engine, values, out }, (from, send), offset) {
-                    let gone = PeerMessage::SnapshotGone { send };
-                    self.out.send(from, link, Lane::Bulk, gone);
-                }
-            }
-            PeerMessage::SnapshotChunk { send, offset, total, bytes } => {
-                self.handle_chunk((from, send), (offset, total, bytes));
-            }
-            PeerMessage::SnapshotGone { send } => self.handle_gone((from, send)),
-            PeerMessage::ValuePull { id, key, revision } => {
-                self.lend_value((from, link, id), &key, revision);
-            }
-            PeerMessage::Value { id, value } => {
-                let answer = value.map_or(FetchReply::Refusal, FetchReply::Value);
-                self.value_fetch(|fetches, means| fetches.answered((from, id), answer, means));
-            }
-            PeerMessage::ValueLater { id } => {
-                self.value_fetch(|fetches, means| {
-                    fetches.answered((from, id), FetchReply::Later, means)
-                });
-            }
-            PeerMessage::EntriesPull { id, term, first, last } => {
-                let Replica { log_repair, engine, out, .. } = self;
-                log_repair.serve(engine, out, (from, link, id), (term, first, last));
-            }
-            PeerMessage::Entries { id, batches } => {
-                // A late response over a slow link is still valid, even if another peer has been
-                // asked since.
-                self.log_repair.answered(from, id, &batches);
-                self.raft.repair(&batches);
-            }
-            PeerMessage::Levels { state, supported } => {
-                self.levels.heard((from, link), state, supported);
-            }
-            PeerMessage::StateHash { index, hash } => self.hear_hash(from, index, hash),
-            PeerMessage::Relay { id, relay } => {
-                self.handle_relay(Requester { peer: from, link, id }, relay);
-            }
-            PeerMessage::Relayed { id, relayed } => self.handle_relayed(from, id, relayed),
-            PeerMessage::Hello(_) | PeerMessage::Refused { .. } => {
-                tracing::warn!(
-                    %from,
-                    "ignoring a handshake message on an established peer connection"
-                );
-            }
-        }
+    /// The client address of this node.
+    pub(crate) fn own_address(&self) -> &str {
+        &self.own_address
+    }
+
+    /// Records the highest feature level that a peer supports, as announced over `link`.
+    pub(crate) fn set_level(&mut self, peer: NodeId, link: Link, supported: u16) {
+        self.levels.insert(peer, (link, supported));
+    }
+
+    /// The highest feature level that a peer announced over its current link.
+    pub(crate) fn level(&self, peer: NodeId) -> Option<u16> {
+        let (link, supported) = *self.levels.get(&peer)?;
+        (self.link(peer) == Some(link)).then_some(supported)
+    }
+
+    /// The current link to a peer, if the peer announced support for `level` over that link.
+    pub(crate) fn link_supporting(&self, peer: NodeId, level: u16) -> Option<Link> {
+        self.link(peer).filter(|_| self.level(peer) >= Some(level))
+    }
+
+    /// The leader and the link to it, if the leader is a peer that supports this feature level.
+    pub(crate) fn leader_supporting(&self, raft: &Raft, level: u16) -> Option<(NodeId, Link)> {
+        let leader = raft.leader()?;
+        Some((leader, self.link_supporting(leader, level)?))
+    }
+
+    /// Whether the last peer that was asked for corrupt entries did not have them.
+    pub(crate) fn lacks_entries(&self) -> bool {
+        self.lacks_entries
+    }
+
+    /// Records whether a response to a log repair request was empty.
+    pub(crate) fn set_lacks_entries(&mut self, lacks_entries: bool) {
+        self.lacks_entries = lacks_entries;
+    }
+
+    /// The known leader and its client address.
+    pub(crate) fn leader_hint(&self, raft: &Raft) -> Option<LeaderHint> {
+        let leader = raft.leader()?;
+        let addr = if leader == raft.id() { &self.own_address } else { self.advertise(leader) };
+        Some(LeaderHint { node: leader.0, addr: addr.to_owned() })
+    }
+
+    /// The replication status of each peer.
+    pub(crate) fn status(&self, raft: &Raft) -> Vec<PeerStatus> {
+        let last = raft.last_index().0;
+        let leads = raft.role() == RoleKind::Leader;
+        let peers = raft.peers().map(|peer| PeerStatus {
+            node: peer.id.0,
+            addr: self.advertise(peer.id).to_owned(),
+            match_index: peer.match_index.0,
+            lag_entries: if leads { last.saturating_sub(peer.match_index.0) } else { 0 },
+            state: match peer.state {
+                _ if !leads => PeerState::Unknown,
+                raft::PeerState::Probe => PeerState::Probe,
+                raft::PeerState::Replicate => PeerState::Replicate,
+                raft::PeerState::Snapshot => PeerState::Snapshot,
+            },
+            connected: self.link(peer.id).is_some(),
+        });
+        peers.collect()
     }
 }
 
@@ -263,5 +273,17 @@ mod tests {
         let mut at = |us| peers.removed(&membership, LogIndex(8), Micros(us));
         assert_eq!((at(5), at(4 + REMOVAL_GRACE_US)), (vec![], vec![]));
         assert_eq!(at(5 + REMOVAL_GRACE_US), [(NodeId(3), Link(6))]);
+    }
+
+    #[test]
+    fn feature_level_is_valid_only_for_the_link_that_announced_it() {
+        let mut peers = Peers::default();
+        peers.up(member(2, 20), None, Link(5), String::new());
+        assert_eq!(peers.link_supporting(NodeId(2), 0), None);
+        peers.set_level(NodeId(2), Link(5), 2);
+        assert_eq!(peers.link_supporting(NodeId(2), 2), Some(Link(5)));
+        assert_eq!(peers.link_supporting(NodeId(2), 3), None);
+        peers.up(member(2, 20), None, Link(6), String::new());
+        assert_eq!(peers.link_supporting(NodeId(2), 2), None);
     }
 }

@@ -1,23 +1,25 @@
 //! Linearizable reads. All reads of a turn share one heartbeat round of the leader.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine::disk::Disk;
-use protocol::ErrorCode;
+use protocol::{Certainty, ErrorCode};
 use raft::{LogIndex, Micros, ReadError, ReadReady, ReadToken, RoleKind};
 use state::mutant::{self, Mutant};
 
+use crate::answers::shutting_down;
+use crate::context::{Context, Requester};
+use crate::input::{Answer, Outbox, ReplyTo};
+use crate::latency::LatencyBreakdown;
 use crate::peer_message::ForwardReply;
-use crate::{Answer, Outbox, Replica, ReplyTo, Requester};
+use crate::sessions::Deadlines;
 
 /// How long a confirmed read on a follower waits for entries while the leader is reachable.
 const ENTRIES_TIMEOUT_US: u64 = 2_000_000;
 
 /// A request that needs a read round.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Reader {
+enum Reader {
     /// A read that the connection serves from the state itself.
     State(ReplyTo),
     /// A session keep-alive. The round proves that this node is still the leader.
@@ -79,7 +81,7 @@ impl Reads {
 
     /// Removes the reads whose index is at most `applied`, and returns them with their confirmation
     /// times.
-    pub(crate) fn served(&mut self, applied: LogIndex) -> Vec<(Reader, Micros)> {
+    fn served(&mut self, applied: LogIndex) -> Vec<(Reader, Micros)> {
         let mut served = Vec::new();
         while let Some(first) = self.indexed.first_entry() {
             if first.key().0 > applied && !mutant::is(Mutant::ReadBeforeApplied) {
@@ -93,119 +95,106 @@ impl Reads {
 
     /// Fails the reads that were confirmed at or before `upto` and still wait for entries. Another
     /// node may be able to serve them.
-    pub(crate) fn fail_confirmed_upto(&mut self, upto: Micros) {
+    fn fail_confirmed_upto(&mut self, upto: Micros) {
         let late = self.indexed.extract_if(.., |(_, since), _| *since <= upto);
         let error = ReadError::NotLeader { leader: None };
         self.failed.extend(late.flat_map(|(_, readers)| readers).map(|reader| (reader, error)));
     }
 
     /// Removes and returns the failed reads.
-    pub(crate) fn failed(&mut self) -> Vec<(Reader, ReadError)> {
+    fn failed(&mut self) -> Vec<(Reader, ReadError)> {
         std::mem::take(&mut self.failed)
     }
 
     /// Removes and returns all reads, for shutdown.
-    pub(crate) fn drain(&mut self) -> Vec<Reader> {
+    fn drain(&mut self) -> Vec<Reader> {
         let unconfirmed = std::mem::take(&mut self.unconfirmed).into_values().flatten();
         let indexed = std::mem::take(&mut self.indexed).into_values().flatten();
         let failed = std::mem::take(&mut self.failed).into_iter().map(|(reader, _)| reader);
         let open = std::mem::take(&mut self.open).into_iter();
         open.chain(unconfirmed).chain(indexed).chain(failed).collect()
     }
-}
 
-/// Whether connections may serve reads without a read round. This is safe while no other member
-/// votes, because nothing can be committed without this node. The flag is cleared before another
-/// member can vote, and when the replica is dropped.
-#[derive(Debug, Default)]
-pub(crate) struct SoleVoter(Arc<AtomicBool>);
-
-impl SoleVoter {
-    pub(crate) fn shown(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.0)
-    }
-
-    fn tell(&self, is_alone: bool) {
-        if self.0.load(Ordering::Relaxed) != is_alone {
-            self.0.store(is_alone, Ordering::SeqCst);
-        }
-    }
-}
-
-impl Drop for SoleVoter {
-    fn drop(&mut self) {
-        self.tell(false);
-    }
-}
-
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Updates the sole-voter flag. Must run before a member that was promoted in this turn is told
-    /// so.
-    pub(crate) fn mind_alone(&mut self) {
-        let is_sole_voter = self.raft.membership().is_sole_voter(self.raft.id());
-        // After applying an entry of its own term, a leader has applied all earlier commits.
-        let knows_all = self.raft.is_leader_ready() && self.applied.term == self.raft.term();
-        let is_alone = is_sole_voter && knows_all;
-        if is_alone || !mutant::is(Mutant::AloneForEver) {
-            self.alone.tell(is_alone);
-        }
-    }
-
-    pub(crate) fn ask_reads(&mut self) {
-        self.reads.request(|token| self.raft.read(token));
-    }
-
-    pub(crate) fn serve_reads(&mut self) {
-        for (reader, confirmed) in self.reads.served(self.applied.index) {
+    /// Replies to the reads whose index is applied, and to the reads that have failed.
+    pub(crate) fn serve(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        applied: LogIndex,
+        deadlines: &mut Deadlines,
+    ) {
+        for (reader, confirmed) in self.served(applied) {
             let answer = match reader {
                 Reader::State(reply_to) => {
-                    self.account_read(reply_to, confirmed);
+                    report_latency(cx, reply_to, confirmed);
                     Answer::ReadNow
                 }
                 Reader::KeepAlive(_, session) | Reader::Forwarded(_, session) => {
-                    self.keep_alive(session)
+                    deadlines.renew(cx, session)
                 }
             };
-            self.answer_reader(reader, answer);
+            reply(cx, reader, answer);
         }
-        if self.raft.role() != RoleKind::Leader {
-            let timeout_us = if self.raft.hears_a_leader() { ENTRIES_TIMEOUT_US } else { 0 };
-            self.reads.fail_confirmed_upto(Micros(self.now.0.saturating_sub(timeout_us)));
+        if cx.raft.role() != RoleKind::Leader {
+            let timeout_us = if cx.raft.hears_a_leader() { ENTRIES_TIMEOUT_US } else { 0 };
+            self.fail_confirmed_upto(Micros(cx.now.0.saturating_sub(timeout_us)));
         }
-        let failed = self.reads.failed();
+        let failed = self.failed();
         for (reader, error) in failed.into_iter().filter(|_| !mutant::is(Mutant::ReadNotRefused)) {
             let error = if error == ReadError::Full {
                 let message = "too many pending reads";
                 protocol::Error::not_done(ErrorCode::TooManyRequests, message)
             } else {
-                self.not_leader()
+                cx.not_leader()
             };
-            self.answer_reader(reader, Answer::Error(error));
+            reply(cx, reader, Answer::Error(error));
         }
     }
 
-    pub(crate) fn answer_reader(&mut self, reader: Reader, answer: Answer) {
-        match (reader, answer) {
-            (Reader::State(reply_to) | Reader::KeepAlive(reply_to, _), answer) => {
-                self.out.answer(reply_to, answer);
-            }
-            (Reader::Forwarded(requester, _), Answer::Alive { ttl_ms }) => {
-                self.answer_asker(requester, ForwardReply::Alive { ttl_ms });
-            }
-            (Reader::Forwarded(requester, _), Answer::Error(error)) => {
-                self.refuse_asker(requester, error)
-            }
-            (Reader::Forwarded(..), answer) => {
-                unreachable!("invalid reply to a keep-alive: {answer:?}")
-            }
+    /// Rejects all reads, for shutdown.
+    pub(crate) fn reject_all(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        for reader in self.drain() {
+            reply(cx, reader, Answer::Error(shutting_down(Certainty::NotDone)));
         }
+    }
+}
+
+/// Sends a reply to a local client, or to the peer that forwarded the request.
+fn reply(cx: &mut Context<'_, impl Disk, impl Outbox>, reader: Reader, answer: Answer) {
+    match (reader, answer) {
+        (Reader::State(reply_to) | Reader::KeepAlive(reply_to, _), answer) => {
+            cx.out.answer(reply_to, answer);
+        }
+        (Reader::Forwarded(requester, _), Answer::Alive { ttl_ms }) => {
+            cx.respond(requester, ForwardReply::Alive { ttl_ms });
+        }
+        (Reader::Forwarded(requester, _), Answer::Error(error)) => cx.reject(requester, error),
+        (Reader::Forwarded(..), answer) => {
+            unreachable!("invalid reply to a keep-alive: {answer:?}")
+        }
+    }
+}
+
+/// Sends the latency breakdown of a read that was confirmed at `confirmed`, if its reply is
+/// slow.
+fn report_latency(
+    cx: &mut Context<'_, impl Disk, impl Outbox>,
+    reply_to: ReplyTo,
+    confirmed: Micros,
+) {
+    if cx.is_slow(reply_to) {
+        let peers = confirmed.0.saturating_sub(reply_to.since.0);
+        let applying = cx.now.0 - confirmed.0;
+        cx.out.answer(
+            reply_to,
+            Answer::Took(LatencyBreakdown { peers, applying, ..LatencyBreakdown::default() }),
+        );
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ClientId;
+    use crate::input::ClientId;
 
     /// Regression: a follower was partitioned after it had received the read index, and its reads
     /// hung until the link was back.

@@ -1,11 +1,8 @@
 //! The report from which metrics and health checks are derived.
 
-use engine::disk::Disk;
 use protocol::{NodeStatus, Stat};
-use raft::{Micros, NodeId, RoleKind};
+use raft::{Micros, NodeId};
 use tokio::sync::oneshot;
-
-use crate::{Outbox, Replica, Stop};
 
 /// The destination of a report. The receiver may already be dropped.
 pub type ReportTo = oneshot::Sender<Box<Report>>;
@@ -86,61 +83,10 @@ impl Counters {
         self.checkpoint_took = Micros(now.0.saturating_sub(self.checkpoint_begun.0));
         self.checkpoint_done = now;
     }
-}
 
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    pub(crate) fn report(&self) -> Report {
-        let engine = self.engine.status();
-        let checkpoints = self.engine.checkpoints();
-        let slots_bytes = engine.slots as u64 * self.engine.meta().slot_bytes;
-        let kept_bytes: u64 = checkpoints.iter().map(|info| info.body_bytes).sum();
-        Report {
-            status: self.node_status(),
-            figures: self.figures(),
-            tally: self.counters,
-            checkpoint_age: Micros(self.now.0.saturating_sub(self.counters.checkpoint_done.0)),
-            checkpoint_bytes: checkpoints.first().map_or(0, |info| info.body_bytes),
-            used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
-            refuses_data: self.room() != engine::SpaceLevel::Plenty,
-            lock_waiters: self.state.read().lock_waits() as u64,
-            checks: self.checks(),
-            engine,
-        }
-    }
-
-    /// Runs the checks that a node must pass to serve linearizable requests.
-    fn checks(&self) -> Vec<Check> {
-        let is_member = self.raft.membership().members().contains(&self.raft.id());
-        let leads = self.raft.role() == RoleKind::Leader;
-        let is_led = if leads {
-            self.raft.is_leader_ready()
-        } else {
-            self.raft.leader().is_some() && self.raft.hears_a_leader()
-        };
-        let is_loaded = !self.is_replaying() && !self.is_quarantined() && !self.is_receiving();
-        vec![
-            Check::new("running", self.stop == Stop::No && self.stops_by.is_none(), || {
-                "this node is shutting down".to_owned()
-            }),
-            Check::new("member", is_member, || {
-                "this node is not a member of the cluster; see `holdfast member --help` to add it"
-                    .to_owned()
-            }),
-            Check::new("leader", is_led, || self.why_nobody_leads()),
-            if is_loaded {
-                // A replaced or rebuilt node counts toward no quorum until its recovery has ended.
-                Check::new("state", self.raft.recovery_id().is_none(), || {
-                    "this node is catching up after it was added, replaced or rebuilt, and cannot vote yet".to_owned()
-                })
-            } else {
-                Check::new("state", false, || {
-                    "this node is loading its state: it is replaying its log or receiving a snapshot from a peer".to_owned()
-                })
-            },
-            Check::new("disk", self.room() == engine::SpaceLevel::Plenty, || {
-                "writes that add data are rejected: the disk is full on this node or on a majority of nodes; free disk space or delete keys".to_owned()
-            }),
-        ]
+    /// The time since the last checkpoint became durable, or since the replica started.
+    pub(crate) fn checkpoint_age(&self, now: Micros) -> Micros {
+        Micros(now.0.saturating_sub(self.checkpoint_done.0))
     }
 }
 

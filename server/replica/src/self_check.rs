@@ -14,16 +14,16 @@
 //! and leaves the decision to the operator.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
-use std::sync::Arc;
 
 use engine::disk::Disk;
 use raft::{Lane, LogIndex, Membership, Micros, NodeId};
 use state::mutant::{self, Mutant};
 use state::{CheckStatus, HISTORY_LEVEL, State};
 
+use crate::context::Context;
+use crate::error::{Finding, ReplicaError, StateReloads};
+use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
-use crate::{Outbox, Replica, ReplicaError, Stop};
 
 /// Minimum number of items verified per tick: a few hundredths of a millisecond of work.
 const TICK_ITEMS_MIN: usize = 256;
@@ -42,41 +42,6 @@ const ROUND_US: u64 = 1_000_000;
 const ROUND_TIMEOUT_US: u64 = 5_000_000;
 /// Maximum number of open comparisons. A lagging follower may have several.
 const ROUNDS_MAX: usize = 64;
-
-/// Why a state failed verification.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Finding {
-    /// The state's items do not match its hash, because of a memory fault or a bug.
-    Rotten,
-    /// At this index, a majority of the voters agreed on a different hash.
-    Minority(LogIndex),
-    /// At this index, no majority of the voters agreed on a hash.
-    Split(LogIndex),
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Finding::Rotten => f.write_str("memory corruption was detected"),
-            Finding::Minority(index) => {
-                write!(f, "at entry {index} a majority of the members has a different state")
-            }
-            Finding::Split(index) => {
-                write!(f, "at entry {index} no majority of the members agrees on the state")
-            }
-        }
-    }
-}
-
-/// The history of state reloads, which a process carries from one replica to the next.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct StateReloads {
-    /// The number of state reloads.
-    pub count: u64,
-    /// Whether the last reload was caused by a hash mismatch, and no majority has confirmed the
-    /// state since.
-    pub is_disputed: bool,
-}
 
 /// The hashes that members have reported for one index.
 #[derive(Debug)]
@@ -174,21 +139,16 @@ impl SelfCheck {
     pub(crate) fn figures(&self) -> [(&'static str, u64); 2] {
         [("state_passes", self.passes), ("state_renewals", self.renewals.count)]
     }
-}
 
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Passes the process's history of state reloads to a new replica.
-    pub fn resume(&mut self, renewals: StateReloads) {
-        self.self_check.renewals = renewals;
+    /// Adopts the process's history of state reloads.
+    pub(crate) fn set_reloads(&mut self, renewals: StateReloads) {
+        self.renewals = renewals;
     }
 
-    /// Returns an error if the replica stopped because its state failed verification.
-    /// [`ReplicaError::Quarantined`] means that the caller should start a new replica.
-    ///
-    /// The replica must be [stopped](Replica::is_stopped).
-    pub fn ended(&self) -> Result<(), ReplicaError> {
-        let StateReloads { count, is_disputed } = self.self_check.renewals;
-        match self.self_check.finding {
+    /// Returns the error with which the replica ends if its state has failed verification.
+    pub(crate) fn result(&self) -> Result<(), ReplicaError> {
+        let StateReloads { count, is_disputed } = self.renewals;
+        match self.finding {
             None => Ok(()),
             Some(Finding::Minority(index)) if is_disputed => Err(ReplicaError::Minority { index }),
             Some(Finding::Split(index)) if is_disputed => Err(ReplicaError::Split { index }),
@@ -202,117 +162,132 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Whether the state has failed verification.
     pub(crate) fn is_quarantined(&self) -> bool {
-        self.self_check.finding.is_some()
+        self.finding.is_some()
     }
 
-    /// Verifies some items, and sends and compares the hashes that are due.
-    pub(crate) fn check_state(&mut self) {
-        if self.is_quarantined() || self.stop != Stop::No {
-            return;
+    /// Verifies some items, and sends and compares the hashes that are due. Returns a finding if
+    /// the state must be quarantined.
+    pub(crate) fn tick(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        applied: LogIndex,
+    ) -> Option<Finding> {
+        if self.is_quarantined() || !cx.is_running() {
+            return None;
         }
         let checked = {
-            let mut state = self.state.write();
+            let mut state = cx.state.write();
             let items_max = (state.keys() / TICK_ITEMS_DIVISOR).max(TICK_ITEMS_MIN);
             state.check(items_max)
         };
         match checked {
             CheckStatus::More => {}
-            CheckStatus::Sound => self.self_check.passes += 1,
-            CheckStatus::Rotten => return self.quarantine(Finding::Rotten),
+            CheckStatus::Sound => self.passes += 1,
+            CheckStatus::Rotten => return Some(Finding::Rotten),
         }
-        self.start_round();
-        if let Some((index, hash)) = self.self_check.take_due_hash(self.applied.index) {
-            self.report_hash(index, hash);
+        self.start_round(cx);
+        if let Some((index, hash)) = self.take_due_hash(applied) {
+            self.report_hash(cx, index, hash);
         }
-        self.compare_hashes();
-    }
-
-    /// On the leader, starts a comparison at the newest recorded hash.
-    fn start_round(&mut self) {
-        if self.now < self.self_check.next_round || !self.raft.is_leader_ready() {
-            return;
-        }
-        self.self_check.next_round = Micros(self.now.0 + ROUND_US);
-        if let Some((index, hash)) = self.self_check.hashes.back().copied()
-            && index > self.self_check.last_started
-        {
-            self.self_check.last_started = index;
-            self.report_hash(index, hash);
-        }
-    }
-
-    fn report_hash(&mut self, index: LogIndex, hash: u128) {
-        self.self_check.record(index, self.raft.id(), hash, self.now);
-        self.broadcast_hash(index, hash);
-    }
-
-    fn broadcast_hash(&mut self, index: LogIndex, hash: u128) {
-        for peer in self.peers.linked() {
-            if let Some(link) = self.peers.link(peer)
-                && self.levels.supports(peer, link, HISTORY_LEVEL)
-            {
-                self.out.send(peer, link, Lane::Urgent, PeerMessage::StateHash { index, hash });
-            }
-        }
+        self.compare_hashes(cx)
     }
 
     /// Handles a peer's state hash. Index 0 retracts all of the peer's hashes.
-    pub(crate) fn hear_hash(&mut self, from: NodeId, index: LogIndex, hash: u128) {
+    pub(crate) fn handle_hash(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        from: NodeId,
+        index: LogIndex,
+        hash: u128,
+    ) {
         if index == LogIndex(0) {
-            for round in self.self_check.rounds.values_mut() {
+            for round in self.rounds.values_mut() {
                 round.hashes.remove(&from);
             }
             return;
         }
-        self.self_check.record(index, from, hash, self.now);
-        if self.raft.leader() == Some(from) {
+        self.record(index, from, hash, cx.now);
+        if cx.raft.leader() == Some(from) {
             // An earlier request that this node cannot answer yet takes priority.
-            self.self_check.requested.get_or_insert(index);
+            self.requested.get_or_insert(index);
         }
     }
 
+    /// Records that the state has failed verification. Returns `false` if it was already
+    /// quarantined.
+    pub(crate) fn quarantine(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        finding: Finding,
+        applied: LogIndex,
+    ) -> bool {
+        if self.is_quarantined() || mutant::is(Mutant::WrongStateKept) {
+            return false;
+        }
+        tracing::error!(
+            %finding, applied = %applied,
+            "in-memory state failed verification and is no longer used; the log is intact"
+        );
+        self.finding = Some(finding);
+        if finding == Finding::Rotten {
+            // Retract this node's hashes. Otherwise a healthy peer without a majority would reload
+            // its own state.
+            broadcast_hash(cx, LogIndex(0), 0);
+        }
+        true
+    }
+
+    /// On the leader, starts a comparison at the newest recorded hash.
+    fn start_round(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        if cx.now < self.next_round || !cx.raft.is_leader_ready() {
+            return;
+        }
+        self.next_round = Micros(cx.now.0 + ROUND_US);
+        if let Some((index, hash)) = self.hashes.back().copied()
+            && index > self.last_started
+        {
+            self.last_started = index;
+            self.report_hash(cx, index, hash);
+        }
+    }
+
+    fn report_hash(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        index: LogIndex,
+        hash: u128,
+    ) {
+        self.record(index, cx.raft.id(), hash, cx.now);
+        broadcast_hash(cx, index, hash);
+    }
+
     /// Compares the reported hashes, newest index first.
-    fn compare_hashes(&mut self) {
-        let (me, now, membership) = (self.raft.id(), self.now, self.raft.membership());
-        let verdicts = self.self_check.rounds.iter().rev().map(|(index, round)| {
+    fn compare_hashes(&mut self, cx: &Context<'_, impl Disk, impl Outbox>) -> Option<Finding> {
+        let (me, now, membership) = (cx.raft.id(), cx.now, cx.raft.membership());
+        let verdicts = self.rounds.iter().rev().map(|(index, round)| {
             let waits = now.0 < round.since.0 + ROUND_TIMEOUT_US;
             (*index, round.verdict(me, membership, waits))
         });
         let decided = verdicts.into_iter().find(|(_, verdict)| *verdict != Verdict::Open);
         match decided {
-            None | Some((_, Verdict::Open)) => {}
+            None | Some((_, Verdict::Open)) => None,
             Some((index, Verdict::Agreed)) => {
-                self.self_check.renewals.is_disputed = false;
-                self.self_check.rounds.retain(|later, _| *later > index);
+                self.renewals.is_disputed = false;
+                self.rounds.retain(|later, _| *later > index);
+                None
             }
-            Some((index, Verdict::Minority)) => self.quarantine(Finding::Minority(index)),
-            Some((index, Verdict::Split)) => self.quarantine(Finding::Split(index)),
+            Some((index, Verdict::Minority)) => Some(Finding::Minority(index)),
+            Some((index, Verdict::Split)) => Some(Finding::Split(index)),
         }
     }
+}
 
-    /// Stops all use of the state, and shuts the replica down once leadership is transferred.
-    pub(crate) fn quarantine(&mut self, finding: Finding) {
-        if self.is_quarantined() || mutant::is(Mutant::WrongStateKept) {
-            return;
+/// Sends a state hash to every connected peer that understands the message.
+fn broadcast_hash(cx: &mut Context<'_, impl Disk, impl Outbox>, index: LogIndex, hash: u128) {
+    for peer in cx.peers.linked() {
+        if let Some(link) = cx.peers.link_supporting(peer, HISTORY_LEVEL) {
+            cx.out.send(peer, link, Lane::Urgent, PeerMessage::StateHash { index, hash });
         }
-        tracing::error!(
-            %finding, applied = %self.applied.index,
-            "in-memory state failed verification and is no longer used; the log is intact"
-        );
-        self.self_check.finding = Some(finding);
-        if finding == Finding::Rotten {
-            // Retract this node's hashes. Otherwise a healthy peer without a majority would reload
-            // its own state.
-            self.broadcast_hash(LogIndex(0), 0);
-        }
-        let state = Arc::clone(&self.state);
-        let mut state = state.write();
-        state.quarantine();
-        self.checkpointer.cancel(&mut self.engine, &mut state);
-        drop(state);
-        // The retained outcomes were computed from the corrupt state.
-        self.forwarder.forget_outcomes();
-        self.handle_stop();
     }
 }
 

@@ -13,7 +13,8 @@ use raft::Micros;
 use state::mutant::{self, Mutant};
 use state::{Command, Outcome};
 
-use crate::{Answer, Outbox, Replica};
+use crate::context::Context;
+use crate::input::{Answer, Outbox};
 
 /// The most that one tick advances the deadline clock.
 const STEP_US_MAX: u64 = 100_000;
@@ -31,7 +32,7 @@ const TICK_EXPIRED_MAX: usize = 1_000;
 #[derive(Clone, Copy, Debug)]
 struct SessionDeadline {
     generation: u64,
-    ttl_us: u64,
+    lifetime_us: u64,
     deadline_us: u64,
 }
 
@@ -46,12 +47,14 @@ pub(crate) struct Deadlines {
     expiring: BTreeSet<u64>,
     waits: BTreeMap<(u64, u64), (u64, Bytes)>,
     due_waits: BTreeSet<(u64, u64, u64)>,
+    /// When the leader next checks for expired keys.
+    next_key_check: Micros,
 }
 
 impl Deadlines {
     /// Discards all deadlines, when leadership ends.
     pub(crate) fn clear(&mut self) {
-        *self = Deadlines::default();
+        *self = Deadlines { next_key_check: self.next_key_check, ..Deadlines::default() };
     }
 
     /// Gives each session its full TTL, when leadership begins. `sessions` yields (ID, generation,
@@ -64,11 +67,11 @@ impl Deadlines {
 
     /// Whether some session has sent no keep-alive since this node became leader.
     pub(crate) fn has_unrenewed(&self) -> bool {
-        self.sessions.values().any(|deadline| deadline.deadline_us == deadline.ttl_us)
+        self.sessions.values().any(|deadline| deadline.deadline_us == deadline.lifetime_us)
     }
 
     /// Starts the TTL of a newly opened session.
-    pub(crate) fn opened(&mut self, now: Micros, session: (u64, u64, u64)) {
+    fn opened(&mut self, now: Micros, session: (u64, u64, u64)) {
         self.open(self.clock_at(now), session);
     }
 
@@ -81,14 +84,14 @@ impl Deadlines {
 
     fn open(&mut self, from_us: u64, (session, generation, ttl_ms): (u64, u64, u64)) {
         self.ended(session);
-        let ttl_us = ttl_ms.saturating_mul(1000);
-        let deadline_us = from_us.saturating_add(ttl_us);
-        self.sessions.insert(session, SessionDeadline { generation, ttl_us, deadline_us });
+        let lifetime_us = ttl_ms.saturating_mul(1000);
+        let deadline_us = from_us.saturating_add(lifetime_us);
+        self.sessions.insert(session, SessionDeadline { generation, lifetime_us, deadline_us });
         self.due_sessions.insert((deadline_us, session));
     }
 
     /// Forgets a session that was closed or has expired.
-    pub(crate) fn ended(&mut self, session: u64) {
+    fn ended(&mut self, session: u64) {
         self.expiring.remove(&session);
         if let Some(deadline) = self.sessions.remove(&session) {
             self.due_sessions.remove(&(deadline.deadline_us, session));
@@ -96,19 +99,19 @@ impl Deadlines {
     }
 
     /// Renews a session. Returns its TTL in milliseconds, or `None` if it is unknown or expiring.
-    pub(crate) fn keep_alive(&mut self, now: Micros, session: u64) -> Option<u64> {
+    fn keep_alive(&mut self, now: Micros, session: u64) -> Option<u64> {
         let clock_us = self.clock_at(now);
         if self.expiring.contains(&session) && !mutant::is(Mutant::KeptAliveWhileExpiring) {
             return None;
         }
         let deadline = self.sessions.get_mut(&session)?;
         if mutant::is(Mutant::KeepAliveNotCounted) {
-            return Some(deadline.ttl_us / 1000);
+            return Some(deadline.lifetime_us / 1000);
         }
         self.due_sessions.remove(&(deadline.deadline_us, session));
-        deadline.deadline_us = clock_us.saturating_add(deadline.ttl_us);
+        deadline.deadline_us = clock_us.saturating_add(deadline.lifetime_us);
         self.due_sessions.insert((deadline.deadline_us, session));
-        Some(deadline.ttl_us / 1000)
+        Some(deadline.lifetime_us / 1000)
     }
 
     /// Starts the timeout of a queued acquire.
@@ -127,7 +130,7 @@ impl Deadlines {
     }
 
     /// Advances the clock, and calls `propose` for each deadline that is due.
-    pub(crate) fn tick(&mut self, now: Micros, mut propose: impl FnMut(Command)) {
+    fn tick(&mut self, now: Micros, mut propose: impl FnMut(Command)) {
         self.clock_us = self.clock_at(now);
         self.last_tick = Some(now);
         for _ in 0..TICK_EXPIRED_MAX {
@@ -154,41 +157,62 @@ impl Deadlines {
         self.due_waits.insert((*deadline_us, session, sequence));
         propose(Command::LockCancel { name: name.clone(), session, sequence });
     }
-}
 
-impl<D: Disk, O: Outbox> Replica<D, O> {
+    /// Advances the clock on a ready leader, and returns the commands for the sessions, acquires
+    /// and keys that have expired.
+    pub(crate) fn take_due(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        timestamp_ms: u64,
+    ) -> Vec<Command> {
+        let mut due = Vec::new();
+        if cx.raft.is_leader_ready() && cx.is_running() {
+            self.tick(cx.now, |command| due.push(command));
+            due.extend(self.expire_keys(cx, timestamp_ms));
+        }
+        due
+    }
+
     /// Returns the command that removes expired keys, if any key has expired.
-    pub(crate) fn expiry(&mut self) -> Option<Command> {
-        if self.now < self.expiry_due {
+    fn expire_keys(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        timestamp_ms: u64,
+    ) -> Option<Command> {
+        if cx.now < self.next_key_check {
             return None;
         }
-        self.expiry_due = Micros(self.now.0 + EXPIRY_US);
-        let state = self.state.read();
-        let now_ms = self.wall_ms.max(state.time_ms());
+        self.next_key_check = Micros(cx.now.0 + EXPIRY_US);
+        let state = cx.state.read();
+        let now_ms = timestamp_ms.max(state.time_ms());
         state.next_expiry_ms().filter(|ms| *ms <= now_ms).map(|_| Command::Expire)
     }
 
     /// Tracks opened and closed sessions on the leader. A new leader loads the sessions from the
     /// state once it is ready.
-    pub(crate) fn note_session(&mut self, outcome: &Outcome) {
-        if !self.raft.is_leader_ready() {
+    pub(crate) fn observe(&mut self, cx: &Context<'_, impl Disk, impl Outbox>, outcome: &Outcome) {
+        if !cx.raft.is_leader_ready() {
             return;
         }
         if let Outcome::SessionOpened { session, generation, ttl_ms } = outcome {
-            self.deadlines.opened(self.now, (*session, *generation, *ttl_ms));
+            self.opened(cx.now, (*session, *generation, *ttl_ms));
         }
         if let Outcome::SessionClosed { session, existed: true } = outcome {
-            self.deadlines.ended(*session);
+            self.ended(*session);
         }
     }
 
     /// Renews a session after its read round. Leadership may end in the turn in which the round
     /// completes; the deadlines are gone then, so the session must not be reported as unknown.
-    pub(crate) fn keep_alive(&mut self, session: u64) -> Answer {
-        if !self.raft.is_leader_ready() {
-            return Answer::Error(self.not_leader());
+    pub(crate) fn renew(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        session: u64,
+    ) -> Answer {
+        if !cx.raft.is_leader_ready() {
+            return Answer::Error(cx.not_leader());
         }
-        match self.deadlines.keep_alive(self.now, session) {
+        match self.keep_alive(cx.now, session) {
             Some(ttl_ms) => Answer::Alive { ttl_ms },
             None => Answer::Error(protocol::Error::not_done(
                 ErrorCode::SessionUnknown,

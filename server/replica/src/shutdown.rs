@@ -4,13 +4,7 @@
 //! leadership before that checkpoint, and the node keeps serving during it, because an unresponsive
 //! node is worse for clients than an absent one.
 
-use engine::disk::Disk;
-use protocol::Certainty;
-use raft::{LogIndex, Micros};
-use state::mutant::{self, Mutant};
-
-use crate::answers::shutting_down;
-use crate::{Answer, Outbox, Replica};
+use raft::Micros;
 
 /// How long shutdown may wait for a checkpoint. Container runtimes kill a process after 10 seconds.
 const CHECKPOINT_US: u64 = 5_000_000;
@@ -29,81 +23,74 @@ pub(crate) enum Stop {
     Settling,
 }
 
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Handles the operator's request to shut down.
-    pub(crate) fn ask_stop(&mut self) {
-        if self.stops_by.is_some() || self.stop != Stop::No {
-            return;
+impl Stop {
+    /// Enters the drain phase. Returns `false` if shutdown has already begun.
+    pub(crate) fn begin(&mut self, now: Micros) -> bool {
+        if *self != Stop::No {
+            return false;
         }
-        self.stops_by = Some(Micros(self.now.0 + CHECKPOINT_US));
-        self.checkpointer.request_last();
-        self.maybe_stop();
-        if self.stop == Stop::No {
-            tracing::info!("writing a checkpoint before shutdown to speed up the next start");
-            // The last checkpoint is not rate-limited, and would delay every client of a leader.
-            self.step_aside();
+        *self = Stop::Draining { until: Micros(now.0 + DRAIN_US) };
+        true
+    }
+
+    /// Ends the drain phase once `is_busy` returns `false` or the timeout has passed. Returns
+    /// whether this call ended the phase.
+    pub(crate) fn finish_drain(&mut self, now: Micros, is_busy: impl FnOnce() -> bool) -> bool {
+        let Stop::Draining { until } = *self else { return false };
+        if is_busy() && now < until {
+            return false;
+        }
+        *self = Stop::Settling;
+        true
+    }
+}
+
+/// The operator's request to shut down, which may wait for a last checkpoint.
+#[derive(Debug, Default)]
+pub(crate) struct StopRequest {
+    /// The latest time at which the shutdown begins; `None` if none was requested.
+    begins_by: Option<Micros>,
+}
+
+impl StopRequest {
+    /// Records the request. Returns `false` if a shutdown was already requested.
+    pub(crate) fn set(&mut self, now: Micros) -> bool {
+        let is_first = self.begins_by.is_none();
+        self.begins_by.get_or_insert(Micros(now.0 + CHECKPOINT_US));
+        is_first
+    }
+
+    /// Whether a shutdown was requested.
+    pub(crate) fn is_set(&self) -> bool {
+        self.begins_by.is_some()
+    }
+
+    /// Whether the shutdown has waited as long as it may for the last checkpoint.
+    pub(crate) fn is_overdue(&self, now: Micros) -> bool {
+        self.begins_by.is_some_and(|by| now >= by)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drain_ends_when_idle_or_after_its_timeout() {
+        for (now, is_busy, ends) in [(1, false, true), (1, true, false), (DRAIN_US, true, true)] {
+            let mut stop = Stop::No;
+            assert!(!stop.finish_drain(Micros(0), || false));
+            assert!(stop.begin(Micros(0)) && !stop.begin(Micros(1)));
+            assert_eq!(stop.finish_drain(Micros(now), || is_busy), ends);
+            assert_eq!(stop == Stop::Settling, ends);
         }
     }
 
-    /// Begins a requested shutdown, unless it should wait for a checkpoint.
-    pub(crate) fn maybe_stop(&mut self) {
-        let Some(by) = self.stops_by.filter(|_| self.stop == Stop::No) else { return };
-        if self.has_checkpoint_to_finish() {
-            if self.now < by {
-                return;
-            }
-            tracing::warn!(
-                "shutting down without a checkpoint because it is taking too long; no data is \
-                 lost, and the next start replays the log"
-            );
-        }
-        self.handle_stop();
-    }
-
-    pub(crate) fn handle_stop(&mut self) {
-        if self.stop != Stop::No {
-            return;
-        }
-        self.stop = Stop::Draining { until: Micros(self.now.0 + DRAIN_US) };
-        self.checkpointer.cancel_last();
-        self.step_aside();
-        self.refuse_watches();
-        for reader in self.reads.drain() {
-            self.answer_reader(reader, Answer::Error(shutting_down(Certainty::NotDone)));
-        }
-    }
-
-    /// Transfers leadership, so that the cluster need not wait for an election timeout.
-    fn step_aside(&mut self) {
-        // Propose the open entry first, because a leader rejects proposals during a transfer.
-        self.propose_entry();
-        self.raft.transfer(None).ok();
-    }
-
-    /// Ends the drain phase once no proposal is pending or the timeout has passed. A healthy
-    /// cluster decides proposals within milliseconds; any that remain fail with an unknown outcome.
-    pub(crate) fn maybe_settle(&mut self) {
-        let Stop::Draining { until } = self.stop else { return };
-        let is_handing_over = self.raft.transfer_target().is_some();
-        // A quarantined state applies nothing, so its proposals cannot complete.
-        let has_pending = self.waiters.has_pending() && !self.is_quarantined();
-        let has_pending = has_pending || self.forwarder.has_pending();
-        if (has_pending || is_handing_over) && self.now < until {
-            return;
-        }
-        self.stop = Stop::Settling;
-        // Peer responses are ignored from now on.
-        for read in self.fetches.give_up() {
-            self.deliver(read);
-        }
-        let is_mutant = mutant::is(Mutant::StopToldNotDone);
-        let certainty = if is_mutant { Certainty::NotDone } else { Certainty::Unknown };
-        // Queued acquires need a reply too, because an unanswered request would count as not
-        // executed.
-        let queued = self.waiters.lost_queued();
-        let asked = self.forwarder.drain();
-        for reply_to in self.waiters.lost(LogIndex(0)).into_iter().chain(queued).chain(asked) {
-            self.out.answer(reply_to, Answer::Error(shutting_down(certainty)));
-        }
+    #[test]
+    fn repeated_request_does_not_extend_the_deadline() {
+        let mut request = StopRequest::default();
+        assert!(request.set(Micros(0)) && !request.set(Micros(9)));
+        assert!(!request.is_overdue(Micros(CHECKPOINT_US - 1)));
+        assert!(request.is_overdue(Micros(CHECKPOINT_US)));
     }
 }

@@ -9,11 +9,20 @@
 //! An interrupted transfer resumes at its offset: the sender keeps the checkpoint pinned for a
 //! while, and the receiver keeps what it has received, even across a restart.
 
+use bytes::Bytes;
 use engine::disk::Disk;
-use raft::{SnapshotMeta, SnapshotOrder};
+use engine::{Engine, ReadError};
+use raft::{Lane, Link, LogIndex, Micros, NodeId, SendId, SnapshotMeta, SnapshotOrder};
 
+use self::backoff::Backoff;
+use self::receiver::{Attempt, Receiver};
+use self::sender::{SendContext, Senders};
+use crate::checkpointer::Checkpointer;
+use crate::context::Context;
+use crate::input::Outbox;
 use crate::log_store::log_id_of;
-use crate::{Outbox, Replica};
+use crate::peer_message::PeerMessage;
+use crate::values::Values;
 
 mod backoff;
 mod install;
@@ -21,44 +30,195 @@ mod receiver;
 mod resume;
 mod sender;
 
-pub(crate) use backoff::Backoff;
-pub(crate) use receiver::{Attempt, Progress, Receiver, lack_of_room};
-pub(crate) use sender::{SendContext, Senders};
+pub(crate) use self::install::Installed;
 
 /// How long each side of an interrupted transfer waits for it to resume.
-pub(crate) const RESUME_TIMEOUT_US: u64 = 60_000_000;
+const RESUME_TIMEOUT_US: u64 = 60_000_000;
 
 /// The size of a chunk, unless a single value is larger.
 const CHUNK_BYTES: usize = 1 << 20;
 
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    pub(crate) fn handle_snapshot_order(&mut self, order: SnapshotOrder) {
-        match order {
-            SnapshotOrder::Send { id, peer, link } => {
-                match self.senders.begin(&mut self.engine, (id, peer, link)) {
-                    Some(info) => {
-                        let last = log_id_of(info.at);
-                        let membership = self.raft.membership_at(last.index).cloned();
-                        let membership =
-                            membership.expect("the log has the checkpoint's membership");
-                        self.raft.snapshot_offered(id, SnapshotMeta { last, membership });
-                    }
-                    None => self.checkpointer.request(),
-                }
-            }
-            SnapshotOrder::StopSending { id } => {
-                self.senders.end(&mut self.engine, id, (&self.peers, self.now));
-            }
-            SnapshotOrder::Install { id, meta, from, send } => {
-                self.install(Attempt { id, from, send }, meta);
-            }
-            SnapshotOrder::StopInstalling { id } => self.stop_installing(id),
+/// The outgoing snapshots, and the incoming one if there is any.
+pub(crate) struct SnapshotTransfer {
+    senders: Senders,
+    receiver: Option<Receiver>,
+    /// When a partial snapshot without a sender is discarded. If unset, the next tick sets it.
+    resume_until: Option<Micros>,
+    /// Backoff after a snapshot install ran out of space.
+    backoff: Backoff,
+    /// The largest record that the local log accepts.
+    value_bytes_max: usize,
+}
+
+impl SnapshotTransfer {
+    /// Creates the component, and restores a partial download of an earlier run. Blocks on disk
+    /// I/O.
+    pub(crate) fn new(engine: &mut Engine<impl Disk>, value_bytes_max: usize) -> SnapshotTransfer {
+        SnapshotTransfer {
+            senders: Senders::default(),
+            receiver: Receiver::of_parts(engine, value_bytes_max),
+            resume_until: None,
+            backoff: Backoff::default(),
+            value_bytes_max,
         }
     }
 
-    pub(crate) fn offer_waiting_snapshots(&mut self) {
-        for (id, peer, link) in self.senders.take_waiting() {
-            self.handle_snapshot_order(SnapshotOrder::Send { id, peer, link });
+    /// Executes an order of the Raft core. Requests a checkpoint if there is none to send.
+    pub(crate) fn handle_order(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        order: SnapshotOrder,
+        checkpointer: &mut Checkpointer,
+    ) {
+        match order {
+            SnapshotOrder::Send { id, peer, link } => {
+                match self.senders.begin(cx.engine, (id, peer, link)) {
+                    Some(info) => {
+                        let last = log_id_of(info.at);
+                        let membership = cx.raft.membership_at(last.index).cloned();
+                        let membership =
+                            membership.expect("the log has the checkpoint's membership");
+                        cx.raft.snapshot_offered(id, SnapshotMeta { last, membership });
+                    }
+                    None => checkpointer.request(),
+                }
+            }
+            SnapshotOrder::StopSending { id } => {
+                self.senders.end(cx.engine, id, (cx.peers, cx.now));
+            }
+            SnapshotOrder::Install { id, meta, from, send } => {
+                self.install(cx, Attempt { id, from, send }, meta);
+            }
+            SnapshotOrder::StopInstalling { id } => self.stop_installing(cx.engine, id),
         }
+    }
+
+    /// Retries the send orders that waited for a checkpoint.
+    pub(crate) fn offer_waiting(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        checkpointer: &mut Checkpointer,
+    ) {
+        for (id, peer, link) in self.senders.take_waiting() {
+            self.handle_order(cx, SnapshotOrder::Send { id, peer, link }, checkpointer);
+        }
+    }
+
+    /// Expires interrupted transfers, and retries unreadable checkpoints after their backoff.
+    pub(crate) fn tick(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        applied: LogIndex,
+        checkpointer: &mut Checkpointer,
+    ) {
+        self.expire_partial(cx, applied);
+        self.senders.tick(cx.engine, cx.now);
+        if self.senders.may_try_again() {
+            self.offer_waiting(cx, checkpointer);
+        }
+    }
+
+    /// Serves a peer's request for the chunk at `offset`, or tells the peer that the transfer is
+    /// gone.
+    pub(crate) fn handle_pull(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        (from, link): (NodeId, Link),
+        (send, offset): (SendId, u64),
+        values: &mut Values,
+    ) {
+        let sender = &mut SendContext { engine: cx.engine, values, out: cx.out };
+        if !self.senders.pull(sender, (from, send), offset) {
+            cx.out.send(from, link, Lane::Bulk, PeerMessage::SnapshotGone { send });
+        }
+    }
+
+    /// Handles a completed read of checkpoint bytes for an outgoing snapshot.
+    pub(crate) fn handle_checkpoint_read(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        id: u64,
+        result: Result<Bytes, ReadError>,
+        values: &mut Values,
+    ) {
+        self.senders.body_arrived(
+            &mut SendContext { engine: cx.engine, values, out: cx.out },
+            id,
+            result,
+        );
+    }
+
+    /// Handles a completed read of values for an outgoing snapshot.
+    pub(crate) fn handle_values_read(
+        &mut self,
+        out: &mut impl Outbox,
+        send: SendId,
+        results: Vec<Result<Bytes, ReadError>>,
+    ) {
+        self.senders.values_arrived(send, results, out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::{InstallId, LogId, Term};
+
+    use super::*;
+    use crate::testing::{Fixture, LINK};
+
+    /// Orders the install of a snapshot that node 2 offers under transfer ID 6.
+    fn install(snapshots: &mut SnapshotTransfer, node: &mut Fixture, id: u64) {
+        let last = LogId { term: Term(1), index: LogIndex(9) };
+        let meta = SnapshotMeta { last, membership: node.raft.membership().clone() };
+        let order =
+            SnapshotOrder::Install { id: InstallId(id), meta, from: NodeId(2), send: SendId(6) };
+        snapshots.handle_order(&mut node.cx(), order, &mut Checkpointer::new(1 << 30));
+    }
+
+    fn follower() -> (Fixture, SnapshotTransfer) {
+        let mut node = Fixture::follower();
+        let snapshots = SnapshotTransfer::new(&mut node.engine, 1 << 16);
+        (node, snapshots)
+    }
+
+    #[test]
+    fn install_pulls_the_first_chunk() {
+        let (mut node, mut snapshots) = follower();
+        install(&mut snapshots, &mut node, 1);
+        assert!(snapshots.is_receiving());
+        assert_eq!(
+            node.out.messages,
+            [(NodeId(2), PeerMessage::SnapshotPull { send: SendId(6), offset: 0 })]
+        );
+    }
+
+    #[test]
+    fn interrupted_download_is_kept_until_the_resume_timeout() {
+        let ((mut node, mut snapshots), mut checkpointer) =
+            (follower(), Checkpointer::new(1 << 30));
+        install(&mut snapshots, &mut node, 1);
+        snapshots.handle_order(
+            &mut node.cx(),
+            SnapshotOrder::StopInstalling { id: InstallId(1) },
+            &mut checkpointer,
+        );
+        assert!(!snapshots.is_receiving());
+        for (elapsed_us, is_kept) in [(0, true), (RESUME_TIMEOUT_US - 1, true), (1, false)] {
+            node.now.0 += elapsed_us;
+            snapshots.tick(&mut node.cx(), LogIndex(0), &mut checkpointer);
+            assert_eq!(snapshots.receiver.is_some(), is_kept);
+        }
+    }
+
+    #[test]
+    fn pull_for_an_unknown_transfer_is_answered_with_gone() {
+        let (mut node, mut snapshots) = follower();
+        snapshots.handle_pull(
+            &mut node.cx(),
+            (NodeId(3), LINK),
+            (SendId(4), 0),
+            &mut Values::default(),
+        );
+        assert_eq!(node.out.messages, [(NodeId(3), PeerMessage::SnapshotGone { send: SendId(4) })]);
     }
 }

@@ -6,18 +6,19 @@
 //! than risk a different outcome than its peers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::disk::Disk;
 use engine::{CachePolicy, Engine, Location, ReadError, ValueRequest};
-use raft::{Lane, Link, NodeId, SendId};
+use raft::{Batch, Kind, Lane, Link, NodeId, SendId};
 use state::{ItemRef, LoadedValues, State};
 
+use self::superseded::SupersededValues;
+use crate::context::{Context, Requester};
+use crate::input::{Outbox, ReplyTo};
 use crate::peer_message::PeerMessage;
-use crate::superseded::SupersededValues;
-use crate::value_fetch::Read;
-use crate::{Answer, Outbox, Replica, ReplyTo, Stop};
+
+mod superseded;
 
 /// Maximum number of concurrent value reads for peers. Further requests are told to retry.
 const PEER_READS_MAX: usize = 16;
@@ -68,6 +69,14 @@ impl Purpose {
     pub(crate) fn is_needed(&self) -> bool {
         matches!(self, Purpose::Compare(_))
     }
+}
+
+/// A completed disk read of values.
+#[derive(Debug)]
+pub(crate) struct Read {
+    pub(crate) purpose: Purpose,
+    pub(crate) wanted: Vec<ValueRequest>,
+    pub(crate) results: Vec<Result<Bytes, ReadError>>,
 }
 
 /// A value that entries compare.
@@ -124,7 +133,7 @@ impl Values {
     }
 
     /// How many values are being read for peers.
-    pub(crate) fn peer_reads(&self) -> usize {
+    fn peer_reads(&self) -> usize {
         self.reads.values().filter(|(purpose, _)| matches!(purpose, Purpose::Peer(..))).count()
     }
 
@@ -134,7 +143,7 @@ impl Values {
     }
 
     /// Starts reading the values that the newly appended entry at `index` is expected to compare.
-    pub(crate) fn prefetch<D: Disk>(
+    fn prefetch<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
         state: &State,
@@ -185,12 +194,7 @@ impl Values {
 
     /// Returns the read request for the value of `key` at `revision`, even if an entry has since
     /// compared and overwritten it.
-    pub(crate) fn of_revision(
-        &self,
-        state: &State,
-        key: &[u8],
-        revision: u64,
-    ) -> Option<ValueRequest> {
+    fn of_revision(&self, state: &State, key: &[u8], revision: u64) -> Option<ValueRequest> {
         let is_it = |item: &ItemRef<'_>| item.mod_revision == revision;
         let past = || state.versions(key, revision + 1).next().and_then(|(_, item)| item);
         let item = state.get(key).filter(is_it).or_else(|| past().filter(is_it));
@@ -247,61 +251,39 @@ impl Values {
             self.compared_bytes = self.compared.values().map(bytes).sum();
         }
     }
-}
 
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    pub(crate) fn handle_values(&mut self, id: u64, results: Vec<Result<Bytes, ReadError>>) {
-        let Some(read) = self.values.ended(id, results) else { return };
-        let is_whole = read.results.iter().all(Result::is_ok);
-        if is_whole || read.wanted.is_empty() || self.stop == Stop::Settling {
-            self.deliver(read);
-        } else {
-            self.value_fetch(|fetches, means| fetches.begin(read, means));
-        }
-    }
-
-    pub(crate) fn deliver(&mut self, Read { purpose, mut results, .. }: Read) {
-        match purpose {
-            Purpose::Fetch(reply_to) => self.out.answer(reply_to, Answer::Values(results)),
-            Purpose::Snapshot(send) => self.senders.values_arrived(send, results, &mut self.out),
-            Purpose::Repair => {
-                self.value_repair
-                    .read_completed(results.iter().filter(|read| read.is_err()).count());
-            }
-            Purpose::Compare(location) => {
-                let value = results.pop().expect("each value to compare is read alone");
-                // During shutdown no peer can confirm that the value is lost, so leave the entry to
-                // the next start.
-                if value.is_ok() || self.stop != Stop::Settling {
-                    self.values.compare_arrived(location, value);
-                }
-            }
-            Purpose::Peer(peer, link, id) => {
-                let value = results.pop().and_then(Result::ok);
-                let message = PeerMessage::Value { id, value };
-                self.out.send(peer, link, Lane::Bulk, message);
+    /// Starts reading the values that newly appended entries compare.
+    pub(crate) fn prefetch_batches(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        batches: &[Batch],
+    ) {
+        let state = cx.state.read();
+        for batch in batches.iter().filter(|batch| batch.kind() == Kind::Normal) {
+            for (index, payload) in batch.entries() {
+                self.prefetch(cx.engine, &state, index.0, &payload);
             }
         }
     }
 
     /// Serves a peer's request for the value of `key` at `revision`.
-    pub(crate) fn lend_value(
+    pub(crate) fn serve(
         &mut self,
-        (peer, link, id): (NodeId, Link, u64),
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        Requester { peer, link, id }: Requester,
         key: &[u8],
         revision: u64,
     ) {
-        let state = Arc::clone(&self.state);
-        let state = state.read();
+        let state = cx.state.read();
         let is_behind = revision > state.revision() || state.is_quarantined();
-        if is_behind || self.values.peer_reads() >= PEER_READS_MAX {
+        if is_behind || self.peer_reads() >= PEER_READS_MAX {
             // The peer will retry.
-            return self.out.send(peer, link, Lane::Bulk, PeerMessage::ValueLater { id });
+            return cx.out.send(peer, link, Lane::Bulk, PeerMessage::ValueLater { id });
         }
         let purpose = Purpose::Peer(peer, link, id);
-        match self.values.of_revision(&state, key, revision) {
-            Some(wanted) => self.values.read(&mut self.engine, purpose, vec![wanted]),
-            None => self.deliver(Read { purpose, wanted: Vec::new(), results: Vec::new() }),
+        match self.of_revision(&state, key, revision) {
+            Some(wanted) => self.read(cx.engine, purpose, vec![wanted]),
+            None => cx.out.send(peer, link, Lane::Bulk, PeerMessage::Value { id, value: None }),
         }
     }
 }

@@ -6,26 +6,33 @@
 
 use std::collections::BTreeMap;
 
+use engine::disk::Disk;
 use raft::{LogId, LogIndex, Term};
 use state::mutant::{self, Mutant};
+use state::{Applied, CommandRef, EntryReader, Outcome, RESOLVED};
 
-use crate::input::{AcquireWait, ReplyTo};
+use crate::answers::{acquire_retried, forward_outcome_unknown, leadership_lost};
+use crate::context::Context;
+use crate::input::{AcquireWait, Answer, Outbox, ReplyTo};
+use crate::latency::StageTimes;
+use crate::sessions::Deadlines;
 
 /// The client of one command.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     /// `None` if the client is connected to another node.
     pub(crate) reply_to: Option<ReplyTo>,
+    /// Set for a lock acquire that may wait.
     pub(crate) wait: Option<AcquireWait>,
 }
 
 /// The clients that waited for a log index that is now committed.
 #[derive(Debug, Default)]
-pub(crate) struct Decided {
+struct Decided {
     /// The waiters of the committed entry, by position. `None` for commands without a waiter.
-    pub(crate) applied: Vec<Option<Waiter>>,
+    applied: Vec<Option<Waiter>>,
     /// Clients whose entry was replaced, so that their commands were definitely not executed.
-    pub(crate) replaced: Vec<ReplyTo>,
+    replaced: Vec<ReplyTo>,
 }
 
 /// All clients that wait for the outcome of a command.
@@ -55,7 +62,7 @@ impl Waiters {
     }
 
     /// Removes the waiters up to the committed entry `id`.
-    pub(crate) fn committed(&mut self, id: LogId) -> Decided {
+    fn committed(&mut self, id: LogId) -> Decided {
         let mut decided = Decided::default();
         while let Some(first) = self.pending.first_entry()
             && first.key().0 <= id.index
@@ -73,7 +80,7 @@ impl Waiters {
     /// Registers the client of a queued acquire.
     ///
     /// The acquire must not have a waiting client already.
-    pub(crate) fn queue(&mut self, session: u64, sequence: u64, reply_to: ReplyTo) {
+    fn queue(&mut self, session: u64, sequence: u64, reply_to: ReplyTo) {
         let earlier = self.queued.insert((session, sequence), reply_to);
         assert!(earlier.is_none(), "the previous waiter must be answered first");
     }
@@ -84,7 +91,7 @@ impl Waiters {
     }
 
     /// Removes and returns the client of a queued acquire.
-    pub(crate) fn unqueue(&mut self, session: u64, sequence: u64) -> Option<ReplyTo> {
+    fn unqueue(&mut self, session: u64, sequence: u64) -> Option<ReplyTo> {
         self.queued.remove(&(session, sequence))
     }
 
@@ -111,17 +118,127 @@ impl Waiters {
     pub(crate) fn lost_queued(&mut self) -> Vec<ReplyTo> {
         std::mem::take(&mut self.queued).into_values().collect()
     }
+
+    /// Replies to the clients of the commands in an applied entry, and to the clients whose queued
+    /// acquires the entry resolved. Returns the number of commands.
+    pub(crate) fn complete_entry(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        (entry, payload): (LogId, &[u8]),
+        outcomes: impl Iterator<Item = Applied>,
+        deadlines: &mut Deadlines,
+        times: &StageTimes,
+    ) -> u64 {
+        let Decided { applied: mut waiters, replaced } = self.committed(entry);
+        for reply_to in replaced {
+            cx.fail(reply_to, cx.not_leader());
+        }
+        let (mut commands, mut revoked) = (0, Vec::new());
+        for applied in outcomes {
+            let Applied { session, sequence, position, .. } = applied;
+            deadlines.observe(cx, &applied.outcome);
+            if let Outcome::Revoked { session } = applied.outcome {
+                revoked.push((position, session));
+            }
+            if position == RESOLVED {
+                // This outcome resolves an earlier, queued acquire. It is not a command of this
+                // entry.
+                deadlines.wait_ended(session, sequence);
+                if let Some(reply_to) = self.unqueue(session, sequence)
+                    && !mutant::is(Mutant::GrantNotTold)
+                {
+                    cx.out.answer(reply_to, Answer::Outcome(applied.outcome));
+                }
+                continue;
+            }
+            commands += 1;
+            let waiter = waiters.get_mut(position as usize).and_then(Option::take);
+            let Waiter { reply_to, wait } = waiter.unwrap_or(Waiter { reply_to: None, wait: None });
+            if self.complete_command(cx, entry, applied, reply_to, times)
+                && let Some(AcquireWait { name, wait_ms: Some(wait_ms), .. }) = wait
+            {
+                deadlines.wait(session, sequence, name, wait_ms);
+            }
+        }
+        // Any waiter left was given a position that the entry does not have.
+        for reply_to in clients(waiters) {
+            cx.fail(reply_to, forward_outcome_unknown());
+        }
+        if !revoked.is_empty() && cx.raft.is_leader_ready() {
+            log_revocations(payload, &revoked);
+        }
+        commands
+    }
+
+    /// Replies to a client with its command's outcome, or keeps it waiting if its acquire was
+    /// queued. Returns whether the acquire is queued under the leader that proposed it.
+    pub(crate) fn complete_command(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        entry: LogId,
+        applied: Applied,
+        reply_to: Option<ReplyTo>,
+        times: &StageTimes,
+    ) -> bool {
+        let Applied { session, sequence, outcome, .. } = applied;
+
+        if !matches!(outcome, Outcome::Queued) {
+            if let Some(reply_to) = reply_to {
+                if cx.is_slow(reply_to) {
+                    let took = times.breakdown(entry.index, reply_to.since, cx.now);
+                    cx.out.answer(reply_to, Answer::Took(took));
+                }
+                cx.out.answer(reply_to, Answer::Outcome(outcome));
+            }
+            return false;
+        }
+        // A client that already waits for this acquire has retried it, perhaps on another node.
+        if let Some(replaced) = self.unqueue(session, sequence) {
+            cx.fail(replaced, acquire_retried());
+        }
+        // The leader that proposed the acquire times its wait. If that leader is gone, the client
+        // must retry with the next one.
+        let is_led = entry.term == cx.raft.term() && cx.raft.leader().is_some();
+        if let Some(reply_to) = reply_to {
+            if !is_led {
+                cx.fail(reply_to, leadership_lost());
+                return false;
+            }
+            self.queue(session, sequence, reply_to);
+        }
+        is_led
+    }
 }
 
 /// The local clients among an entry's waiters.
-fn clients(waiters: Vec<Option<Waiter>>) -> impl Iterator<Item = ReplyTo> {
+pub(crate) fn clients(waiters: Vec<Option<Waiter>>) -> impl Iterator<Item = ReplyTo> {
     waiters.into_iter().flatten().filter_map(|waiter| waiter.reply_to)
+}
+
+/// Logs forced lock releases, since their holders are not notified. `revoked` lists the position of
+/// each such command, in order, and the holder's session.
+fn log_revocations(payload: &[u8], revoked: &[(u32, u64)]) {
+    let Ok(entry) = EntryReader::open(payload) else { return };
+    let mut revoked = revoked.iter().peekable();
+    for (position, decoded) in (0..).zip(entry.commands()) {
+        if let Some((_, session)) = revoked.next_if(|(revoked, _)| *revoked == position)
+            && let CommandRef::LockRevoke { name, token } = decoded.command
+        {
+            let name = name.escape_ascii();
+            tracing::info!(
+                %name,
+                token,
+                session,
+                "lock was force-released by a client other than its holder"
+            );
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ClientId;
+    use crate::input::ClientId;
 
     fn id(term: u64, index: u64) -> LogId {
         LogId { term: Term(term), index: LogIndex(index) }

@@ -6,7 +6,7 @@ use protocol::{ErrorCode, Members, Response, kind};
 use raft::LogId;
 use state::bytes_reader::{Malformed, Reader};
 
-use super::{log_id, put_log_id, put_string, put_u64};
+use super::fields::{log_id, put_log_id, put_string, put_u64};
 
 const COMMAND_THAT_NEEDS_SPACE: u8 = 0;
 const COMMAND_THAT_FREES: u8 = 1;

@@ -11,7 +11,7 @@ const DELAY_US_MAX: u64 = 30_000_000;
 
 /// The backoff between two snapshot attempts.
 #[derive(Debug, Default)]
-pub(in super::super) struct Backoff {
+pub(crate) struct Backoff {
     until: Micros,
     /// The previous delay; 0 if there was none.
     delay_us: u64,
@@ -20,7 +20,7 @@ pub(in super::super) struct Backoff {
 impl Backoff {
     /// Whether an attempt may start. The backoff resets if no attempt starts for a long time; the
     /// duration of an attempt does not count.
-    pub(in super::super) fn is_over(&mut self, now: Micros) -> bool {
+    pub(crate) fn is_over(&mut self, now: Micros) -> bool {
         if now.0 >= self.until.0 + DELAY_US_MAX {
             self.delay_us = 0;
         }
@@ -29,7 +29,7 @@ impl Backoff {
 
     /// Starts the delay after a failed attempt. Returns whether this is the first failure in a
     /// series.
-    pub(in super::super) fn begin(&mut self, now: Micros) -> bool {
+    pub(crate) fn begin(&mut self, now: Micros) -> bool {
         let is_first = self.delay_us == 0;
         self.delay_us = (self.delay_us * 2).clamp(DELAY_US_MIN, DELAY_US_MAX);
         self.until = Micros(now.0 + self.delay_us);
@@ -37,7 +37,7 @@ impl Backoff {
     }
 
     /// Resets the backoff after a successful install.
-    pub(in super::super) fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         *self = Backoff::default();
     }
 }

@@ -18,10 +18,9 @@ use engine::{
 use raft::{InstallId, LogId, NodeId, SendId, SnapshotMeta};
 use state::{State, ViewProgress};
 
-use super::super::checkpoints::encode_head;
-use super::super::restore::BodyReader;
 use super::CHUNK_BYTES;
 use super::resume::ResumeWriter;
+use crate::checkpoint_body::{BodyReader, encode_head};
 
 /// No chunk is requested while more than this many value batches wait to become durable.
 const BATCHES_MAX: usize = 4;
@@ -31,7 +30,7 @@ const TURN_BYTES_MAX: usize = 256 << 10;
 
 /// What a receiver needs next.
 #[derive(Debug, PartialEq, Eq)]
-pub(in super::super) enum Progress {
+pub(crate) enum Progress {
     /// Wait for a chunk or for the disk.
     Wait,
     /// Request the chunk at this offset.
@@ -59,23 +58,23 @@ enum Phase {
 }
 
 /// Returns the reason if the disk is too full to receive a snapshot.
-pub(in super::super) fn lack_of_room<D: Disk>(engine: &Engine<D>) -> Option<String> {
+pub(crate) fn lack_of_room<D: Disk>(engine: &Engine<D>) -> Option<String> {
     (engine.space_level() == SpaceLevel::Full).then(|| "the disk is full".to_owned())
 }
 
 /// The sender of a snapshot, and the local and remote IDs of the transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in super::super) struct Attempt {
-    pub(in super::super) id: InstallId,
-    pub(in super::super) from: NodeId,
-    pub(in super::super) send: SendId,
+pub(crate) struct Attempt {
+    pub(crate) id: InstallId,
+    pub(crate) from: NodeId,
+    pub(crate) send: SendId,
 }
 
 /// An incoming snapshot.
-pub(in super::super) struct Receiver {
-    pub(in super::super) meta: SnapshotMeta,
+pub(crate) struct Receiver {
+    pub(crate) meta: SnapshotMeta,
     /// The current transfer; `None` while no peer is sending.
-    pub(in super::super) attempt: Option<Attempt>,
+    pub(crate) attempt: Option<Attempt>,
     offset: u64,
     total: Option<u64>,
     value_bytes_max: usize,
@@ -88,7 +87,7 @@ pub(in super::super) struct Receiver {
 
 impl Receiver {
     /// Creates a receiver. `value_bytes_max` is the largest record that the local log accepts.
-    pub(in super::super) fn new(meta: SnapshotMeta, value_bytes_max: usize) -> Receiver {
+    pub(crate) fn new(meta: SnapshotMeta, value_bytes_max: usize) -> Receiver {
         Receiver {
             meta,
             attempt: None,
@@ -103,7 +102,7 @@ impl Receiver {
     }
 
     /// Restores a partial download from the part files of an earlier run. Blocks on disk I/O.
-    pub(in super::super) fn of_parts<D: Disk>(
+    pub(crate) fn of_parts<D: Disk>(
         engine: &mut Engine<D>,
         value_bytes_max: usize,
     ) -> Option<Receiver> {
@@ -132,7 +131,7 @@ impl Receiver {
     }
 
     /// Resumes the download for a new attempt.
-    pub(in super::super) fn resume<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
+    pub(crate) fn resume<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
         if let Phase::Receiving { is_requested } = &mut self.phase {
             *is_requested = false;
         }
@@ -140,22 +139,22 @@ impl Receiver {
     }
 
     /// The number of bytes received.
-    pub(in super::super) fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
     /// Whether the download can be kept for another sender to resume.
-    pub(in super::super) fn can_wait(&self) -> bool {
+    pub(crate) fn can_wait(&self) -> bool {
         matches!(self.phase, Phase::Receiving { .. } | Phase::Placing)
     }
 
     /// Records that a part file became durable or failed.
-    pub(in super::super) fn part_ended(&mut self, is_durable: bool) {
+    pub(crate) fn part_ended(&mut self, is_durable: bool) {
         self.resume.ended(is_durable);
     }
 
     /// Persists the download's progress, for a restart.
-    pub(in super::super) fn persist_progress<D: Disk>(&mut self, engine: &mut Engine<D>) {
+    pub(crate) fn persist_progress<D: Disk>(&mut self, engine: &mut Engine<D>) {
         if !self.can_wait() {
             return;
         }
@@ -169,7 +168,7 @@ impl Receiver {
     }
 
     /// Handles a received chunk.
-    pub(in super::super) fn chunk<D: Disk>(
+    pub(crate) fn chunk<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
         (offset, total, bytes): (u64, u64, Bytes),
@@ -203,7 +202,7 @@ impl Receiver {
     }
 
     /// Records that a value batch is durable. Batches of earlier attempts are ignored.
-    pub(in super::super) fn placed(&mut self, id: u64, location: Location) {
+    pub(crate) fn placed(&mut self, id: u64, location: Location) {
         if self.batches.front() == Some(&id) {
             self.batches.pop_front();
             self.body.placed(location);
@@ -211,7 +210,7 @@ impl Receiver {
     }
 
     /// Advances the install as far as the disk allows.
-    pub(in super::super) fn advance<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
+    pub(crate) fn advance<D: Disk>(&mut self, engine: &mut Engine<D>) -> Progress {
         self.persist_progress(engine);
         if self.attempt.is_none() {
             return Progress::Wait;
@@ -295,7 +294,7 @@ impl Receiver {
     }
 
     /// Whether the receiver has work to do now.
-    pub(in super::super) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
+    pub(crate) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
         let is_persisting = self.resume.is_busy(engine);
         match &self.phase {
             Phase::Receiving { .. } | Phase::Placing if self.attempt.is_none() => is_persisting,
@@ -310,7 +309,7 @@ impl Receiver {
     }
 
     /// Discards the files and values written so far.
-    pub(in super::super) fn abort<D: Disk>(&self, engine: &mut Engine<D>) {
+    pub(crate) fn abort<D: Disk>(&self, engine: &mut Engine<D>) {
         if matches!(self.phase, Phase::Writing(_) | Phase::Finishing(_)) {
             engine.checkpoint_abort(CheckpointOrigin::Installed);
         }
@@ -321,7 +320,7 @@ impl Receiver {
     /// Returns the snapshot's position and state.
     ///
     /// The engine must have reported the checkpoint as durable.
-    pub(in super::super) fn finish(self) -> (SnapshotMeta, State) {
+    pub(crate) fn finish(self) -> (SnapshotMeta, State) {
         let Phase::Finishing(state) = self.phase else {
             unreachable!("the checkpoint is finished before it is durable")
         };

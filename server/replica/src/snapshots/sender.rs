@@ -15,11 +15,12 @@ use engine::{CheckpointInfo, Engine, ReadError, SpaceLevel, ValueRequest};
 use raft::{Lane, Link, Micros, NodeId, SendId};
 use state::{Expander, Piece};
 
-use super::super::input::Outbox;
-use super::super::peers::Peers;
-use super::super::values::{Purpose, Values};
-use super::{Backoff, CHUNK_BYTES, RESUME_TIMEOUT_US};
+use super::backoff::Backoff;
+use super::{CHUNK_BYTES, RESUME_TIMEOUT_US};
+use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
+use crate::peers::Peers;
+use crate::values::{Purpose, Values};
 
 /// Marks the IDs of checkpoint reads, to distinguish them from the Raft core's loads.
 const READ_ID_BIT: u64 = 1 << 63;
@@ -60,7 +61,7 @@ struct Stream {
 
 /// All outgoing snapshots.
 #[derive(Debug, Default)]
-pub(in super::super) struct Senders {
+pub(crate) struct Senders {
     sending: BTreeMap<u64, Sending>,
     /// Send orders that wait for a readable checkpoint.
     waiting: Vec<(SendId, NodeId, Link)>,
@@ -76,16 +77,16 @@ pub(in super::super) struct Senders {
 }
 
 /// What a sender borrows from the replica.
-pub(in super::super) struct SendContext<'a, D: Disk, O: Outbox> {
-    pub(in super::super) engine: &'a mut Engine<D>,
-    pub(in super::super) values: &'a mut Values,
-    pub(in super::super) out: &'a mut O,
+pub(crate) struct SendContext<'a, D: Disk, O: Outbox> {
+    pub(crate) engine: &'a mut Engine<D>,
+    pub(crate) values: &'a mut Values,
+    pub(crate) out: &'a mut O,
 }
 
 impl Senders {
     /// Pins a checkpoint for the attempt: the one that the peer has partly received, or else the
     /// newest. If none can be sent, queues the order and returns `None`.
-    pub(in super::super) fn begin<D: Disk>(
+    pub(crate) fn begin<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
         (send, peer, link): (SendId, NodeId, Link),
@@ -118,13 +119,13 @@ impl Senders {
     }
 
     /// Removes and returns the orders that wait for a checkpoint.
-    pub(in super::super) fn take_waiting(&mut self) -> Vec<(SendId, NodeId, Link)> {
+    pub(crate) fn take_waiting(&mut self) -> Vec<(SendId, NodeId, Link)> {
         std::mem::take(&mut self.waiting)
     }
 
     /// Ends an attempt. If its link was lost, the checkpoint stays pinned for a while so that the
     /// receiver can resume.
-    pub(in super::super) fn end<D: Disk>(
+    pub(crate) fn end<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
         send: SendId,
@@ -143,13 +144,13 @@ impl Senders {
     }
 
     /// Whether an order is waiting and the backoff for an unreadable checkpoint has ended.
-    pub(in super::super) fn may_try_again(&mut self) -> bool {
+    pub(crate) fn may_try_again(&mut self) -> bool {
         self.unreadable_index > 0 && !self.waiting.is_empty() && self.backoff.is_over(self.now)
     }
 
     /// Unpins the checkpoints of transfers that were not resumed in time, or of all interrupted
     /// transfers if disk space is low.
-    pub(in super::super) fn tick<D: Disk>(&mut self, engine: &mut Engine<D>, now: Micros) {
+    pub(crate) fn tick<D: Disk>(&mut self, engine: &mut Engine<D>, now: Micros) {
         self.now = now;
         if engine.space_level() != SpaceLevel::Plenty {
             return self.forget(engine);
@@ -161,7 +162,7 @@ impl Senders {
     }
 
     /// Unpins the checkpoints of all interrupted transfers.
-    pub(in super::super) fn forget<D: Disk>(&mut self, engine: &mut Engine<D>) {
+    pub(crate) fn forget<D: Disk>(&mut self, engine: &mut Engine<D>) {
         for (index, _) in std::mem::take(&mut self.interrupted).into_values() {
             engine.unpin_checkpoint(index);
         }
@@ -169,7 +170,7 @@ impl Senders {
 
     /// Handles a request for the chunk at `offset`: the next chunk, the previous one again, or a
     /// resume offset at the start. Returns whether the request can be served.
-    pub(in super::super) fn pull<D: Disk, O: Outbox>(
+    pub(crate) fn pull<D: Disk, O: Outbox>(
         &mut self,
         cx: &mut SendContext<'_, D, O>,
         (from, send): (NodeId, SendId),
@@ -199,7 +200,7 @@ impl Senders {
     }
 
     /// Handles a completed read of checkpoint bytes.
-    pub(in super::super) fn body_arrived<D: Disk, O: Outbox>(
+    pub(crate) fn body_arrived<D: Disk, O: Outbox>(
         &mut self,
         cx: &mut SendContext<'_, D, O>,
         id: u64,
@@ -207,6 +208,7 @@ impl Senders {
     ) {
         let Some(send) = self.reads.remove(&id) else { return };
         let Some(sending) = self.sending.get_mut(&send.0) else { return };
+        assert!(sending.is_reading, "an attempt has one read in flight at a time");
         sending.is_reading = false;
         let bytes = result.map_err(|error| error.to_string());
         let taken = bytes.and_then(|bytes| sending.stream.take(&bytes).map_err(str::to_owned));
@@ -217,7 +219,7 @@ impl Senders {
     }
 
     /// Handles a completed read of the next chunk's values.
-    pub(in super::super) fn values_arrived<O: Outbox>(
+    pub(crate) fn values_arrived<O: Outbox>(
         &mut self,
         send: SendId,
         values: Vec<Result<Bytes, ReadError>>,

@@ -5,10 +5,7 @@
 
 use std::collections::VecDeque;
 
-use engine::disk::Disk;
 use raft::{LogIndex, Micros};
-
-use crate::{Answer, Outbox, Replica, ReplyTo};
 
 /// Maximum number of records per stage. A node that lags further has already reported slow
 /// requests.
@@ -87,7 +84,12 @@ impl StageTimes {
 
     /// The breakdown for a command in the entry at `index` that arrived at `since` and is applied
     /// `now`.
-    fn breakdown(&self, index: LogIndex, since: Micros, now: Micros) -> LatencyBreakdown {
+    pub(crate) fn breakdown(
+        &self,
+        index: LogIndex,
+        since: Micros,
+        now: Micros,
+    ) -> LatencyBreakdown {
         let committed = self.committed.when(index).unwrap_or(now);
         // If another node proposed the entry, that time is attributed to the peers.
         let proposed = self.proposed.when(index).unwrap_or(since);
@@ -100,33 +102,6 @@ impl StageTimes {
             peers: between(durable, committed),
             applying: between(committed, now),
         }
-    }
-}
-
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Sends the latency breakdown of a command, if its reply is slow.
-    pub(crate) fn account_command(&mut self, reply_to: ReplyTo, index: LogIndex) {
-        if self.is_late(reply_to) {
-            let took = self.stage_times.breakdown(index, reply_to.since, self.now);
-            self.out.answer(reply_to, Answer::Took(took));
-        }
-    }
-
-    /// Sends the latency breakdown of a read that was confirmed at `confirmed`, if its reply is
-    /// slow.
-    pub(crate) fn account_read(&mut self, reply_to: ReplyTo, confirmed: Micros) {
-        if self.is_late(reply_to) {
-            let peers = confirmed.0.saturating_sub(reply_to.since.0);
-            let applying = self.now.0 - confirmed.0;
-            self.out.answer(
-                reply_to,
-                Answer::Took(LatencyBreakdown { peers, applying, ..LatencyBreakdown::default() }),
-            );
-        }
-    }
-
-    fn is_late(&self, reply_to: ReplyTo) -> bool {
-        self.now.0 - reply_to.since.0 >= self.out.slow_us() && reply_to.since.0 > 0
     }
 }
 

@@ -8,16 +8,16 @@
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
-use raft::{Micros, SnapshotMeta};
-use state::bytes_reader::length_u32;
+use raft::{LogId, Micros, SnapshotMeta};
 use state::{DeferredDrop, State, ViewProgress};
 
-use crate::peer_message::encode_snapshot_meta;
-use crate::{Finding, Outbox, Replica};
+use self::limiter::RateLimiter;
+use crate::checkpoint_body::encode_head;
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::report::Counters;
 
 mod limiter;
-
-use limiter::RateLimiter;
 
 /// Backoff after a failed checkpoint. The usual cause is a full disk, so an immediate retry would
 /// fail too.
@@ -54,6 +54,17 @@ pub(crate) enum Streamed {
     Valid,
     /// The state does not match its hash. The file must not be finished.
     Corrupt,
+}
+
+/// The circumstances outside the checkpointer that decide whether a checkpoint may start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Conditions {
+    /// The last applied entry.
+    pub(crate) applied: LogId,
+    /// Whether the log is being replayed. Then a checkpoint starts only if space is low.
+    pub(crate) is_replaying: bool,
+    /// Whether the state is quarantined or about to be replaced by a snapshot.
+    pub(crate) is_blocked: bool,
 }
 
 /// Takes checkpoints of the local state.
@@ -146,7 +157,7 @@ impl Checkpointer {
     }
 
     /// Whether a checkpoint is due by log size, on request, or to free space.
-    pub(crate) fn is_due<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
+    fn is_due<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
         if now < self.retry_at {
             return false;
         }
@@ -155,7 +166,7 @@ impl Checkpointer {
     }
 
     /// Starts a checkpoint by opening a view of the state. `meta` is the state's position.
-    pub(crate) fn begin<D: Disk>(
+    fn begin<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
         state: &mut State,
@@ -206,7 +217,7 @@ impl Checkpointer {
     }
 
     /// Frees a few of the tree nodes that are scheduled to be dropped.
-    pub(crate) fn sweep(&mut self) {
+    fn sweep(&mut self) {
         if let Some(deferred) = self.deferred.last_mut()
             && deferred.work(TURN_NODES_MAX)
         {
@@ -215,12 +226,12 @@ impl Checkpointer {
     }
 
     /// Whether [`Checkpointer::work`] needs the state now.
-    pub(crate) fn is_active<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
+    fn is_active<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
         matches!(self.phase, Phase::Viewing(..)) || self.streamable_bytes(engine, now) > 0
     }
 
     /// Does one turn's share of the running checkpoint.
-    pub(crate) fn work<D: Disk>(
+    fn work<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
         state: &mut State,
@@ -293,62 +304,108 @@ impl Checkpointer {
         }
         self.phase = Phase::Idle;
     }
-}
 
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    pub(crate) fn work_on_checkpoint(&mut self) {
-        if self.is_checkpoint_due() {
-            let membership = self.raft.membership_at(self.applied.index).cloned();
+    /// Starts a checkpoint if one is due, and does one turn's share of the work.
+    pub(crate) fn step(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        conditions: Conditions,
+        counters: &mut Counters,
+    ) -> Streamed {
+        if self.should_start(cx, conditions) {
+            let last = conditions.applied;
+            let membership = cx.raft.membership_at(last.index).cloned();
             let membership = membership.expect("the log has the membership of the applied index");
-            let meta = SnapshotMeta { last: self.applied, membership };
-            self.checkpointer.begin(&mut self.engine, &mut self.state.write(), meta, self.now);
-            self.counters.checkpoint_begins(self.now);
+            self.begin(cx.engine, &mut cx.state.write(), SnapshotMeta { last, membership }, cx.now);
+            counters.checkpoint_begins(cx.now);
         }
-        self.checkpointer.sweep();
-        if self.checkpointer.is_active(&self.engine, self.now) {
-            let Replica { checkpointer, engine, state, now, .. } = self;
-            if checkpointer.work(engine, &mut state.write(), *now) == Streamed::Corrupt {
-                self.quarantine(Finding::Rotten);
-            }
+        self.sweep();
+        if self.is_active(cx.engine, cx.now) {
+            self.work(cx.engine, &mut cx.state.write(), cx.now)
+        } else {
+            Streamed::Valid
         }
     }
 
     /// Whether a checkpoint is running, or the last one before shutdown is about to start.
-    pub(crate) fn has_checkpoint_to_finish(&self) -> bool {
-        let Checkpointer { phase, is_last_requested, .. } = &self.checkpointer;
-        let is_next = *is_last_requested && self.is_checkpoint_due();
-        (is_next || !matches!(phase, Phase::Idle)) && !self.engine.is_stuck()
+    pub(crate) fn delays_shutdown(
+        &self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        conditions: Conditions,
+    ) -> bool {
+        let is_next = self.is_last_requested && self.should_start(cx, conditions);
+        (is_next || !matches!(self.phase, Phase::Idle)) && !cx.engine.is_stuck()
     }
 
     /// Whether a checkpoint is due and nothing prevents it.
-    fn is_checkpoint_due(&self) -> bool {
-        !self.is_receiving()
-            && !self.is_quarantined()
-            && (!self.is_replaying() || self.engine.space_level() != SpaceLevel::Plenty)
-            && self.checkpointer.is_due(&self.engine, self.now)
-            && self.applied.index.0 > self.newest_checkpoint()
-            && !self.state.read().is_within_entry()
-    }
-
-    pub(crate) fn handle_checkpoint(&mut self) {
-        if let [_, .., oldest] = self.engine.checkpoints() {
-            self.values.kept_from(oldest.at.index);
-        }
-        self.checkpointer.done();
-        self.counters.checkpoint_is_durable(self.now);
-        self.offer_waiting_snapshots();
-    }
-
-    /// The index of the newest checkpoint; 0 without one.
-    pub(crate) fn newest_checkpoint(&self) -> u64 {
-        self.engine.checkpoints().first().map_or(0, |info| info.at.index)
+    fn should_start(
+        &self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        conditions: Conditions,
+    ) -> bool {
+        !conditions.is_blocked
+            && (!conditions.is_replaying || cx.engine.space_level() != SpaceLevel::Plenty)
+            && self.is_due(cx.engine, cx.now)
+            && conditions.applied.index.0 > newest_checkpoint(cx.engine)
+            && !cx.state.read().is_within_entry()
     }
 }
 
-/// Appends the header of a checkpoint body: a u32 length, then the position and the membership.
-pub(crate) fn encode_head(meta: &SnapshotMeta, out: &mut Vec<u8>) {
-    let mut encoded = Vec::new();
-    encode_snapshot_meta(meta, &mut encoded);
-    out.extend_from_slice(&length_u32(encoded.len()).to_le_bytes());
-    out.extend_from_slice(&encoded);
+/// The index of the newest checkpoint; 0 without one.
+pub(crate) fn newest_checkpoint(engine: &Engine<impl Disk>) -> u64 {
+    engine.checkpoints().first().map_or(0, |info| info.at.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Fixture;
+
+    /// Returns a leader with one applied entry, and conditions that allow a checkpoint.
+    fn with_applied_entry() -> (Fixture, Conditions) {
+        let node = Fixture::leader();
+        let applied = node.last_entry();
+        node.state.write().set_applied_index(applied.index.0);
+        (node, Conditions { applied, is_replaying: false, is_blocked: false })
+    }
+
+    #[test]
+    fn requested_checkpoint_starts_unless_something_prevents_it() {
+        let ((mut node, ready), mut checkpointer) =
+            (with_applied_entry(), Checkpointer::new(1 << 30));
+        assert!(!checkpointer.should_start(&node.cx(), ready));
+        checkpointer.request();
+        assert!(checkpointer.should_start(&node.cx(), ready));
+        for prevented in [
+            Conditions { is_blocked: true, ..ready },
+            Conditions { is_replaying: true, ..ready },
+            Conditions { applied: LogId::default(), ..ready },
+        ] {
+            assert!(!checkpointer.should_start(&node.cx(), prevented), "{prevented:?}");
+        }
+    }
+
+    #[test]
+    fn file_is_not_opened_before_the_index_is_durable() {
+        let ((mut node, ready), mut checkpointer) =
+            (with_applied_entry(), Checkpointer::new(1 << 30));
+        checkpointer.request();
+        assert_eq!(
+            checkpointer.step(&mut node.cx(), ready, &mut Counters::default()),
+            Streamed::Valid
+        );
+        assert!(matches!(checkpointer.phase, Phase::Viewing(..)));
+        assert!(checkpointer.delays_shutdown(&node.cx(), ready));
+    }
+
+    #[test]
+    fn failed_checkpoint_is_retried_after_a_backoff() {
+        let ((mut node, ready), mut checkpointer) =
+            (with_applied_entry(), Checkpointer::new(1 << 30));
+        checkpointer.failed(&mut node.state.write(), node.now);
+        checkpointer.request();
+        assert!(!checkpointer.should_start(&node.cx(), ready));
+        node.now.0 += RETRY_US;
+        assert!(checkpointer.should_start(&node.cx(), ready));
+    }
 }

@@ -1,15 +1,16 @@
-//! Decodes the body of a checkpoint or snapshot: a header, then the state.
+//! The body of a checkpoint or snapshot: a header, then the state.
 
 use std::sync::mpsc::{Receiver, SyncSender};
 use std::thread::JoinHandle;
 
-use engine::{CheckpointInfo, CheckpointSink, Location, ValueBatch};
-use raft::SnapshotMeta;
-use state::bytes_reader::{Malformed, Reader};
+use engine::{CheckpointInfo, CheckpointSink, Location, Recovered, ValueBatch};
+use raft::{LogId, Membership, SnapshotMeta};
+use state::bytes_reader::{Malformed, Reader, length_u32};
 use state::{ReceivedPrefix, RestoreError, Restorer, State};
 use thiserror::Error;
 
-use crate::peer_message::decode_snapshot_meta;
+use crate::error::ReplicaError;
+use crate::peer_message::{decode_snapshot_meta, encode_snapshot_meta};
 
 /// Maximum header size: the position plus the largest membership.
 const HEAD_BYTES_MAX: usize = raft::CONTEXT_BYTES_MAX + 1024;
@@ -226,4 +227,25 @@ impl Default for BodyReader {
     fn default() -> BodyReader {
         BodyReader::new()
     }
+}
+/// Appends the header of a checkpoint body: a u32 length, then the position and the membership.
+pub(crate) fn encode_head(meta: &SnapshotMeta, out: &mut Vec<u8>) {
+    let mut encoded = Vec::new();
+    encode_snapshot_meta(meta, &mut encoded);
+    out.extend_from_slice(&length_u32(encoded.len()).to_le_bytes());
+    out.extend_from_slice(&encoded);
+}
+
+/// Returns the state that `loader` has decoded, or an empty one if there is no checkpoint.
+pub(crate) fn load_state(
+    loader: Loader,
+    recovered: &Recovered,
+    membership: Membership,
+) -> Result<(SnapshotMeta, State), ReplicaError> {
+    let Some(info) = &recovered.checkpoint else {
+        return Ok((SnapshotMeta { last: LogId::default(), membership }, State::new()));
+    };
+    let index = info.at.index;
+    let failed = |error: BodyError| ReplicaError::Checkpoint { index, reason: error.to_string() };
+    loader.finish(index).map_err(failed)
 }

@@ -9,12 +9,11 @@ use engine::disk::Disk;
 use engine::{Engine, Entry, ReadError};
 use raft::{Batch, Lane, Link, LogIndex, Micros, NodeId, Term};
 
+use super::outstanding::{Outstanding, RESPONSE_TIMEOUT_US};
+use crate::input::Outbox;
 use crate::log_store::batches_of;
-use crate::members::member_table;
-use crate::outstanding::{Outstanding, RESPONSE_TIMEOUT_US};
 use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
-use crate::{Outbox, Replica};
 
 /// Delay before the next peer is request, after a peer did not have the entries.
 const RETRY_US: u64 = 100_000;
@@ -47,8 +46,7 @@ pub(crate) struct LogRepair {
     request: Option<Request>,
     outstanding: Outstanding,
     last_id: u64,
-    /// Whether the last response was empty.
-    is_refused: bool,
+
     peer_reads: BTreeMap<u64, (NodeId, Link, u64, Run)>,
 }
 
@@ -86,7 +84,7 @@ impl LogRepair {
     /// Records a peer's response. A response to the current request allows the next request.
     pub(crate) fn answered(&mut self, from: NodeId, id: u64, batches: &[Batch]) {
         self.outstanding.answered(from, id);
-        self.is_refused = batches.is_empty();
+
         let is_open = |request: &&mut Request| (request.id, request.peer) == (Some(id), from);
         let Some(request) = self.request.as_mut().filter(is_open) else { return };
         // Ask a peer that had entries again immediately. Otherwise ask the next peer after a delay.
@@ -99,11 +97,6 @@ impl LogRepair {
         } else {
             Request { id: None, peer: NodeId(from.0 - 1), until: Micros(0) }
         };
-    }
-
-    /// Whether the last response was empty.
-    pub(crate) fn is_refused(&self) -> bool {
-        self.is_refused
     }
 
     /// Serves a peer's request for entries. Responds immediately if there are none to read.
@@ -141,22 +134,6 @@ impl LogRepair {
         let batches = batches_of(entries.cloned().collect()).unwrap_or_default();
         out.send(peer, link, Lane::Bulk, PeerMessage::Entries { id, batches });
         true
-    }
-}
-
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Stops this node from campaigning if one of its corrupt entries may be a membership change.
-    pub(crate) fn mind_members(&mut self) {
-        let Replica { raft, peers, .. } = self;
-        let members_at = |index| member_table(raft.membership_at(index)?, index).ok();
-        let lacks_members = !raft.faulty().is_empty() && peers.reports_other_members(members_at);
-        if lacks_members && !raft.lacks_members() {
-            tracing::warn!(
-                "the membership entry is corrupt on this node; it will not campaign until the \
-                 entry is repaired from a peer"
-            );
-        }
-        raft.set_lacks_members(lacks_members);
     }
 }
 

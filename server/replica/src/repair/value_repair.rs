@@ -12,9 +12,6 @@ use engine::disk::Disk;
 use engine::{Engine, Location, SpaceLevel, ValueBatch, ValueRequest};
 use state::State;
 
-use crate::values::Purpose;
-use crate::{Outbox, Replica};
-
 /// Keys scanned per tick.
 const SCAN_KEYS_MAX: usize = 10_000;
 
@@ -136,19 +133,6 @@ impl ValueRepair {
                 lost,
                 "values in a corrupt log file cannot be read on this node or on any peer"
             );
-        }
-    }
-}
-
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Reads the next live values in slots that the scrubber reported as corrupt.
-    pub(crate) fn look_for_lost(&mut self) {
-        if self.is_replaying() || !self.value_repair.is_scanning() {
-            return;
-        }
-        let wanted = self.value_repair.next_values(&self.state.read());
-        if !wanted.is_empty() {
-            self.values.read(&mut self.engine, Purpose::Repair, wanted);
         }
     }
 }

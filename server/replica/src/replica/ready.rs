@@ -1,40 +1,41 @@
 //! Executes the Raft core's output: its `Ready` and the events in it.
 
-use std::sync::atomic::Ordering;
-
 use engine::disk::Disk;
 use raft::{Event, More, RoleKind};
 use state::mutant::{self, Mutant};
 
+use super::Replica;
 use crate::answers::leadership_lost;
+use crate::error::ReplicaError;
+use crate::input::{Answer, Outbox};
 use crate::log_store::append_of;
+use crate::members;
 use crate::peer_message::PeerMessage;
-use crate::{Answer, Outbox, Replica, ReplicaError};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    pub(crate) fn carry_out(&mut self) -> Result<(), ReplicaError> {
-        if !self.is_replaying() {
+    /// Executes the Raft core's output until there is none left, then serves reads.
+    pub(super) fn handle_ready(&mut self) -> Result<(), ReplicaError> {
+        if !self.applier.is_replaying() {
             // First apply entries that waited for a value or a log location. The core hands out no
             // more until they are applied.
             self.apply_committed()?;
         }
         loop {
-            self.mind_doubt()?;
+            self.recovery.persist(&mut context!(self))?;
             let mut ready = std::mem::take(&mut self.ready);
             let more = self.raft.ready(&mut ready);
             if let Some(write) = ready.write.take() {
-                self.prefetch(&write.batches);
+                self.values.prefetch_batches(&mut context!(self), &write.batches);
                 self.engine.append(append_of(write));
             }
             for envelope in ready.messages.drain(..) {
                 let message = PeerMessage::Raft(envelope.message);
                 self.out.send(envelope.to, envelope.link, envelope.lane, message);
             }
-            self.committed.extend(ready.committed.drain(..));
-            if let Some(batch) = self.committed.back() {
-                self.stage_times.committed(batch.last(), self.now);
+            if let Some(last) = self.applier.enqueue(ready.committed.drain(..)) {
+                self.stage_times.committed(last, self.now);
             }
-            if !self.is_replaying() {
+            if !self.applier.is_replaying() {
                 self.apply_committed()?;
             }
             for read in ready.reads.drain(..) {
@@ -45,7 +46,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.engine.read_entries(load.id.0, load.first.0, load.last.0, bytes_max);
             }
             for order in ready.snapshots.drain(..) {
-                self.handle_snapshot_order(order);
+                self.snapshots.handle_order(&mut context!(self), order, &mut self.checkpointer);
             }
             for event in ready.events.drain(..) {
                 self.handle_raft_event(&event);
@@ -56,8 +57,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 break;
             }
         }
-        self.space.handed_over();
-        self.serve_reads();
+        self.proposer.clear_pending_bytes();
+        self.reads.serve(&mut context!(self), self.applier.index(), &mut self.deadlines);
         Ok(())
     }
 
@@ -67,11 +68,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 tracing::info!(role = %role_name(*role), %term, leader = leader.map(|id| id.0), "role");
                 self.counters.leads(*leader);
                 if *role != RoleKind::Leader {
-                    self.leadership_over();
+                    self.end_leadership();
                 }
-                self.out.leader(self.leader_hint());
+                self.out.leader(self.peers.leader_hint(&self.raft));
             }
-            Event::LeaderReady { .. } => self.leadership_begins(),
+            Event::LeaderReady { .. } => self.begin_leadership(),
             Event::SteppedDown { term, cause } => {
                 tracing::warn!(%term, cause = %cause_name(*cause), "leader is stepping down");
             }
@@ -83,10 +84,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Event::Truncated { from } => {
                 tracing::info!(%from, "log suffix replaced");
-                self.replay_upto = self.replay_upto.min(from.prev());
-                self.known_from.store(self.replay_upto.0.max(1), Ordering::Relaxed);
+                self.applier.truncate(*from);
+                self.published.set_replay_upto(self.applier.replay_upto());
             }
-            Event::MembershipChanged => self.part_from_namesakes(),
+            Event::MembershipChanged => members::disconnect_replaced(&mut context!(self)),
             Event::TransferFailed { target } => {
                 tracing::warn!(to = %target, "leadership transfer failed");
             }
@@ -107,15 +108,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    fn leadership_begins(&mut self) {
-        self.time.begin_leading(self.now);
+    fn begin_leadership(&mut self) {
+        self.clock.begin_leading();
         if !mutant::is(Mutant::DeadlinesForgotten) {
             self.deadlines.begin(self.state.read().sessions());
         }
     }
 
-    fn leadership_over(&mut self) {
-        self.time.end_leading();
+    fn end_leadership(&mut self) {
+        self.clock.end_leading();
         self.deadlines.clear();
         let queued = self.waiters.lost_queued();
         for reply_to in queued.into_iter().filter(|_| !mutant::is(Mutant::QueueNotTold)) {

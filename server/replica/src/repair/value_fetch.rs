@@ -14,16 +14,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use engine::disk::Disk;
-use engine::{Location, ReadError, ValueRequest};
+use engine::{Location, ValueRequest};
 use raft::{Lane, Micros, NodeId};
 use state::{ItemRef, State, ValueRef};
 
-use crate::outstanding::{Outstanding, RESPONSE_TIMEOUT_US};
+use super::outstanding::{Outstanding, RESPONSE_TIMEOUT_US};
+use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
-use crate::values::{Purpose, is_wanted};
-use crate::{Outbox, Replica};
+use crate::values::{Purpose, Read, is_wanted};
 
 /// How long a client or a snapshot waits for all missing values of a read.
 const READ_TIMEOUT_US: u64 = 5_000_000;
@@ -33,14 +32,6 @@ const RETRY_US: u64 = 100_000;
 
 /// Maximum number of concurrent fetches. Compared values are exempt.
 const OPEN_MAX: usize = 64;
-
-/// A completed disk read of values.
-#[derive(Debug)]
-pub(crate) struct Read {
-    pub(crate) purpose: Purpose,
-    pub(crate) wanted: Vec<ValueRequest>,
-    pub(crate) results: Vec<Result<Bytes, ReadError>>,
-}
 
 /// A peer's response to a value request.
 #[derive(Debug)]
@@ -229,27 +220,6 @@ impl ValueFetches {
     }
 }
 
-impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Runs an operation on the value fetches, and delivers the reads that it completes.
-    pub(crate) fn value_fetch<R: IntoIterator<Item = Read>>(
-        &mut self,
-        request_value: impl FnOnce(&mut ValueFetches, &mut FetchContext<'_, O>) -> R,
-    ) {
-        let mut others = self.raft.membership().members();
-        others.retain(|id| *id != self.raft.id());
-        let Replica { fetches, state, peers, out, now, .. } = self;
-        let (others, now) = (others.as_slice(), *now);
-        let ended = request_value(
-            fetches,
-            &mut FetchContext { state: &state.read(), others, peers, out, now },
-        );
-        for (wanted, value) in self.fetches.take_fetched() {
-            self.value_repair.write(&mut self.engine, &self.state.read(), wanted, &value);
-        }
-        ended.into_iter().for_each(|read| self.deliver(read));
-    }
-}
-
 /// Maximum number of versions of a key that are searched for a value.
 const VERSIONS_MAX: usize = 1_000;
 
@@ -265,13 +235,14 @@ fn revision_of(state: &State, wanted: &ValueRequest) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
+    use engine::ReadError;
     use protocol::LeaderHint;
     use raft::{Link, LogIndex};
     use state::{CommandRef, EntryBuilder, LoadedValues, Origin, encode_command_ref};
 
     use super::*;
+    use crate::input::{Answer, ClientId, ReplyTo};
     use crate::membership::{Member, MemberTable};
-    use crate::{Answer, ClientId, ReplyTo};
 
     const LINK: Link = Link(3);
     const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];

@@ -1,0 +1,257 @@
+//! Applies committed entries to the state, each once the values that it compares are loaded.
+//!
+//! An entry that deletes many keys takes several turns, so that messages, ticks and reads are not
+//! delayed. A partly applied entry has no external effect: no reply, state hash, checkpoint or
+//! report to the Raft core.
+
+use std::collections::VecDeque;
+
+use engine::disk::Disk;
+use raft::{Batch, LogId, LogIndex, Micros, RoleKind};
+use state::{Applied, ApplyBudget, EntrySource, Progress, State};
+
+use crate::context::Context;
+use crate::error::ReplicaError;
+use crate::input::Outbox;
+
+/// Approximate limit on the entry bytes applied per turn. Heartbeats wait for the end of a turn,
+/// and during replay the next entries are read between turns.
+const TURN_APPLY_BYTES: u64 = 1 << 20;
+
+/// Approximate limit on the keys deleted per turn: a few milliseconds of work.
+const TURN_KEYS: u64 = 4_096;
+
+/// How long a leader waits for a missing compared value before it transfers leadership.
+const BLOCKED_TIMEOUT_US: u64 = 1_000_000;
+/// Minimum time between two leadership transfers by a blocked leader.
+const TRANSFER_RETRY_US: u64 = 5_000_000;
+
+/// The queue of committed entries, the applied position, and the budget of the current turn.
+#[derive(Debug)]
+pub(crate) struct Applier {
+    /// The last applied entry.
+    applied: LogId,
+    /// The last log index at startup. The node is replaying until it has applied this index.
+    replay_upto: LogIndex,
+    /// Whether the last turn made progress on the replay.
+    has_replayed: bool,
+    /// Committed entries that wait for their log location, a compared value, or the next turn's
+    /// budget.
+    committed: VecDeque<Batch>,
+    /// The budget left in this turn.
+    budget: ApplyBudget,
+    /// The budget with which each turn starts.
+    turn_budget: ApplyBudget,
+    /// Entry bytes applied in this turn.
+    turn_bytes: u64,
+    /// The outcomes of the entry that is being applied.
+    outcomes: Vec<Applied>,
+    /// The earliest time at which a blocked leader may transfer leadership again.
+    transfer_from: Micros,
+}
+
+impl Applier {
+    /// Creates the applier for a state at `applied` and a log that ends at `last_index`.
+    pub(crate) fn new(applied: LogId, last_index: LogIndex) -> Applier {
+        Applier {
+            applied,
+            replay_upto: last_index,
+            has_replayed: false,
+            committed: VecDeque::new(),
+            budget: ApplyBudget::new(TURN_KEYS),
+            turn_budget: ApplyBudget::new(TURN_KEYS),
+            turn_bytes: 0,
+            outcomes: Vec::new(),
+            transfer_from: Micros(0),
+        }
+    }
+
+    /// The last applied entry.
+    pub(crate) fn applied(&self) -> LogId {
+        self.applied
+    }
+
+    /// The index of the last applied entry.
+    pub(crate) fn index(&self) -> LogIndex {
+        self.applied.index
+    }
+
+    /// The last index that is applied as part of the replay.
+    pub(crate) fn replay_upto(&self) -> LogIndex {
+        self.replay_upto
+    }
+
+    /// Whether entries that were in the log at startup remain to be applied.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.applied.index < self.replay_upto
+    }
+
+    /// Records whether this turn made progress on the replay, so that the next turn starts
+    /// immediately.
+    pub(crate) fn set_replayed(&mut self, has_replayed: bool) {
+        self.has_replayed = has_replayed;
+    }
+
+    /// Shortens the replay, because the entries from `from` on were removed from the log.
+    pub(crate) fn truncate(&mut self, from: LogIndex) {
+        self.replay_upto = self.replay_upto.min(from.prev());
+    }
+
+    /// Sets the approximate number of keys deleted per turn.
+    pub(crate) fn set_turn_keys(&mut self, keys: u64) {
+        self.turn_budget = ApplyBudget::new(keys);
+    }
+
+    /// Renews the budget for a new turn.
+    pub(crate) fn begin_turn(&mut self) {
+        self.budget = self.turn_budget;
+        self.turn_bytes = 0;
+    }
+
+    /// The budget left in this turn.
+    pub(crate) fn budget(&self) -> &ApplyBudget {
+        &self.budget
+    }
+
+    /// Whether the last turn may have left entries that can be applied immediately.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.has_replayed || self.budget.is_spent() || self.turn_bytes >= TURN_APPLY_BYTES
+    }
+
+    /// Queues committed entries. Returns the last index in the queue, if it is not empty.
+    pub(crate) fn enqueue(&mut self, batches: impl Iterator<Item = Batch>) -> Option<LogIndex> {
+        self.committed.extend(batches);
+        self.committed.back().map(Batch::last)
+    }
+
+    /// Whether committed entries are queued.
+    pub(crate) fn has_committed(&self) -> bool {
+        !self.committed.is_empty()
+    }
+
+    /// The batch to apply next, unless this turn has reached its byte limit. Some of its entries
+    /// may already be applied.
+    pub(crate) fn next_batch(&self) -> Option<Batch> {
+        self.committed.front().filter(|_| self.turn_bytes < TURN_APPLY_BYTES).cloned()
+    }
+
+    /// Dequeues `batch`, the result of [`Applier::next_batch`], if all of its entries are applied.
+    /// Returns whether they are.
+    pub(crate) fn finish_batch(&mut self, batch: &Batch) -> bool {
+        let is_applied = self.applied.index >= batch.last();
+        if is_applied {
+            self.turn_bytes += u64::from(batch.bytes());
+            self.committed.pop_front();
+        }
+        is_applied
+    }
+
+    /// Applies as many commands of the entry at `index` as the budget allows. Returns whether the
+    /// entry is complete.
+    pub(crate) fn apply_commands(
+        &mut self,
+        state: &mut State,
+        index: LogIndex,
+        source: &EntrySource<'_>,
+    ) -> Result<bool, ReplicaError> {
+        let progress = state
+            .apply_step(index.0, source, &mut self.budget, &mut self.outcomes)
+            .map_err(|source| ReplicaError::Apply { index, source })?;
+        Ok(progress != Progress::Part)
+    }
+
+    /// Records that the next entry is completely applied.
+    pub(crate) fn advance(&mut self, entry: LogId) {
+        debug_assert_eq!(entry.index, self.applied.index.next(), "entries are applied in order");
+        self.applied = entry;
+    }
+
+    /// Records that a snapshot has replaced the state.
+    pub(crate) fn skip_to(&mut self, last: LogId) {
+        assert!(last.index > self.applied.index, "a snapshot must not move the state back");
+        self.applied = last;
+    }
+
+    /// The outcomes of the entry that was just applied.
+    pub(crate) fn outcomes(&self) -> &[Applied] {
+        &self.outcomes
+    }
+
+    /// Removes and returns the outcomes of the entry that was just applied.
+    pub(crate) fn drain_outcomes(&mut self) -> impl Iterator<Item = Applied> {
+        self.outcomes.drain(..)
+    }
+
+    /// Transfers leadership if applying is blocked on a missing value. A blocked leader serves no
+    /// client, and another member may have the value.
+    pub(crate) fn transfer_if_blocked(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        blocked_since: Option<Micros>,
+    ) {
+        let Some(since) = blocked_since else { return };
+        let waits = !self.committed.is_empty() && cx.now.0 >= since.0 + BLOCKED_TIMEOUT_US;
+        if !waits || cx.now < self.transfer_from {
+            return;
+        }
+        self.transfer_from = Micros(cx.now.0 + TRANSFER_RETRY_US);
+        let index = self.applied.index.next();
+        tracing::warn!(
+            %index,
+            "an entry compares a value that this node cannot read; waiting for a member that has \
+             a copy"
+        );
+        if cx.is_running() && cx.raft.role() == RoleKind::Leader {
+            cx.raft.transfer(None).ok();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::{Kind, Term};
+
+    use super::*;
+
+    fn entry(index: u64) -> LogId {
+        LogId { term: Term(1), index: LogIndex(index) }
+    }
+
+    fn batch(index: u64, bytes: usize) -> Batch {
+        Batch::new(Term(1), LogIndex(index), Kind::Normal, &[vec![0; bytes].into()])
+    }
+
+    #[test]
+    fn turn_stops_at_its_byte_limit() {
+        let mut applier = Applier::new(entry(0), LogIndex(0));
+        assert_eq!(
+            applier.enqueue((1..=3).map(|index| batch(index, 600 << 10))),
+            Some(LogIndex(3))
+        );
+        while let Some(batch) = applier.next_batch() {
+            assert!(!applier.finish_batch(&batch));
+            applier.advance(entry(batch.last().0));
+            assert!(applier.finish_batch(&batch));
+        }
+        assert_eq!(applier.index(), LogIndex(2));
+        assert!(applier.is_busy());
+        applier.begin_turn();
+        assert_eq!(applier.next_batch().map(|batch| batch.last()), Some(LogIndex(3)));
+    }
+
+    #[test]
+    fn truncation_shortens_the_replay() {
+        let mut applier = Applier::new(entry(4), LogIndex(9));
+        applier.truncate(LogIndex(20));
+        assert_eq!(applier.replay_upto(), LogIndex(9));
+        assert!(applier.is_replaying());
+        applier.truncate(LogIndex(5));
+        assert!(!applier.is_replaying());
+    }
+
+    #[test]
+    #[should_panic(expected = "must not move the state back")]
+    fn older_snapshot_is_a_bug() {
+        Applier::new(entry(4), LogIndex(4)).skip_to(entry(3));
+    }
+}

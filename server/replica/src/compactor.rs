@@ -1,0 +1,171 @@
+//! History retention.
+//!
+//! The leader proposes a command that sets the oldest readable revision. Each node then frees the
+//! older changes in steps, and finishes before its next checkpoint.
+
+use engine::SpaceLevel;
+use engine::disk::Disk;
+use parking_lot::RwLock;
+use raft::{Lane, Micros};
+use state::{CREDENTIAL_LEVEL, Command, Retention, State};
+
+use self::revision_pins::RevisionPins;
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::peer_message::{Forward, PeerMessage};
+use crate::space::cluster_space_level;
+
+mod revision_pins;
+
+/// How often the leader checks the retention limits.
+const CHECK_INTERVAL_US: u64 = 1_000_000;
+
+/// Minimum number of changes freed per turn: a few hundredths of a millisecond of work.
+const TURN_CHANGES: u64 = 512;
+/// Each turn also frees at least the backlog divided by this, to keep up with writers.
+const TURN_BACKLOG_DIVISOR: u64 = 16;
+
+/// Limits on the history that is retained.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HistoryLimits {
+    /// Maximum age of a change, in milliseconds.
+    pub age_ms: u64,
+    /// Maximum number of changes.
+    pub changes: u64,
+    /// Maximum bytes of values that only old revisions reference.
+    pub value_bytes: u64,
+}
+
+impl Default for HistoryLimits {
+    fn default() -> HistoryLimits {
+        HistoryLimits { age_ms: 600_000, changes: 1_000_000, value_bytes: 1 << 30 }
+    }
+}
+
+/// Decides on the leader how much history to compact, and frees compacted history on every node.
+#[derive(Debug)]
+pub(crate) struct Compactor {
+    limits: Option<HistoryLimits>,
+    pins: RevisionPins,
+    /// When the leader next checks the retention limits.
+    next_check: Micros,
+    /// Whether all compacted changes have been freed.
+    is_trimmed: bool,
+}
+
+impl Compactor {
+    /// Creates a compactor. Without `limits`, history is compacted only when disk space is low.
+    pub(crate) fn new(limits: Option<HistoryLimits>) -> Compactor {
+        Compactor { limits, pins: RevisionPins::default(), next_check: Micros(0), is_trimmed: true }
+    }
+
+    /// Protects a revision that a client is paging through from compaction.
+    pub(crate) fn pin(&mut self, revision: u64) {
+        self.pins.note(revision);
+    }
+
+    /// Whether compacted changes remain to be freed.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.is_trimmed
+    }
+
+    /// Reports this node's scans to the leader, which decides what is compacted. A lost report is
+    /// replaced by the one for the next page.
+    pub(crate) fn report_pins(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        if let Some(revision) = self.pins.take_unreported()
+            && let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, CREDENTIAL_LEVEL)
+        {
+            let report = PeerMessage::Relay { id: 0, relay: Forward::Scan { revision } };
+            cx.out.send(leader, link, Lane::Urgent, report);
+        }
+    }
+
+    /// On the leader, returns the command that compacts the history beyond the limits, if one is
+    /// due.
+    pub(crate) fn due_compaction(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        timestamp_ms: u64,
+    ) -> Option<Command> {
+        if !cx.raft.is_leader_ready() || !cx.is_running() {
+            self.pins.set_not_leading(cx.now);
+            return None;
+        }
+        if cx.now < self.next_check {
+            return None;
+        }
+        self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
+        let has_room = cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
+        let limits = self.limits.or((!has_room).then(HistoryLimits::default))?;
+        let HistoryLimits { age_ms, changes, value_bytes } = limits;
+        let since_ms = timestamp_ms.saturating_sub(age_ms);
+        let is_short = cx.engine.is_short_of_slots();
+        let needs_room = !has_room || is_short;
+        if !needs_room && !self.pins.are_known(cx.now) {
+            return None;
+        }
+        let scan = self.pins.oldest(cx.now);
+        let state = cx.state.read();
+        let keep = if !has_room {
+            // Accepting new writes takes priority over retaining history.
+            Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 }
+        } else if is_short {
+            let half = state.retained().map_or(0, |retained| retained.changes / 2);
+            Retention { since_ms, changes: changes.min(half), value_bytes }
+        } else {
+            Retention { since_ms, changes, value_bytes }
+        };
+        let revision = if needs_room {
+            state.compactable(&keep)
+        } else {
+            state.compactable_with_pins(scan, &keep)
+        };
+        revision.map(|revision| Command::Compact { revision, by_leader: true })
+    }
+
+    /// Frees some of the compacted changes.
+    pub(crate) fn trim(&mut self, state: &RwLock<State>) {
+        let left = state.read().untrimmed();
+        self.is_trimmed = left == 0;
+        if left > 0 {
+            state.write().trim(TURN_CHANGES.max(left / TURN_BACKLOG_DIVISOR));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::NodeId;
+    use state::{SUPPORTED_LEVEL, encode_raise};
+
+    use super::*;
+    use crate::testing::{Fixture, put_entry};
+
+    #[test]
+    fn follower_reports_its_oldest_pin_to_the_leader_once() {
+        let (mut node, mut compactor) = (Fixture::follower(), Compactor::new(None));
+        compactor.pin(9);
+        compactor.pin(7);
+        compactor.report_pins(&mut node.cx());
+        compactor.report_pins(&mut node.cx());
+        let report = PeerMessage::Relay { id: 0, relay: Forward::Scan { revision: 7 } };
+        assert_eq!(node.out.messages, [(NodeId(2), report)]);
+    }
+
+    #[test]
+    fn only_a_leader_with_limits_compacts() {
+        let limits = Some(HistoryLimits { changes: 2, ..HistoryLimits::default() });
+        let compaction = |mut node: Fixture, limits| {
+            node.apply(&encode_raise(0, SUPPORTED_LEVEL));
+            (0..20).for_each(|_| node.apply(&put_entry()));
+            node.now = Micros(10_000_000);
+            Compactor::new(limits).due_compaction(&node.cx(), 0)
+        };
+        assert_eq!(
+            compaction(Fixture::leader(), limits),
+            Some(Command::Compact { revision: 20, by_leader: true })
+        );
+        assert_eq!(compaction(Fixture::leader(), None), None);
+        assert_eq!(compaction(Fixture::follower(), limits), None);
+    }
+}

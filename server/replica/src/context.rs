@@ -1,0 +1,75 @@
+//! What the components of the replica borrow for the duration of one call.
+//!
+//! The context holds only shared infrastructure. It gives no access to any component: a component
+//! that needs another one receives it as an explicit argument.
+
+use engine::Engine;
+use engine::disk::Disk;
+use parking_lot::RwLock;
+use protocol::Certainty;
+use raft::{Lane, Link, Micros, NodeId, Raft};
+use state::State;
+
+use crate::answers::not_leader;
+use crate::input::{Answer, Outbox, ReplyTo};
+use crate::peer_message::{ForwardReply, PeerMessage};
+use crate::peers::Peers;
+use crate::shutdown::Stop;
+
+/// The Raft core, the storage, the state and the output side of a replica.
+pub(crate) struct Context<'a, D: Disk, O: Outbox> {
+    pub(crate) raft: &'a mut Raft,
+    pub(crate) engine: &'a mut Engine<D>,
+    pub(crate) state: &'a RwLock<State>,
+    pub(crate) out: &'a mut O,
+    pub(crate) peers: &'a mut Peers,
+    /// The monotonic time of the current turn.
+    pub(crate) now: Micros,
+    /// The shutdown phase when the context was created.
+    pub(crate) stop: Stop,
+}
+
+/// Identifies a request that a peer forwarded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Requester {
+    pub(crate) peer: NodeId,
+    pub(crate) link: Link,
+    /// The request ID that the peer chose.
+    pub(crate) id: u64,
+}
+
+impl<D: Disk, O: Outbox> Context<'_, D, O> {
+    /// Whether the replica accepts new requests, because no shutdown has begun.
+    pub(crate) fn is_running(&self) -> bool {
+        self.stop == Stop::No
+    }
+
+    /// The error for a request that only the leader serves.
+    pub(crate) fn not_leader(&self) -> protocol::Error {
+        not_leader(self.raft, self.peers)
+    }
+
+    /// Fails a client's request.
+    pub(crate) fn fail(&mut self, reply_to: ReplyTo, error: protocol::Error) {
+        self.out.answer(reply_to, Answer::Error(error));
+    }
+
+    /// Whether a reply sent now is slow enough to need a latency breakdown.
+    pub(crate) fn is_slow(&self, reply_to: ReplyTo) -> bool {
+        self.now.0 - reply_to.since.0 >= self.out.slow_us() && reply_to.since.0 > 0
+    }
+
+    /// Responds to a request that a peer forwarded.
+    pub(crate) fn respond(&mut self, requester: Requester, relayed: ForwardReply) {
+        let Requester { peer, link, id } = requester;
+        self.out.send(peer, link, Lane::Urgent, PeerMessage::Relayed { id, relayed });
+    }
+
+    /// Rejects a request that a peer forwarded. The request must not have been executed.
+    pub(crate) fn reject(&mut self, requester: Requester, error: protocol::Error) {
+        assert_eq!(error.certainty, Certainty::NotDone, "peers treat a rejection as not executed");
+        let protocol::Error { code, message, retry_after_ms, .. } = error;
+        let retry_after_ms = retry_after_ms.unwrap_or(0);
+        self.respond(requester, ForwardReply::Refused { code, retry_after_ms, message });
+    }
+}

@@ -1,0 +1,142 @@
+//! The errors that stop a replica.
+
+use std::fmt;
+
+use engine::EngineError;
+use raft::{LogIndex, RecoverError};
+use state::ApplyError;
+use state::bytes_reader::Malformed;
+use thiserror::Error;
+
+use crate::log_store::{StoredError, UnknownKind};
+
+/// A fatal replica error. No further request is acknowledged after it.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ReplicaError {
+    /// The storage engine failed.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// A membership in the log cannot be decoded.
+    #[error("invalid membership at entry {index}: {source}")]
+    Members {
+        /// The log index at which the membership was read.
+        index: LogIndex,
+        /// The decoding error.
+        source: Malformed,
+    },
+    /// The cluster's feature level is higher than this release supports.
+    #[error(
+        "the cluster has feature level {level}, and this release supports levels up to {supported}: start this node with the release that the other members run"
+    )]
+    Level {
+        /// The cluster's feature level.
+        level: u16,
+        /// The highest level that this release supports.
+        supported: u16,
+    },
+    /// The stored Raft state is inconsistent.
+    #[error("the stored Raft state is inconsistent: {0}")]
+    Recover(#[from] RecoverError),
+    /// The recovered log cannot be converted to Raft state.
+    #[error(transparent)]
+    Stored(#[from] StoredError),
+    /// A committed entry cannot be decoded.
+    #[error("committed entry {index} cannot be applied: {source}")]
+    Apply {
+        /// Index of the entry.
+        index: LogIndex,
+        /// The state machine's error.
+        source: ApplyError,
+    },
+    /// A value that an entry compares is unreadable on every member.
+    #[error(
+        "cannot apply entry {index}: it compares a value that this node cannot read and no other \
+         member still has: {source}; if the other members are healthy, run `holdfast member \
+         rebuild` to rebuild this node from them"
+    )]
+    Value {
+        /// Index of the entry.
+        index: u64,
+        /// The local read error.
+        source: engine::ReadError,
+    },
+    /// The in-memory state is corrupt. The caller should start a new replica, which reloads it.
+    #[error("this node's in-memory state failed verification: {finding}")]
+    Quarantined {
+        /// How the corruption was detected.
+        finding: Finding,
+        /// The reload history to pass to the next replica.
+        renewals: StateReloads,
+    },
+    /// The state differs from the majority's, even after a reload.
+    #[error(
+        "at entry {index} this node's state differs from that of a majority of the members, even \
+         after reloading from its checkpoint and log; run `holdfast member rebuild` to rebuild \
+         this node from its peers"
+    )]
+    Minority {
+        /// The index at which the state hashes were compared.
+        index: LogIndex,
+    },
+    /// No majority agrees on the state, even after a reload.
+    #[error(
+        "at entry {index} no majority of the members agrees on the state, even after all have \
+         reloaded it, so the correct state is unknown: stop all nodes and keep their data \
+         directories; then restore a backup, or run `holdfast member force-new-cluster` on the node whose \
+         data is correct"
+    )]
+    Split {
+        /// The index at which the state hashes were compared.
+        index: LogIndex,
+    },
+    /// A stored entry cannot be read back.
+    #[error("cannot read a stored entry: {0}")]
+    Read(String),
+    /// A stored entry has an unknown kind.
+    #[error(transparent)]
+    Kind(#[from] UnknownKind),
+    /// The checkpoint cannot be read.
+    #[error("checkpoint at index {index}: {reason}")]
+    Checkpoint {
+        /// The checkpoint's log index.
+        index: u64,
+        /// Why the checkpoint cannot be read.
+        reason: String,
+    },
+}
+
+/// Why a state failed verification.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Finding {
+    /// The state's items do not match its hash, because of a memory fault or a bug.
+    Rotten,
+    /// At this index, a majority of the voters agreed on a different hash.
+    Minority(LogIndex),
+    /// At this index, no majority of the voters agreed on a hash.
+    Split(LogIndex),
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Finding::Rotten => f.write_str("memory corruption was detected"),
+            Finding::Minority(index) => {
+                write!(f, "at entry {index} a majority of the members has a different state")
+            }
+            Finding::Split(index) => {
+                write!(f, "at entry {index} no majority of the members agrees on the state")
+            }
+        }
+    }
+}
+
+/// The history of state reloads, which a process carries from one replica to the next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct StateReloads {
+    /// The number of state reloads.
+    pub count: u64,
+    /// Whether the last reload was caused by a hash mismatch, and no majority has confirmed the
+    /// state since.
+    pub is_disputed: bool,
+}

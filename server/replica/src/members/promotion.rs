@@ -1,0 +1,121 @@
+//! Promotes learners to voters once they have caught up.
+
+use engine::disk::Disk;
+use raft::{LogIndex, Micros, NodeId, VOTERS_MAX};
+use state::mutant::{self, Mutant};
+
+use super::changes::{joining, with_voter};
+use super::check_reachable;
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::membership::MemberTable;
+
+/// A learner has caught up after this many consecutive rounds that each took at most an election
+/// timeout. A round replicates what was committed at its start (Raft thesis, section 4.2.1).
+const QUICK_ROUNDS: u32 = 5;
+
+/// The catch-up progress of a learner that is to be promoted.
+#[derive(Clone, Copy, Debug)]
+struct CatchUp {
+    node: NodeId,
+    /// The index that the learner must reach within an election timeout.
+    target: LogIndex,
+    begun: Micros,
+    quick_rounds: u32,
+}
+
+/// Follows the progress of one learner at a time on the leader.
+#[derive(Debug)]
+pub(crate) struct Promoter {
+    /// The election timeout, which is the time limit of a catch-up round.
+    round_us_max: u64,
+    catching_up: Option<CatchUp>,
+}
+
+impl Promoter {
+    pub(crate) fn new(config: &raft::Config) -> Promoter {
+        Promoter {
+            round_us_max: config.tick.0 * u64::from(config.election_ticks),
+            catching_up: None,
+        }
+    }
+
+    /// Promotes joining learners to voters, one at a time, once they have caught up.
+    pub(crate) fn tick(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        let membership = cx.raft.membership();
+        let has_room = membership.voters.ids.len() < VOTERS_MAX;
+        let can_change = cx.raft.is_leader_ready() && !membership.is_joint() && has_room;
+        if !can_change || membership.learners.is_empty() {
+            self.catching_up = None;
+            return;
+        }
+        let table = MemberTable::from_membership(membership).unwrap_or_default();
+        let is_linked = |node: &NodeId| cx.peers.link(*node).is_some();
+        let joining: Vec<NodeId> = joining(membership, &table).filter(is_linked).collect();
+
+        let fresh =
+            |node| CatchUp { node, target: cx.raft.commit_index(), begun: cx.now, quick_rounds: 0 };
+        let is_in_time = |round: &CatchUp| cx.now.0 - round.begun.0 <= self.round_us_max;
+        let round =
+            self.catching_up.filter(|round| is_in_time(round) && joining.contains(&round.node));
+        let round = round.or_else(|| next_learner(&joining, self.catching_up).map(fresh));
+        self.catching_up = round;
+        let Some(CatchUp { node, target, quick_rounds, .. }) = round else { return };
+        // A recovering learner must first receive the barrier that ends its recovery. If committing
+        // the barrier needed its vote, it would never recover.
+        let checks_recovery = !mutant::is(Mutant::DoubtfulPromoted);
+        let peer =
+            cx.raft.peers().find(|peer| peer.id == node && !(checks_recovery && peer.is_in_doubt));
+        if peer.is_none_or(|peer| peer.match_index < target) {
+            return;
+        }
+        self.catching_up = Some(CatchUp { quick_rounds: quick_rounds + 1, ..fresh(node) });
+        if quick_rounds + 1 < QUICK_ROUNDS {
+            return;
+        }
+        let info = table.get(node).expect("a joining learner is in the member table");
+        let next = with_voter(membership, &table, info.clone());
+        // With a commit quorum below a majority, a leader may run with fewer voters than the new
+        // membership needs. The promotion would then stop all commits, so it waits.
+        if let Err(why) = check_reachable(cx, &next, node) {
+            tracing::debug!(%node, why, "promotion postponed");
+            self.catching_up = None;
+            return;
+        }
+        match cx.raft.propose_membership(next) {
+            Ok(_) => tracing::info!(%node, "learner has caught up; promoting it to voter"),
+            Err(error) => tracing::debug!(%node, %error, "cannot promote the learner yet"),
+        }
+        self.catching_up = None;
+    }
+}
+
+/// Picks the next learner after `last`, round-robin, so that a slow or full learner does not block
+/// the others.
+fn next_learner(joining: &[NodeId], last: Option<CatchUp>) -> Option<NodeId> {
+    let last = last.map_or(NodeId(0), |round| round.node);
+    joining.iter().find(|node| **node > last).or(joining.first()).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ids(ids: &[u64]) -> Vec<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    #[test]
+    fn slow_learner_does_not_block_the_others() {
+        let last = |node| {
+            let (target, begun) = (LogIndex(9), Micros(0));
+            Some(CatchUp { node: NodeId(node), target, begun, quick_rounds: 0 })
+        };
+        let joining = ids(&[4, 7]);
+        assert_eq!(next_learner(&joining, None), Some(NodeId(4)));
+        assert_eq!(next_learner(&joining, last(4)), Some(NodeId(7)));
+        assert_eq!(next_learner(&joining, last(7)), Some(NodeId(4)));
+        assert_eq!(next_learner(&ids(&[4]), last(4)), Some(NodeId(4)));
+        assert_eq!(next_learner(&[], last(4)), None);
+    }
+}

@@ -1,0 +1,226 @@
+//! The frames of the peer protocol, and version negotiation.
+//!
+//! A frame has a 16-byte header and a body. The header holds the body length (u32), a CRC-32 of the
+//! rest of the header and the body (u32), the kind (u8), the version (u8), in a hello the sender's
+//! version range (two u8), and zero padding. Entry payloads are never copied: a frame is a list of
+//! shared buffers that one vectored write sends.
+//!
+//! A keep-alive is a frame without a body, which [`decode`] skips. A node sends one after
+//! [`KEEP_ALIVE_AFTER`] without other traffic, so a link that stays silent for longer is dead.
+//!
+//! A link starts with a hello in each direction, which lists the [`Versions`] that its sender
+//! supports. The layouts of hello and refusal never change, so that any two releases can report why
+//! they are incompatible.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use state::bytes_reader::{Malformed, Reader, length_u32};
+use thiserror::Error;
+
+use super::PeerMessage;
+use super::codec::{FrameKind, decode_body, encode_body};
+use super::fields::put_string;
+
+/// The protocol version that this release writes in frames.
+pub const PEER_VERSION: u8 = Versions::SUPPORTED.newest;
+/// The fixed version of hello and refusal frames.
+const GREETING_VERSION: u8 = 5;
+/// Maximum body size before the handshake completes.
+pub const HELLO_BYTES_MAX: usize = 32 << 10;
+/// Maximum body size after the handshake: the largest entry plus its header.
+pub const BODY_BYTES_MAX: usize = 20 << 20;
+/// Idle time after which a node sends a keep-alive.
+pub const KEEP_ALIVE_AFTER: Duration = Duration::from_secs(1);
+
+pub(super) const HEADER_BYTES: usize = 16;
+/// Frames up to this size are copied out of the receive buffer.
+pub const COPIED_BYTES_MAX: usize = 128 << 10;
+
+/// An inclusive range of peer protocol versions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Versions {
+    /// The oldest version in the range.
+    pub oldest: u8,
+    /// The newest version in the range.
+    pub newest: u8,
+}
+
+impl Versions {
+    /// The versions that this build supports.
+    pub const SUPPORTED: Versions = Versions { oldest: 5, newest: 5 };
+
+    /// The newest version that both ranges contain, which a link then uses.
+    pub fn common(self, others: Versions) -> Option<u8> {
+        let newest = self.newest.min(others.newest);
+        (newest >= self.oldest.max(others.oldest)).then_some(newest)
+    }
+}
+
+impl fmt::Display for Versions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Versions { oldest, newest } = self;
+        if oldest == newest { write!(f, "{newest}") } else { write!(f, "{oldest} to {newest}") }
+    }
+}
+
+/// A frame cannot be decoded. The link must be closed.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[non_exhaustive]
+pub enum PeerFrameError {
+    /// The announced length is above the limit.
+    #[error("a peer frame of {bytes} bytes is above the limit of {bytes_max}")]
+    TooLarge {
+        /// The body length in the header.
+        bytes: usize,
+        /// The limit that currently applies to the link.
+        bytes_max: usize,
+    },
+    /// The peer uses TLS, but this node does not.
+    #[error(
+        "the peer uses TLS, but this node does not: start this node with --tls-cert, --tls-key \
+         and --tls-ca"
+    )]
+    Tls,
+    /// The frame was corrupted in transit, or the sender is not a holdfast peer.
+    #[error("a peer frame has a wrong checksum; is this the peer port of a holdfast node?")]
+    Checksum,
+    /// The two nodes have no protocol version in common.
+    #[error(
+        "the peer supports peer protocol version {theirs}, but this node supports {}: {INCOMPATIBLE_HINT}",
+        Versions::SUPPORTED
+    )]
+    Version {
+        /// The versions that the peer supports.
+        theirs: Versions,
+    },
+    /// A field is malformed.
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+}
+
+/// Advice for the operator when two nodes have no protocol version in common.
+const INCOMPATIBLE_HINT: &str =
+    "these releases are incompatible; stop all nodes, then start them all with the same release";
+
+/// An encoded frame, as buffers to write in order.
+pub type Parts = Vec<Bytes>;
+
+/// Encodes a message.
+pub fn encode(message: &PeerMessage) -> Parts {
+    let mut body = Vec::with_capacity(64);
+    let mut tail = Vec::new();
+    let kind = encode_body(message, &mut body, &mut tail);
+    encode_frame(kind as u8, &body, tail)
+}
+
+/// Encodes the refusal for a peer that supports only the versions `theirs`. Releases older than
+/// `GREETING_VERSION` can decode it too.
+pub fn encode_refusal(theirs: Versions) -> Parts {
+    let ours = Versions::SUPPORTED;
+    let reason = format!(
+        "the peer supports peer protocol version {ours}, but this node supports {theirs}: {INCOMPATIBLE_HINT}"
+    );
+    let mut body = Vec::new();
+    put_string(&mut body, &reason);
+    let version = theirs.newest.min(GREETING_VERSION);
+    encode_frame_as([FrameKind::Refused as u8, version, 0, 0], &body, Vec::new())
+}
+
+/// Encodes a keep-alive frame.
+pub fn keep_alive() -> Parts {
+    encode_frame(FrameKind::KeepAlive as u8, &[], Vec::new())
+}
+
+pub(crate) fn encode_frame(kind: u8, body: &[u8], tail: Vec<Bytes>) -> Parts {
+    let Versions { oldest, newest } = Versions::SUPPORTED;
+    let versions = if kind == FrameKind::Hello as u8 { [oldest, newest] } else { [0; 2] };
+    encode_frame_as([kind, version_of(kind), versions[0], versions[1]], body, tail)
+}
+
+/// The version that frames of this kind carry on a link of [`PEER_VERSION`].
+fn version_of(kind: u8) -> u8 {
+    let is_greeting = kind == FrameKind::Hello as u8 || kind == FrameKind::Refused as u8;
+    if is_greeting { GREETING_VERSION } else { PEER_VERSION }
+}
+
+fn encode_frame_as(kind_and_versions: [u8; 4], body: &[u8], mut tail: Vec<Bytes>) -> Parts {
+    let body_bytes = body.len() + tail.iter().map(Bytes::len).sum::<usize>();
+    let mut head = Vec::with_capacity(HEADER_BYTES + body.len());
+    head.extend_from_slice(&length_u32(body_bytes).to_le_bytes());
+    head.extend_from_slice(&[0; 4]);
+    head.extend_from_slice(&kind_and_versions);
+    head.extend_from_slice(&[0; 4]);
+    head.extend_from_slice(body);
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&head[8..]);
+    for part in &tail {
+        crc.update(part);
+    }
+    head[4..8].copy_from_slice(&crc.finalize().to_le_bytes());
+    let mut parts = Vec::with_capacity(1 + tail.len());
+    parts.push(Bytes::from(head));
+    parts.append(&mut tail);
+    parts
+}
+
+/// Removes the first message from `buf`, skipping keep-alives. Returns `None` if more bytes are
+/// needed.
+pub fn decode(buf: &mut BytesMut, bytes_max: usize) -> Result<Option<PeerMessage>, PeerFrameError> {
+    while let Some((kind, body)) = decode_frame(buf, bytes_max)? {
+        if kind != FrameKind::KeepAlive as u8 {
+            return Ok(Some(decode_body(kind, &body)?));
+        }
+        if !body.is_empty() {
+            return Err(Malformed { what: "keep-alive: trailing bytes" }.into());
+        }
+    }
+    Ok(None)
+}
+
+/// Removes the first complete frame from `buf`, and returns its kind and body.
+fn decode_frame(
+    buf: &mut BytesMut,
+    bytes_max: usize,
+) -> Result<Option<(u8, Bytes)>, PeerFrameError> {
+    let Some(header) = buf.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+    let mut reader = Reader::new(header);
+    let bytes = reader.u32("header")? as usize;
+    let crc = reader.u32("header")?;
+    let (kind, version) = (reader.u8("header")?, reader.u8("header")?);
+    let (oldest, newest) = (reader.u8("header")?, reader.u8("header")?);
+    if bytes > bytes_max {
+        // These bytes start a TLS handshake.
+        if header.starts_with(&[0x16, 3]) {
+            return Err(PeerFrameError::Tls);
+        }
+        return Err(PeerFrameError::TooLarge { bytes, bytes_max });
+    }
+    if buf.len() < HEADER_BYTES + bytes {
+        buf.reserve(HEADER_BYTES + bytes - buf.len());
+        return Ok(None);
+    }
+    let frame = take(buf, HEADER_BYTES + bytes);
+    if crc32fast::hash(&frame[8..]) != crc {
+        return Err(PeerFrameError::Checksum);
+    }
+    let theirs = if version != version_of(kind) {
+        Versions { oldest: version, newest: version }
+    } else if kind == FrameKind::Hello as u8 {
+        Versions { oldest, newest }
+    } else {
+        Versions::SUPPORTED
+    };
+    if theirs.common(Versions::SUPPORTED).is_none() {
+        return Err(PeerFrameError::Version { theirs });
+    }
+    Ok(Some((kind, frame.slice(HEADER_BYTES..))))
+}
+
+/// Splits `bytes` bytes off `buf`. Small frames are copied, because entries are retained for a long
+/// time and a slice would keep the whole receive buffer alive.
+fn take(buf: &mut BytesMut, bytes: usize) -> Bytes {
+    let frame = buf.split_to(bytes);
+    if bytes <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&frame) } else { frame.freeze() }
+}

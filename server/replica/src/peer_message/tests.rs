@@ -1,0 +1,282 @@
+//! Round trips of every peer message, and the handling of malformed frames.
+
+use bytes::{Bytes, BytesMut};
+use protocol::ErrorCode;
+use raft::{
+    AppendOutcome, Batch, Kind, LogId, LogIndex, Message, Micros, NodeId, PeerReport, RecoveryId,
+    Round, SendId, SnapshotMeta, Term,
+};
+use state::bytes_reader::length_u32;
+
+use super::codec::FrameKind;
+use super::framing::HEADER_BYTES;
+use super::{Hello, PeerMessage};
+use crate::membership::{ClusterView, InitialMembership, Member, MemberTable};
+
+use super::{
+    BODY_BYTES_MAX, Forward, ForwardReply, HELLO_BYTES_MAX, PEER_VERSION, PeerFrameError,
+    SpaceNeed, Versions, decode, encode, encode_refusal, keep_alive,
+};
+
+fn joined(message: &PeerMessage) -> BytesMut {
+    let mut wire = BytesMut::new();
+    for part in encode(message) {
+        wire.extend_from_slice(&part);
+    }
+    wire
+}
+
+fn log_id(term: u64, index: u64) -> LogId {
+    LogId { term: Term(term), index: LogIndex(index) }
+}
+
+/// Returns at least one message of every kind.
+fn samples() -> Vec<PeerMessage> {
+    let member = |id| Member { id: NodeId(id), incarnation: u128::from(id) << 100 | 7 };
+    let founding = InitialMembership::new(vec![member(1), member(2)]).unwrap();
+    let (term, payload) = (Term(5), Bytes::from_static(b"payload"));
+    let batches = vec![
+        Batch::new(
+            Term(4),
+            LogIndex(8),
+            Kind::Normal,
+            &[payload.clone(), Bytes::new(), payload.clone()],
+        ),
+        Batch::new(term, LogIndex(11), Kind::Noop, &[Bytes::new()]),
+    ];
+    let peer_reads = batches.clone();
+    let meta = SnapshotMeta { last: log_id(4, 7), membership: founding.membership() };
+    let accepted = AppendOutcome::Accepted { match_index: LogIndex(11) };
+    let rejected = AppendOutcome::Rejected { prev: log_id(4, 9), hint: log_id(3, 2) };
+    let report = |doubt| PeerReport { last_index: LogIndex(12), credit_bytes: 77, doubt };
+    let reply = |outcome| Message::AppendReply { term, outcome, report: report(None) };
+    let (commit, round, sent_at) = (LogIndex(10), Round(3), Micros(99));
+    let raft = [
+        Message::Append { term, prev: log_id(4, 7), commit, batches },
+        Message::Append { term, prev: log_id(4, 7), commit, batches: Vec::new() },
+        reply(accepted),
+        reply(rejected),
+        Message::Heartbeat { term, commit, match_index: LogIndex(11), round, sent_at },
+        Message::HeartbeatReply { term, round, sent_at, report: report(Some(RecoveryId(8))) },
+        Message::PreVote { term, last: log_id(4, 11) },
+        Message::PreVoteReply { term, granted: true },
+        Message::Vote { term, last: log_id(4, 11), transfer: true },
+        Message::VoteReply { term, granted: false },
+        Message::Snapshot { term, meta, send: SendId(6) },
+        Message::TimeoutNow { term },
+        Message::Read { term, request: 4 },
+        Message::ReadReply { term, request: 4, index: Some(LogIndex(9)) },
+        Message::ReadReply { term, request: 4, index: None },
+    ];
+    let (send, offset) = (SendId(6), 4096);
+    let roster = MemberTable::initial(&founding);
+    let known = ClusterView { founding, admitted: LogIndex(0), index: LogIndex(8), roster };
+    let hello = |known| Hello {
+        from: member(1),
+        to: NodeId(2),
+        advertise: "a:1".to_owned(),
+        address: "a:2".to_owned(),
+        joins: true,
+        known,
+    };
+    let command = payload.clone();
+    let command = Forward::Command { room: SpaceNeed::Frees, wait_ms: 70, command };
+    let placed = ForwardReply::Placed { entry: log_id(5, 11), position: 3 };
+    let (code, message) = (ErrorCode::Unavailable, "no leader".to_owned());
+    let refused = ForwardReply::Refused { code, retry_after_ms: 50, message };
+    raft.into_iter()
+        .map(PeerMessage::Raft)
+        .chain([
+            PeerMessage::Hello(hello(None)),
+            PeerMessage::Hello(hello(Some(known))),
+            PeerMessage::Refused { reason: "wiped".to_owned() },
+            PeerMessage::SnapshotPull { send, offset },
+            PeerMessage::SnapshotChunk { send, offset, total: 8192, bytes: payload.clone() },
+            PeerMessage::SnapshotGone { send },
+            PeerMessage::Relay { id: 9, relay: command },
+            PeerMessage::Relay { id: 9, relay: Forward::KeepAlive { session: 5 } },
+            PeerMessage::Relay { id: 0, relay: Forward::Scan { revision: 5 } },
+            PeerMessage::Relayed { id: 9, relayed: placed },
+            PeerMessage::Relayed { id: 9, relayed: ForwardReply::Alive { ttl_ms: 10_000 } },
+            PeerMessage::Relayed { id: 9, relayed: refused },
+            PeerMessage::ValuePull { id: 9, key: payload.clone(), revision: 0x1234 },
+            PeerMessage::Value { id: 9, value: Some(payload) },
+            PeerMessage::Value { id: 9, value: None },
+            PeerMessage::ValueLater { id: 9 },
+            PeerMessage::EntriesPull { id: 9, term, first: LogIndex(3), last: LogIndex(4) },
+            PeerMessage::Entries { id: 9, batches: peer_reads },
+            PeerMessage::Entries { id: 9, batches: Vec::new() },
+            PeerMessage::Levels { state: 1, supported: 2 },
+            PeerMessage::StateHash { index: LogIndex(64), hash: 1 << 100 | 7 },
+        ])
+        .collect()
+}
+
+#[test]
+fn every_message_round_trips_byte_by_byte() {
+    for message in samples() {
+        let wire = joined(&message);
+        let mut arrived = BytesMut::new();
+        for (at, byte) in wire.iter().enumerate() {
+            arrived.extend_from_slice(&[*byte]);
+            let decoded = decode(&mut arrived, BODY_BYTES_MAX).unwrap();
+            assert_eq!(decoded.is_some(), at + 1 == wire.len());
+            assert!(decoded.is_none_or(|decoded| decoded == message));
+        }
+    }
+}
+
+#[test]
+fn any_flipped_bit_is_an_error_or_waits_for_more() {
+    for message in samples() {
+        let wire = joined(&message);
+        for bit in 0..wire.len() * 8 {
+            let mut flipped = wire.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            let decoded = decode(&mut flipped, BODY_BYTES_MAX);
+            assert!(!matches!(decoded, Ok(Some(_))), "bit {bit} of {message:?}");
+        }
+    }
+}
+
+/// A valid checksum does not imply valid fields: every truncated body is rejected without a
+/// panic.
+#[test]
+fn truncated_bodies_with_valid_checksums_are_rejected() {
+    for message in samples() {
+        let wire = joined(&message);
+        for bytes in 0..wire.len() - HEADER_BYTES {
+            let mut cut = wire.clone();
+            cut.truncate(HEADER_BYTES + bytes);
+            cut[..4].copy_from_slice(&length_u32(bytes).to_le_bytes());
+            let crc = crc32fast::hash(&cut[8..]);
+            cut[4..8].copy_from_slice(&crc.to_le_bytes());
+            let decoded = decode(&mut cut, BODY_BYTES_MAX);
+            // Messages that end with an unsized byte string stay valid when truncated.
+            let is_open = matches!(
+                message,
+                PeerMessage::SnapshotChunk { .. }
+                    | PeerMessage::Relay { relay: Forward::Command { .. }, .. }
+            );
+            assert!(decoded.is_err() || is_open, "{bytes} bytes of {message:?}");
+        }
+    }
+}
+
+#[test]
+fn keep_alives_are_sixteen_bytes_and_are_skipped() {
+    let message = PeerMessage::SnapshotGone { send: SendId(6) };
+    let mut wire = BytesMut::new();
+    wire.extend(keep_alive().into_iter().flatten());
+    assert_eq!(wire[..], [0, 0, 0, 0, 0x2d, 0xf7, 0x95, 0xb9, 3, 5, 0, 0, 0, 0, 0, 0]);
+    wire.extend_from_slice(&joined(&message));
+    wire.extend(keep_alive().into_iter().flatten());
+    assert_eq!(decode(&mut wire, HELLO_BYTES_MAX), Ok(Some(message)));
+    assert_eq!(decode(&mut wire, HELLO_BYTES_MAX), Ok(None));
+    assert!(wire.is_empty());
+}
+
+/// Regression: each entry that a follower retained kept its 256 KiB receive buffer alive. One
+/// client's puts used gigabytes, and zeroing that memory took half of the CPU.
+#[test]
+fn small_message_does_not_retain_the_receive_buffer() {
+    let message = |bytes| PeerMessage::SnapshotChunk {
+        send: SendId(6),
+        offset: 0,
+        total: 1 << 30,
+        bytes: vec![7; bytes].into(),
+    };
+    for (bytes, is_free) in [(400, true), (1 << 20, false)] {
+        let mut wire = BytesMut::with_capacity(2 << 20);
+        wire.extend_from_slice(&joined(&message(bytes)));
+        let kept = decode(&mut wire, BODY_BYTES_MAX).unwrap();
+        assert_eq!(wire.try_reclaim(2 << 20), is_free);
+        assert_eq!(kept, Some(message(bytes)));
+    }
+}
+
+#[test]
+fn keep_alive_with_a_body_is_refused() {
+    let mut wire = joined(&PeerMessage::SnapshotGone { send: SendId(6) });
+    wire[8] = FrameKind::KeepAlive as u8;
+    let crc = crc32fast::hash(&wire[8..]);
+    wire[4..8].copy_from_slice(&crc.to_le_bytes());
+    assert!(matches!(decode(&mut wire, 4096), Err(PeerFrameError::Malformed(_))));
+}
+
+/// Regression: node IDs start at 1, and a hello with ID 0 crashed the link's reader.
+#[test]
+fn hello_of_node_0_is_refused() {
+    let hello = samples().into_iter().find(|message| matches!(message, PeerMessage::Hello(_)));
+    let Some(PeerMessage::Hello(mut hello)) = hello else { panic!("the samples include a hello") };
+    hello.from.id = NodeId(0);
+    let refused = decode(&mut joined(&PeerMessage::Hello(hello)), HELLO_BYTES_MAX);
+    assert!(matches!(refused, Err(PeerFrameError::Malformed(_))), "{refused:?}");
+}
+
+#[test]
+fn oversized_frame_is_rejected_before_its_body_arrives() {
+    let mut wire = BytesMut::from(&u32::MAX.to_le_bytes()[..]);
+    wire.extend_from_slice(&[0; HEADER_BYTES]);
+    let refused = decode(&mut wire, HELLO_BYTES_MAX);
+    assert!(matches!(refused, Err(PeerFrameError::TooLarge { .. })));
+}
+
+/// Returns the frame with one header byte replaced and the checksum corrected.
+fn with(wire: &BytesMut, at: usize, byte: u8) -> BytesMut {
+    let mut wire = wire.clone();
+    wire[at] = byte;
+    let crc = crc32fast::hash(&wire[8..]);
+    wire[4..8].copy_from_slice(&crc.to_le_bytes());
+    wire
+}
+
+fn hello() -> PeerMessage {
+    let is_hello = |message: &PeerMessage| matches!(message, PeerMessage::Hello(_));
+    samples().into_iter().find(is_hello).expect("the samples include a hello")
+}
+
+#[test]
+fn unsupported_version_is_reported() {
+    let versions = |oldest, newest| Versions { oldest, newest };
+    let gone = joined(&PeerMessage::SnapshotGone { send: SendId(1) });
+    let newer = PEER_VERSION + 1;
+    let refused = decode(&mut with(&gone, 9, newer), 4096);
+    assert_eq!(refused, Err(PeerFrameError::Version { theirs: versions(newer, newer) }));
+    let hello = with(&joined(&hello()), 10, newer);
+    let refused = decode(&mut with(&hello, 11, newer + 2), 4096).unwrap_err();
+    assert_eq!(refused, PeerFrameError::Version { theirs: versions(newer, newer + 2) });
+    assert!(refused.to_string().contains("supports peer protocol version 6 to 8"), "{refused}");
+}
+
+/// The peer supports the current version and the next one.
+#[test]
+fn hello_with_overlapping_versions_is_accepted() {
+    let hello = hello();
+    let mut wire = with(&joined(&hello), 11, PEER_VERSION + 1);
+    assert_eq!(decode(&mut wire, HELLO_BYTES_MAX), Ok(Some(hello)));
+}
+
+#[test]
+fn link_uses_the_newest_common_version() {
+    let common = |(a, b), (c, d)| {
+        let of = |oldest, newest| Versions { oldest, newest };
+        assert_eq!(of(a, b).common(of(c, d)), of(c, d).common(of(a, b)));
+        of(a, b).common(of(c, d))
+    };
+    assert_eq!(common((5, 5), (5, 6)), Some(5));
+    assert_eq!(common((5, 7), (6, 8)), Some(7));
+    assert_eq!(common((5, 6), (7, 8)), None);
+    assert_eq!(common((5, 5), (9, 0)), None);
+}
+
+/// A release with version 4 decodes only version 4 frames, so its refusal must use that
+/// version.
+#[test]
+fn refusal_of_an_older_release_has_its_version() {
+    for (version, expected) in [(4, 4), (5, 5), (9, 5)] {
+        let theirs = Versions { oldest: version, newest: version };
+        let wire = encode_refusal(theirs).concat();
+        assert_eq!(wire[8..12], [FrameKind::Refused as u8, expected, 0, 0]);
+    }
+}

@@ -1,0 +1,248 @@
+//! Batches the commands of a turn into one entry and proposes it.
+//!
+//! Invariant: the open entry has exactly one element of `waiters` per command, in the same order.
+
+use bytes::BytesMut;
+use engine::disk::Disk;
+use protocol::{Certainty, ErrorCode};
+use raft::{Micros, ProposeError, RoleKind};
+use state::bytes_reader::length_u32;
+use state::{ApplyBudget, Command, EntryBuilder, Origin, encode_command};
+
+use crate::answers::{shutting_down, why_no_leader};
+use crate::clock::TurnClock;
+use crate::context::{Context, Requester};
+use crate::input::Outbox;
+use crate::latency::StageTimes;
+use crate::peer_message::{ForwardReply, SpaceNeed};
+use crate::space::space_rejection;
+use crate::waiters::{Waiter, Waiters, clients};
+
+/// An entry is proposed once it holds this many bytes. Further commands start a new entry.
+const ENTRY_BYTES_TARGET: usize = 256 << 10;
+
+/// Idle time after which the leader proposes an empty entry.
+const EMPTY_AFTER_US: u64 = 1_000_000;
+
+/// Admits commands on the leader and collects them in the open entry.
+pub(crate) struct Proposer {
+    entry: EntryBuilder,
+    entry_bytes_max: usize,
+    /// The waiter of each command in the open entry.
+    waiters: Vec<Option<Waiter>>,
+    /// The forwarded commands in the open entry, with their positions.
+    requesters: Vec<(u32, Requester)>,
+    /// Bytes of commands that were admitted in this turn but not yet passed to the engine.
+    pending_bytes: u64,
+    /// When the last command was admitted or the last empty entry proposed.
+    last_entry: Micros,
+}
+
+impl Proposer {
+    /// Creates a proposer whose entries hold at most `entry_bytes_max` bytes.
+    pub(crate) fn new(entry_bytes_max: usize) -> Proposer {
+        Proposer {
+            entry: EntryBuilder::default(),
+            entry_bytes_max,
+            waiters: Vec::new(),
+            requesters: Vec::new(),
+            pending_bytes: 0,
+            last_entry: Micros(0),
+        }
+    }
+
+    /// Returns the error with which a command of `bytes` bytes must be rejected, if any.
+    /// `check_level` checks the command's feature level.
+    pub(crate) fn rejection(
+        &self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        bytes: usize,
+        need: SpaceNeed,
+        check_level: impl FnOnce() -> Option<protocol::Error>,
+    ) -> Option<protocol::Error> {
+        if !cx.is_running() {
+            return Some(shutting_down(Certainty::NotDone));
+        }
+        if cx.raft.role() != RoleKind::Leader {
+            return Some(cx.not_leader());
+        }
+        check_level().or_else(|| space_rejection(cx, self.pending_bytes + bytes as u64, need))
+    }
+
+    /// Whether `command` can be added to the open entry. If not, call [`Proposer::flush`] first.
+    pub(crate) fn fits(&self, command: &[u8]) -> bool {
+        self.entry.bytes() + command.len() <= self.entry_bytes_max && self.entry.accepts(command)
+    }
+
+    /// Whether the open entry is large enough to be proposed before the end of the turn.
+    pub(crate) fn is_full(&self) -> bool {
+        self.entry.bytes() >= ENTRY_BYTES_TARGET
+    }
+
+    /// Adds a command to the open entry. A peer that forwarded the command is told its position
+    /// when the entry is proposed.
+    pub(crate) fn push(
+        &mut self,
+        clock: &TurnClock,
+        command: &[u8],
+        waiter: Option<Waiter>,
+        requester: Option<Requester>,
+    ) {
+        if self.waiters.is_empty() {
+            self.entry.begin(clock.timestamp_ms());
+        }
+        let position = length_u32(self.waiters.len());
+        self.requesters.extend(requester.map(|requester| (position, requester)));
+        self.pending_bytes += command.len() as u64;
+        self.last_entry = clock.now();
+        self.entry.push(command);
+        self.waiters.push(waiter);
+    }
+
+    /// Adds a command that the leader itself issues, such as an expiry or a compaction.
+    pub(crate) fn push_own(&mut self, clock: &TurnClock, command: &Command) {
+        let mut encoded = BytesMut::new();
+        encode_command(Origin::NONE, command, &mut encoded);
+        self.push(clock, &encoded, None, None);
+    }
+
+    /// Proposes the open entry, if there is one. Its clients move to `pending`, or fail if the Raft
+    /// core rejects the entry.
+    pub(crate) fn flush(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        budget: &ApplyBudget,
+        pending: &mut Waiters,
+        times: &mut StageTimes,
+    ) {
+        if self.waiters.is_empty() {
+            return;
+        }
+        let waiters = std::mem::take(&mut self.waiters);
+        let requesters = std::mem::take(&mut self.requesters);
+        let payload = self.entry.finish();
+        let is_long = cx.state.read().exceeds_budget(&payload, budget);
+        let proposed =
+            if is_long { cx.raft.propose_long(payload) } else { cx.raft.propose(payload) };
+        match proposed {
+            Ok(entry) => {
+                times.proposed(entry.index, cx.now);
+                pending.proposed(entry, waiters);
+                for (position, requester) in requesters {
+                    cx.respond(requester, ForwardReply::Placed { entry, position });
+                }
+            }
+            Err(error) => {
+                let error = why_not_proposed(cx, &error);
+                for reply_to in clients(waiters) {
+                    cx.fail(reply_to, error.clone());
+                }
+                for (_, requester) in requesters {
+                    cx.reject(requester, error.clone());
+                }
+            }
+        }
+    }
+
+    /// Records that all admitted commands were passed to the engine or rejected.
+    pub(crate) fn clear_pending_bytes(&mut self) {
+        self.pending_bytes = 0;
+    }
+
+    /// Proposes an empty entry if the log has been idle and this node is a leader that is not
+    /// shutting down.
+    pub(crate) fn propose_empty_if_idle(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        let is_due = cx.now.0 >= self.last_entry.0 + EMPTY_AFTER_US;
+        if is_due && cx.is_running() && cx.raft.propose_noop().is_ok() {
+            self.last_entry = cx.now;
+        }
+    }
+}
+
+/// Converts a rejection by the Raft core to the error for clients.
+fn why_not_proposed(
+    cx: &Context<'_, impl Disk, impl Outbox>,
+    error: &ProposeError,
+) -> protocol::Error {
+    if matches!(error, ProposeError::NotLeader { .. }) {
+        cx.not_leader()
+    } else if matches!(error, ProposeError::Transferring { .. }) {
+        let is_damaged = !cx.raft.faulty().is_empty();
+        let why = if is_damaged { why_no_leader(cx.raft, cx.peers) } else { error.to_string() };
+        protocol::Error::not_done(ErrorCode::Unavailable, why)
+    } else {
+        let message = format!("the log is temporarily full: {error}");
+        protocol::Error::not_done(ErrorCode::TooManyRequests, message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::NodeId;
+
+    use super::*;
+    use crate::peer_message::PeerMessage;
+    use crate::testing::{Fixture, LINK, put_command, reply_to};
+
+    fn flush(proposer: &mut Proposer, node: &mut Fixture) -> Waiters {
+        let (mut waiters, budget) = (Waiters::default(), ApplyBudget::new(100));
+        proposer.flush(&mut node.cx(), &budget, &mut waiters, &mut StageTimes::default());
+        waiters
+    }
+
+    /// Returns a proposer that holds one local command and one forwarded command.
+    fn with_two_commands() -> Proposer {
+        let (mut proposer, clock) = (Proposer::new(1 << 20), TurnClock::new(Micros(1), 0));
+        let waiter = Waiter { reply_to: Some(reply_to(1)), wait: None };
+        proposer.push(&clock, &put_command(), Some(waiter), None);
+        proposer.push(
+            &clock,
+            &put_command(),
+            None,
+            Some(Requester { peer: NodeId(2), link: LINK, id: 7 }),
+        );
+        proposer
+    }
+
+    #[test]
+    fn commands_of_a_turn_share_one_entry() {
+        let (mut node, mut proposer) = (Fixture::leader(), with_two_commands());
+        let before = node.raft.last_index();
+        assert!(flush(&mut proposer, &mut node).has_pending());
+        assert!(!flush(&mut proposer, &mut node).has_pending());
+        assert_eq!(node.raft.last_index(), before.next());
+        let relayed = ForwardReply::Placed { entry: node.last_entry(), position: 1 };
+        assert_eq!(node.out.messages, [(NodeId(2), PeerMessage::Relayed { id: 7, relayed })]);
+    }
+
+    #[test]
+    fn rejected_entry_fails_local_and_forwarded_commands() {
+        let (mut node, mut proposer) = (Fixture::follower(), with_two_commands());
+        assert!(!flush(&mut proposer, &mut node).has_pending());
+        assert_eq!(node.out.take_errors(), [(1, ErrorCode::NotLeader, Certainty::NotDone)]);
+        assert!(matches!(
+            node.out.messages[..],
+            [(_, PeerMessage::Relayed { id: 7, relayed: ForwardReply::Refused { .. } })]
+        ));
+    }
+
+    #[test]
+    fn admitted_commands_reserve_space_until_the_engine_has_them() {
+        let (mut node, mut proposer) = (Fixture::leader(), with_two_commands());
+        let bytes = usize::try_from(node.engine.appendable_bytes()).unwrap();
+        assert!(proposer.rejection(&node.cx(), bytes, SpaceNeed::Needs, || None).is_some());
+        proposer.clear_pending_bytes();
+        assert!(proposer.rejection(&node.cx(), bytes, SpaceNeed::Needs, || None).is_none());
+    }
+
+    #[test]
+    fn empty_entry_is_proposed_only_after_the_idle_time() {
+        let (mut node, mut proposer) = (Fixture::leader(), Proposer::new(1 << 20));
+        let before = node.raft.last_index();
+        for now in [EMPTY_AFTER_US, 2 * EMPTY_AFTER_US - 1] {
+            node.now = Micros(now);
+            proposer.propose_empty_if_idle(&mut node.cx());
+            assert_eq!(node.raft.last_index(), before.next());
+        }
+    }
+}

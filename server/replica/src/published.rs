@@ -1,0 +1,130 @@
+//! The values that the replica publishes to connections, which read them without waiting for a
+//! turn.
+//!
+//! Invariant: the sole-voter flag is cleared before another member can vote, and before the log is
+//! closed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use raft::{LogId, LogIndex, Raft};
+use state::State;
+use state::mutant::{self, Mutant};
+
+use self::audit::AuthenticationAudit;
+
+mod audit;
+
+/// The atomics that connections share with the replica.
+#[derive(Debug)]
+pub(crate) struct Published {
+    /// Whether connections may serve reads without a read round. This is safe while no other member
+    /// votes, because nothing can be committed without this node.
+    sole_voter: Arc<AtomicBool>,
+    /// The applied index from which absence in the state is meaningful.
+    known_from: Arc<AtomicU64>,
+    /// Incremented when permissions change, so that connections reauthorize.
+    permission_changes: Arc<AtomicU64>,
+    /// The state's access control version at the last increment of `permission_changes`.
+    access_control_version: u64,
+    authentication: AuthenticationAudit,
+}
+
+impl Published {
+    /// Creates the values for a node that starts with `state` and replays up to `replay_upto`.
+    pub(crate) fn new(state: &State, replay_upto: LogIndex) -> Published {
+        Published {
+            sole_voter: Arc::default(),
+            known_from: Arc::new(AtomicU64::new(replay_upto.0.max(1))),
+            permission_changes: Arc::default(),
+            access_control_version: 0,
+            authentication: AuthenticationAudit::new(state.access_control().is_enforced()),
+        }
+    }
+
+    /// The flag that lets connections serve reads without a read round.
+    pub(crate) fn sole_voter(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.sole_voter)
+    }
+
+    /// The applied index from which absence in the state is meaningful.
+    pub(crate) fn known_from(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.known_from)
+    }
+
+    /// The counter of permission changes.
+    pub(crate) fn permission_changes(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.permission_changes)
+    }
+
+    /// Publishes the new end of the replay, after the log was truncated.
+    pub(crate) fn set_replay_upto(&self, replay_upto: LogIndex) {
+        self.known_from.store(replay_upto.0.max(1), Ordering::Relaxed);
+    }
+
+    /// Updates the sole-voter flag. Must run before a member that was promoted in this turn is told
+    /// so.
+    pub(crate) fn update_sole_voter(&self, raft: &Raft, applied: LogId) {
+        let is_sole_voter = raft.membership().is_sole_voter(raft.id());
+        // After applying an entry of its own term, a leader has applied all earlier commits.
+        let knows_all = raft.is_leader_ready() && applied.term == raft.term();
+        let is_alone = is_sole_voter && knows_all;
+        if is_alone || !mutant::is(Mutant::AloneForEver) {
+            self.set_sole_voter(is_alone);
+        }
+    }
+
+    /// Whether the permissions in `state` have changed since they were last published.
+    pub(crate) fn are_permissions_stale(&self, state: &State) -> bool {
+        state.access_control_version() != self.access_control_version
+    }
+
+    /// Makes connections reload the permissions, and audits changes of the authentication mode. A
+    /// replay repeats changes that were audited when they happened, so `is_replayed` suppresses the
+    /// audit line.
+    pub(crate) fn publish_permissions(&mut self, state: &State, is_replayed: bool) {
+        self.access_control_version = state.access_control_version();
+        self.permission_changes.fetch_add(1, Ordering::Release);
+        let revision = (!is_replayed).then(|| state.revision());
+        self.authentication.update(state.access_control().is_enforced(), revision);
+    }
+
+    fn set_sole_voter(&self, is_sole_voter: bool) {
+        if self.sole_voter.load(Ordering::Relaxed) != is_sole_voter {
+            self.sole_voter.store(is_sole_voter, Ordering::SeqCst);
+        }
+    }
+}
+
+impl Drop for Published {
+    fn drop(&mut self) {
+        self.set_sole_voter(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Fixture;
+
+    #[test]
+    fn sole_voter_flag_needs_an_entry_of_the_current_term_and_is_cleared_on_drop() {
+        let node = Fixture::leader();
+        let published = Published::new(&node.state.read(), LogIndex(0));
+        let flag = published.sole_voter();
+        published.update_sole_voter(&node.raft, LogId::default());
+        assert!(!flag.load(Ordering::SeqCst));
+        published.update_sole_voter(&node.raft, node.last_entry());
+        assert!(flag.load(Ordering::SeqCst));
+        drop(published);
+        assert!(!flag.load(Ordering::SeqCst));
+    }
+
+    #[test]
+    fn state_is_never_known_before_the_first_entry() {
+        let published = Published::new(&State::new(), LogIndex(7));
+        assert_eq!(published.known_from().load(Ordering::Relaxed), 7);
+        published.set_replay_upto(LogIndex(0));
+        assert_eq!(published.known_from().load(Ordering::Relaxed), 1);
+    }
+}

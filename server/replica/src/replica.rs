@@ -1,0 +1,388 @@
+//! The [`Replica`]: its components, its constructor and its read-only interface.
+//!
+//! The child modules route each input, Raft output and engine event to a component. They decide the
+//! order of the calls; the components hold the state and the logic.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use engine::disk::Disk;
+use engine::{Engine, Event, Recovered, SpaceLevel};
+use parking_lot::RwLock;
+use protocol::{DiskStatus, NodeStatus, Role, Stat};
+use raft::{LogIndex, Micros, Raft, Ready, RoleKind};
+use state::State;
+use support::latency::latency_stats;
+
+use crate::answers::{not_leader, why_no_leader};
+use crate::applier::Applier;
+use crate::checkpoint_body::{Loader, load_state};
+use crate::checkpointer::Checkpointer;
+use crate::clock::TurnClock;
+use crate::compactor::Compactor;
+use crate::error::{ReplicaError, StateReloads};
+use crate::forwarder::Forwarder;
+use crate::input::Outbox;
+use crate::latency::StageTimes;
+use crate::levels::FeatureLevels;
+use crate::log_store::stored_of;
+use crate::members::Promoter;
+use crate::membership::{ClusterId, LocalMembership};
+use crate::options::ReplicaOptions;
+use crate::peers::Peers;
+use crate::proposer::Proposer;
+use crate::published::Published;
+use crate::reads::Reads;
+use crate::recovery::Recovery;
+use crate::repair::Repair;
+use crate::report::{Check, Counters, Report};
+use crate::self_check::SelfCheck;
+use crate::sessions::Deadlines;
+use crate::shutdown::{Stop, StopRequest};
+use crate::snapshots::SnapshotTransfer;
+use crate::space::{DiskMonitor, cluster_space_level};
+use crate::values::Values;
+use crate::waiters::Waiters;
+use crate::watches::Watches;
+
+/// Borrows a [`Context`] from the fields of a replica. A method would borrow the components too.
+macro_rules! context {
+    ($replica:ident) => {
+        $crate::context::Context {
+            raft: &mut $replica.raft,
+            engine: &mut $replica.engine,
+            state: &$replica.state,
+            out: &mut $replica.out,
+            peers: &mut $replica.peers,
+            now: $replica.now,
+            stop: $replica.stop,
+        }
+    };
+}
+
+mod apply;
+mod disk;
+mod inputs;
+mod ready;
+mod turn;
+
+/// One node's replica. The crate documentation describes its event loop.
+pub struct Replica<D: Disk, O: Outbox> {
+    /// Dropped first, so that no read bypasses the replica after the log is closed.
+    published: Published,
+    cluster_id: ClusterId,
+
+    // The parts of the `Context`.
+    pub(crate) raft: Raft,
+    engine: Engine<D>,
+    pub(crate) state: Arc<RwLock<State>>,
+    pub(crate) out: O,
+    peers: Peers,
+    pub(crate) now: Micros,
+    pub(crate) stop: Stop,
+
+    // Client requests.
+    proposer: Proposer,
+    forwarder: Forwarder,
+    applier: Applier,
+    pub(crate) waiters: Waiters,
+    reads: Reads,
+    values: Values,
+    deadlines: Deadlines,
+    pub(crate) watches: Watches,
+
+    // Storage.
+    checkpointer: Checkpointer,
+    compactor: Compactor,
+    snapshots: SnapshotTransfer,
+    repair: Repair,
+    disk_monitor: DiskMonitor,
+    self_check: SelfCheck,
+
+    // Membership and lifecycle.
+    promoter: Promoter,
+    recovery: Recovery,
+    levels: FeatureLevels,
+    stop_request: StopRequest,
+
+    // Time and metrics.
+    clock: TurnClock,
+    stage_times: StageTimes,
+    counters: Counters,
+
+    /// The buffer for the Raft core's output, reused between turns.
+    ready: Ready,
+    /// The engine's events, which the next turn handles.
+    events: Vec<Event>,
+}
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    /// Creates a replica from a recovered log. `loader` must be the checkpoint sink that was passed
+    /// to the engine's open.
+    pub fn new(
+        options: ReplicaOptions,
+        mut engine: Engine<D>,
+        (recovered, loader): (&Recovered, Loader),
+        record: &LocalMembership,
+        out: O,
+    ) -> Result<Replica<D, O>, ReplicaError> {
+        let (snapshot, state) = load_state(loader, recovered, record.founding.membership())?;
+        let (applied, last_index) = (snapshot.last, LogIndex(recovered.last.index));
+        let stored = stored_of(recovered, snapshot, record.doubt)?;
+        let raft = raft::Config { stands_from: record.admitted, ..options.raft.clone() };
+        let raft = Raft::recover(raft, stored, options.seed)?;
+        let entry_bytes_max = options.raft.entry_bytes_max as usize;
+        let mut replica = Replica {
+            published: Published::new(&state, last_index),
+            cluster_id: options.cluster_id,
+            clock: TurnClock::new(options.raft.tick, state.time_ms()),
+            snapshots: SnapshotTransfer::new(&mut engine, entry_bytes_max),
+            raft,
+            engine,
+            state: Arc::new(RwLock::new(state)),
+            out,
+            peers: Peers::new(options.advertise),
+            now: Micros(0),
+            stop: Stop::No,
+            proposer: Proposer::new(entry_bytes_max),
+            forwarder: Forwarder::new(entry_bytes_max),
+            applier: Applier::new(applied, last_index),
+            waiters: Waiters::default(),
+            reads: Reads::default(),
+            values: Values::default(),
+            deadlines: Deadlines::default(),
+            watches: Watches::default(),
+            checkpointer: Checkpointer::new(options.checkpoint_interval_bytes),
+            compactor: Compactor::new(options.history),
+            repair: Repair::default(),
+            disk_monitor: DiskMonitor::default(),
+            self_check: SelfCheck::default(),
+            promoter: Promoter::new(&options.raft),
+            recovery: Recovery::new(record.clone()),
+            levels: FeatureLevels::new(),
+            stop_request: StopRequest::default(),
+            stage_times: StageTimes::default(),
+            counters: Counters::default(),
+            ready: Ready::default(),
+            events: Vec::new(),
+        };
+        replica.publish_members()?;
+        Ok(replica)
+    }
+
+    /// Passes the process's history of state reloads to a new replica.
+    pub fn resume(&mut self, renewals: StateReloads) {
+        self.self_check.set_reloads(renewals);
+    }
+
+    /// Limits the supported feature level, to simulate an older release in upgrade tests.
+    ///
+    /// Must be called before the first turn.
+    pub fn support_levels_upto(&mut self, level: u16) {
+        self.levels.set_supported(level);
+    }
+
+    /// Sets the approximate number of keys deleted per turn, for tests.
+    ///
+    /// Must be called before the first turn.
+    pub fn remove_in_portions_of(&mut self, keys: u64) {
+        self.applier.set_turn_keys(keys);
+    }
+
+    /// The state that connections read.
+    pub fn state(&self) -> Arc<RwLock<State>> {
+        Arc::clone(&self.state)
+    }
+
+    /// This node's estimate of the cluster time, in milliseconds since the Unix epoch.
+    pub fn time_ms(&self) -> Arc<AtomicU64> {
+        self.clock.published_ms()
+    }
+
+    /// The applied index from which absence in the state is meaningful. Before that index the node
+    /// is still replaying its log, or has received no entries, so its state may lack committed
+    /// data.
+    pub fn known_from(&self) -> Arc<AtomicU64> {
+        self.published.known_from()
+    }
+
+    /// Whether this node is the sole voter, so that connections may read the state without a read
+    /// round.
+    pub fn is_alone(&self) -> Arc<AtomicBool> {
+        self.published.sole_voter()
+    }
+
+    /// A counter that is incremented whenever permissions may have changed.
+    pub fn rights_changes(&self) -> Arc<AtomicU64> {
+        self.published.permission_changes()
+    }
+
+    /// The Raft core, for inspection.
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// The storage engine, for inspection.
+    pub fn engine(&self) -> &Engine<D> {
+        &self.engine
+    }
+
+    /// Consumes the replica and returns its engine. Dropping the engine waits for in-flight I/O,
+    /// which can take long on a slow disk.
+    pub fn into_engine(self) -> Engine<D> {
+        self.engine
+    }
+
+    /// Returns a reader of recently written values, for connections.
+    pub fn reader(&self) -> engine::Reader {
+        self.engine.reader()
+    }
+
+    /// The outbox to which the replica sends messages and replies.
+    pub fn outbox(&mut self) -> &mut O {
+        &mut self.out
+    }
+
+    /// Whether the replica still handles peer messages. It stops doing so in the last phase of a
+    /// shutdown.
+    pub fn takes_part(&self) -> bool {
+        self.stop != Stop::Settling
+    }
+
+    /// Whether shutdown is complete: all queued writes are durable, or are stuck on a full disk.
+    pub fn is_stopped(&self) -> bool {
+        let is_settled = self.engine.is_idle() || self.engine.is_stuck();
+        self.stop == Stop::Settling && is_settled && !self.values.has_fetches()
+    }
+
+    /// Returns an error if the replica stopped because its state failed verification.
+    /// [`ReplicaError::Quarantined`] means that the caller should start a new replica.
+    ///
+    /// The replica must be [stopped](Replica::is_stopped).
+    pub fn ended(&self) -> Result<(), ReplicaError> {
+        self.self_check.result()
+    }
+
+    /// Returns the node's status. `connections` is 0; the network layer fills it in.
+    pub fn node_status(&self) -> NodeStatus {
+        let disk = self.engine.status();
+        let state = self.state.read();
+        NodeStatus {
+            node: self.raft.id().0,
+            cluster_id: self.cluster_id.0,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            role: role_of(self.raft.role()),
+            term: self.raft.term().0,
+            leader: self.peers.leader_hint(&self.raft),
+            commit_index: self.raft.commit_index().0,
+            applied_index: self.applier.index().0,
+            last_index: self.raft.last_index().0,
+            durable_index: disk.durable.index,
+            revision: state.revision(),
+            keys: state.keys() as u64,
+            sessions: state.sessions_count() as u64,
+            locks: state.locks_count() as u64,
+            connections: 0,
+            disk: DiskStatus {
+                backend: disk.backend.to_owned(),
+                direct: disk.direct,
+                damaged: disk.scrub.damaged,
+            },
+            peers: self.peers.status(&self.raft),
+        }
+    }
+
+    /// The error for a request that only the leader serves.
+    pub(crate) fn not_leader(&self) -> protocol::Error {
+        not_leader(&self.raft, &self.peers)
+    }
+
+    /// Named statistics that `NodeStatus` has no field for.
+    fn figures(&self) -> Vec<Stat> {
+        let (retained, token) = {
+            let state = self.state.read();
+            (state.retained(), state.grants())
+        };
+        let history = retained.into_iter().flat_map(|retained| {
+            let age_ms = retained.ms.map_or(0, |ms| self.clock.timestamp_ms().saturating_sub(ms));
+            [
+                ("history_revision", retained.revision),
+                ("history_ms", age_ms),
+                ("history_changes", retained.changes),
+            ]
+        });
+        let figures = history
+            .chain([("fencing_token", token), ("watches", self.watches.len() as u64)])
+            .chain([("clock_ms", self.clock.timestamp_ms())])
+            .chain(self.self_check.figures());
+        let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });
+        figures.chain(latency_stats("disk", &self.engine.status().writes)).collect()
+    }
+
+    fn report(&self) -> Report {
+        let engine = self.engine.status();
+        let checkpoints = self.engine.checkpoints();
+        let slots_bytes = engine.slots as u64 * self.engine.meta().slot_bytes;
+        let kept_bytes: u64 = checkpoints.iter().map(|info| info.body_bytes).sum();
+        Report {
+            status: self.node_status(),
+            figures: self.figures(),
+            tally: self.counters,
+            checkpoint_age: self.counters.checkpoint_age(self.now),
+            checkpoint_bytes: checkpoints.first().map_or(0, |info| info.body_bytes),
+            used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
+            refuses_data: cluster_space_level(&self.raft, &self.engine) != SpaceLevel::Plenty,
+            lock_waiters: self.state.read().lock_waits() as u64,
+            checks: self.checks(),
+            engine,
+        }
+    }
+
+    /// Runs the checks that a node must pass to serve linearizable requests.
+    fn checks(&self) -> Vec<Check> {
+        let is_member = self.raft.membership().members().contains(&self.raft.id());
+        let leads = self.raft.role() == RoleKind::Leader;
+        let is_led = if leads {
+            self.raft.is_leader_ready()
+        } else {
+            self.raft.leader().is_some() && self.raft.hears_a_leader()
+        };
+        let is_loaded = !self.applier.is_replaying()
+            && !self.self_check.is_quarantined()
+            && !self.snapshots.is_receiving();
+        vec![
+            Check::new("running", self.stop == Stop::No && !self.stop_request.is_set(), || {
+                "this node is shutting down".to_owned()
+            }),
+            Check::new("member", is_member, || {
+                "this node is not a member of the cluster; see `holdfast member --help` to add it"
+                    .to_owned()
+            }),
+            Check::new("leader", is_led, || why_no_leader(&self.raft, &self.peers)),
+            if is_loaded {
+                // A replaced or rebuilt node counts toward no quorum until its recovery has ended.
+                Check::new("state", self.raft.recovery_id().is_none(), || {
+                    "this node is catching up after it was added, replaced or rebuilt, and cannot vote yet".to_owned()
+                })
+            } else {
+                Check::new("state", false, || {
+                    "this node is loading its state: it is replaying its log or receiving a snapshot from a peer".to_owned()
+                })
+            },
+            Check::new(
+                "disk",
+                cluster_space_level(&self.raft, &self.engine) == SpaceLevel::Plenty,
+                || {
+                    "writes that add data are rejected: the disk is full on this node or on a majority of nodes; free disk space or delete keys".to_owned()
+                },
+            ),
+        ]
+    }
+}
+fn role_of(role: RoleKind) -> Role {
+    match role {
+        RoleKind::Follower => Role::Follower,
+        RoleKind::PreCandidate | RoleKind::Candidate => Role::Candidate,
+        RoleKind::Leader => Role::Leader,
+    }
+}

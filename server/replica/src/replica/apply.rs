@@ -1,0 +1,153 @@
+//! Changes the state, by a committed entry or an installed snapshot, and notifies the components.
+
+use std::sync::Arc;
+
+use engine::disk::Disk;
+use raft::{Batch, Kind, LogId, LogIndex};
+use state::{EntrySource, State, time_of};
+
+use super::Replica;
+use crate::answers::leadership_lost;
+use crate::error::ReplicaError;
+use crate::input::{Answer, Outbox};
+use crate::members;
+use crate::snapshots::Installed;
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    /// Continues the replay of the entries that were in the log at startup.
+    pub(super) fn replay(&mut self) -> Result<(), ReplicaError> {
+        let before = self.applier.index();
+        if self.applier.is_replaying() {
+            self.apply_committed()?;
+        }
+        self.applier.set_replayed(self.applier.index() > before);
+        Ok(())
+    }
+
+    /// Applies committed entries until the turn's budget is spent, or an entry has no log location
+    /// yet, or a compared value is still being read.
+    pub(super) fn apply_committed(&mut self) -> Result<(), ReplicaError> {
+        if !self.applier.has_committed() || self.self_check.is_quarantined() {
+            return Ok(());
+        }
+        let before = self.applier.index();
+        let state = Arc::clone(&self.state);
+        let mut state = state.write();
+        while let Some(batch) = self.applier.next_batch() {
+            for (index, payload) in batch.entries() {
+                // An earlier turn or a snapshot may have covered part of the batch.
+                if index != self.applier.index().next() {
+                    continue;
+                }
+                if self.applier.budget().is_spent()
+                    || !self.apply_entry(&mut state, &batch, index, &payload)?
+                {
+                    break;
+                }
+            }
+            if !self.applier.finish_batch(&batch) {
+                break;
+            }
+        }
+        self.checkpointer.defer_drop(state.take_deferred_drop());
+        if self.published.are_permissions_stale(&state) {
+            self.publish_permissions(&state);
+        }
+        drop(state);
+        let applied = self.applier.index();
+        if applied > before {
+            self.engine.forget_locations_upto(applied.0);
+            self.values.applied(applied.0);
+            self.raft.applied(applied);
+            self.stage_times.applied(applied);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the entry was applied completely.
+    fn apply_entry(
+        &mut self,
+        state: &mut State,
+        batch: &Batch,
+        index: LogIndex,
+        payload: &[u8],
+    ) -> Result<bool, ReplicaError> {
+        if batch.kind() == Kind::Normal {
+            let Some(place) = self.engine.location(index.0) else { return Ok(false) };
+            let loaded = self.values.loaded(&mut self.engine, state, index.0, payload);
+            let loaded = loaded.map_err(|source| ReplicaError::Value { index: index.0, source })?;
+            let Some(loaded) = loaded else { return Ok(false) };
+            self.prepare_watches(state, payload);
+            let source = EntrySource { payload, place, loaded: &loaded };
+            if !self.applier.apply_commands(state, index, &source)? {
+                return Ok(false);
+            }
+            self.clock.observe(time_of(payload));
+        } else {
+            state.set_applied_index(index.0);
+        }
+        let entry = LogId { term: batch.term(), index };
+        self.applier.advance(entry);
+        self.self_check.applied(index, state);
+        if batch.kind() == Kind::Membership {
+            self.publish_members()?;
+        }
+        self.forwarder.applied(entry, self.applier.outcomes());
+        self.counters.commands += self.waiters.complete_entry(
+            &mut context!(self),
+            (entry, payload),
+            self.applier.drain_outcomes(),
+            &mut self.deadlines,
+            &self.stage_times,
+        );
+        Ok(true)
+    }
+
+    /// Replaces the state with the received snapshot, whose checkpoint is now durable and verified.
+    pub(super) fn install_snapshot(&mut self, at: LogId) -> Result<(), ReplicaError> {
+        let Some(Installed { id, last, state: new_state }) =
+            self.snapshots.take_installed(&mut self.engine, at)
+        else {
+            return Ok(());
+        };
+        let state = Arc::clone(&self.state);
+        let mut state = state.write();
+        if last.index > self.applier.index() {
+            self.checkpointer.cancel(&mut self.engine, &mut state);
+            self.checkpointer.defer_drop_state(std::mem::replace(&mut *state, new_state));
+            self.applier.skip_to(last);
+            self.publish_permissions(&state);
+            self.clock.observe(state.time_ms());
+            self.engine.forget_locations_upto(last.index.0);
+            self.values.applied(last.index.0);
+            // The snapshot skips entries, so their outcomes are unknown here. Sessions can retry to
+            // learn them.
+            self.forwarder.forget_outcomes();
+            let skipped = self.waiters.skipped(last.index);
+            // A skipped entry may have granted a lock to a queued acquire.
+            for reply_to in skipped.into_iter().chain(self.waiters.lost_queued()) {
+                self.out.answer(reply_to, Answer::Error(leadership_lost()));
+            }
+            tracing::info!(index = %last.index, "snapshot installed");
+        }
+        drop(state);
+        self.values.kept_from(self.applier.index().0);
+        self.snapshots.finish_install(&mut context!(self), id);
+        self.publish_members()
+    }
+
+    /// Publishes the applied membership, and shuts this node down if it was removed.
+    pub(super) fn publish_members(&mut self) -> Result<(), ReplicaError> {
+        let is_removed =
+            members::publish(&mut context!(self), self.applier.index(), self.recovery.admitted())?;
+        if is_removed {
+            self.begin_shutdown();
+        }
+        Ok(())
+    }
+
+    fn publish_permissions(&mut self, state: &State) {
+        let is_replayed = self.applier.index() <= self.applier.replay_upto();
+        self.published.publish_permissions(state, is_replayed);
+    }
+}

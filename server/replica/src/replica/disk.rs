@@ -1,0 +1,156 @@
+//! Handles engine events: completed writes and reads, checkpoints, disk space and corruption.
+
+use bytes::Bytes;
+use engine::disk::Disk;
+use engine::{CheckpointError, CheckpointOrigin, Corruption, Event, ReadError};
+use raft::{Lane, LogIndex, WriteNumber};
+
+use super::Replica;
+use crate::error::ReplicaError;
+use crate::input::{Answer, Outbox};
+use crate::log_store::log_id_of;
+use crate::peer_message::PeerMessage;
+use crate::shutdown::Stop;
+use crate::space::log_space_level;
+use crate::values::{Purpose, Read};
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    pub(super) fn handle_engine_events(&mut self) -> Result<(), ReplicaError> {
+        let mut events = std::mem::take(&mut self.events);
+        for event in events.drain(..) {
+            self.handle_engine_event(event)?;
+        }
+        self.events = events;
+        self.snapshots.advance(&mut context!(self));
+        Ok(())
+    }
+
+    fn handle_engine_event(&mut self, event: Event) -> Result<(), ReplicaError> {
+        match event {
+            Event::Durable { write } => {
+                self.stage_times.durable(LogIndex(self.engine.durable().0.index), self.now);
+                self.raft.wrote(WriteNumber(write));
+            }
+            Event::Entries { id, result } => {
+                self.repair.handle_entries_read(
+                    &mut context!(self),
+                    id,
+                    result,
+                    &mut self.checkpointer,
+                )?;
+            }
+            Event::Values { id, results } => self.handle_values(id, results),
+            Event::ValuesPlaced { id, location } => {
+                if !self.repair.handle_placed(&mut context!(self), id, location) {
+                    self.snapshots.handle_placed(id, location);
+                }
+            }
+            Event::CheckpointDurable { origin, info } => match origin {
+                CheckpointOrigin::Installed => self.install_snapshot(log_id_of(info.at))?,
+                CheckpointOrigin::Part => self.snapshots.handle_part(true),
+                CheckpointOrigin::Local => {
+                    tracing::info!(
+                        index = info.at.index,
+                        bytes = info.body_bytes,
+                        "checkpoint durable"
+                    );
+                    self.handle_checkpoint();
+                }
+            },
+            Event::CheckpointFailed { origin: CheckpointOrigin::Part, .. } => {
+                self.snapshots.handle_part(false);
+            }
+            // The code that aborted the checkpoint has already cleaned up.
+            Event::CheckpointFailed { error: CheckpointError::Aborted, .. } => {}
+            Event::CheckpointFailed { origin: CheckpointOrigin::Installed, error } => {
+                self.snapshots.handle_checkpoint_failed(&mut context!(self), &error);
+            }
+            Event::CheckpointFailed { error, .. } => {
+                tracing::warn!(%error, "checkpoint failed");
+                self.counters.checkpoints_failed += 1;
+                self.checkpointer.failed(&mut self.state.write(), self.now);
+            }
+            Event::CheckpointBytes { id, result } => {
+                self.snapshots.handle_checkpoint_read(
+                    &mut context!(self),
+                    id,
+                    result,
+                    &mut self.values,
+                );
+            }
+            Event::LogStart { log_start } => self.raft.purged(log_id_of(log_start)),
+            Event::Repaired { faulty } => {
+                tracing::info!(faulty, "damaged entries of the log are repaired");
+            }
+            Event::RoomChanged(room) => {
+                log_space_level(room);
+                self.check_space();
+            }
+            Event::Damaged(rot) => {
+                tracing::error!(
+                    %rot,
+                    "the scrubber found corruption; this node keeps running and repairs the data \
+                     from its peers; repeated corruption indicates a failing disk"
+                );
+                match rot {
+                    Corruption::Segment(damage) => self.repair.add_corrupt_slot(damage.slot),
+                    Corruption::Checkpoint { .. } => self.checkpointer.request(),
+                }
+            }
+            Event::SlowWrite { latency_us } => {
+                tracing::warn!(
+                    latency_ms = latency_us / 1000,
+                    "slow disk: a durable write took too long"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a local checkpoint that has become durable.
+    fn handle_checkpoint(&mut self) {
+        if let [_, .., oldest] = self.engine.checkpoints() {
+            self.values.kept_from(oldest.at.index);
+        }
+        self.checkpointer.done();
+        self.counters.checkpoint_is_durable(self.now);
+        self.snapshots.offer_waiting(&mut context!(self), &mut self.checkpointer);
+    }
+
+    /// Delivers a completed read of values, after fetching any unreadable ones from peers.
+    fn handle_values(&mut self, id: u64, results: Vec<Result<Bytes, ReadError>>) {
+        let Some(read) = self.values.ended(id, results) else { return };
+        let is_whole = read.results.iter().all(Result::is_ok);
+        if is_whole || read.wanted.is_empty() || self.stop == Stop::Settling {
+            self.deliver(read);
+        } else if let Some(read) = self.repair.begin_fetch(&mut context!(self), read) {
+            self.deliver(read);
+        }
+    }
+
+    /// Passes the results of a value read to the client, peer or component that requested them.
+    pub(super) fn deliver(&mut self, Read { purpose, mut results, .. }: Read) {
+        match purpose {
+            Purpose::Fetch(reply_to) => self.out.answer(reply_to, Answer::Values(results)),
+            Purpose::Snapshot(send) => {
+                self.snapshots.handle_values_read(&mut self.out, send, results);
+            }
+            Purpose::Repair => {
+                self.repair.scan_completed(results.iter().filter(|read| read.is_err()).count());
+            }
+            Purpose::Compare(location) => {
+                let value = results.pop().expect("each value to compare is read alone");
+                // During shutdown no peer can confirm that the value is lost, so leave the entry to
+                // the next start.
+                if value.is_ok() || self.stop != Stop::Settling {
+                    self.values.compare_arrived(location, value);
+                }
+            }
+            Purpose::Peer(peer, link, id) => {
+                let value = results.pop().and_then(Result::ok);
+                let message = PeerMessage::Value { id, value };
+                self.out.send(peer, link, Lane::Bulk, message);
+            }
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Routes client requests and peer messages to the components.
+
+use bytes::Bytes;
+use engine::disk::Disk;
+use protocol::{Certainty, Response};
+use raft::{Link, NodeId, RoleKind};
+use state::{CommandRef, open_command};
+
+use super::Replica;
+use crate::answers::shutting_down;
+use crate::context::Requester;
+use crate::input::{AcquireWait, Answer, Input, MembersRequest, Outbox, Proposal, ReplyTo};
+use crate::members;
+use crate::membership::{KnownNodes, Member};
+use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
+use crate::repair::FetchReply;
+use crate::shutdown::Stop;
+use crate::values::Purpose;
+use crate::waiters::Waiter;
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    pub(super) fn handle_input(&mut self, input: Input) {
+        match input {
+            Input::Propose(mut proposal) => {
+                proposal.reply_to = proposal.reply_to.arrived(self.clock.arrived());
+                self.handle_proposal(proposal);
+            }
+            Input::Read(reply_to) | Input::KeepAlive { reply_to, .. } if self.stop != Stop::No => {
+                let error = shutting_down(Certainty::NotDone);
+                self.out.answer(reply_to, Answer::Error(error));
+            }
+            Input::Read(reply_to) => self.reads.open(reply_to.arrived(self.clock.arrived())),
+            Input::Scan { revision } => self.compactor.pin(revision),
+            Input::Watch { reply_to, watch, after } => {
+                self.wait_for_change(reply_to, &watch, after);
+            }
+            Input::Fetch { reply_to, wanted, pin } => {
+                let reply_to = reply_to.arrived(self.clock.arrived());
+                self.values.read(&mut self.engine, Purpose::Fetch(reply_to), wanted);
+                // The engine's read now keeps the slots from being reused.
+                drop(pin);
+            }
+            Input::KeepAlive { reply_to, if_not_leader, session } => {
+                if self.should_forward(if_not_leader) {
+                    self.forwarder.forward_keep_alive(&mut context!(self), reply_to, session);
+                } else {
+                    self.reads.open_keep_alive(reply_to, session);
+                }
+            }
+            Input::Status(reply_to) => {
+                let status = Box::new(self.node_status());
+                self.out.answer(reply_to, Answer::Status(status));
+            }
+            Input::Figures(reply_to) => {
+                let figures = Response::Figures(self.figures());
+                self.out.answer(reply_to, Answer::Reply(Box::new(figures)));
+            }
+            // The requester may have stopped waiting.
+            Input::Report(to) => drop(to.send(Box::new(self.report()))),
+            Input::Watches(to) => drop(to.send(self.watches.ranges())),
+            Input::Members { reply_to, ask, nodes } => self.handle_members(reply_to, ask, &nodes),
+            Input::PeerUp { peer, incarnation, known, link, advertise } => {
+                self.peers.up(Member { id: peer, incarnation }, known, link, advertise);
+                members::check_corrupt_entries(&mut context!(self));
+                self.raft.peer_up(peer, link);
+                self.levels.announce(&mut context!(self), peer, link);
+                members::disconnect_replaced(&mut context!(self));
+                self.out.leader(self.peers.leader_hint(&self.raft));
+            }
+            Input::PeerLost { peer, link } => {
+                self.peers.lost(peer, link);
+                self.raft.peer_lost(peer, link);
+                self.forwarder.fail_link(&mut context!(self), peer, link);
+            }
+            // Ignore peers, or a busy leader would keep this node's log from ever becoming idle.
+            Input::Peer { .. } | Input::PeerPart { .. } if self.stop == Stop::Settling => {}
+            Input::Peer { from, link, message } => self.handle_peer(from, link, message),
+            Input::PeerPart { from, link } => self.raft.partial_message_received(from, link),
+            Input::Stop => self.request_shutdown(),
+        }
+    }
+
+    /// Whether this node should forward the request to the leader.
+    fn should_forward(&self, if_not_leader: protocol::IfNotLeader) -> bool {
+        if_not_leader == protocol::IfNotLeader::Relay
+            && self.stop == Stop::No
+            && self.raft.role() != RoleKind::Leader
+    }
+
+    fn handle_proposal(&mut self, proposal: Proposal) {
+        if self.should_forward(proposal.if_not_leader) {
+            return self.forwarder.forward_command(&mut context!(self), proposal);
+        }
+        let Proposal { reply_to, command, room, wait, level, .. } = proposal;
+        match self.rejection(command.len(), room, level) {
+            Some(error) => self.out.answer(reply_to, Answer::Error(error)),
+            None => {
+                self.add_command(&command, Some(Waiter { reply_to: Some(reply_to), wait }), None);
+            }
+        }
+    }
+
+    /// Returns the error with which a command of `bytes` bytes must be rejected, if any.
+    fn rejection(&mut self, bytes: usize, need: SpaceNeed, level: u16) -> Option<protocol::Error> {
+        let check_level = || self.levels.rejection(&self.state, level, self.applier.is_replaying());
+        self.proposer.rejection(&context!(self), bytes, need, check_level)
+    }
+
+    /// Adds an admitted command to the open entry, and proposes entries as they fill up.
+    fn add_command(
+        &mut self,
+        command: &[u8],
+        waiter: Option<Waiter>,
+        requester: Option<Requester>,
+    ) {
+        let command = self.levels.downgrade(command);
+        if !self.proposer.fits(&command) {
+            self.propose_entry();
+        }
+        self.proposer.push(&self.clock, &command, waiter, requester);
+        if self.proposer.is_full() {
+            self.propose_entry();
+        }
+    }
+
+    fn handle_members(&mut self, reply_to: ReplyTo, request: MembersRequest, nodes: &KnownNodes) {
+        if request == MembersRequest::ListViaLeader
+            && self.should_forward(protocol::IfNotLeader::Relay)
+        {
+            return self.forwarder.forward_member_list(&mut context!(self), reply_to);
+        }
+        let answer = members::handle_request(&mut context!(self), request, nodes, &self.deadlines);
+        self.out.answer(reply_to, answer);
+    }
+
+    fn handle_peer(&mut self, from: NodeId, link: Link, message: PeerMessage) {
+        let requester = |id| Requester { peer: from, link, id };
+        match message {
+            PeerMessage::Raft(message) => {
+                if let Err(error) = self.raft.step(from, link, message) {
+                    tracing::warn!(
+                        %from,
+                        %error,
+                        "peer violated the protocol; closing its connection"
+                    );
+                    self.out.close(from, link);
+                }
+            }
+            PeerMessage::SnapshotPull { send, offset } => {
+                self.snapshots.handle_pull(
+                    &mut context!(self),
+                    (from, link),
+                    (send, offset),
+                    &mut self.values,
+                );
+            }
+            PeerMessage::SnapshotChunk { send, offset, total, bytes } => {
+                self.snapshots.handle_chunk(
+                    &mut context!(self),
+                    (from, send),
+                    (offset, total, bytes),
+                );
+            }
+            PeerMessage::SnapshotGone { send } => {
+                self.snapshots.handle_gone(&mut context!(self), (from, send));
+            }
+            PeerMessage::ValuePull { id, key, revision } => {
+                self.values.serve(&mut context!(self), requester(id), &key, revision);
+            }
+            PeerMessage::Value { id, value } => {
+                let reply = value.map_or(FetchReply::Refusal, FetchReply::Value);
+                self.handle_value_reply((from, id), reply);
+            }
+            PeerMessage::ValueLater { id } => {
+                self.handle_value_reply((from, id), FetchReply::Later);
+            }
+            PeerMessage::EntriesPull { id, term, first, last } => {
+                self.repair.serve_entries(&mut context!(self), requester(id), (term, first, last));
+            }
+            PeerMessage::Entries { id, batches } => {
+                self.repair.handle_entries_reply(&mut context!(self), (from, id), &batches);
+            }
+            PeerMessage::Levels { state, supported } => {
+                self.levels.observe(state);
+                self.peers.set_level(from, link, supported);
+            }
+            PeerMessage::StateHash { index, hash } => {
+                self.self_check.handle_hash(&context!(self), from, index, hash);
+            }
+            PeerMessage::Relay { id, relay } => self.handle_forward(requester(id), relay),
+            PeerMessage::Relayed { id, relayed } => self.forwarder.handle_reply(
+                &mut context!(self),
+                (from, id),
+                relayed,
+                self.applier.index(),
+                &mut self.waiters,
+                &self.stage_times,
+            ),
+            PeerMessage::Hello(_) | PeerMessage::Refused { .. } => {
+                tracing::warn!(
+                    %from,
+                    "ignoring a handshake message on an established peer connection"
+                );
+            }
+        }
+    }
+
+    fn handle_value_reply(&mut self, request: (NodeId, u64), reply: FetchReply) {
+        if let Some(read) = self.repair.handle_value_reply(&mut context!(self), request, reply) {
+            self.deliver(read);
+        }
+    }
+
+    /// Handles a request that a peer forwarded to this node.
+    fn handle_forward(&mut self, requester: Requester, relay: Forward) {
+        let (room, wait_ms, command) = match relay {
+            Forward::Command { room, wait_ms, command } => (room, wait_ms, command),
+            Forward::KeepAlive { .. } if self.stop != Stop::No => {
+                return context!(self).reject(requester, shutting_down(Certainty::NotDone));
+            }
+            Forward::KeepAlive { session } => return self.reads.open_forwarded(requester, session),
+            Forward::Scan { revision } => return self.compactor.pin(revision),
+            Forward::Members if self.raft.role() != RoleKind::Leader => {
+                let error = self.not_leader();
+                return context!(self).reject(requester, error);
+            }
+            Forward::Members => {
+                let members = Box::new(members::list(&context!(self), &KnownNodes::default()));
+                return context!(self).respond(requester, ForwardReply::Members(members));
+            }
+        };
+        let decoded = match open_command(&command) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                tracing::warn!(
+                    from = %requester.peer,
+                    %error,
+                    "peer forwarded a malformed command; closing its connection"
+                );
+                return self.out.close(requester.peer, requester.link);
+            }
+        };
+        if let Some(error) = self.rejection(command.len(), room, decoded.command.level()) {
+            return context!(self).reject(requester, error);
+        }
+        let wait = if let CommandRef::LockAcquire { name, .. } = decoded.command {
+            let (session, sequence) = (decoded.origin.session, decoded.origin.sequence);
+            let name = Bytes::copy_from_slice(name);
+            Some(AcquireWait { session, sequence, name, wait_ms: Some(wait_ms) })
+        } else {
+            None
+        };
+        let waiter = wait.map(|wait| Waiter { reply_to: None, wait: Some(wait) });
+        self.add_command(&command, waiter, Some(requester));
+    }
+}

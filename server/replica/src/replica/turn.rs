@@ -1,0 +1,250 @@
+//! The order of work within a turn, a tick and a shutdown.
+
+use engine::disk::Disk;
+use protocol::Certainty;
+use raft::{LogIndex, Micros};
+use state::mutant::{self, Mutant};
+
+use super::Replica;
+use crate::answers::shutting_down;
+use crate::checkpointer::{Conditions, Streamed};
+use crate::cleanable::collect_garbage;
+use crate::error::{Finding, ReplicaError};
+use crate::input::{Answer, Input, Outbox};
+use crate::members;
+use crate::shutdown::Stop;
+
+impl<D: Disk, O: Outbox> Replica<D, O> {
+    /// Runs one iteration of the event loop at monotonic time `now`, draining `inputs`. `wall_ms`
+    /// is the machine's wall clock.
+    pub fn turn(
+        &mut self,
+        now: Micros,
+        wall_ms: u64,
+        inputs: &mut Vec<Input>,
+    ) -> Result<(), ReplicaError> {
+        self.begin_turn(now, wall_ms);
+        self.handle_engine_events()?;
+        for input in inputs.drain(..) {
+            self.handle_input(input);
+        }
+        self.begin_requested_shutdown();
+        if self.clock.take_tick() && self.takes_part() {
+            self.tick();
+        }
+        self.levels.check(&mut context!(self), self.clock.timestamp_ms())?;
+        self.propose_entry();
+        self.reads.request(|token| self.raft.read(token));
+        self.published.update_sole_voter(&self.raft, self.applier.applied());
+        self.handle_ready()?;
+        self.tell_watches();
+        self.maintain_storage();
+        self.finish_drain();
+        self.out.flush();
+        self.engine.turn(now.0, &mut self.events)?;
+        // Replay after the engine's turn, so that it reads the next entries in the meantime.
+        self.replay()
+    }
+
+    /// Called when no input is pending. Returns the time until which the caller may wait for input
+    /// or disk completions, or `None` if a turn is due now.
+    pub fn rest(&mut self, now: Micros) -> Option<Micros> {
+        self.engine.poll();
+        self.clock.set_idle();
+        Some(self.next_due()).filter(|due| *due > now)
+    }
+
+    /// When the next turn is due even if nothing arrives.
+    pub fn next_due(&self) -> Micros {
+        if self.has_work() {
+            return self.now;
+        }
+        let engine_due = self.engine.next_due_us().map(Micros);
+        let due = engine_due.into_iter().chain(self.watches.due()).min();
+        let next_tick = self.clock.next_tick();
+        due.map_or(next_tick, |due| due.min(next_tick))
+    }
+
+    fn has_work(&self) -> bool {
+        !self.events.is_empty()
+            || self.applier.is_busy()
+            || self.compactor.is_busy()
+            || self.checkpointer.is_busy(&self.engine, self.now)
+            || self.engine.is_cleaning_busy()
+            || self.snapshots.is_busy(&self.engine)
+    }
+
+    fn begin_turn(&mut self, now: Micros, wall_ms: u64) {
+        self.now = now;
+        self.clock.begin_turn(now, wall_ms);
+        self.applier.begin_turn();
+        // The inputs arrived before the clock was read, so a lease may serve the reads among them.
+        self.raft.set_now(now);
+    }
+
+    /// Runs the periodic work of all components.
+    fn tick(&mut self) {
+        let (applied, timestamp_ms) = (self.applier.index(), self.clock.timestamp_ms());
+        self.check_space();
+        self.repair.check_unreadable(&mut context!(self), &mut self.checkpointer);
+        self.snapshots.tick(&mut context!(self), applied, &mut self.checkpointer);
+        self.tick_repairs();
+        self.disk_monitor.check_progress(&mut context!(self));
+        self.raft.tick(self.now);
+        self.promoter.tick(&mut context!(self));
+        members::disconnect_removed(&mut context!(self), applied);
+        self.compactor.report_pins(&mut context!(self));
+        if let Some(compaction) = self.compactor.due_compaction(&context!(self), timestamp_ms) {
+            self.proposer.push_own(&self.clock, &compaction);
+        }
+        self.mind_watches();
+        self.forwarder.tick(&mut context!(self), applied, &mut self.waiters);
+        if let Some(finding) = self.self_check.tick(&mut context!(self), applied) {
+            self.quarantine(finding);
+        }
+        for expiry in self.deadlines.take_due(&context!(self), timestamp_ms) {
+            self.proposer.push_own(&self.clock, &expiry);
+        }
+    }
+
+    fn tick_repairs(&mut self) {
+        if !self.applier.is_replaying() {
+            self.repair.scan(&mut context!(self), &mut self.values);
+        }
+        for read in self.repair.retry_fetches(&mut context!(self)) {
+            self.deliver(read);
+        }
+        self.applier.transfer_if_blocked(&mut context!(self), self.repair.blocked_since());
+        self.repair.request_entries(&mut context!(self));
+        members::check_corrupt_entries(&mut context!(self));
+    }
+
+    /// Reacts to the free space on this node and on its followers.
+    pub(super) fn check_space(&mut self) {
+        let applied = self.applier.index();
+        if self.disk_monitor.check_space(&mut context!(self), applied, &mut self.checkpointer) {
+            self.proposer.propose_empty_if_idle(&mut context!(self));
+        }
+    }
+
+    /// Proposes the open entry, if there is one.
+    pub(super) fn propose_entry(&mut self) {
+        self.proposer.flush(
+            &mut context!(self),
+            self.applier.budget(),
+            &mut self.waiters,
+            &mut self.stage_times,
+        );
+    }
+
+    /// Does one turn's share of trimming history, checkpointing and garbage collection.
+    fn maintain_storage(&mut self) {
+        self.compactor.trim(&self.state);
+        let conditions = self.checkpoint_conditions();
+        let streamed = self.checkpointer.step(&mut context!(self), conditions, &mut self.counters);
+        if streamed == Streamed::Corrupt {
+            self.quarantine(Finding::Rotten);
+        }
+        if !self.applier.is_replaying() {
+            collect_garbage(&mut context!(self));
+        }
+    }
+
+    fn checkpoint_conditions(&self) -> Conditions {
+        Conditions {
+            applied: self.applier.applied(),
+            is_replaying: self.applier.is_replaying(),
+            is_blocked: self.snapshots.is_receiving() || self.self_check.is_quarantined(),
+        }
+    }
+
+    /// Stops all use of the state, and shuts the replica down once leadership is transferred.
+    fn quarantine(&mut self, finding: Finding) {
+        if !self.self_check.quarantine(&mut context!(self), finding, self.applier.index()) {
+            return;
+        }
+        let mut state = self.state.write();
+        state.quarantine();
+        self.checkpointer.cancel(&mut self.engine, &mut state);
+        drop(state);
+        // The retained outcomes were computed from the corrupt state.
+        self.forwarder.forget_outcomes();
+        self.begin_shutdown();
+    }
+
+    /// Handles the operator's request to shut down.
+    pub(super) fn request_shutdown(&mut self) {
+        if self.stop != Stop::No || !self.stop_request.set(self.now) {
+            return;
+        }
+        self.checkpointer.request_last();
+        self.begin_requested_shutdown();
+        if self.stop == Stop::No {
+            tracing::info!("writing a checkpoint before shutdown to speed up the next start");
+            // The last checkpoint is not rate-limited, and would delay every client of a leader.
+            self.transfer_leadership();
+        }
+    }
+
+    /// Begins a requested shutdown, unless it should wait for a checkpoint.
+    fn begin_requested_shutdown(&mut self) {
+        if !self.stop_request.is_set() || self.stop != Stop::No {
+            return;
+        }
+        let conditions = self.checkpoint_conditions();
+        if self.checkpointer.delays_shutdown(&context!(self), conditions) {
+            if !self.stop_request.is_overdue(self.now) {
+                return;
+            }
+            tracing::warn!(
+                "shutting down without a checkpoint because it is taking too long; no data is \
+                 lost, and the next start replays the log"
+            );
+        }
+        self.begin_shutdown();
+    }
+
+    /// Stops accepting requests, and starts to drain the pending proposals.
+    pub(super) fn begin_shutdown(&mut self) {
+        if !self.stop.begin(self.now) {
+            return;
+        }
+        self.checkpointer.cancel_last();
+        self.transfer_leadership();
+        self.refuse_watches();
+        self.reads.reject_all(&mut context!(self));
+    }
+
+    /// Transfers leadership, so that the cluster need not wait for an election timeout.
+    fn transfer_leadership(&mut self) {
+        // Propose the open entry first, because a leader rejects proposals during a transfer.
+        self.propose_entry();
+        self.raft.transfer(None).ok();
+    }
+
+    /// Ends the drain phase once no proposal is pending or the timeout has passed. A healthy
+    /// cluster decides proposals within milliseconds; any that remain fail with an unknown outcome.
+    fn finish_drain(&mut self) {
+        let is_busy = || {
+            // A quarantined state applies nothing, so its proposals cannot complete.
+            let has_proposals = self.waiters.has_pending() && !self.self_check.is_quarantined();
+            has_proposals || self.forwarder.has_pending() || self.raft.transfer_target().is_some()
+        };
+        if !self.stop.finish_drain(self.now, is_busy) {
+            return;
+        }
+        // Peer responses are ignored from now on.
+        for read in self.repair.abandon_fetches() {
+            self.deliver(read);
+        }
+        let is_mutant = mutant::is(Mutant::StopToldNotDone);
+        let certainty = if is_mutant { Certainty::NotDone } else { Certainty::Unknown };
+        // Queued acquires need a reply too, because an unanswered request would count as not
+        // executed.
+        let queued = self.waiters.lost_queued();
+        let forwarded = self.forwarder.drain();
+        for reply_to in self.waiters.lost(LogIndex(0)).into_iter().chain(queued).chain(forwarded) {
+            self.out.answer(reply_to, Answer::Error(shutting_down(certainty)));
+        }
+    }
+}

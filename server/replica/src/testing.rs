@@ -1,0 +1,161 @@
+//! Fixtures for the unit tests of the components.
+
+use std::path::Path;
+
+use bytes::{Bytes, BytesMut};
+use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
+use engine::{Engine, Identity, Location, Options};
+use parking_lot::RwLock;
+use protocol::{Certainty, ErrorCode, LeaderHint};
+use raft::{Lane, Link, LogId, LogIndex, Message, Micros, NodeId, Raft, Ready, Stored, Term};
+use state::{
+    CommandRef, EntryBuilder, LoadedValues, Origin, SUPPORTED_LEVEL, State, encode_command_ref,
+};
+
+use crate::context::Context;
+use crate::input::{Answer, ClientId, Outbox, ReplyTo};
+use crate::membership::MemberTable;
+use crate::peer_message::PeerMessage;
+use crate::peers::Peers;
+use crate::shutdown::Stop;
+use crate::simulated::{charter, member};
+
+/// The link to every peer of a fixture.
+pub(crate) const LINK: Link = Link(1);
+/// The key that [`put_command`] writes.
+pub(crate) const KEY: &[u8] = b"key";
+
+/// An outbox that records its output.
+#[derive(Default)]
+pub(crate) struct Recorder {
+    pub(crate) messages: Vec<(NodeId, PeerMessage)>,
+    /// The replies, with their request IDs.
+    pub(crate) answers: Vec<(u64, Answer)>,
+}
+
+impl Recorder {
+    /// Removes the replies, which must all be errors, and returns them with their request IDs.
+    pub(crate) fn take_errors(&mut self) -> Vec<(u64, ErrorCode, Certainty)> {
+        let error = |(request, answer)| {
+            let Answer::Error(error) = answer else { panic!("{answer:?}") };
+            (request, error.code, error.certainty)
+        };
+        self.answers.drain(..).map(error).collect()
+    }
+}
+
+impl Outbox for Recorder {
+    fn send(&mut self, to: NodeId, _: Link, _: Lane, message: PeerMessage) {
+        self.messages.push((to, message));
+    }
+    fn close(&mut self, _: NodeId, _: Link) {}
+    fn answer(&mut self, to: ReplyTo, answer: Answer) {
+        self.answers.push((to.request, answer));
+    }
+    fn leader(&mut self, _: Option<LeaderHint>) {}
+    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
+    fn flush(&mut self) {}
+}
+
+/// Owns everything that a [`Context`] borrows. The Raft core's writes never reach the engine.
+pub(crate) struct Fixture {
+    pub(crate) raft: Raft,
+    pub(crate) engine: Engine<SimHandle>,
+    pub(crate) state: RwLock<State>,
+    pub(crate) out: Recorder,
+    pub(crate) peers: Peers,
+    pub(crate) now: Micros,
+}
+
+impl Fixture {
+    /// Node 1 of three, following node 2. Both peers are connected and support every level.
+    pub(crate) fn follower() -> Fixture {
+        let mut node = Fixture::new(3);
+        for peer in [member(2), member(3)] {
+            node.peers.up(peer, None, LINK, String::new());
+            node.peers.set_level(peer.id, LINK, SUPPORTED_LEVEL);
+            node.raft.peer_up(peer.id, LINK);
+        }
+        node.heartbeat(LogIndex(0));
+        node
+    }
+
+    /// The ready leader of a single-node cluster.
+    pub(crate) fn leader() -> Fixture {
+        let (mut node, mut ready) = (Fixture::new(1), Ready::default());
+        while !node.raft.is_leader_ready() {
+            node.now.0 += 1_000;
+            assert!(node.now.0 < 5_000_000, "a sole voter elects itself");
+            node.raft.tick(node.now);
+            let _more = node.raft.ready(&mut ready);
+            if let Some(write) = ready.write.take() {
+                node.raft.wrote(write.number);
+            }
+            ready.clear();
+        }
+        node
+    }
+
+    fn new(voters: u64) -> Fixture {
+        let stored = Stored::bootstrap(charter(voters).founding.membership());
+        let raft = Raft::recover(raft::Config::new(NodeId(1)), stored, 1).unwrap();
+        let disk = SimDisk::new(1, SimFaults::none());
+        let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
+        let options = Options { slot_bytes: 1 << 20, ..Options::default() };
+        let engine =
+            engine::open(disk.handle(), Path::new("simulated"), options, identity).unwrap().engine;
+        let (state, peers) = (RwLock::new(State::new()), Peers::default());
+        Fixture { raft, engine, state, out: Recorder::default(), peers, now: Micros(0) }
+    }
+
+    pub(crate) fn cx(&mut self) -> Context<'_, SimHandle, Recorder> {
+        let Fixture { raft, engine, state, out, peers, now } = self;
+        Context { raft, engine, state, out, peers, now: *now, stop: Stop::No }
+    }
+
+    /// Delivers a heartbeat in which node 2 claims that this node holds `match_index`.
+    pub(crate) fn heartbeat(&mut self, match_index: LogIndex) {
+        let (term, commit, round) = (Term(1), LogIndex(0), raft::Round(0));
+        let heartbeat = Message::Heartbeat { term, commit, match_index, round, sent_at: self.now };
+        self.raft.step(NodeId(2), LINK, heartbeat).unwrap();
+    }
+
+    /// The last entry in the log of a leader.
+    pub(crate) fn last_entry(&self) -> LogId {
+        LogId { term: self.raft.term(), index: self.raft.last_index() }
+    }
+
+    /// Applies an entry directly to the state.
+    pub(crate) fn apply(&mut self, payload: &[u8]) {
+        let state = self.state.get_mut();
+        let index = state.applied_index() + 1;
+        state
+            .apply(
+                index,
+                payload,
+                Location::new(1, 4096 * index),
+                &LoadedValues::new(),
+                &mut Vec::new(),
+            )
+            .unwrap();
+    }
+}
+
+pub(crate) fn reply_to(request: u64) -> ReplyTo {
+    ReplyTo::new(ClientId(1), request)
+}
+
+/// An encoded put of a value that is too large to be inlined in the state.
+pub(crate) fn put_command() -> BytesMut {
+    let mut command = BytesMut::new();
+    encode_command_ref(Origin::NONE, &CommandRef::Put { key: KEY, value: &[7; 100] }, &mut command);
+    command
+}
+
+/// An entry that holds one [`put_command`].
+pub(crate) fn put_entry() -> Bytes {
+    let mut entry = EntryBuilder::new();
+    entry.begin(0);
+    entry.push(&put_command());
+    entry.finish()
+}
