@@ -582,7 +582,7 @@ mod tests {
         oracle.observe(NodeView {
             durable_index: 7,
             durable_term: 3,
-            ..observe(2, 3, false, 0, 1)
+            ..view(2, 3, false, 0, 1)
         });
         oracle.observe(view(1, 4, true, 5, 1));
         assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on 1")));
@@ -592,7 +592,7 @@ mod tests {
     #[test]
     fn leader_that_loses_committed_entries_is_detected_at_restart() {
         let reason = failure(|oracle| {
-            oracle.observe(NodeView { durable_index: 5, ..observe(2, 3, false, 0, 1) });
+            oracle.observe(NodeView { durable_index: 5, ..view(2, 3, false, 0, 1) });
             oracle.observe(view(1, 3, true, 5, 1));
             oracle.started(NodeId(1), (9, 0), 4);
         });
@@ -638,7 +638,7 @@ mod tests {
         let mut oracle = Oracle::new(1);
         for at_us in [0, STEP_DOWN_US_MAX + 1] {
             oracle.advance(at_us);
-            oracle.observe(NodeView { last_index: 9, ..observe(1, 3, true, 0, 1) });
+            oracle.observe(NodeView { last_index: 9, ..view(1, 3, true, 0, 1) });
         }
         assert!(oracle.failure().is_some_and(|reason| reason.contains("has hung")));
     }
