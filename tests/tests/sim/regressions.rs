@@ -38,7 +38,7 @@ pub(crate) const ALL: &[Regression] = &[
         seed: 50,
         profile: "churn",
         story: "the only initial member was replaced; its successor had an empty log, considered \
-                itself the only voter and became leader; tested in server/replica/src/founding.rs",
+                itself the only voter and became leader; tested in server/replica/src/bootstrap.rs",
     },
     Regression {
         seed: 24,
@@ -57,7 +57,7 @@ pub(crate) const ALL: &[Regression] = &[
         seed: 21,
         profile: "churn",
         story: "a learner that had been added was still listed as waiting, so the operator \
-                mistook it for another node and replaced it; tested in server/replica/src/founding.rs",
+                mistook it for another node and replaced it; tested in server/replica/src/bootstrap.rs",
     },
     Regression {
         seed: 83,
@@ -84,7 +84,7 @@ pub(crate) const ALL: &[Regression] = &[
         profile: "mixed",
         story: "a new member learned the membership after it had changed: it knew only the \
                 initial members, was linked to another new node, and never got the log; tested in \
-                server/replica/src/founding.rs",
+                server/replica/src/bootstrap.rs",
     },
     Regression {
         seed: 111,
@@ -105,7 +105,7 @@ pub(crate) const ALL: &[Regression] = &[
         profile: "mixed",
         story: "two nodes were removed while down and stayed linked to each other, so neither \
                 searched for a member that could report their removal; tested in \
-                server/replica/src/founding.rs",
+                server/replica/src/bootstrap.rs",
     },
     Regression {
         seed: 712,
@@ -118,7 +118,7 @@ pub(crate) const ALL: &[Regression] = &[
         profile: "churn",
         story: "a new member restarted before it got the log and forgot which node had admitted \
                 it; its leader had the larger id and did not dial; tested in \
-                server/replica/src/founding.rs",
+                server/replica/src/bootstrap.rs",
     },
     Regression {
         seed: 50_363,
