@@ -38,7 +38,7 @@ impl Published {
             known_from: Arc::new(AtomicU64::new(replay_upto.0.max(1))),
             permission_changes: Arc::default(),
             access_control_version: 0,
-            authentication: AuthenticationAudit::new(state.access_control().is_enforced()),
+            authentication: AuthenticationAudit::new(state.enforces_access_control()),
         }
     }
 
@@ -86,7 +86,7 @@ impl Published {
         self.access_control_version = state.access_control_version();
         self.permission_changes.fetch_add(1, Ordering::Release);
         let revision = (!is_replayed).then(|| state.revision());
-        self.authentication.update(state.access_control().is_enforced(), revision);
+        self.authentication.update(state.enforces_access_control(), revision);
     }
 
     fn set_sole_voter(&self, is_sole_voter: bool) {

@@ -133,6 +133,19 @@ impl AccessControl {
         !self.users.is_empty() && !self.is_preparing
     }
 
+    /// Returns what [`AccessControl::is_enforced`] would for the table of these reserved keys,
+    /// without building the table.
+    pub(crate) fn is_enforced_by<'a, I: Iterator<Item = &'a [u8]>>(keys: impl Fn() -> I) -> bool {
+        let records = || keys().filter_map(Record::of);
+        let is_admin = |record: Record<'_>| {
+            matches!(record, Record::Member { user, role: ADMIN_ROLE }
+                if records().any(|other| matches!(other, Record::User(name) if name == user)))
+        };
+        records().any(|record| matches!(record, Record::User(_)))
+            && (!records().any(|record| matches!(record, Record::Preparation))
+                || records().any(is_admin))
+    }
+
     /// Returns the ID of the user with this name.
     pub fn user_id(&self, name: &str) -> Option<u64> {
         self.user_ids.get(name).copied()

@@ -102,6 +102,11 @@ impl Store {
         })
     }
 
+    /// Returns whether access control is enforced, without rebuilding the table.
+    pub(crate) fn enforces_access_control(&self) -> bool {
+        AccessControl::is_enforced_by(|| self.keys.range(RESERVED_KEYS, None).map(|(key, _)| key))
+    }
+
     /// Returns the number of writes to reserved keys since this store was created.
     pub(crate) fn access_control_version(&self) -> u64 {
         self.access_control.changes

@@ -579,11 +579,7 @@ mod tests {
     fn commit_that_counts_entries_of_an_older_term_is_detected() {
         let mut oracle = Oracle::new(3);
         oracle.observe(view(1, 4, true, 0, 1));
-        oracle.observe(NodeView {
-            durable_index: 7,
-            durable_term: 3,
-            ..view(2, 3, false, 0, 1)
-        });
+        oracle.observe(NodeView { durable_index: 7, durable_term: 3, ..view(2, 3, false, 0, 1) });
         oracle.observe(view(1, 4, true, 5, 1));
         assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on 1")));
     }

@@ -228,6 +228,12 @@ impl State {
         self.store.access_control()
     }
 
+    /// Returns whether access control is enforced. Unlike [`State::access_control`], this scans the
+    /// reserved keys without building the table.
+    pub fn enforces_access_control(&self) -> bool {
+        self.store.enforces_access_control()
+    }
+
     /// Returns a counter that increases whenever [`State::access_control`] may have changed.
     pub fn access_control_version(&self) -> u64 {
         self.store.access_control_version()

@@ -186,3 +186,22 @@ fn users_created_in_one_revision_have_separate_permissions() {
     let may = |name| rights.permits(rights.user_id(name).unwrap(), &Permission::ADMIN);
     assert!(may("root") && !may("app"));
 }
+
+#[test]
+fn enforcement_check_agrees_with_the_table() {
+    let records = [
+        Record::Preparation,
+        Record::User("u"),
+        Record::Role("r"),
+        Record::Member { user: "u", role: "r" },
+        Record::Member { user: "u", role: ADMIN_ROLE },
+        Record::Member { user: "missing", role: ADMIN_ROLE },
+    ];
+    for subset in 0..1 << records.len() {
+        let chosen = records.iter().enumerate().filter(|(bit, _)| subset >> bit & 1 == 1);
+        let keys: Vec<_> = chosen.map(|(_, record)| record.to_key()).collect();
+        let keys = || keys.iter().map(Vec::as_slice);
+        let table = AccessControl::of(keys().map(|key| (key, 7)));
+        assert_eq!(AccessControl::is_enforced_by(keys), table.is_enforced(), "{subset:06b}");
+    }
+}
