@@ -1,5 +1,5 @@
-//! What the fuzz target `peer_frames` runs: any bytes on a link to a peer, before its hello and
-//! after it.
+//! The body of the fuzz target `peer_frames`: arbitrary bytes on a peer link, before and after the
+//! handshake.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ use crate::peer_message::{
 use crate::simulated::{Node, charter, member};
 use crate::{Answer, ClientId, Input, Outbox, Proposal, ReplyTo, SpaceNeed};
 
-/// Longer inputs say nothing that shorter ones do not.
+/// Longer inputs reach no additional code.
 const BYTES_MAX: usize = 8_192;
 
-/// The first byte says in which state the link is.
+/// Runs one fuzz input. Its first byte selects the state of the link.
 pub fn peer_frames(data: &[u8]) {
     let Some((how, bytes)) = data.split_first() else { return };
     let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
@@ -30,7 +30,7 @@ pub fn peer_frames(data: &[u8]) {
     }
 }
 
-/// What arrives is read up to the first error, and encodes to the bytes that it came from.
+/// Decodes frames up to the first error, and checks that each encodes to its original bytes.
 fn read_wire(bytes: &[u8]) {
     for bytes_max in [HELLO_BYTES_MAX, BODY_BYTES_MAX] {
         let mut wire = BytesMut::from(bytes);
@@ -41,8 +41,7 @@ fn read_wire(bytes: &[u8]) {
     }
 }
 
-/// A record at the front of the input: a kind, the length of a body (u16), and as much of that as
-/// there is.
+/// Takes a record off the input: a frame kind, a body length (u16), and up to that many bytes.
 fn next_record<'a>(records: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let [kind, low, high, rest @ ..] = records else { return None };
     let body_bytes = usize::from(u16::from_le_bytes([*low, *high]));
@@ -51,7 +50,7 @@ fn next_record<'a>(records: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     Some((*kind, body))
 }
 
-/// The message that a frame of this kind with this body is, if it is one.
+/// Decodes a frame with this kind and body, if they form a valid message.
 fn message_of(kind: u8, body: &[u8]) -> Option<PeerMessage> {
     let wire = encode_frame(kind, body, Vec::new()).concat();
     let message = decode(&mut BytesMut::from(&wire[..]), BODY_BYTES_MAX).ok()??;
@@ -59,7 +58,7 @@ fn message_of(kind: u8, body: &[u8]) -> Option<PeerMessage> {
     Some(message)
 }
 
-/// Nodes in every state of their founding hear the same hellos.
+/// Passes the same hellos to nodes in every bootstrap state.
 fn say_hello(mut records: &[u8]) {
     const HELLO: u8 = 1;
     let part = |joins| LocalNode {
@@ -81,7 +80,7 @@ fn say_hello(mut records: &[u8]) {
             }
             assert!(
                 !founder.dial_targets(DialScope::Everybody, |_| false).contains(&NodeId(1)),
-                "nobody dials itself"
+                "a node must not dial itself"
             );
             founder.nodes();
             let answer = encode(&PeerMessage::Hello(founder.hello(hello.from.id, "node-1:7400")));
@@ -95,7 +94,7 @@ fn say_hello(mut records: &[u8]) {
     }
 }
 
-/// What a node says to its peers.
+/// An outbox for a node's messages to its peers.
 #[derive(Default)]
 struct Said {
     closed: Vec<NodeId>,
@@ -120,7 +119,7 @@ impl Outbox for Said {
     fn flush(&mut self) {}
 }
 
-/// A founded node whose peers say anything.
+/// A cluster member that receives arbitrary peer messages.
 struct Linked {
     node: Node<Said>,
     links: BTreeMap<NodeId, Link>,
@@ -147,10 +146,10 @@ impl Linked {
         self.inputs.push(Input::PeerUp { peer, incarnation, known: None, link, advertise });
     }
 
-    /// Until the input ends, or the node does: it may stop with an error, but not with a panic.
+    /// Runs until the input ends or the node fails. An error is acceptable, a panic is not.
     fn run(&mut self, mut records: &[u8]) {
         while let Some((kind, body)) = next_record(&mut records) {
-            // The upper bits say who speaks, and whether the peer knows this node's term.
+            // The upper bits select the sender, and whether it knows this node's term.
             let from = NodeId(2 + u64::from(kind >> 6 & 1));
             let mut turn_us = 1_000;
             match kind & 63 {
@@ -174,7 +173,7 @@ impl Linked {
         }
     }
 
-    /// The first byte of the body is how far its term is above the node's.
+    /// The first byte of the body is the amount by which the message's term exceeds the node's.
     fn in_term(&self, body: &[u8]) -> Vec<u8> {
         let Some((ahead, rest)) = body.split_first() else { return Vec::new() };
         let term = self.node.replica.raft().term().0.saturating_add(u64::from(*ahead));

@@ -254,7 +254,7 @@ mod tests {
     /// Regression: a replaced node 3 became leader. Lagging nodes knew only the old node 3, and
     /// kept closing the one link over which they could have caught up.
     #[test]
-    fn successor_that_the_log_does_not_know_yet_keeps_its_link() {
+    fn replacement_admitted_after_the_known_membership_keeps_its_link() {
         let mut peers = Peers::default();
         peers.up(member(3, 31), Some(known(7, 0, &[])), Link(5), String::new());
         let old = roster(&[member(3, 30)]);

@@ -1,4 +1,4 @@
-//! A node's replica over a simulated disk, whose time the caller moves.
+//! A replica on a simulated disk, with a clock that the caller advances.
 
 use std::path::Path;
 
@@ -22,17 +22,17 @@ pub fn member(id: u64) -> Member {
     Member { id: NodeId(id), incarnation: u128::from(id) }
 }
 
-/// Nodes 1 to `count`.
+/// The record of an initial member of the cluster of nodes 1 to `count`.
 pub fn charter(count: u64) -> LocalMembership {
     let founding = InitialMembership::new((1..=count).map(member).collect());
-    LocalMembership::initial(founding.expect("a few nodes with ids of their own"))
+    LocalMembership::initial(founding.expect("the member IDs are unique"))
 }
 
 impl<O: Outbox> Node<O> {
-    /// Node 1 of a cluster of `count`, at its first start.
+    /// Starts node 1 of a cluster of `count` nodes on an empty disk.
     pub fn start(count: u64, out: O) -> Node<O> {
         let disk = SimDisk::new(1, SimFaults::none());
-        // What is durable has left the memory: reads go to the disk.
+        // Disable the caches, so that every read of durable data goes to the disk.
         let (tail_bytes_max, cache_bytes_max) = (0, 0);
         let options =
             Options { slot_bytes: 1 << 20, tail_bytes_max, cache_bytes_max, ..Options::default() };
@@ -55,7 +55,7 @@ impl<O: Outbox> Node<O> {
         Node { replica: replica.expect("an empty log recovers"), disk, now_us: 0 }
     }
 
-    /// Time passes, and a turn takes what has arrived.
+    /// Advances the clock by `us` microseconds, and runs a turn with `inputs`.
     pub fn turn(&mut self, us: u64, inputs: &mut Vec<Input>) -> Result<(), ReplicaError> {
         self.now_us += us;
         self.disk.advance(self.now_us);
