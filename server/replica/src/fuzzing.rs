@@ -94,13 +94,13 @@ fn say_hello(mut records: &[u8]) {
     }
 }
 
-/// An outbox for a node's messages to its peers.
+/// An outbox that records the peers whose links the node closes.
 #[derive(Default)]
-struct Said {
+struct ClosedLinks {
     closed: Vec<NodeId>,
 }
 
-impl Outbox for Said {
+impl Outbox for ClosedLinks {
     fn send(&mut self, _: NodeId, _: Link, _: Lane, message: PeerMessage) {
         let mut wire = BytesMut::from(&encode(&message).concat()[..]);
         assert_eq!(decode(&mut wire, BODY_BYTES_MAX), Ok(Some(message)));
@@ -121,7 +121,7 @@ impl Outbox for Said {
 
 /// A cluster member that receives arbitrary peer messages.
 struct Linked {
-    node: Node<Said>,
+    node: Node<ClosedLinks>,
     links: BTreeMap<NodeId, Link>,
     last_link: u64,
     inputs: Vec<Input>,
@@ -129,7 +129,7 @@ struct Linked {
 
 impl Linked {
     fn new() -> Linked {
-        let (node, links) = (Node::start(3, Said::default()), BTreeMap::new());
+        let (node, links) = (Node::start(3, ClosedLinks::default()), BTreeMap::new());
         let mut linked = Linked { node, links, last_link: 0, inputs: Vec::new() };
         linked.connect(NodeId(2));
         linked.connect(NodeId(3));
