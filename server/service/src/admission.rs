@@ -1,8 +1,9 @@
-//! How many requests a node takes at once.
+//! Admission control: limits how many requests may wait for the replica.
 //!
-//! A node that is asked for more than it gets done would let everybody wait longer and longer, until nobody is answered in time.
-//! So it is measured what it gets done while it has enough to do, and who would have to wait for more than half a second is told
-//! at once to come back. What gives something back or keeps a session alive is taken all the same.
+//! Without a limit, an overloaded node would queue requests until all of them time out. This module
+//! measures the node's throughput while it is busy, and sets the limit so that an admitted request
+//! waits at most half a second. Requests over the limit are rejected immediately with a retryable
+//! error. Requests that release resources or keep a session alive are exempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,28 +15,30 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::budget::Budget;
 use crate::counters::ClientCounters;
 
-/// Nobody who is taken should have to wait longer.
+/// Target for the longest queueing delay of an admitted request.
 const WAIT_US: u64 = 500_000;
-/// How often a node measures itself.
+/// Interval between throughput samples.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// With fewer requests to answer it may have had nothing to do for some of that time, and what it got done says little.
+/// Minimum queue length for a valid sample. With a shorter queue the node may have been idle for
+/// part of the interval, so its throughput would understate its capacity.
 const BUSY: u64 = 512;
-/// So many requests are taken whatever was measured: after a disk has stood still it is little.
+/// Lower bound of the queue limit, because the measured throughput is near zero after a disk stall.
 const REQUESTS_MIN: u64 = 1_024;
-/// The log is told of an overload that goes on no more often than that.
+/// Minimum interval between overload warnings in the log.
 const TELL_EVERY_US: u64 = 60_000_000;
 
-/// What requests ask for. A node may get much done of one and little of the other.
+/// The kind of work that a request needs. Each kind has a separate limit, because read and write
+/// throughput can differ widely.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Work {
-    /// A look at the state.
+    /// A query of the state.
     Read,
-    /// Something that goes through the log.
+    /// A request that goes through the Raft log.
     Write,
 }
 
 impl Work {
-    /// Both.
+    /// Every kind of work, in discriminant order.
     pub(crate) const ALL: [Work; 2] = [Work::Read, Work::Write];
 
     fn name(self) -> &'static str {
@@ -46,17 +49,17 @@ impl Work {
     }
 }
 
-/// A node at one moment.
+/// A sample of the request counters for one kind of work.
 #[derive(Clone, Copy, Debug)]
 struct Look {
     at: Micros,
-    /// Requests that wait for it.
+    /// Requests waiting for the replica.
     waiting: u64,
-    /// Those that it has answered since it began.
+    /// Requests answered since the process started.
     answered: u64,
 }
 
-/// What a busy node gets done.
+/// Estimates the throughput of a busy node for one kind of work.
 #[derive(Debug, Default)]
 struct Capacity {
     last: Option<Look>,
@@ -65,7 +68,7 @@ struct Capacity {
 }
 
 impl Capacity {
-    /// How many requests may wait.
+    /// Records a sample and returns how many requests may wait; `u64::MAX` means no limit.
     fn requests_max(&mut self, now: Look) -> u64 {
         let last = self.last.replace(now);
         let Some(last) = last.filter(|last| last.waiting.min(now.waiting) >= BUSY) else {
@@ -74,9 +77,9 @@ impl Capacity {
         };
         let us = now.at.0.saturating_sub(last.at.0).max(1);
         let measured = now.answered.saturating_sub(last.answered) * 1_000_000 / us;
-        // A disk that stands still for a moment says little of what comes next.
+        // Decay the estimate slowly, so that a brief disk stall does not collapse it.
         self.per_second = measured.max(self.per_second - self.per_second / 16);
-        // Nor does what comes of many requests before the first of them could be answered.
+        // Set no limit early in a burst: its first requests may not have completed yet.
         if now.at.0 < self.busy_since.0 + WAIT_US {
             return u64::MAX;
         }
@@ -84,7 +87,7 @@ impl Capacity {
     }
 }
 
-/// Has a node take what it gets done, for ever.
+/// Samples the node's throughput and updates the queue limits in `budget`. Never returns.
 pub async fn admit(budget: Arc<Budget>, counters: Arc<ClientCounters>, clock: Clock) {
     let mut capacities = [Capacity::default(), Capacity::default()];
     let mut tells_at = Micros(0);
@@ -114,7 +117,8 @@ pub async fn admit(budget: Arc<Budget>, counters: Arc<ClientCounters>, clock: Cl
 mod tests {
     use super::*;
 
-    /// What may wait after each tenth of a second, with so many requests that wait then and that were answered meanwhile.
+    /// Feeds one sample per 100 ms and returns the limit after each. A sample is the queue length
+    /// and the number of requests answered since the previous sample.
     fn run(capacity: &mut Capacity, looks: &[(u64, u64)]) -> Vec<u64> {
         let looks = looks.iter().map(|&(waiting, answered)| {
             let last = capacity.last.map_or((0, 0), |last| (last.at.0, last.answered));
@@ -133,7 +137,8 @@ mod tests {
         assert_eq!(run(&mut capacity, &[(100, 1_000), (20_000, 9), (9, 9)]), [all, all, all]);
     }
 
-    /// Two looks fell into one write to a slow disk, and those who came back when it was answered were turned away.
+    /// Regression test: two samples fell within one slow disk write, so the node measured no
+    /// throughput and rejected the clients' next requests.
     #[test]
     fn programs_that_all_wait_for_one_slow_write_are_not_turned_away() {
         let looks: Vec<(u64, u64)> =

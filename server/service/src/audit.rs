@@ -1,5 +1,7 @@
-//! Whom this node has refused, for its log. A client that tries for ever must not fill the disk: some of a burst are told, and
-//! how many were not.
+//! Audit log of rejected logins and requests.
+//!
+//! The log is rate-limited so that a retrying client cannot fill the disk. Each line reports how
+//! many lines were suppressed before it.
 
 use std::fmt::Display;
 use std::sync::LazyLock;
@@ -8,13 +10,13 @@ use support::clock::Clock;
 
 use crate::counters::RateLimiter;
 
-/// Fifty lines a second, of all clients together.
+/// Minimum interval between audit lines: at most 50 lines/s across all clients.
 const PAUSE_US: u64 = 20_000;
 
 static LINES: LazyLock<(Clock, RateLimiter)> =
     LazyLock::new(|| (Clock::start(), RateLimiter::new(PAUSE_US)));
 
-/// Tells that somebody was refused, and what.
+/// Logs that the user `who` was denied `what`, subject to the rate limit.
 pub(crate) fn refused(who: &str, what: impl Display) {
     let (clock, limiter) = &*LINES;
     if let Some(left_out) = limiter.try_acquire(clock.now()) {

@@ -1,7 +1,8 @@
-//! Who a client is: by its certificate, a password or a token.
+//! Authenticates clients by certificate, password or token.
 //!
-//! Passwords are slow to check on purpose. That is done by two threads at most, off those that serve, and only for users that there
-//! are; whoever was found right once is known by a quick hash from then on, and after wrong ones a user is asked to wait.
+//! Password hashing is deliberately slow. It runs on at most two blocking threads, and only for
+//! users that exist. A verified password is cached as a fast hash, and repeated failures impose an
+//! exponential backoff on the user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,57 +20,57 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::audit;
 
 const HASHING_MAX: usize = 2;
-/// So many wrong passwords in a row are free.
+/// Consecutive wrong passwords after which the backoff starts.
 const FAILURES_FREE: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_mins(1);
-/// Users and passwords that are remembered, each.
+/// Capacity of the verified-password cache, and of the table of failed logins.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// Nobody waits longer for a turn to have a password checked.
+/// Maximum time that a login waits for a hashing thread.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Whoever is refused hears so after this time. A node that follows hears a little later of new users than the one that leads,
-/// and nobody can tell by the time whether there is such a user.
+/// Delay before a failed login is reported. The delay gives a follower time to learn of a new user,
+/// and keeps the response time from revealing whether the user exists.
 pub const REFUSAL: Duration = Duration::from_millis(250);
 
-/// Who a client has shown to be.
+/// The authenticated identity of a client.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Caller {
-    /// Nobody in particular.
+    /// An anonymous client.
     #[default]
     Nobody,
-    /// An administrator, by certificate.
+    /// The administrator, authenticated by certificate.
     Administrator,
-    /// A user, as long as the proof holds.
+    /// A user, for as long as the proof remains valid.
     User {
-        /// What people call it.
+        /// The user name.
         name: String,
-        /// How it has shown that.
+        /// How the user authenticated.
         proof: Proof,
     },
 }
 
-/// What makes a client a user. It counts for no longer than it would let the client in again.
+/// How a user authenticated. A proof is valid only while it would succeed in a new login.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Proof {
-    /// A certificate with these names. It was looked at when the client connected.
+    /// A client certificate, verified when the client connected.
     Certificate {
-        /// The client is the first of them that is a user.
+        /// The names in the certificate. The first name that matches a user identifies the client.
         names: Vec<String>,
     },
-    /// The password that was set by this revision.
+    /// A password.
     Password {
-        /// The revision.
+        /// The revision at which the password was set.
         revision: u64,
     },
-    /// A token, which has this key.
+    /// An access token.
     Token {
-        /// The key.
+        /// The key of the token's record in the state.
         key: Vec<u8>,
     },
 }
 
 impl Caller {
-    /// Whose certificate that is.
+    /// Returns the identity that a verified client certificate asserts.
     pub fn of_certificate(Certificate { names, .. }: Certificate) -> Caller {
         if names.contains(&format!("{USER_SCHEME}{ADMINISTRATOR_NAME}")) {
             return Caller::Administrator;
@@ -83,7 +84,8 @@ impl Caller {
         })
     }
 
-    /// Its number; 0 if it is nobody, or no longer anybody.
+    /// Returns the caller's user ID, or 0 if the caller is anonymous or the proof is no longer
+    /// valid.
     pub fn number(&mut self, state: &State) -> u64 {
         let rights = state.access_control();
         let (name, proof) = match self {
@@ -107,7 +109,8 @@ impl Caller {
         rights.user_id(name).filter(|_| holds).unwrap_or(0)
     }
 
-    /// The id that its commands carry, so that they are rejected once the proof is revoked.
+    /// Returns the credential that the caller's commands carry, so that the state machine rejects
+    /// them once the proof is revoked.
     pub fn credential(&self) -> Credential {
         let Caller::User { name, proof } = self else { return Credential::NONE };
         match proof {
@@ -117,7 +120,7 @@ impl Caller {
         }
     }
 
-    /// The owner of a token, if the state knows the token.
+    /// Returns the owner of `token`, or `None` if the state has no such token.
     pub fn of_token(token: &str, state: &State) -> Option<Caller> {
         let prefix = [&Record::tokens()[..], &token_hash(token)].concat();
         let key = state.scan(&prefix, None).next()?.0.to_vec();
@@ -130,7 +133,7 @@ impl Caller {
         }
     }
 
-    /// What people call it.
+    /// Returns the user name for logs and error messages.
     pub fn name(&self) -> &str {
         match self {
             Caller::Nobody => "nobody",
@@ -144,11 +147,11 @@ fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     digest(&SHA256, &parts.concat()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// Looks at what clients log in with.
+/// Verifies passwords and tokens, and throttles failed logins.
 #[derive(Debug)]
 pub struct Authenticator {
     hashing: Arc<Semaphore>,
-    /// Hashes of what was found right: of the user's record and the password.
+    /// Cache of verified passwords: SHA-256 over the stored hash and the password.
     known: Mutex<BTreeSet<[u8; 32]>>,
     failures: Mutex<BTreeMap<String, Failures>>,
 }
@@ -167,12 +170,12 @@ impl Default for Authenticator {
 struct Failures {
     count: u32,
     last: Instant,
-    /// A hash of the last wrong password.
+    /// SHA-256 of the last wrong password.
     tried: [u8; 32],
 }
 
 impl Failures {
-    /// How long the next try has to wait.
+    /// Returns the remaining backoff before the user's next attempt.
     fn pause(&self) -> Duration {
         let over = (self.count + 1).saturating_sub(FAILURES_FREE);
         let pause = Duration::from_secs(1 << over.min(6)).min(PAUSE_MAX);
@@ -181,7 +184,10 @@ impl Failures {
 }
 
 impl Authenticator {
-    /// Who logs in so. Where not all users are known yet, nobody is told that he is none.
+    /// Authenticates a login.
+    ///
+    /// `knows_users` is false while the node is still replaying its log. A failed login then gets a
+    /// retryable error, because the user may exist in entries not yet applied.
     pub async fn admit(
         &self,
         login: Login,
@@ -235,14 +241,15 @@ impl Authenticator {
         let Ok(turn) = timeout(TURN_TIMEOUT, turn).await else {
             return Err(busy("too many concurrent logins; try again later", TURN_TIMEOUT));
         };
-        // Others may have shown the same password meanwhile, or too many wrong ones.
+        // While this login waited, concurrent logins may have verified the same password or
+        // triggered the backoff.
         if is_known() {
             return Ok(());
         }
         self.pause_of(user)?;
         let (hash, password) = (stored.hash.clone(), password.to_owned());
         let checked = tokio::task::spawn_blocking(move || {
-            // It goes on also when its client has gone, and takes its turn until it is over.
+            // Hashing continues if the client disconnects, so the task holds the permit.
             let _turn = turn;
             hash.verify(&password)
         });
@@ -259,14 +266,14 @@ impl Authenticator {
         Ok(())
     }
 
-    /// Refuses the last wrong password again without counting it: a job that nobody has told of the new one would keep out whoever
-    /// has it.
+    /// Rejects a repeat of the last wrong password without counting it. Otherwise one job with an
+    /// outdated password would lock out the clients that have the new one.
     fn check_repeated(&self, user: &str, tried: [u8; 32]) -> Result<(), Error> {
         let is_repeated = self.failures.lock().get(user).is_some_and(|last| last.tried == tried);
         if is_repeated { Err(wrong(WRONG)) } else { Ok(()) }
     }
 
-    /// Refuses while a user has to wait after wrong passwords.
+    /// Fails while `user` is in backoff after wrong passwords.
     fn pause_of(&self, user: &str) -> Result<(), Error> {
         let pause = self.failures.lock().get(user).map_or(Duration::ZERO, Failures::pause);
         if pause.is_zero() {
@@ -275,12 +282,14 @@ impl Authenticator {
         Err(busy(&format!("too many wrong passwords for {user}; try again later"), pause))
     }
 
-    /// Answers what to say. `tried` is a hash of the password.
+    /// Counts and audits a failed login, and returns the error for the client. `tried` is a hash of
+    /// the password.
     fn note_failure(&self, user: &str, tried: [u8; 32]) -> Error {
         let mut failures = self.failures.lock();
         let count = failures.get(user).map_or(0, |failures| failures.count) + 1;
         if failures.len() >= REMEMBERED_MAX && !failures.contains_key(user) {
-            // Not the first by name: then whoever guesses could have a count forgotten.
+            // Evict the oldest entry. With eviction by name, an attacker could choose user names
+            // that reset a victim's count.
             let oldest = failures.iter().min_by_key(|(_, failures)| failures.last);
             let oldest = oldest.map(|(user, _)| user.clone());
             oldest.and_then(|user| failures.remove(&user));
@@ -291,11 +300,11 @@ impl Authenticator {
     }
 }
 
-/// What the cluster knows of a user's password.
+/// A user's password record in the state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Stored {
     hash: PasswordHash,
-    /// Since when.
+    /// The revision at which the password was set.
     revision: u64,
 }
 
@@ -333,14 +342,16 @@ async fn by_token(
     })
 }
 
-/// To a client that may be a user as soon as this node has read its log.
+/// Returns the retryable error for a client whose user may exist in log entries that this node has
+/// not applied yet.
 pub fn not_known_yet() -> Error {
     let message =
         "this node has just started and has not loaded all users yet; retry, or use another node";
     Error::not_done(ErrorCode::Unavailable, message)
 }
 
-/// The retryable error for a request that this node judged by outdated users or permissions.
+/// Returns the retryable error for a request that was checked against outdated users or
+/// permissions.
 pub fn permissions_changed() -> Error {
     let message = "users or permissions changed while the request was in flight; retry it";
     Error::not_done(ErrorCode::Unavailable, message)
@@ -368,7 +379,7 @@ mod tests {
 
     use super::*;
 
-    /// What a state holds after its next entry.
+    /// Applies an entry that puts `record`.
     fn put(state: &RwLock<State>, record: Record<'_>, value: &[u8]) {
         let (mut command, mut entry) = (BytesMut::new(), EntryBuilder::new());
         let put = CommandRef::Put { key: &record.to_key(), value };
@@ -406,7 +417,8 @@ mod tests {
         assert_eq!(keeper.admit(password("right"), &state, true).await.unwrap_err().message, WRONG);
     }
 
-    /// All that had come before the first was found wrong were tried, however many they were.
+    /// Regression test: all guesses that arrived before the first one failed were hashed, so
+    /// concurrent guesses bypassed the backoff.
     #[tokio::test]
     async fn guesses_at_once_are_counted_as_those_in_a_row() {
         let (state, keeper) = (with_user(), Arc::new(Authenticator::default()));
@@ -423,13 +435,14 @@ mod tests {
         assert!(refused.contains(&ErrorCode::TooManyRequests));
     }
 
-    /// After a change of the password one forgotten job kept out whoever had the new one, for a minute each time.
+    /// Regression test: after a password change, one job that retried the old password locked out
+    /// clients with the new one, for a minute at a time.
     #[tokio::test]
     async fn same_wrong_password_again_counts_once() {
         let (state, keeper) = (with_user(), Authenticator::default());
         let stranger = || Login::Password { user: "v".to_owned(), password: "old".to_owned() };
         for _ in 0..2 * FAILURES_FREE {
-            // Nobody can tell by it whether there is such a user.
+            // The error must not reveal whether the user exists.
             for login in [password("old"), stranger()] {
                 assert_eq!(keeper.admit(login, &state, true).await.unwrap_err().message, WRONG);
             }
@@ -437,7 +450,7 @@ mod tests {
         assert_eq!(keeper.admit(password("right"), &state, true).await.unwrap().name(), "u");
     }
 
-    /// A follower that had not heard of a new user refused it.
+    /// Regression test: a follower rejected a new user that it had not applied yet.
     #[tokio::test]
     async fn user_that_is_added_a_moment_later_gets_in() {
         let (state, keeper) = (Arc::new(RwLock::new(State::new())), Authenticator::default());
@@ -449,7 +462,8 @@ mod tests {
         assert_eq!(caller.unwrap().name(), "u");
     }
 
-    /// The log held the user, but the checkpoint did not: a right password was a wrong one until the log was read.
+    /// Regression test: the user was in the log but not in the checkpoint, so a correct password
+    /// was reported as wrong until the log was replayed.
     #[tokio::test]
     async fn node_that_still_reads_its_log_calls_no_password_wrong() {
         let (state, keeper) = (with_user(), Authenticator::default());

@@ -1,7 +1,8 @@
-//! What the client of a connection may do, by the newest rights.
+//! Checks the requests of one connection against the current permissions.
 //!
-//! A write is looked at here, so that what is not allowed costs nothing, and again when it is applied: then the rights of that
-//! moment count. A read is looked at when it is answered, so a watch ends with the right to it.
+//! A write is checked here, so that a denied write never reaches the log, and again when it is
+//! applied; the second check is authoritative. A read is checked when it is answered, so a watch
+//! ends when its permission is revoked.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,27 +18,29 @@ use crate::authenticator::{Caller, not_known_yet, permissions_changed};
 use crate::native::Shared;
 use crate::queries::Query;
 
-/// The rights of one client.
+/// Checks one client's requests against a cached copy of the permissions.
 #[derive(Debug)]
 pub struct Authorizer {
     caller: Caller,
     rights: Arc<AccessControl>,
-    /// Whether everybody may do everything, by those.
+    /// Whether access control is disabled, so that every request is allowed.
     is_open: bool,
-    /// What its user may do, by those.
+    /// The permissions of the client's user.
     granted: Option<Arc<UserPermissions>>,
-    /// The change of rights that they were taken at.
+    /// The permissions version at the last refresh.
     seen: Option<u64>,
-    /// Its number; 0 if it is nobody.
+    /// The client's user ID; 0 if the client is anonymous or its login is no longer valid.
     user: u64,
     credential: Credential,
-    /// Whether this node leads, as far as it knows. Any other may not have heard yet of a right that was given.
+    /// Whether this node believes that it is the leader. A follower may not have applied a recent
+    /// grant yet.
     leads: bool,
-    /// Whether the node has not applied yet what its log held at its start: users may be missing.
+    /// Whether the node is still replaying the log that it had at startup, so that users may be
+    /// missing.
     is_behind: bool,
 }
 
-/// Of a client that nobody has asked who it is.
+/// Creates the authorizer of an anonymous client.
 impl Default for Authorizer {
     fn default() -> Authorizer {
         Authorizer::new(Caller::Nobody)
@@ -59,7 +62,7 @@ impl Authorizer {
         }
     }
 
-    /// Takes the newest rights, if others have come.
+    /// Reloads the permissions if they have changed.
     #[inline]
     pub(crate) fn refresh(&mut self, shared: &Shared) {
         let newest = Some(shared.rights_changes.load(Ordering::Acquire));
@@ -71,12 +74,12 @@ impl Authorizer {
         }
     }
 
-    /// Looks who leads, before a command is checked.
+    /// Records whether this node is the leader. Call this before checking a command.
     pub(crate) fn note_leader(&mut self, shared: &Shared) {
         self.leads = self.is_open() || shared.clients.is_led_by(shared.node);
     }
 
-    /// The same from a state at hand.
+    /// Reloads the permissions from a state that the caller has already locked.
     pub(crate) fn refresh_from(&mut self, state: &State) {
         let newest = state.access_control();
         if !Arc::ptr_eq(newest, &self.rights) {
@@ -87,17 +90,17 @@ impl Authorizer {
         }
     }
 
-    /// Whether everybody may do everything.
+    /// Returns whether access control is disabled.
     pub fn is_open(&self) -> bool {
         self.is_open
     }
 
-    /// Whose rights its commands need; 0 if none are asked for.
+    /// Returns the user ID that the client's commands carry; 0 if access control is disabled.
     pub(crate) fn user(&self) -> u64 {
         if self.is_open() { 0 } else { self.user }
     }
 
-    /// The credential that its commands carry.
+    /// Returns the credential that the client's commands carry.
     pub(crate) fn credential(&self) -> Credential {
         self.credential
     }
@@ -113,14 +116,14 @@ impl Authorizer {
         self.seen
     }
 
-    /// The error for a command that the state machine rejected.
+    /// Returns the error for a command that the state machine denied.
     ///
-    /// Requires: the guard was refreshed after the command was applied.
+    /// Requires: the authorizer was refreshed after the command was applied.
     #[cold]
     pub(crate) fn explain(&self, refused: Denial) -> Error {
         match (refused, self.check_user()) {
-            // The command was signed before authentication was enabled, or before the feature
-            // level rose. A retry is signed in full.
+            // The command's principal was set before authentication was enabled, or before the
+            // feature level rose. A retry carries the full principal.
             (Denial::Everything | Denial::Credential, Ok(())) => permissions_changed(),
             (Denial::Credential, Err(error)) => {
                 audit::refused(self.caller.name(), format_args!("no permission to {refused}"));
@@ -130,7 +133,7 @@ impl Authorizer {
         }
     }
 
-    /// Whether it has logged in, if that is asked for.
+    /// Checks that the client is authenticated, if access control is enabled.
     #[inline]
     pub(crate) fn check_user(&self) -> Result<(), Error> {
         if self.is_open() || self.user != 0 { Ok(()) } else { Err(self.not_logged_in()) }
@@ -151,17 +154,18 @@ impl Authorizer {
         Error::not_done(ErrorCode::Unauthenticated, message)
     }
 
-    /// Whether it may do this.
+    /// Checks that the client has a permission.
     #[inline]
     pub fn check(&self, demand: &Permission<'_>) -> Result<(), Error> {
         self.check_user()?;
         if self.permits(demand) { Ok(()) } else { Err(self.refusal(Denial::of(demand))) }
     }
 
-    /// Whether it may send this command. Where another node leads, that one says so.
+    /// Checks that the client may propose `command`. A follower checks only authentication, because
+    /// its permissions may be stale; the state machine checks the rest.
     pub fn check_command(&self, command: &CommandRef<'_>) -> Result<(), Error> {
         self.check_user()?;
-        // Nobody is nobody, whatever users there are.
+        // Users that are not loaded yet make no difference to an anonymous client.
         if self.is_behind && self.caller != Caller::Nobody {
             return Err(not_known_yet());
         }
@@ -172,24 +176,26 @@ impl Authorizer {
         refused.map_or(Ok(()), |refused| Err(self.refusal(refused)))
     }
 
-    /// Whether it may do what only administrators do, and what is not looked at again when it is applied.
+    /// Checks for the administrator permission, for requests that the state machine does not check
+    /// again.
     pub fn check_admin(&self) -> Result<(), Error> {
         if self.is_behind { Err(not_known_yet()) } else { self.check(&Permission::ADMIN) }
     }
 
-    /// Whether it may keep a session alive that has this owner.
+    /// Checks that the client may renew a session of the user `owner`.
     pub(crate) fn check_session(&self, owner: u64) -> Result<(), Error> {
         self.check_user()?;
         let is_own = self.is_open() || self.rights.may_use(self.user, owner);
         if is_own { Ok(()) } else { Err(self.refusal(Denial::Session)) }
     }
 
-    /// Whether it may watch these keys. Unlike the checks, this writes no audit line.
+    /// Returns whether the client may watch `range`. Unlike the `check` methods, writes no audit
+    /// line.
     pub(crate) fn may_watch(&self, range: &KeyRange) -> bool {
         self.permits(&Permission::keys(Verb::Watch, &range.start, range.end.as_deref()))
     }
 
-    /// Whether it may know this.
+    /// Checks that the client may run `query`.
     pub(crate) fn check_query(&self, query: &Query) -> Result<(), Error> {
         let keys = |verb, range: &KeyRange| {
             self.check(&Permission::keys(verb, &range.start, range.end.as_deref()))
@@ -212,7 +218,7 @@ impl Authorizer {
         }
     }
 
-    /// Whether it may read what a transaction reads, in whichever branch.
+    /// Checks that the client may perform every read in a transaction, in all branches.
     pub fn check_reads(&self, operations: &[Operation]) -> Result<(), Error> {
         operations.iter().try_for_each(|operation| match operation {
             Operation::If { then, otherwise, .. } => {
@@ -222,7 +228,7 @@ impl Authorizer {
                 let KeyRange { start, end } = &scan.range;
                 self.check(&Permission::keys(Verb::Read, start, end.as_deref()))
             }
-            // These are in the command.
+            // These operations are part of the command, and are checked with it.
             Operation::Require(
                 Condition::Value { .. }
                 | Condition::Values { .. }
@@ -243,7 +249,7 @@ impl Authorizer {
         self.is_open || self.user == ADMINISTRATOR || self.granted.as_ref().is_some_and(may)
     }
 
-    /// Says what its user has no right to, here and in the log.
+    /// Writes an audit line for a denial and returns the error for the client.
     #[cold]
     pub(crate) fn refusal(&self, refused: Denial) -> Error {
         let name = self.caller.name();

@@ -1,41 +1,41 @@
-//! What the clients of a node hold in its memory, all together: their connections, requests that arrive or are in flight, and
-//! answers that were not taken.
+//! The memory budget that all clients of a node share. It covers connections, partly received and
+//! in-flight requests, and unsent replies.
 //!
-//! What is large is refused first, so that clients which hold much leave room for those which hold little.
+//! Large requests are rejected first, so that heavy clients leave memory for light ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::admission::Work;
 
-/// A request or an answer of up to this size is small.
+/// Largest request or reply that counts as small and may use the reserved part of the budget.
 pub(crate) const SMALL_BYTES: usize = 64 << 10;
 
-/// What a connection takes on which nothing happens.
+/// Estimated memory of an idle connection.
 const CONNECTION_BYTES: u64 = 16 << 10;
 
-/// Changes below this are not worth telling the others.
+/// Smallest change that a connection publishes to the shared counter, to limit contention.
 const GRAIN_BYTES: u64 = 4 << 10;
 
-/// The memory of one process for its clients.
+/// Accounts for the memory and the pending requests of all clients of a process.
 #[derive(Debug)]
 pub struct Budget {
     bytes_max: u64,
     held: AtomicU64,
     connections: AtomicU64,
-    /// Requests that wait for this node, by their work.
+    /// Requests waiting for the replica, indexed by [`Work`].
     waiting: [AtomicU64; 2],
-    /// Those whose answers wait until their clients have taken others.
+    /// Requests whose replies are deferred until their clients read earlier replies.
     untaken: AtomicU64,
-    /// How many may wait for this node; see [`admission`](super::admission).
+    /// Limits for `waiting`, set by [`admission`](super::admission).
     waiting_max: [AtomicU64; 2],
 }
 
 impl Budget {
-    /// What clients may hold unless somebody says otherwise.
+    /// Default size of the budget.
     pub const BYTES_MAX_DEFAULT: u64 = 512 << 20;
 
-    /// Room for so many bytes.
+    /// Creates a budget of `bytes_max` bytes.
     pub fn new(bytes_max: u64) -> Budget {
         let [held, connections, untaken] = [0; 3].map(AtomicU64::new);
         let (waiting, waiting_max) =
@@ -43,41 +43,43 @@ impl Budget {
         Budget { bytes_max, held, connections, waiting, untaken, waiting_max }
     }
 
-    /// How many bytes are held. Connections as such count for half of all at most: something is left for what they ask.
+    /// Returns the bytes in use. The fixed cost of connections is capped at half of the budget, so
+    /// that memory remains for their requests.
     pub fn held(&self) -> u64 {
         let connections = self.connections.load(Ordering::Relaxed) * CONNECTION_BYTES;
         self.held.load(Ordering::Relaxed) + connections.min(self.bytes_max / 2)
     }
 
-    /// How many may be.
+    /// Returns the size of the budget in bytes.
     pub fn bytes_max(&self) -> u64 {
         self.bytes_max
     }
 
-    /// There is one more connection until this is dropped.
+    /// Counts one connection until the returned guard is dropped.
     pub(crate) fn connection(&self) -> Connected<'_> {
         self.connections.fetch_add(1, Ordering::Relaxed);
         Connected(self)
     }
 
-    /// How many requests have no answer yet.
+    /// Returns the number of unanswered requests.
     pub fn requests(&self) -> u64 {
         let waiting: u64 = Work::ALL.into_iter().map(|work| self.waiting(work)).sum();
         waiting + self.untaken.load(Ordering::Relaxed)
     }
 
-    /// How many of them wait for this work of the node, and not for their own clients.
+    /// Returns the number of requests of one kind that wait for the replica. Requests blocked by a
+    /// slow client do not count.
     pub(crate) fn waiting(&self, work: Work) -> u64 {
         self.waiting[work as usize].load(Ordering::Relaxed)
     }
 
-    /// So many may do so from now on.
+    /// Sets the limit on waiting requests of one kind.
     pub(crate) fn admit(&self, work: Work, waiting_max: u64) {
         self.waiting_max[work as usize].store(waiting_max, Ordering::Relaxed);
     }
 }
 
-/// A connection as such.
+/// Guard that charges the fixed cost of one connection to the budget.
 #[derive(Debug)]
 pub(crate) struct Connected<'a>(&'a Budget);
 
@@ -87,7 +89,7 @@ impl Drop for Connected<'_> {
     }
 }
 
-/// What one connection holds of it. Free when dropped.
+/// One connection's share of the budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct BudgetShare {
     budget: Arc<Budget>,
@@ -101,7 +103,7 @@ impl BudgetShare {
         BudgetShare { budget, held: 0, waiting: [0; 2], untaken: 0 }
     }
 
-    /// The connection holds so much now.
+    /// Sets the number of bytes that the connection holds.
     pub(crate) fn hold(&mut self, bytes: usize) {
         let bytes = bytes as u64;
         if bytes.abs_diff(self.held) < GRAIN_BYTES && bytes > 0 {
@@ -115,7 +117,8 @@ impl BudgetShare {
         self.held = bytes;
     }
 
-    /// So many of the connection's requests wait for each work of the node now, and so many for their client to take other answers.
+    /// Sets the connection's request counts: `waiting` for the replica, by kind of work, and
+    /// `untaken` for the client to read earlier replies.
     pub(crate) fn count(&mut self, waiting: [usize; 2], untaken: usize) {
         for (work, waiting) in waiting.into_iter().enumerate() {
             count(&self.budget.waiting[work], &mut self.waiting[work], waiting as u64);
@@ -128,27 +131,29 @@ impl BudgetShare {
         self.budget.requests()
     }
 
-    /// Whether one more would have to wait for too long, when so many of the connection do.
+    /// Returns whether the node's queue for `work` is full, given that `waiting` requests of this
+    /// connection are in it.
     pub(crate) fn is_crowded(&self, work: Work, waiting: usize) -> bool {
         let others = self.budget.waiting(work).saturating_sub(self.waiting[work as usize]);
         let most = self.budget.waiting_max[work as usize].load(Ordering::Relaxed);
         others + waiting as u64 >= most
     }
 
-    /// Whether it holds anything.
+    /// Returns whether the connection holds any bytes.
     #[cfg(test)]
     pub(crate) fn is_held(&self) -> bool {
         self.held > 0
     }
 
-    /// Whether there is room for so much more. The last eighth is for what is small.
+    /// Returns whether `bytes` more bytes fit. The last eighth of the budget is reserved for small
+    /// requests and replies.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let bytes_max = self.budget.bytes_max;
         let reserve = if bytes > SMALL_BYTES { bytes_max / 8 } else { 0 };
         self.budget.held().saturating_add(bytes as u64) <= bytes_max - reserve
     }
 
-    /// Whether nobody should hold more than what is small.
+    /// Returns whether memory is so short that only small requests and replies fit.
     pub(crate) fn is_tight(&self) -> bool {
         !self.has_room(SMALL_BYTES + 1)
     }
@@ -161,10 +166,10 @@ impl Drop for BudgetShare {
     }
 }
 
-/// Changes what a connection counts, and the sum over all.
+/// Sets a connection's count `own` to `now` and adjusts the node-wide `sum`.
 fn count(sum: &AtomicU64, own: &mut u64, now: u64) {
     if now != *own {
-        // What is taken away wraps around, and so does the sum.
+        // A decrease wraps around, and the wrapping addition then subtracts it.
         sum.fetch_add(now.wrapping_sub(*own), Ordering::Relaxed);
         *own = now;
     }

@@ -1,7 +1,8 @@
-//! Who has a place at this node, and who gives it up when there are none left.
+//! Enforces the connection limit, and chooses the connection to evict when the limit is reached.
 //!
-//! Whoever has not said who it is goes first, so that nobody keeps others out by connecting often. Then go those who are nobody in
-//! particular, when somebody comes who has logged in or shown a certificate. Of each kind the oldest go first.
+//! Connections that have not completed the handshake are evicted first, so that idle sockets cannot
+//! lock clients out. Anonymous connections are evicted next, but only for an authenticated client.
+//! Within a class, the oldest connection is evicted first.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,23 +15,24 @@ use tokio::task::AbortHandle;
 
 use crate::counters::{ClientCounters, Refused};
 
-/// So many who find no place may say who they are, or are told that there is none. The oldest give way to others.
+/// Connections accepted over the limit, so that they can authenticate or receive an error. When
+/// this limit is reached too, the oldest of them is evicted.
 const GUESTS_MAX: usize = 64;
 
-/// What is known of a client. Those with less go first.
+/// How far a connection has authenticated. Lower classes are evicted first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum EvictionClass {
-    /// It has come when there was no place, and has not said who it is.
+    /// Accepted over the connection limit, and has not completed the handshake.
     Guest,
-    /// It has not said who it is.
+    /// Holds a slot, but has not sent its handshake.
     Unknown,
-    /// It is nobody in particular.
+    /// Completed the handshake anonymously.
     Nobody,
-    /// It has shown who it is.
+    /// Authenticated, or being authenticated.
     Known,
 }
 
-/// The places of a node.
+/// The connection slots of a node.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlots {
     max: usize,
@@ -38,7 +40,7 @@ pub(crate) struct ConnectionSlots {
     table: Mutex<Table>,
 }
 
-/// The tasks that serve clients.
+/// The connection tasks, in eviction order.
 #[derive(Debug, Default)]
 struct Table {
     tasks: BTreeMap<(EvictionClass, ClientId), AbortHandle>,
@@ -46,7 +48,8 @@ struct Table {
 }
 
 impl Table {
-    /// Whether there is a place for somebody of this standing, if need be that of somebody with less.
+    /// Returns whether a slot is available for a connection of `class`, evicting a connection of a
+    /// lower class if necessary.
     fn make_room(&mut self, max: usize, class: EvictionClass, counters: &ClientCounters) -> bool {
         if self.tasks.len() - self.guests < max {
             return true;
@@ -77,12 +80,12 @@ impl Table {
 }
 
 impl ConnectionSlots {
-    /// So many, all free.
+    /// Creates `max` free slots.
     pub(crate) fn new(max: usize, counters: Arc<ClientCounters>) -> ConnectionSlots {
         ConnectionSlots { max, counters, table: Mutex::default() }
     }
 
-    /// Serves a client in a task of its own.
+    /// Assigns a slot to a client and runs `serve` in a new task.
     pub(crate) fn serve<Served>(
         self: &Arc<ConnectionSlots>,
         id: ClientId,
@@ -90,7 +93,8 @@ impl ConnectionSlots {
     ) where
         Served: Future<Output = ()> + Send + 'static,
     {
-        // It begins when it is in the table: a runtime that ends drops it at once, and it must not find the table locked then.
+        // The task gets its slot only after the table is unlocked. A runtime that is shutting down
+        // drops the task immediately, and dropping the slot locks the table.
         let (place, its_place) = oneshot::channel();
         let task = tokio::spawn(async move {
             if let Ok(place) = its_place.await {
@@ -98,7 +102,7 @@ impl ConnectionSlots {
             }
         });
         let mut table = self.table.lock();
-        // Whoever comes is as good as somebody who has said nothing for longer.
+        // A new connection may evict an older one that has not sent its handshake.
         let class = if table.make_room(self.max, EvictionClass::Nobody, &self.counters) {
             EvictionClass::Unknown
         } else {
@@ -111,7 +115,7 @@ impl ConnectionSlots {
     }
 }
 
-/// A client's place, until it is dropped.
+/// A connection's slot, released on drop.
 #[derive(Debug)]
 pub struct ConnectionSlot {
     places: Arc<ConnectionSlots>,
@@ -120,7 +124,8 @@ pub struct ConnectionSlot {
 }
 
 impl ConnectionSlot {
-    /// The client has said something. Until that is looked at it counts as somebody: to check a password takes a while.
+    /// Records that the handshake has arrived. The connection counts as authenticated until the
+    /// login is decided, because verifying a password takes time.
     pub fn heard(&mut self) {
         if self.class == EvictionClass::Unknown {
             let places = Arc::clone(&self.places);
@@ -128,7 +133,8 @@ impl ConnectionSlot {
         }
     }
 
-    /// The client has said who it is. It may stay if there is a place for it now.
+    /// Sets the connection's class after the handshake. Fails if the connection was accepted over
+    /// the limit and still cannot get a slot.
     pub fn settle(&mut self, class: EvictionClass) -> Result<(), Error> {
         let places = Arc::clone(&self.places);
         let ConnectionSlots { max, counters, table } = &*places;
@@ -145,7 +151,7 @@ impl ConnectionSlot {
     }
 
     fn stand(&mut self, table: &mut Table, class: EvictionClass) {
-        // Somebody else may have its place already: then this task is about to end.
+        // If the entry is missing, the connection was evicted and its task is being aborted.
         if let Some(task) = table.tasks.remove(&(self.class, self.id)) {
             table.guests -= usize::from(self.class == EvictionClass::Guest);
             self.class = class;
@@ -171,7 +177,8 @@ mod tests {
 
     use super::*;
 
-    /// A client that says who it is and stays, and tells when it has ended.
+    /// A client that completes the handshake as `says`, if set, and stays connected. It reports
+    /// `(id, true)` once it is served and `(id, false)` when it is dropped.
     struct Client {
         id: u64,
         says: Option<EvictionClass>,
@@ -194,7 +201,8 @@ mod tests {
         }
     }
 
-    /// Clients that come one after the other to a node with two places; returns those that are left.
+    /// Connects `clients` in order to a node with two slots, and returns the IDs of the clients
+    /// that remain.
     async fn come(clients: &[Option<EvictionClass>]) -> Vec<u64> {
         let places = Arc::new(ConnectionSlots::new(2, Arc::default()));
         let (ended, mut events) = unbounded_channel();
@@ -213,7 +221,7 @@ mod tests {
         left
     }
 
-    /// Ten thousand connections that said nothing kept everybody out.
+    /// Regression test: 10,000 connections that sent nothing locked all clients out.
     #[tokio::test]
     async fn who_has_said_nothing_gives_way_to_whoever_comes() {
         assert_eq!(come(&[None, None, Some(EvictionClass::Nobody)]).await, [2, 3]);

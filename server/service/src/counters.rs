@@ -14,21 +14,24 @@ pub(crate) use rate_limiter::RateLimiter;
 pub use requests::{Class, Ended, Requests};
 pub(crate) use slow::Slow;
 
-/// What the clients of a process have it count, whichever replica serves them.
+/// Counters for all clients of a process. They persist when the replica restarts.
 #[derive(Debug, Default)]
 pub struct ClientCounters {
+    /// Request counts and latencies.
     pub requests: Requests,
+    /// Counts of accepted and rejected connections.
     pub connections: Connections,
     pub(crate) slow: Slow,
 }
 
 impl ClientCounters {
-    /// Requests that take so long are logged; 0 is none.
+    /// Creates counters that log requests taking at least `slow_us` microseconds; 0 disables the
+    /// slow-request log.
     pub fn with_slow_threshold(slow_us: u64) -> ClientCounters {
         ClientCounters { slow: Slow::new(slow_us), ..ClientCounters::default() }
     }
 
-    /// What clients are told by name.
+    /// Returns the memory and latency statistics that clients can request.
     pub fn figures(&self) -> Vec<Stat> {
         let memory = Stat { name: "memory_bytes".to_owned(), value: resident_bytes() };
         let mut figures = vec![memory];
@@ -39,19 +42,19 @@ impl ClientCounters {
     }
 }
 
-/// Connections that have come.
+/// Counts accepted and rejected connections.
 #[derive(Debug, Default)]
 pub struct Connections {
     accepted: AtomicU64,
     refused: [AtomicU64; Refused::ALL.len()],
 }
 
-/// Why a client was not let in.
+/// Why a connection was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Refused {
-    /// There are as many as there may be.
+    /// The connection limit was reached.
     Full,
-    /// The node does not serve yet.
+    /// The node is still starting.
     Starting,
 }
 
@@ -75,12 +78,12 @@ impl Connections {
         self.refused[why as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// All that were let in.
+    /// Returns the number of accepted connections.
     pub fn accepted(&self) -> u64 {
         self.accepted.load(Ordering::Relaxed)
     }
 
-    /// Those that were not, by reason.
+    /// Returns the number of rejected connections for each reason.
     pub fn refused(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let count = |why: Refused| self.refused[why as usize].load(Ordering::Relaxed);
         Refused::ALL.into_iter().map(move |why| (why.name(), count(why)))

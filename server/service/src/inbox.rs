@@ -1,16 +1,16 @@
-//! The one queue into the replica's thread.
+//! The input queue of the replica thread.
 
 use parking_lot::Mutex;
 use replica::Input;
 use replica::peer_message::PeerMessage;
 use tokio::sync::Notify;
 
-/// A turn gets about so many bytes of commands. More would take so long that the others miss their leader's
-/// heartbeats, at least where it has a part of a core.
+/// Approximate limit on the command bytes in one turn. A longer turn could delay the leader's
+/// heartbeats enough to start an election, especially on a fraction of a CPU core.
 const TURN_BYTES: usize = 1 << 20;
 
-/// Filled by any thread, emptied by the replica's. What clients put in is bounded by their
-/// connections' windows.
+/// The replica's input queue: any thread pushes, and the replica thread takes. The queue itself is
+/// unbounded; each connection's in-flight window limits client requests.
 #[derive(Default)]
 pub struct Inbox {
     queue: Mutex<Queue>,
@@ -20,17 +20,19 @@ pub struct Inbox {
 #[derive(Default)]
 struct Queue {
     inputs: Vec<Input>,
-    /// Of the commands among them.
+    /// Total size of the commands in `inputs`.
     command_bytes: usize,
 }
 
 impl Queue {
-    /// The commands that fit one turn, and everything else: what peers say must not wait.
+    /// Takes the commands that fit in one turn, and all other inputs, so that commands never delay
+    /// peer messages.
     fn take_turn(&mut self, into: &mut Vec<Input>) {
         let mut taken_bytes = 0;
         for input in std::mem::take(&mut self.inputs) {
             let bytes = command_bytes(&input);
-            // Commands keep their order.
+            // Once one command is deferred, all later commands are too, which preserves their
+            // order.
             if bytes > 0 && taken_bytes >= TURN_BYTES {
                 self.inputs.push(input);
             } else {
@@ -43,7 +45,7 @@ impl Queue {
 }
 
 impl Inbox {
-    /// Adds one.
+    /// Appends one input.
     pub fn push(&self, input: Input) {
         let mut queue = self.queue.lock();
         let was_empty = queue.inputs.is_empty();
@@ -53,7 +55,7 @@ impl Inbox {
         self.wake_if(was_empty);
     }
 
-    /// Adds all and leaves `inputs` empty.
+    /// Appends all of `inputs`, leaving the vector empty.
     pub fn push_all(&self, inputs: &mut Vec<Input>) {
         if inputs.is_empty() {
             return;
@@ -67,7 +69,8 @@ impl Inbox {
         self.wake_if(was_empty);
     }
 
-    /// Takes everything for the next turn, into an empty vector. Of many large commands some stay.
+    /// Moves the inputs for the next turn to `into`, which must be empty. Commands beyond about 1
+    /// MiB stay queued.
     pub fn take(&self, into: &mut Vec<Input>) {
         assert!(into.is_empty());
         let mut queue = self.queue.lock();
@@ -79,19 +82,19 @@ impl Inbox {
         }
     }
 
-    /// Whether nothing is left to take.
+    /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.queue.lock().inputs.is_empty()
     }
 
-    /// Waits until there is something to take.
+    /// Waits until the queue is not empty.
     pub async fn filled(&self) {
         while self.is_empty() {
             self.filled.notified().await;
         }
     }
 
-    /// A queue that was not empty has a wake-up under way already.
+    /// Wakes the replica thread. If the queue was not empty, a wake-up is already pending.
     fn wake_if(&self, was_empty: bool) {
         if was_empty {
             self.filled.notify_one();
@@ -99,7 +102,7 @@ impl Inbox {
     }
 }
 
-/// Of a client here, or of another node.
+/// Returns the size of the local or forwarded commands in `input`.
 fn command_bytes(input: &Input) -> usize {
     if let Input::Propose(proposal) = input {
         proposal.command.len()
@@ -119,8 +122,8 @@ mod tests {
 
     use super::*;
 
-    /// 200 MiB of values came at once, and went into one turn: until it was over the leader said
-    /// nothing, and the others elected another one.
+    /// Regression test: a burst of 200 MiB of values went into one turn. The leader sent no
+    /// heartbeats during that turn, and the followers elected a new leader.
     #[test]
     fn burst_of_large_commands_takes_several_turns_and_peers_are_heard_in_the_first() {
         let inbox = Inbox::default();

@@ -1,4 +1,4 @@
-//! Accepts client connections, within limits.
+//! Accepts client connections, subject to the connection limit.
 
 use std::future::poll_fn;
 use std::io;
@@ -21,21 +21,21 @@ use crate::native::{self, Budget, Shared};
 use crate::connection_slots::ConnectionSlots;
 pub use crate::connection_slots::{ConnectionSlot, EvictionClass};
 
-/// After a failed accept: out of file descriptors passes only when connections end.
+/// Backoff after a failed accept. A shortage of file descriptors lasts until connections close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What a node tells clients.
+/// The startup phase of a node, which determines whether it serves clients.
 pub enum Phase {
-    /// Its log is being opened.
+    /// The node is opening its log.
     Opening,
-    /// The cluster is being formed; after that the state is loaded.
+    /// The node is bootstrapping or joining the cluster, or loading its state.
     Founding(Arc<Mutex<MembershipGate>>),
-    /// It serves.
+    /// The node is serving clients.
     Serving(Arc<Shared>),
 }
 
 impl Phase {
-    /// What connections share, or why there are none yet.
+    /// Returns the context that connections share, or the reason why the node is not serving yet.
     pub fn shared(&self) -> Result<Arc<Shared>, String> {
         match self {
             Phase::Opening => Err("this node is opening its log".to_owned()),
@@ -44,7 +44,8 @@ impl Phase {
         }
     }
 
-    /// What a node must be before it has a replica that can say the rest.
+    /// Returns the readiness checks for startup. Once running, the replica supplies the remaining
+    /// checks.
     pub fn checks(&self) -> Vec<Check> {
         let reason = || self.shared().err().unwrap_or_default();
         let mut checks = vec![Check::new("log", !matches!(self, Phase::Opening), reason)];
@@ -110,7 +111,8 @@ pub async fn accept(
     }
 }
 
-/// Rotates the listeners, so that a busy one does not starve the others.
+/// Accepts a connection from any listener. Rotates the listeners, so that a busy one does not
+/// starve the others.
 async fn accept_any(listeners: &mut [TcpListener]) -> io::Result<TcpStream> {
     listeners.rotate_left(listeners.len().min(1));
     poll_fn(|context| {
@@ -127,7 +129,7 @@ async fn serve(
     (phase, budget): (&RwLock<Phase>, Arc<Budget>),
     counters: &ClientCounters,
 ) -> io::Result<()> {
-    // Apart: what a handshake takes is free again when it is over.
+    // Boxed, so that the handshake's memory is freed when it completes.
     let entered = Box::pin(native::enter(stream, port)).await?;
     let Some(stream) = entered else { return Ok(()) };
     let shared = phase.read().shared();
@@ -152,8 +154,8 @@ mod tests {
         Member { id: NodeId(id), incarnation: u128::from(id) }
     }
 
-    /// A founded node that loaded its state used to say that it waited for the others, and a node
-    /// that did wait named those that had been missing when it started.
+    /// Regression test: a bootstrapped node that was loading its state reported that it was waiting
+    /// for peers, and a waiting node listed the peers that had been missing at startup.
     #[test]
     fn node_that_cannot_serve_yet_says_what_it_waits_for_now() {
         let founder = |id| {
@@ -164,7 +166,7 @@ mod tests {
         let others = founder;
         let founder = Arc::new(Mutex::new(founder(1)));
         let phase = Phase::Founding(Arc::clone(&founder));
-        let reason = || phase.shared().err().expect("it does not serve");
+        let reason = || phase.shared().err().expect("the node is not serving");
         assert!(reason().ends_with("waiting for nodes 2, 3"), "{}", reason());
         let mut founding = None;
         for (id, then) in [(2, "waiting for nodes 3"), (3, "is bootstrapping")] {

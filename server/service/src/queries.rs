@@ -1,8 +1,9 @@
-//! Reads: what they look for in the state, and the replies that come of it.
+//! Evaluates queries against the state and builds their replies.
 //!
-//! A read looks the state up once. What is in memory is answered then and there; values that must come from the disk make
-//! it a [`Fetch`], which is answered when they have come, from what was seen at that one look. A read that has to pass many
-//! keys by looks on later, so that applying never waits long for it: the revision that it reads stays as it is.
+//! Each step of a query runs under one state lock. If all values are in memory, the step produces
+//! the reply. Otherwise it produces a [`Fetch`], which completes the reply once the values have
+//! been read from disk, without consulting the state again. A query that must skip many keys runs
+//! in several steps at a fixed revision, so that it never blocks the apply loop for long.
 
 use bytes::Bytes;
 use engine::Reader;
@@ -26,100 +27,102 @@ pub use page::Fetch;
 use page::Page;
 pub use transaction::TxnRecord;
 
-/// Versions and changes that one look goes through, and keys that it passes by: some milliseconds of work.
+/// Limit on the versions, changes and skipped keys that one step visits: a few milliseconds of
+/// work.
 const LOOK_COST_MAX: usize = 8_192;
 
-/// A question that the state answers. A revision of 0 is the newest.
+/// A read of the state. Revision 0 means the current revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query {
-    /// One key.
+    /// Reads one key.
     Get {
-        /// The key.
+        /// The key to read.
         key: Bytes,
-        /// As it was then.
+        /// The revision to read at.
         revision: u64,
-        /// Where the key probably is.
+        /// The key's probable position in the index.
         hint: Hint,
     },
-    /// One page of keys.
+    /// Reads one page of a key range.
     Scan(Scan),
-    /// How many keys there are.
+    /// Counts the keys in a range.
     Count(Count),
-    /// One page of a key's versions.
+    /// Reads one page of a key's versions.
     History {
-        /// The key.
+        /// The key whose versions are read.
         key: Bytes,
-        /// Only those of lower revisions; 0 is all.
+        /// Exclusive upper bound on the revisions; 0 means no bound.
         before: u64,
-        /// At most so many; 0 is no limit but the page's size.
+        /// Maximum number of versions; 0 means as many as fit in a page.
         limit: u32,
     },
-    /// What became of keys.
+    /// Reads the changes to a key range.
     Watch(Watch),
-    /// What a transaction did.
+    /// Builds the results of an applied transaction.
     Transaction(TxnRecord),
-    /// Where readers that come back are.
+    /// Lists the stored offsets of the change feed consumers.
     Readers,
-    /// One page of locks with all of their claims.
+    /// Reads one page of locks, with their holders and waiters.
     Locks {
-        /// Their names.
+        /// The range of lock names.
         range: KeyRange,
-        /// At most so many; 0 is no limit but the page's size.
+        /// Maximum number of locks; 0 means as many as fit in a page.
         limit: u32,
     },
-    /// One lock.
+    /// Reads the state of one lock.
     Lock {
-        /// Its name.
+        /// The lock's name.
         name: Bytes,
     },
 }
 
-/// A count that may take several looks.
+/// The progress of a count, which may take several steps.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Count {
-    /// What is left to be counted.
+    /// The range that remains to be counted.
     pub range: KeyRange,
-    /// As it was then.
+    /// The revision to count at.
     pub revision: u64,
-    /// Keys that were counted before.
+    /// Keys counted in earlier steps.
     pub counted: u64,
 }
 
-/// What came of a look.
+/// The result of one step of a query.
 #[derive(Debug)]
 pub enum QueryStep {
-    /// The reply is written.
+    /// The reply was written directly to the sink.
     Answered,
-    /// This is the reply.
+    /// The complete reply, which the caller must send.
     Found(Response),
-    /// These values are missing.
+    /// The reply needs values from disk.
     Lacks(Fetch),
-    /// This is left to be looked for.
+    /// The step reached its cost limit; the caller must run the remaining query.
     Unfinished(Query),
-    /// There is nothing to tell yet.
+    /// The watch has no events yet, and must wait for changes.
     Waits(Watch),
 }
 
 impl Query {
-    /// For one key as it was at a revision.
+    /// Creates a query for one key at `revision`.
     pub fn get(key: Bytes, revision: u64) -> Query {
         Query::Get { key, revision, hint: Hint::NONE }
     }
 }
 
-/// What reads look at: the state, and the values that are in memory.
+/// The data that queries read: the state, and the values cached in memory.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// Guarded by whoever reads.
+    /// The state, locked by the caller.
     pub state: &'a State,
-    /// Of the same node.
+    /// The reader of the node's log, which supplies cached values.
     pub reader: &'a Reader,
-    /// The cluster's time, in milliseconds since 1970.
+    /// The cluster time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
 }
 
 impl View<'_> {
-    /// Answers a query from memory, or says what it lacks. What need not be copied for its reply is written to `sink`.
+    /// Runs one step of `query` without disk I/O. Replies that can borrow from the state are
+    /// written directly to `sink`, to avoid a copy.
     pub fn answer(&self, request_id: u64, query: &Query, sink: &mut impl ReplySink) -> QueryStep {
         if self.state.is_quarantined() {
             let message = "this node's in-memory state failed verification and is being reloaded";
@@ -162,14 +165,15 @@ impl View<'_> {
         }
     }
 
-    /// The next item of a page. If its value is not in memory, the page lacks it.
+    /// Adds an item to `page`. If its value is not in memory, records that the value must be
+    /// fetched.
     fn see(&self, key: &[u8], item: &StoredItem<'_>, page: &mut Page) -> Item {
         let value = self.value(key, item, Bytes::copy_from_slice);
         page.note_item(if value.is_none() { item.value_request(key) } else { None });
         to_item(item, value.unwrap_or_default())
     }
 
-    /// The same, without the value.
+    /// Adds an item to `page` without its value.
     fn see_key(item: &StoredItem<'_>, page: &mut Page) -> Item {
         page.note_item(None);
         to_item(item, Bytes::new())
@@ -303,17 +307,18 @@ impl View<'_> {
     }
 }
 
-/// How a walk has ended.
+/// Why a scan step stopped.
 enum Walked {
-    /// Behind the last key.
+    /// The scan reached the end of the range.
     All,
-    /// At a key that was not taken.
+    /// The callback declined a key because the page is full.
     Full,
-    /// Behind this key: that was enough for one look.
+    /// The scan reached the cost limit after this key.
     Passed(Vec<u8>),
 }
 
-/// Shows the keys that a scan asks for until one is not taken. `cost` is what looks have cost so far that share a bound.
+/// Passes each key that matches `scan` to `take`, until `take` returns false or the cost limit is
+/// reached. `cost` accumulates across the scans that share the limit.
 fn walk(
     state: &State,
     (scan, at): (&Scan, ChangePosition),
@@ -344,7 +349,7 @@ fn walk(
     Walked::All
 }
 
-/// Whether the answer to a query holds more than so many bytes of keys and values.
+/// Returns whether the reply to `query` would hold more than `bytes_max` bytes of keys and values.
 pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
     let mut left = Some(bytes_max);
     let mut take = |bytes: usize| {
@@ -375,7 +380,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         Query::Watch(watch) => {
             events::lengths(state, watch).all(&mut take);
         }
-        // What a transaction tells is bounded, and must be told.
+        // These replies are bounded, and an applied transaction must always get its reply.
         Query::Count(_)
         | Query::Readers
         | Query::Lock { .. }
@@ -414,7 +419,8 @@ mod tests {
     use super::*;
     use crate::native::Frames;
 
-    /// What a read lacks of keys that are numbered, with values of these lengths. A long one is not in memory.
+    /// Runs `query` on numbered keys whose values have the given lengths, and returns the resulting
+    /// fetch. Values too long to be inline are not in memory.
     fn look(values: impl IntoIterator<Item = usize>, query: &Query) -> Fetch {
         let identity = engine::Identity { node: 1, incarnation: 1, log_id: 1 };
         let options = engine::Options { slot_bytes: 1 << 20, ..engine::Options::default() };
@@ -443,11 +449,13 @@ mod tests {
         fetch
     }
 
-    /// A page of a million short values once asked the disk for all of them, a block each.
+    /// Regression test: a page of a million short values read all of them from disk, one block
+    /// each.
     #[test]
     fn a_page_ends_before_it_needs_too_many_values_from_the_disk() {
         let mut fetch = look([65; 1_500], &Query::Scan(Scan::new(KeyRange::all())));
-        // What it may hold counts the blocks around the values, so that few such reads go on at once.
+        // The estimate includes the blocks around the values, which limits how many such reads run
+        // concurrently.
         assert_eq!(fetch.bytes(), 1_024 * (RangeReply::item_bytes(b"0000", 65) + (8 << 10)));
         assert_eq!(fetch.take_wanted().0.len(), 1_024);
         let reply = fetch.finish(vec![Ok(Bytes::new()); 1_024]);

@@ -1,4 +1,5 @@
-//! Between the wire and the state: requests into commands or [queries](crate::queries), outcomes into replies.
+//! Translates protocol requests into commands or [queries](crate::queries), and command outcomes
+//! into replies.
 
 use std::sync::Arc;
 
@@ -20,45 +21,49 @@ mod reserved_keys;
 
 use reserved_keys::leave_out_own_keys;
 
-// An entry with a command beyond the state's limits would stop every replica: whatever the protocol lets through is within them.
+// A committed command that exceeds the state machine's limits would stop every replica, so the
+// protocol's limits must not be larger.
 const _: () = assert!(protocol::KEY_BYTES_MAX <= state::KEY_BYTES_MAX);
 const _: () = assert!(protocol::LABEL_BYTES_MAX <= state::KEY_BYTES_MAX);
 const _: () = assert!(protocol::LABEL_BYTES_MAX <= state::CONSUMER_NAME_BYTES_MAX);
 const _: () = assert!(protocol::VALUE_BYTES_MAX <= state::VALUE_BYTES_MAX);
 
-/// What a connection does with a request.
+/// How a connection executes a request.
 #[derive(Debug)]
 pub enum Plan {
-    /// Through the log.
+    /// Propose a command to the Raft log.
     Write {
-        /// Whether it needs room.
+        /// Whether the command needs disk space or frees it.
         room: SpaceNeed,
-        /// For an acquire that may wait.
+        /// The wait parameters, if the command is a lock acquire.
         wait: Option<AcquireWait>,
-        /// The feature level that the state must have.
+        /// The feature level that the command requires.
         level: u16,
-        /// Of a transaction: what its answer is made of.
+        /// The operations, if the command is a transaction. They are needed to build the reply.
         operations: Option<Arc<[Operation]>>,
     },
-    /// From the state, once that may be read.
+    /// Run a query once the state satisfies the consistency level.
     Read(Query, Consistency),
-    /// Of a session's owner.
+    /// Renew a session.
     KeepAlive {
-        /// The session.
+        /// The session to renew.
         session: u64,
     },
-    /// About this node.
+    /// Report this node's status.
     Status,
-    /// What this node counts.
+    /// Report this node's statistics.
     Figures,
-    /// About the members.
+    /// List or change the members, or transfer leadership.
     Members(MembersRequest),
-    /// At once.
+    /// Reply immediately.
     Ping,
 }
 
-/// What a node has to do for a request, if its client can be told to come back when there is less to do. Who keeps a session alive,
-/// gives something back or looks after the cluster cannot: all of that makes things better. A stale read waits for nobody.
+/// Returns the kind of work that `request` needs, or `None` if the request is exempt from admission
+/// control.
+///
+/// Keep-alives, deletes, releases and cluster administration are exempt, because rejecting them
+/// would make an overload worse. Stale reads are exempt because they do not wait for the replica.
 pub fn work_that_can_wait(request: &Request) -> Option<Work> {
     let can_wait = match request {
         Request::Get { consistency, .. }
@@ -89,7 +94,7 @@ pub fn work_that_can_wait(request: &Request) -> Option<Work> {
         | Request::CompareAndSet { value: None, .. }
         | Request::Compact { .. }
         | Request::JumpAhead { .. }
-        // Who waits for a change costs nothing until there is one.
+        // A waiting watch costs nothing until a change occurs.
         | Request::Watch(_)
         | Request::KeepPlace { .. }
         | Request::Readers { .. }
@@ -100,10 +105,11 @@ pub fn work_that_can_wait(request: &Request) -> Option<Work> {
     can_wait.then_some(Work::Write)
 }
 
-/// Decides what to do, and encodes what goes through the log into `command`.
+/// Decides how to execute `request`. For a write, checks permissions and encodes the command into
+/// `command`.
 ///
-/// The request has been validated by the protocol's limits; the state machine's own are held against it here, because
-/// an entry with a command beyond them would stop every replica.
+/// The request must already satisfy the protocol's limits. This function checks the state machine's
+/// limits, because a committed command that exceeds them would stop every replica.
 pub fn plan(
     mut request: Request,
     authorizer: &Authorizer,
@@ -144,10 +150,12 @@ fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
         Request::History { consistency, key, before, limit } => {
             Plan::Read(Query::History { key, before, limit }, consistency)
         }
-        // Whoever waits for what comes after a moment needs no round: a change that happened has happened. That nothing has,
-        // or up to where, is an answer like any other.
+        // A watch that waits for changes after a position needs no read round, because an applied
+        // change is committed. Any other watch reports the current revision, and must be
+        // linearizable.
         Request::Watch(watch) => {
-            // A slice of what was read would keep all of that in memory for as long as the watch waits.
+            // Copy the keys: a slice would keep the whole receive buffer alive while the watch
+            // waits.
             let end = watch.range.end.as_deref().map(Bytes::copy_from_slice);
             let range = KeyRange { start: Bytes::copy_from_slice(&watch.range.start), end };
             let watch = Watch { range, ..watch };
@@ -222,7 +230,7 @@ fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
     })
 }
 
-/// Where a command is written to, if its sender may send it.
+/// The buffer for an encoded command, and the authorizer that must allow the command.
 struct Draft<'a> {
     authorizer: &'a Authorizer,
     bytes: &'a mut BytesMut,
@@ -268,21 +276,21 @@ fn plan_acquire(
     wait: protocol::Wait,
     command: &mut Draft<'_>,
 ) -> Result<Plan, Error> {
-    // The time of the last sending counts, whatever an earlier one said.
+    // A retried acquire uses the timeout of its latest attempt.
     let (in_queue, wait_ms) = match wait {
         protocol::Wait::Try => (Wait::Try, 0),
         protocol::Wait::Millis(wait_ms) => (Wait::Queue, wait_ms),
         protocol::Wait::Forever => (Wait::Queue, u64::MAX),
     };
-    // Both a place in the queue and a grant are stored. If a withdrawal was refused, the lock would go to somebody who has stopped
-    // waiting.
+    // Queue entries and grants both use space. A withdrawal must succeed on a full disk, or the
+    // lock would be granted to a client that has stopped waiting.
     let room = if wait == protocol::Wait::NO_LONGER { SpaceNeed::Frees } else { SpaceNeed::Needs };
-    let (name, others) = names.split_first().expect("the protocol wants at least one");
+    let (name, others) = names.split_first().expect("the protocol requires at least one name");
     let others = encode_lock_names(others.iter().map(Bytes::as_ref));
     let acquire = CommandRef::LockAcquire { name, others: &others, terms, wait: in_queue };
     plan_write(origin, room, &acquire, command)?;
     let (session, sequence) = (origin.session, origin.sequence);
-    // A slice of what was read would keep all of that in memory for as long as the acquire waits.
+    // Copy the name: a slice would keep the whole receive buffer alive while the acquire waits.
     let name = Bytes::copy_from_slice(name);
     let wait = AcquireWait { session, sequence, name, wait_ms: Some(wait_ms) };
     Ok(Plan::Write { room, wait: Some(wait), level: acquire.level(), operations: None })
@@ -304,7 +312,7 @@ fn expect_of(expect: &protocol::Expect) -> ExpectRef<'_> {
     }
 }
 
-/// The reply to a command.
+/// Converts the outcome of a command into its reply.
 pub fn reply_of(outcome: Outcome) -> Response {
     match outcome {
         Outcome::Put { revision } => Response::Put { revision },
@@ -312,7 +320,8 @@ pub fn reply_of(outcome: Outcome) -> Response {
         Outcome::CompareAndSet { revision, swapped, mod_revision } => {
             Response::CompareAndSet { revision, swapped, mod_revision }
         }
-        // Other transactions are answered by a look at the state.
+        // A transaction's reply is built by a query. This outcome arrives here only if another kind
+        // of request reused the transaction's sequence number.
         Outcome::Transaction { .. } => reply_of(Outcome::SequenceReused),
         Outcome::TransactionUndone { operation, why, .. } => undone(operation, why),
         Outcome::Compacted { revision } => Response::Compacted { revision },
@@ -442,8 +451,9 @@ mod tests {
         }
     }
 
-    /// Acquires counted among what frees room, and filled the last of a full disk. Then their withdrawals were refused there, too,
-    /// and locks were granted to who had stopped waiting.
+    /// Regression test: acquires were classed as freeing space, and filled the reserve of a full
+    /// disk. After that was fixed, withdrawals were rejected too, so locks were granted to clients
+    /// that had stopped waiting.
     #[test]
     fn what_stores_needs_room_and_what_releases_deletes_or_ends_does_not() {
         let origin = protocol::Origin { session: 1, sequence: 1, lowest_unanswered: 1 };

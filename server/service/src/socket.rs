@@ -1,4 +1,4 @@
-//! Options of the sockets that stay open: those of clients and of peers.
+//! Socket options for long-lived client and peer connections.
 
 use std::io;
 use std::time::Duration;
@@ -6,12 +6,13 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-/// A machine that went away without a word is noticed after a minute and a half.
+/// Idle time before TCP keep-alive probes start. With the probes, a dead host is detected after 90
+/// s.
 const IDLE: Duration = Duration::from_mins(1);
 const INTERVAL: Duration = Duration::from_secs(10);
 const RETRIES: u32 = 3;
 
-/// Small frames leave at once, and a connection whose other end is gone does not stay for ever.
+/// Disables Nagle's algorithm and enables TCP keep-alive.
 pub fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keep_alive =
@@ -19,13 +20,15 @@ pub fn prepare(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keep_alive)
 }
 
-/// What the kernel holds and has not sent can be overtaken by nothing, and is sent even when this
-/// process has died: on a slow line the other end would hear it for seconds.
+/// Limit on unsent bytes in the kernel's socket buffer. Urgent messages cannot overtake these
+/// bytes, and the kernel sends them even after the process dies, so on a slow link a dead node
+/// would appear alive for seconds.
 const UNSENT_BYTES: u32 = 128 << 10;
 
-/// Keeps what is to be sent in this process, as far as that costs no speed.
+/// Limits the kernel's unsent data, so that the backlog stays in this process, without reducing
+/// throughput.
 pub fn keep_unsent_low(stream: &TcpStream) {
-    // Not every sandbox knows the option, and a link works without it.
+    // Some sandboxes do not support the option, and the connection works without it.
     SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES).ok();
 }
 

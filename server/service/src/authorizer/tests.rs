@@ -1,4 +1,5 @@
-//! Reads at the door: every kind of query against every right, on both sides of each border of the right's range.
+//! Checks every kind of query against every grant, on both sides of each bound of the grant's
+//! range.
 
 use bytes::Bytes;
 use protocol::{Scan, Watch};
@@ -8,7 +9,7 @@ use super::*;
 use crate::authenticator::Proof;
 use crate::queries::{Count, TxnRecord};
 
-/// A right, which is over the names from `b` to before `d` if it has any.
+/// A grant. If its verb is scoped, it covers the names in `b..d`.
 type Need = (Verb, ResourceKind);
 
 const READ_KEYS: Need = (Verb::Read, ResourceKind::Keys);
@@ -24,10 +25,10 @@ const RIGHTS: [Need; 6] = [
     (Verb::Write, ResourceKind::Locks),
 ];
 
-/// Names, and whether they are within a right.
+/// Names, and whether each lies in the granted range.
 const NAMES: [(&str, bool); 4] = [("az", false), ("b", true), ("cz", true), ("d", false)];
 
-/// The same of ranges.
+/// Returns ranges, and whether each lies entirely in the granted range.
 fn ranges() -> [(KeyRange, bool); 7] {
     [
         (KeyRange::between("b", "d"), true),
@@ -40,7 +41,7 @@ fn ranges() -> [(KeyRange, bool); 7] {
     ]
 }
 
-/// That of the user `u`, who has this right alone.
+/// Returns the authorizer of the user `u`, who has only the given grant.
 fn guard_with((verb, over): Need) -> Authorizer {
     let (start, end) = if verb.is_scoped() {
         (b"b".as_slice(), Some(b"d".as_slice()))
@@ -67,7 +68,8 @@ fn guard_with((verb, over): Need) -> Authorizer {
     }
 }
 
-/// An operation by itself, and in each branch of one `if` and of two, always behind one that is no read.
+/// Returns transactions that contain `operation` at the top level and in each branch of one and of
+/// two nested `if`s, always after a put.
 fn placed(operation: Operation) -> Vec<Vec<Operation>> {
     let behind = |operation: Operation| vec![Operation::put("x", ""), operation];
     let branches = |inner: &Operation| {
@@ -79,7 +81,7 @@ fn placed(operation: Operation) -> Vec<Vec<Operation>> {
     [operation].into_iter().chain(once).chain(twice).map(behind).collect()
 }
 
-/// Each of the kinds has a row. A kind that is not named does not compile.
+/// Asserts that every listed variant has a row. Fails to compile if a variant is not listed.
 macro_rules! assert_rows {
     ($rows:ident: $($kind:pat_param),+) => {
         for (row, ..) in &$rows {
@@ -89,7 +91,7 @@ macro_rules! assert_rows {
     };
 }
 
-/// Every query, the right that it needs, and whether it stays within that right's names.
+/// Returns every kind of query, the grant that it needs, and whether it lies in the granted range.
 fn queries() -> Vec<(Query, Need, bool)> {
     let mut queries = vec![(Query::Readers, TAIL, true)];
     for (name, is_within) in NAMES {

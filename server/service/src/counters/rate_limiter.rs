@@ -1,13 +1,13 @@
-//! Which of many alike are worth a line in the log.
+//! Rate limiting for repetitive log lines.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft::Micros;
 
-/// Lets some of them through, and counts the others.
+/// Allows one event per interval, and counts the suppressed events.
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
-    /// After one there is no other for so long.
+    /// Minimum interval between allowed events.
     pause_us: u64,
     next_us: AtomicU64,
     left_out: AtomicU64,
@@ -18,7 +18,8 @@ impl RateLimiter {
         RateLimiter { pause_us, next_us: AtomicU64::new(0), left_out: AtomicU64::new(0) }
     }
 
-    /// Whether one may be told now; how many were not since the last one.
+    /// If an event is allowed at `now`, returns how many were suppressed since the last allowed
+    /// event.
     pub(crate) fn try_acquire(&self, now: Micros) -> Option<u64> {
         let next_us = self.next_us.load(Ordering::Relaxed);
         let then_us = now.0 + self.pause_us;

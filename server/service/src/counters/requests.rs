@@ -1,8 +1,8 @@
-//! What becomes of requests, counted by the connections that answer them.
+//! Request counts and latencies, recorded by the connections.
 //!
-//! A connection adds to one of a few sets of counters, so that two seldom meet, and whoever asks adds the sets up. No clock is
-//! read for it: a request takes from the turn of the replica during which it arrived to the one that has answered it, and
-//! each turn knows its time anyway.
+//! The counters are sharded by client to avoid contention, and summed when read. Recording reads no
+//! clock: a latency runs from the start of the replica turn in which the request arrived to the
+//! start of the turn that answered it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,26 +12,28 @@ use raft::Micros;
 
 use crate::admission::Work;
 
-/// Sets of counters; more than there are threads that serve clients, as a rule.
+/// Number of counter shards; usually more than the number of I/O threads.
 const SETS: usize = 8;
 
-/// All types of requests lie below.
+/// Exclusive upper bound of the request kinds on the wire.
 const KINDS_MAX: usize = 128;
 
-/// Requests that are measured together.
+/// A group of request kinds that share a latency histogram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Class {
-    /// Of keys and locks.
+    /// Reads of keys and locks.
     Read,
-    /// Of keys.
+    /// Writes of keys.
     Write,
-    /// Acquires, with the time that they wait for a holder, and releases.
+    /// Lock acquires, including the time spent waiting for the holder, and releases.
     Lock,
 }
 
 impl Class {
+    /// Every class, in discriminant order.
     pub const ALL: [Class; 3] = [Class::Read, Class::Write, Class::Lock];
 
+    /// Returns the name used in metrics and statistics.
     pub fn name(self) -> &'static str {
         match self {
             Class::Read => "read",
@@ -41,10 +43,10 @@ impl Class {
     }
 }
 
-/// A type that this release does not know.
+/// Name of a request kind that this release does not know.
 const UNKNOWN: &str = "unknown";
 
-/// The types of requests: their numbers on the wire, their names, and what they are measured as.
+/// Every request kind: its wire code, its name and its latency class.
 const KINDS: [(u8, &str, Option<Class>); 31] = [
     (kind::PING, "ping", None),
     (kind::STATUS, "status", None),
@@ -79,10 +81,10 @@ const KINDS: [(u8, &str, Option<Class>); 31] = [
     (0, UNKNOWN, None),
 ];
 
-/// Of what is not measured.
+/// Marks a request kind whose latency is not recorded.
 const NO_CLASS: u8 = u8::MAX;
 
-/// The class of each type, to be found without a search.
+/// The latency class of each request kind, indexed by wire code.
 const CLASSES: [u8; KINDS_MAX] = {
     let mut classes = [NO_CLASS; KINDS_MAX];
     let mut at = 0;
@@ -95,16 +97,16 @@ const CLASSES: [u8; KINDS_MAX] = {
     classes
 };
 
-/// One set of counters, in cache lines of its own.
+/// One shard of counters, aligned to avoid false sharing.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Set {
-    /// Requests that were done, by type.
+    /// Successful requests, indexed by wire code.
     done: [AtomicU64; KINDS_MAX],
     latencies: [Shared; Class::ALL.len()],
 }
 
-/// Latencies that several threads count.
+/// A latency histogram that several threads update.
 #[derive(Debug)]
 struct Shared {
     counts: [AtomicU64; Latencies::BUCKETS],
@@ -118,26 +120,29 @@ impl Shared {
     }
 }
 
-/// Requests of all clients of a process.
+/// Request counters for all clients of a process.
 #[derive(Debug)]
 pub struct Requests {
-    /// When the replica's last turn began, on its clock.
+    /// Start of the replica's latest turn, on the replica's clock.
     turn_us: AtomicU64,
     sets: [Set; SETS],
-    /// By type and then by code, each in the order of its table.
+    /// Failed requests: one row per entry of [`KINDS`], one column per error code.
     failed: Box<[AtomicU64]>,
 }
 
-/// A number of requests of one type that ended alike.
+/// The number of requests with one kind and one result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ended {
+    /// The name of the request kind.
     pub kind: &'static str,
     /// `ok`, or the name of an error code.
     pub result: &'static str,
+    /// The number of requests.
     pub count: u64,
 }
 
-/// The place of an error code in [`Requests::failed`]; what is not known comes last.
+/// Returns the column of an error code in [`Requests::failed`]. Unknown codes share the last
+/// column.
 fn place_of(code: ErrorCode) -> usize {
     ErrorCode::all().position(|known| known == code).unwrap_or_else(|| ErrorCode::all().count())
 }
@@ -158,18 +163,18 @@ impl Default for Requests {
 }
 
 impl Requests {
-    /// A turn of the replica begins.
+    /// Records the start of a replica turn.
     pub fn turn(&self, now: Micros) {
         self.turn_us.store(now.0, Ordering::Relaxed);
     }
 
-    /// When the last one began.
+    /// Returns the start time of the replica's latest turn.
     pub fn last_turn(&self) -> Micros {
         Micros(self.turn_us.load(Ordering::Relaxed))
     }
 
-    /// A request was done that had arrived then; 0 if the replica had nothing to do with it, which takes no time worth
-    /// measuring.
+    /// Counts a successful request that arrived at `since`. A `since` of 0 marks a request that did
+    /// not involve the replica; its latency is recorded as 0.
     pub(crate) fn done(&self, client: u64, kind: u8, since: Micros) {
         let set = &self.sets[usize::try_from(client).unwrap_or(0) % SETS];
         let kind = usize::from(kind) % KINDS_MAX;
@@ -180,19 +185,20 @@ impl Requests {
         }
     }
 
-    /// A request was not done.
+    /// Counts a failed request.
     pub(crate) fn failed(&self, kind: u8, code: ErrorCode) {
         let kind = KINDS.iter().position(|(known, ..)| *known == kind).unwrap_or(KINDS.len() - 1);
         let cell = kind * (ErrorCode::all().count() + 1) + place_of(code);
         self.failed[cell].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What a type of request is called.
+    /// Returns the name of a request kind.
     pub(crate) fn name_of(kind: u8) -> &'static str {
         KINDS.iter().find(|(known, ..)| *known == kind).map_or(UNKNOWN, |(_, name, _)| name)
     }
 
-    /// All that have ended: those that were done by every type, others where there are any.
+    /// Returns the request counts: successes for every kind, and failures where the count is not
+    /// zero.
     pub fn ended(&self) -> Vec<Ended> {
         let codes = ErrorCode::all().map(ErrorCode::name).chain(["other"]);
         let codes: Vec<&str> = codes.collect();
@@ -210,7 +216,8 @@ impl Requests {
         done.chain(failed).collect()
     }
 
-    /// How many of this work have been done or refused, but for those that were sent away to come back.
+    /// Returns how many requests of `work` have completed, successfully or not. Requests rejected
+    /// for overload do not count.
     pub(crate) fn answered(&self, work: Work) -> u64 {
         let codes = ErrorCode::all().count() + 1;
         let away = place_of(ErrorCode::TooManyRequests);
@@ -225,7 +232,7 @@ impl Requests {
         counts.map(|count| count.load(Ordering::Relaxed)).sum()
     }
 
-    /// What those of a class took that were done.
+    /// Returns the latency histogram of the successful requests in `class`.
     pub fn latencies(&self, class: Class) -> Latencies {
         let (mut counts, mut sum_us) = ([0; Latencies::BUCKETS], 0);
         for set in &self.sets {

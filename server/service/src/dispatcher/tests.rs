@@ -1,4 +1,4 @@
-//! Conversations of one client, with the replica played by the test.
+//! Tests of one connection's dispatcher. Each test plays the part of the replica.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,7 +27,7 @@ mod access;
 
 type Log = Engine<engine::disk::simulated::SimHandle>;
 
-/// A log whose first entry is in memory.
+/// Returns a log whose first entry, `payload`, is cached in memory.
 fn log_of(payload: &Bytes) -> Log {
     let disk = SimDisk::new(1, SimFaults::none());
     let options = Options { slot_bytes: 32 << 20, seed: [1, 1], ..Options::default() };
@@ -40,12 +40,12 @@ fn log_of(payload: &Bytes) -> Log {
     engine
 }
 
-/// A connection to a node whose key `k` has a value of so many bytes.
+/// Returns a connection to a node whose key `k` has a value of `value_bytes` bytes.
 fn connection(value_bytes: usize) -> Dispatcher {
     connection_within(value_bytes, &Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)))
 }
 
-/// The same, sharing a budget with others.
+/// Like [`connection`], but with a shared budget.
 fn connection_within(value_bytes: usize, budget: &Arc<Budget>) -> Dispatcher {
     let sink = Frames::new(BytesMut::new());
     Dispatcher::begin(&node(value_bytes), ClientId(1), sink, Arc::clone(budget))
@@ -55,7 +55,7 @@ fn node(value_bytes: usize) -> Arc<Shared> {
     node_after([(b"k".to_vec(), vec![b'v'; value_bytes])])
 }
 
-/// One whose first entry has put these keys and values.
+/// Returns a node whose first entry has put the given keys and values.
 fn node_after(puts: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Arc<Shared> {
     let mut entry = EntryBuilder::new();
     entry.begin(0);
@@ -90,7 +90,7 @@ fn node_after(puts: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Arc<Shared>
     })
 }
 
-/// Of a node without peers.
+/// Returns the membership gate of a single-node cluster.
 fn founder() -> Arc<Mutex<MembershipGate>> {
     let me = Member { id: NodeId(1), incarnation: 1 };
     let part = LocalNode { me, address: String::new(), listed: BTreeMap::new(), joins: false };
@@ -101,7 +101,7 @@ fn get(key: &'static [u8]) -> Request {
     Request::Get { consistency: Consistency::Linearizable, key: Bytes::from_static(key) }
 }
 
-/// The replica's part: every read is confirmed.
+/// Confirms every pending read, as the replica would.
 fn confirm(connection: &mut Dispatcher<impl ReplySink>) {
     let mut inputs = Vec::new();
     connection.shared.inbox.take(&mut inputs);
@@ -112,14 +112,15 @@ fn confirm(connection: &mut Dispatcher<impl ReplySink>) {
     connection.take_answers();
 }
 
-/// From 50,000 keys on, puts and gets search their keys together, and believe what was found then.
+/// From 50,000 keys on, puts and gets look up their keys in batches and rely on the resulting
+/// hints.
 #[test]
 fn puts_and_gets_of_a_large_index_find_their_own_keys_and_values() {
     let key = |number: usize| format!("{number:06}").into_bytes();
-    // Some values lie in the index, some in the log, and every fourth key is not there.
+    // Some values are inline in the index, some are in the log, and every fourth key is absent.
     let put = |number: usize, round: usize| (key(number), key(number + round).repeat(number % 15));
     let first = (0..67_000).filter(|number| number % 4 != 0).map(|number| put(number, 0));
-    // New keys move those behind them, between the search and the put.
+    // Inserting a key shifts later keys, which invalidates their hints before they are used.
     let puts: Vec<_> = first.chain((0..300).rev().map(|number| put(number, 1))).collect();
     let expected: BTreeMap<_, _> = puts.iter().cloned().collect();
     let (sink, budget) = (Frames::new(BytesMut::new()), Budget::new(Budget::BYTES_MAX_DEFAULT));
@@ -140,7 +141,8 @@ fn puts_and_gets_of_a_large_index_find_their_own_keys_and_values() {
     }
 }
 
-/// A put that arrived as the node stopped was "perhaps done" for its client, though nobody had looked at it.
+/// Regression test: a put that arrived while the node was stopping had an unknown outcome for its
+/// client, although the replica had never seen it.
 #[test]
 fn request_that_a_stopped_replica_has_not_answered_was_not_done() {
     for (closing, is_certain) in [(Closing::Stopped, true), (Closing::Failed, false)] {
@@ -155,7 +157,10 @@ fn request_that_a_stopped_replica_has_not_answered_was_not_done() {
         connection.parse().unwrap();
         connection.refuse_rest(closing);
         let Some(frame) = frame::decode(&mut connection.sink.output, u32::MAX).unwrap() else {
-            assert!(!is_certain, "its client hears nothing, and takes it for done");
+            assert!(
+                !is_certain,
+                "without a reply, the client must assume that the put may be applied"
+            );
             continue;
         };
         assert!(is_certain && frame.header.request_id == 7);
@@ -165,7 +170,8 @@ fn request_that_a_stopped_replica_has_not_answered_was_not_done() {
     }
 }
 
-/// A node that had started without a majority said that there is no such key, though its log held it.
+/// Regression test: a node that had started without a quorum reported a key as absent, although the
+/// key was in its log.
 #[test]
 fn stale_read_says_nothing_of_what_the_log_may_hold() {
     let mut connection = connection(10);
@@ -181,14 +187,14 @@ fn stale_read_says_nothing_of_what_the_log_may_hold() {
     assert!(matches!(answer(2, b"k"), Response::Get { item: Some(_), .. }));
     assert!(matches!(answer(1, b"other"), Response::Get { item: None, .. }));
     let Response::Error(error) = answer(2, b"other") else {
-        panic!("it says what it does not know")
+        panic!("the node reported a key as absent before replaying its log")
     };
     assert_eq!(error.code, ErrorCode::Unavailable);
 }
 
-/// All answers of one ticket used to be encoded at once, under one lock of the state: a client
-/// that pipelined 4,096 reads of large values took gigabytes of the node's memory, and the
-/// replica's thread stood behind that lock meanwhile, without a heartbeat.
+/// Regression test: all reads of one batch were encoded at once under one state lock. A client that
+/// pipelined 4,096 reads of large values used gigabytes of memory, and the replica thread blocked
+/// on the lock and missed heartbeats.
 #[test]
 fn pipelined_reads_of_large_values_are_answered_as_fast_as_they_are_written() {
     const READS: u64 = 64;
@@ -211,10 +217,10 @@ fn pipelined_reads_of_large_values_are_answered_as_fast_as_they_are_written() {
     }
     assert_eq!(answered, (1..=READS).collect::<Vec<_>>());
     connection.note_held();
-    assert!(!connection.share.is_held(), "what was taken is free");
+    assert!(!connection.share.is_held(), "sent replies are released from the budget");
 }
 
-/// Two hundred clients that never read their answers held more than a gigabyte.
+/// Regression test: 200 clients that never read their replies held more than 1 GB.
 #[test]
 fn answers_that_nobody_takes_hold_no_more_than_the_budget_and_small_reads_go_on() {
     let budget = Arc::new(Budget::new(8 << 20));
@@ -256,7 +262,8 @@ fn client_that_keeps_the_rest_of_its_request_is_let_go_and_an_idle_one_is_not() 
     assert_eq!(checks.collect::<Vec<_>>(), [true, true, true, false]);
 }
 
-/// A byte now and then counted as progress, and kept the room for a large request for days.
+/// Regression test: an occasional byte counted as progress, so a client could hold the memory
+/// reserved for a large request for days.
 #[test]
 fn client_that_sends_a_byte_a_second_is_let_go_and_one_on_a_slow_line_is_not() {
     for (bytes, is_let_go) in [(10, true), (20 << 10, false)] {
@@ -274,7 +281,8 @@ fn client_that_sends_a_byte_a_second_is_let_go_and_one_on_a_slow_line_is_not() {
     }
 }
 
-/// So that a node that has too much to do gets out of that again, and nobody loses a lock meanwhile.
+/// The exempt requests let an overloaded node recover, and keep clients from losing their locks
+/// during the overload.
 #[test]
 fn crowded_node_sends_away_who_may_come_back_and_takes_the_rest() {
     let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
@@ -308,7 +316,8 @@ fn crowded_node_sends_away_who_may_come_back_and_takes_the_rest() {
     assert_eq!(connection.inflight.requests, 2);
 }
 
-/// An acquire counted as in flight for as long as it waited, and the release that it waited for was not read.
+/// Regression test: waiting acquires counted as in flight and filled the window, so the release
+/// that they waited for was never read.
 #[test]
 fn acquires_that_fill_the_window_leave_the_release_that_they_wait_for_to_be_read() {
     let mut connection = connection(1);
@@ -325,7 +334,7 @@ fn acquires_that_fill_the_window_leave_the_release_that_they_wait_for_to_be_read
     assert!(connection.work());
     let mut inputs = Vec::new();
     connection.shared.inbox.take(&mut inputs);
-    assert_eq!(inputs.len() as u64, acquires + 1, "all but the one too many");
+    assert_eq!(inputs.len() as u64, acquires + 1, "only the acquire over the limit is rejected");
     assert_eq!((connection.inflight.waiting as u64, connection.inflight.requests), (acquires, 1));
     let refused = frame::decode(&mut connection.sink.output, u32::MAX).unwrap().unwrap();
     assert_eq!(refused.header.request_id, acquires + 1);
@@ -352,7 +361,7 @@ fn state_is_locked_for_a_portion_of_the_reads_at_a_time() {
     assert!(portions > 5, "{portions}");
 }
 
-/// Carries out puts of this key, one after the other, as the replica does.
+/// Applies `count` puts of `key`, one per entry, as the replica would.
 fn change(connection: &Dispatcher<impl ReplySink>, key: &[u8], count: u64) {
     let mut state = connection.shared.state.write();
     for _ in 0..count {
@@ -365,22 +374,23 @@ fn change(connection: &Dispatcher<impl ReplySink>, key: &[u8], count: u64) {
     }
 }
 
-/// The entry that begins the history of a new cluster.
+/// Applies the entry that enables history on a new cluster.
 fn begin_history(connection: &Dispatcher<impl ReplySink>) {
     let (place, raise) = (engine::Location::new(0, 1 << 16), encode_raise(1, HISTORY_LEVEL));
     let mut state = connection.shared.state.write();
     state.apply(2, &raise, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
 }
 
-/// All nodes of a cluster were started anew under a watch. The first that it reached had not applied its log, knew of no
-/// history, and told the client that some member was too old: the watch ended.
+/// Regression test: all nodes restarted during a watch. The first node that the client reached had
+/// not replayed its log, saw history as disabled, and ended the watch with an error that a member
+/// was too old.
 #[test]
 fn watch_that_comes_before_a_started_node_knows_of_history_waits_for_that() {
     let mut connection = connection(10);
     let watch = Request::Watch(Watch::after(protocol::KeyRange::key("a"), 2));
     watch.encode_into(1, &mut connection.sink.intake.buffer);
     connection.parse().unwrap();
-    assert!(connection.sink.output.is_empty(), "it is told nothing yet");
+    assert!(connection.sink.output.is_empty(), "the watch has no reply yet");
     begin_history(&connection);
     confirm(&mut connection);
     assert!(connection.work() && connection.sink.output.is_empty());
@@ -389,7 +399,8 @@ fn watch_that_comes_before_a_started_node_knows_of_history_waits_for_that() {
     assert!(matches!(&inputs[..], [Input::Watch { .. }]), "{inputs:?}");
 }
 
-/// What happens meanwhile takes no memory, and is told from the list of changes when there is room.
+/// Changes made while the client is not reading use no connection memory. They are read from the
+/// change list once the output drains.
 #[test]
 fn client_that_takes_no_answers_is_told_of_all_changes_when_it_does() {
     let mut connection = connection(1 << 20);

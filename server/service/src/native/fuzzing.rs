@@ -1,5 +1,5 @@
-//! What the fuzz target `client_frames` runs: any bytes on a connection to the leader of a cluster of one, cut anywhere,
-//! with a client that reads its answers when it likes.
+//! The `client_frames` fuzz target. It sends arbitrary bytes, split at arbitrary points, to the
+//! leader of a single-node cluster, and reads the replies at arbitrary times.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,19 +20,20 @@ use crate::authenticator::{Authenticator, Caller, Proof};
 use crate::clients::{ClientOutbox, Clients, Closing};
 use crate::inbox::Inbox;
 
-/// Longer inputs say nothing that shorter ones do not.
+/// Input length limit. Longer inputs add no coverage.
 const BYTES_MAX: usize = 4_096;
-/// Time that a turn takes.
+/// Simulated duration of a replica turn.
 const TURN_US: u64 = 10_000;
-/// The same of a busy node, which does much between two ticks of its clock.
+/// Simulated duration of a turn on a busy node, which runs many turns per clock tick.
 const BUSY_TURN_US: u64 = 50;
-/// After so many turns everything is answered that does not wait for somebody else.
+/// Number of turns within which every request must be answered, unless it waits for a lock.
 const TURNS_MAX: usize = 50;
 
-/// Runs one connection from its first byte to its end.
+/// Runs one connection from its first byte until it closes.
 ///
-/// The first byte says what the client is like. The second one says how many bytes follow that tell how its stream is cut and
-/// what happens between the pieces; the rest is the stream.
+/// The first byte of `data` selects the client's behavior. The second, modulo 16, is the number of
+/// schedule bytes that follow; each gives the size of a chunk and the events after it. The rest of
+/// `data` is the client's byte stream.
 pub fn client_frames(data: &[u8]) {
     let [how, cuts, rest @ ..] = data else { return };
     let Some((cuts, stream)) = rest.split_at_checked(usize::from(cuts % 16)) else { return };
@@ -49,18 +50,18 @@ pub fn client_frames(data: &[u8]) {
             close(&mut connection, &mut client);
         }
         drop(connection);
-        assert_eq!(server.budget.held(), 0, "what a client held is free when it has gone");
+        assert_eq!(server.budget.held(), 0, "a closed connection releases its budget");
         server.turn();
     }
 }
 
-/// A piece of the client's stream, and what happens after it.
+/// The size of one chunk of the client's stream, and the events that follow the chunk.
 #[derive(Clone, Copy)]
 struct Cut {
     bytes: usize,
-    /// The replica takes a turn.
+    /// Whether the replica runs a turn.
     is_turn: bool,
-    /// The client reads its answers.
+    /// Whether the client reads its replies.
     is_heard: bool,
 }
 
@@ -78,16 +79,17 @@ impl From<u8> for Cut {
     }
 }
 
-/// What the client has not sent yet, and what was not answered.
+/// The simulated client: its unsent bytes and unanswered requests.
 struct Client {
     stream: BytesMut,
-    /// By their ids, the kinds of the requests, where they are known.
+    /// The kind of each unanswered request, by request ID. `None` if the stream is raw bytes.
     unanswered: Option<BTreeMap<u64, u8>>,
     is_over: bool,
 }
 
 impl Client {
-    /// The bytes are frames, or kinds and bodies that become frames here; a sound hello comes first, or does not.
+    /// Builds the client's stream. Bit 0 of `how` omits the valid hello. Bit 1 sends `bytes` raw
+    /// instead of encoding them as frames.
     fn new(how: u8, bytes: &[u8]) -> Client {
         let mut client = Client { stream: BytesMut::new(), unanswered: None, is_over: false };
         if how & 1 == 0 {
@@ -101,7 +103,8 @@ impl Client {
         client
     }
 
-    /// Each record is a kind, the length of a body, and as much of that as there is.
+    /// Encodes `records` as frames. A record is a kind byte, a length byte and the body, which may
+    /// be cut short by the end of the input.
     fn write_frames(&mut self, mut records: &[u8]) {
         let mut unanswered = BTreeMap::new();
         let mut id = 1;
@@ -115,30 +118,31 @@ impl Client {
         self.unanswered = Some(unanswered);
     }
 
-    /// The next piece of the stream.
+    /// Takes the next chunk of the stream.
     fn send(&mut self, cut: Cut) -> BytesMut {
         self.stream.split_to(cut.bytes.min(self.stream.len()))
     }
 
-    /// Every answer is a whole frame that a client understands, and belongs to one request.
+    /// Consumes replies, and asserts that each is a complete, valid frame that answers exactly one
+    /// request.
     fn hear(&mut self, answers: &mut BytesMut) {
         while answers.has_remaining() {
-            assert!(!self.is_over, "nothing follows the last word");
+            assert!(!self.is_over, "no frame follows a connection error");
             let reply = frame::decode(answers, Limits::default().reply_body_bytes_max());
-            let reply = reply.expect("a server writes frames").expect("and writes them whole");
+            let reply = reply.expect("the reply is a valid frame").expect("the frame is complete");
             let response = Response::decode(reply.header.kind, reply.body);
-            let response = response.expect("a server writes answers");
+            let response = response.expect("the frame is a valid response");
             if reply.header.request_id == 0 {
                 assert!(matches!(response, Response::Error(_)));
                 self.is_over = true;
             } else if let Some(unanswered) = &mut self.unanswered {
                 let answered = unanswered.remove(&reply.header.request_id);
-                assert!(answered.is_some(), "{response:?} answers no request, or one anew");
+                assert!(answered.is_some(), "{response:?} matches no unanswered request");
             }
         }
     }
 
-    /// Only who waits for a lock may wait.
+    /// Asserts that only lock acquires remain unanswered.
     fn assert_answered(&self) {
         let unanswered = self.unanswered.iter().flat_map(|unanswered| unanswered.values());
         assert!(
@@ -157,7 +161,7 @@ struct Server {
 }
 
 impl Server {
-    /// A node that leads and serves.
+    /// Starts a single-node cluster and runs it until the leader is ready.
     fn start(limits: Limits) -> Server {
         let inbox = Arc::new(Inbox::default());
         let clients = Arc::new(Clients::default());
@@ -200,10 +204,11 @@ impl Server {
 
     fn turn_for(&mut self, us: u64) {
         self.shared.inbox.take(&mut self.inputs);
-        self.node.turn(us, &mut self.inputs).expect("no client stops a node");
+        self.node.turn(us, &mut self.inputs).expect("client input cannot stop the node");
     }
 
-    /// Reads until there is a hello, and answers it. None if the connection ends here.
+    /// Reads the hello and replies to it. Returns `None` if the connection ends during the
+    /// handshake.
     fn greet(
         &mut self,
         client: &mut Client,
@@ -220,7 +225,8 @@ impl Server {
         let welcome = |hello: &Hello| self.shared.welcome(hello);
         let is_welcome = answer_hello(first, welcome, &mut output);
         let cap = HANDSHAKE_BODY_BYTES_MAX;
-        let reply = frame::decode(&mut output, cap).expect("a frame").expect("a whole one");
+        let reply =
+            frame::decode(&mut output, cap).expect("a valid frame").expect("a complete frame");
         let welcome =
             Welcome::decode(reply.header.kind, reply.body).expect("a welcome or an error");
         assert!(output.is_empty() && welcome.is_ok() == is_welcome);
@@ -233,7 +239,8 @@ impl Server {
         })
     }
 
-    /// The client sends all it has, unless the connection ends or takes no more.
+    /// Sends the client's stream until it is exhausted, the connection closes or the server stops
+    /// reading.
     fn converse(
         &mut self,
         connection: &mut Dispatcher,
@@ -268,7 +275,7 @@ impl Server {
         }
     }
 
-    /// The client waits for its answers.
+    /// Runs the server until the remaining requests are answered, and asserts that they are.
     fn settle(&mut self, connection: &mut Dispatcher, client: &mut Client) {
         for _ in 0..TURNS_MAX {
             if !client.is_over {
@@ -281,14 +288,15 @@ impl Server {
     }
 }
 
-/// One client of a leader that is alone, driven by hand: what requests cost is counted over it.
+/// A client of a single-node cluster that runs synchronously, for counting the instructions per
+/// request.
 pub struct Requester {
     server: Server,
     connection: Dispatcher,
 }
 
 impl Requester {
-    /// The client has been welcomed.
+    /// Starts a node and connects an anonymous client, skipping the handshake.
     pub fn start() -> Requester {
         let server = Server::start(Limits::default());
         let (sink, budget) = (Frames::new(BytesMut::new()), Arc::clone(&server.budget));
@@ -296,7 +304,7 @@ impl Requester {
         Requester { server, connection }
     }
 
-    /// The same for a client that has shown that it is a user, who may read and write the keys that begin with this.
+    /// Starts a node and connects as a user who may read and write the keys under `prefix`.
     pub fn start_as_user(prefix: &str) -> Requester {
         let mut founder = Requester::start();
         let (user, role) = ("app", "app");
@@ -324,20 +332,20 @@ impl Requester {
         Requester { server, connection: connection.with_caller(caller) }
     }
 
-    /// Sends requests in one piece, and returns the bytes of their answers when all are there.
+    /// Sends the encoded `requests` as one chunk, waits for all replies and returns them encoded.
     pub fn ask(&mut self, requests: &[u8]) -> BytesMut {
         self.connection.receive(requests);
-        assert!(self.connection.work(), "the requests are frames");
+        assert!(self.connection.work(), "the requests are valid frames");
         while self.connection.requests() > 0 {
             self.server.turn_for(BUSY_TURN_US);
             self.connection.take_answers();
-            assert!(self.connection.work(), "nothing has come since");
+            assert!(self.connection.work(), "the connection stays open");
         }
         self.connection.take_output()
     }
 }
 
-/// The node ends: what can be answered is.
+/// Shuts the connection down as a stopping node does, answering or rejecting the pending requests.
 fn close(connection: &mut Dispatcher, client: &mut Client) {
     if client.is_over {
         return;

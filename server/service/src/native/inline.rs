@@ -1,7 +1,9 @@
-//! A few seats on the replica's thread, for clients that ask one thing after the other while little else goes on.
+//! Moves up to four lightly loaded connections onto the replica thread, to cut their latency.
 //!
-//! Such a client waits mostly for threads to wake: the replica's for its request, its own for the answer. In a seat it needs
-//! neither. Whoever asks for more stands up before that is done: a seat holds up a turn for one request at most.
+//! A client with one request at a time waits mostly for two thread wake-ups: the replica thread for
+//! the request, and an I/O thread for the reply. An inline connection needs neither. A connection
+//! whose load rises moves back to the I/O threads before its requests are processed, so it delays a
+//! turn by at most one request.
 
 use std::io;
 use std::sync::Arc;
@@ -14,21 +16,24 @@ use tokio::task::JoinSet;
 
 use super::Dispatcher;
 
-/// How many there are, and how many requests a node may have that is quiet.
+/// Number of inline slots, and the most pending requests that a node may have to count as lightly
+/// loaded.
 const SEATS: u8 = 4;
-/// A client that holds more is no light load.
+/// Most buffered bytes that a lightly loaded connection may have.
 const LIGHT_BYTES_MAX: usize = 16 << 10;
-/// A client gets a seat when it was seen to wait for the replica so many times in a row: moving takes some system calls.
+/// Consecutive light-load waits for the replica after which a connection moves inline. The
+/// threshold amortizes the system calls of the move.
 const WAITS_MIN: u32 = 32;
-/// Then it has to earn it again, so that nobody keeps one who has fallen silent.
+/// Time after which an inline connection must qualify again, so that an idle connection does not
+/// keep its slot.
 pub(crate) const TERM: Duration = Duration::from_secs(1);
 
-/// The seats of a replica. By default there are none.
+/// The inline slots of a replica thread. The default has no slots.
 #[derive(Debug, Default)]
 pub struct InlineSlots(Option<(Handle, Arc<Semaphore>)>);
 
 impl InlineSlots {
-    /// Those of the replica that runs on this runtime.
+    /// Creates the slots for the replica that runs on `runtime`.
     pub fn on(runtime: Handle) -> InlineSlots {
         InlineSlots(Some((runtime, Arc::new(Semaphore::new(SEATS.into())))))
     }
@@ -40,23 +45,23 @@ impl InlineSlots {
     }
 }
 
-/// One of them, until it is dropped.
+/// One inline slot, released on drop.
 #[derive(Debug)]
 pub(crate) struct InlineSlot {
     runtime: Handle,
     _permit: OwnedSemaphorePermit,
 }
 
-/// What a client means to its node at the moment.
+/// The current load of a connection and its node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
-    /// Whether a request of its own waits for the replica.
+    /// Whether a request of this connection is waiting for the replica.
     pub(crate) waits: bool,
-    /// Of its requests and answers.
+    /// Bytes of the connection's buffered requests and replies.
     pub(crate) bytes: usize,
-    /// Whether there is more to do for it than one request, or one look at the state.
+    /// Whether the connection has more pending work than one request or one query step.
     pub(crate) has_more: bool,
-    /// Of all clients.
+    /// Unanswered requests of all clients.
     pub(crate) requests: u64,
 }
 
@@ -66,26 +71,28 @@ impl Load {
     }
 }
 
-/// Where a client is served.
+/// The thread on which a connection runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Placement {
-    /// By the clients' threads.
-    Beside {
-        waits: u32,
-    },
+    /// On the I/O threads.
+    Beside { waits: u32 },
+    /// On the replica thread.
     Seated,
 }
 
-/// Why it is served there no longer.
+/// Why a connection leaves its current thread.
 #[derive(Debug)]
 pub(crate) enum Leaving {
+    /// The connection has closed.
     Ends,
+    /// The connection moves to the replica thread.
     SitsDown(InlineSlot),
+    /// The connection moves back to the I/O threads.
     StandsUp,
 }
 
 impl Placement {
-    /// Whether a client with this load belongs elsewhere.
+    /// Returns the move that a connection with this load should make, if any.
     pub(crate) fn review(&mut self, load: Load, inline_slots: &InlineSlots) -> Option<Leaving> {
         let Placement::Beside { waits } = self else {
             return (!load.is_light()).then_some(Leaving::StandsUp);
@@ -99,20 +106,20 @@ impl Placement {
     }
 }
 
-/// A client after its welcome.
+/// A connection that has completed the handshake.
 pub(crate) struct Served {
     pub(crate) dispatcher: Dispatcher,
     pub(crate) stream: Stream,
 }
 
 impl Served {
-    /// Serves it to its end, wherever it belongs.
+    /// Serves the connection until it closes, moving it between threads as its load changes.
     pub(crate) async fn run(mut self: Box<Self>) -> io::Result<()> {
         while let Leaving::SitsDown(seat) = self.stay(Placement::Beside { waits: 0 }).await? {
-            // In a set, so that it ends with this task: a client may have to give way to another.
+            // A `JoinSet` aborts the inline task if this task is aborted, as it is on eviction.
             let mut seated = JoinSet::new();
             seated.spawn_on(self.sit(), &seat.runtime);
-            let Some(back) = seated.join_next().await.expect("it was just spawned")?? else {
+            let Some(back) = seated.join_next().await.expect("the set holds one task")?? else {
                 break;
             };
             self = back;
@@ -121,7 +128,8 @@ impl Served {
         Ok(())
     }
 
-    /// Gives the client back unless it has ended.
+    /// Serves the connection on the replica thread. Returns the connection, or `None` if it has
+    /// closed.
     async fn sit(mut self: Box<Self>) -> io::Result<Option<Box<Served>>> {
         tracing::trace!(
             client = self.dispatcher.registration.client.0,
@@ -160,7 +168,7 @@ mod tests {
         Load { requests: 64, ..LIGHT },
     ];
 
-    /// What becomes of a client that has these loads by turns.
+    /// Cycles through `loads` for a connection on the I/O threads, and returns its first move.
     fn after(loads: &[Load], inline_slots: &InlineSlots) -> Option<Leaving> {
         let mut placement = Placement::Beside { waits: 0 };
         loads.iter().cycle().take(1_000).find_map(|load| placement.review(*load, inline_slots))
@@ -174,7 +182,7 @@ mod tests {
         seated.pop();
         assert!(
             after(&[Load { waits: false, ..LIGHT }], &inline_slots).is_none(),
-            "it would gain nothing"
+            "a connection that never waits for the replica gains nothing inline"
         );
         assert!(matches!(after(&[LIGHT], &inline_slots), Some(Leaving::SitsDown(_))));
     }

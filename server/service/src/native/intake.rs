@@ -1,7 +1,8 @@
-//! What a client sends: frame after frame, and the bodies that are not taken.
+//! Splits a client's byte stream into request frames, and skips the bodies of rejected requests.
 //!
-//! Whether a request is taken is decided by its header. There is room for a large one before it is waited for, and one that
-//! is refused passes by, so that everything else on its connection goes on.
+//! A request is admitted or rejected from its header. Memory for a large request is reserved before
+//! its body arrives. The body of a rejected request is discarded as it arrives, so that the
+//! connection remains usable.
 
 use bytes::BytesMut;
 use protocol::{Error, ErrorCode, Frame, FrameError, Header, Limits, PASSED_BODY_BYTES_MAX, frame};
@@ -9,41 +10,42 @@ use protocol::{Error, ErrorCode, Frame, FrameError, Header, Limits, PASSED_BODY_
 use crate::budget::BudgetShare;
 use crate::dispatcher::RETRY_AFTER_MS;
 
-/// Room for one read of a client that sends much.
+/// Read size for a client that sends a lot of data.
 const READ_BYTES: usize = 64 << 10;
-/// The same of one that sends little.
+/// Read size for a client that sends little data.
 const SMALL_READ_BYTES: usize = 4 << 10;
-/// The same of one that has said hello and nothing more: ten thousand that only are there must not take much.
+/// Read size for a client that has sent only its hello. It is small so that 10,000 idle connections
+/// use little memory.
 pub(crate) const FIRST_READ_BYTES: usize = 512;
 
-/// Bytes on their way to becoming requests.
+/// The receive buffer and framing state of a connection.
 #[derive(Debug)]
 pub(crate) struct Intake {
     pub(crate) buffer: BytesMut,
-    /// Room for the next read.
+    /// Capacity to reserve for the next read.
     read_bytes: usize,
-    /// How long the first frame of the buffer will be, if room is kept for it.
+    /// Full length of the partly received frame for which memory is reserved; 0 if there is none.
     awaited_bytes: usize,
     passing: Option<Refusing>,
 }
 
-/// A request that is refused when the last of it has passed.
+/// A rejected request whose body is being skipped. The error is sent after the last byte.
 #[derive(Debug)]
 struct Refusing {
     frame: frame::SkippedFrame,
     error: Error,
 }
 
-/// A request that has arrived.
+/// A completely received request.
 #[derive(Debug)]
 pub(crate) enum Arrived {
-    /// It was taken.
+    /// The request was admitted.
     Frame(Frame),
-    /// It was not.
+    /// The request was rejected and its body discarded.
     Refused {
-        /// Its head.
+        /// The request's header.
         header: Header,
-        /// What its client is told.
+        /// The error to send to the client.
         error: Error,
     },
 }
@@ -53,12 +55,12 @@ impl Intake {
         Intake { buffer, read_bytes: FIRST_READ_BYTES, awaited_bytes: 0, passing: None }
     }
 
-    /// What is held for the client.
+    /// Returns the bytes that are buffered or reserved.
     pub(crate) fn held_bytes(&self) -> usize {
         self.buffer.len().max(self.awaited_bytes)
     }
 
-    /// How long the next request is, as far as that is known.
+    /// Returns the length of the next request, or 0 if its header has not arrived.
     pub(crate) fn next_bytes(&self) -> usize {
         let header = match &self.passing {
             Some(refusing) => Some(refusing.frame.header()),
@@ -67,24 +69,24 @@ impl Intake {
         header.map_or(0, |header| frame::HEADER_BYTES + header.body_bytes as usize)
     }
 
-    /// Whether a request has arrived in part.
+    /// Returns whether a request is partly received.
     pub(crate) fn is_within_request(&self) -> bool {
         !self.buffer.is_empty() || self.passing.is_some()
     }
 
-    /// The client has sent so much at once, and may do so again.
+    /// Adapts the next read size to the `bytes` that the last read returned.
     pub(crate) fn note_read(&mut self, bytes: usize) {
         self.read_bytes = (2 * bytes).next_power_of_two().clamp(SMALL_READ_BYTES, READ_BYTES);
     }
 
-    /// Makes room for the next read: for the rest of a large request exactly, as a buffer that grows by doubling would hold
-    /// twice as much.
+    /// Reserves capacity for the next read. For a partly received request it reserves exactly the
+    /// remainder, because growth by doubling could use twice the memory.
     pub(crate) fn make_room(&mut self) {
         let missing = self.awaited_bytes.saturating_sub(self.buffer.len());
         self.buffer.reserve(if missing > 0 { missing } else { self.read_bytes });
     }
 
-    /// The next request, if it has arrived whole.
+    /// Returns the next request, or `None` if it is incomplete.
     pub(crate) fn next(
         &mut self,
         limits: &Limits,
@@ -103,7 +105,7 @@ impl Intake {
         self.pass()
     }
 
-    /// Why a request is not taken.
+    /// Returns the error for a request that exceeds the size limit or the memory budget.
     fn refusal(&self, header: Header, limits: &Limits, share: &BudgetShare) -> Option<Error> {
         let (bytes, cap) = (header.body_bytes, limits.request_body_bytes_max());
         if bytes > cap {
@@ -160,7 +162,7 @@ mod tests {
         wire
     }
 
-    /// The ids of what was taken, and the ids and codes of what was refused.
+    /// Feeds `wire` in chunks. Returns each request's ID, with its error code if it was rejected.
     fn arrive(
         intake: &mut Intake,
         share: &mut BudgetShare,
@@ -185,7 +187,8 @@ mod tests {
         Intake::new(BytesMut::new())
     }
 
-    /// Beyond some kilobytes above the limit it used to end the connection, and everything else on it.
+    /// Regression test: a value more than a few kilobytes over the limit closed the connection,
+    /// which failed all of its other requests.
     #[test]
     fn value_of_any_size_above_the_limit_is_refused_alone() {
         let mut share = BudgetShare::new(Arc::new(Budget::new(64 << 20)));
@@ -195,7 +198,7 @@ mod tests {
         assert_eq!(arrived, [(1, too_large), (2, too_large), (3, None)]);
     }
 
-    /// A thousand uploads that stop before their last byte used to hold two gigabytes.
+    /// Regression test: 1,000 uploads that stalled before their last byte held 2 GB.
     #[test]
     fn uploads_that_never_end_hold_no_more_than_the_budget_and_small_requests_pass() {
         let budget = Arc::new(Budget::new(16 << 20));

@@ -1,8 +1,9 @@
-//! `holdfast status --ready` with a node's certificate, which names no user.
+//! Serves `holdfast status --ready` for a client with a node certificate, which names no user.
 //!
-//! Health checks next to a node often have no other identity. Such a client is not logged in, and
-//! its requests never reach a [`Dispatcher`](super::Conversation). It learns only whether a test
-//! write commits. The write is a constant that changes nothing, and carries no user's permissions.
+//! Health checks that run beside a node often have no other identity. A probe is not logged in, and
+//! its requests never reach a [`Dispatcher`](crate::dispatcher::Dispatcher). It learns only whether
+//! a test write commits. The write is a constant that changes nothing, and carries no user's
+//! permissions.
 
 use std::io;
 use std::time::Duration;
@@ -26,8 +27,8 @@ const LIFETIME: Duration = Duration::from_secs(30);
 /// Limits the rate of test writes on one connection.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether the client asks to be a probe, and may be one: it is on this machine, and the TLS
-/// handshake has verified a certificate that was not issued to a user.
+/// Returns whether the client identifies itself as a probe and qualifies as one: it is on this
+/// machine, and the TLS handshake has verified a certificate that was not issued to a user.
 pub(crate) fn is_probe(stream: &Stream, first: &First) -> bool {
     let Ok(Frame { header, body }) = first else { return false };
     let is_local = || match (stream.socket().peer_addr(), stream.socket().local_addr()) {
@@ -51,7 +52,7 @@ pub(crate) async fn serve(
     shared: &Shared,
 ) -> io::Result<()> {
     let admitted = place.settle(EvictionClass::Nobody);
-    // Without a leader's address the client stays with this node, which relays the write.
+    // Omit the leader's address, so that the client stays on this node, which forwards the write.
     let welcome = |hello: &Hello| {
         admitted.clone()?;
         Ok(Welcome { leader: None, ..shared.welcome(hello)? })
@@ -104,6 +105,7 @@ async fn write(shared: &Shared, reply_to: ReplyTo) -> Response {
     if let Answer::Error(error) = answer {
         return Response::Error(error);
     }
-    // With users, the state machine rejects the write. Its entry was committed all the same.
+    // With access control enabled, the state machine denies the write. The entry was still
+    // committed, which is all that the probe tests.
     Response::CompareAndSet { revision: 0, swapped: false, mod_revision: 0 }
 }

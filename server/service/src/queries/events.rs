@@ -1,6 +1,7 @@
-//! What became of the keys that a client watches, read from the list of changes.
+//! Builds watch events from the state's change list.
 //!
-//! Nothing is kept for a client between its requests: each says up to where everything was told.
+//! This module keeps no per-watcher state: each query carries the position up to which events have
+//! been delivered.
 
 use std::borrow::Cow;
 
@@ -11,15 +12,15 @@ use state::{ChangeRef, ItemRef, RevisionError, State};
 
 use super::{LOOK_COST_MAX, Page, Query, QueryStep, View};
 
-/// What a look has gathered.
+/// The events that one step has collected.
 struct Gathered {
     events: Vec<Event>,
     page: Page,
-    /// Where it has stopped before the end.
+    /// The position at which the step stopped, if it did not reach the current revision.
     stopped_at: Option<ChangePosition>,
 }
 
-/// The changes after a moment, up to the newest revision.
+/// Returns the changes after the position `after`, up to the current revision.
 fn changes_after(
     state: &State,
     after: ChangePosition,
@@ -32,7 +33,8 @@ fn is_wanted(watch: &Watch, change: &ChangeRef<'_>) -> bool {
     watch.kind.includes(change.after.is_some()) && watch.range.contains(change.key)
 }
 
-/// Who made a revision. Of a user who is no longer there the number is left; there is no name where nobody had to say who he is.
+/// Returns the name of the user who made `revision`. A deleted user is shown by ID, and the name is
+/// empty if the change was not authenticated.
 fn user_of(state: &State, revision: u64) -> Cow<'_, str> {
     match state.revision_meta(revision).user {
         0 => Cow::default(),
@@ -43,7 +45,7 @@ fn user_of(state: &State, revision: u64) -> Cow<'_, str> {
     }
 }
 
-/// What the event adds to a page.
+/// Returns the encoded size of the event for `change`.
 fn event_bytes(state: &State, watch: &Watch, change: &ChangeRef<'_>) -> usize {
     let value_bytes =
         |item: ItemRef<'_>| if watch.keys_only { 0 } else { item.value_bytes as usize };
@@ -55,7 +57,7 @@ fn event_bytes(state: &State, watch: &Watch, change: &ChangeRef<'_>) -> usize {
     )
 }
 
-/// How long the events of a watch would be, one after the other.
+/// Returns the encoded size of each pending event of `watch`, within the cost limit of one step.
 pub(super) fn lengths(state: &State, watch: &Watch) -> impl Iterator<Item = usize> {
     let changes = watch.after.and_then(|after| changes_after(state, after).ok());
     let changes = changes.into_iter().flatten().take(LOOK_COST_MAX);
@@ -90,10 +92,11 @@ impl View<'_> {
         Ok(page.finish(Response::Events { upto, events, more }, self.reader))
     }
 
-    /// What there is to tell. The look stops between two revisions, unless one has too many changes for a page or for a look.
+    /// Collects the events after the position `after`. Stops at a revision boundary, unless a
+    /// single revision exceeds the page size or the cost limit.
     fn gather(&self, watch: &Watch, after: ChangePosition) -> Result<Gathered, RevisionError> {
         let (mut events, mut page, mut at) = (Vec::new(), Page::of(0), after);
-        // What was gathered when the present revision began, and where that was.
+        // The event count, item count and position at the start of the revision being collected.
         let (mut whole, mut whole_items, mut begin) = (0, 0, after);
         for (looked_at, change) in (0..).zip(changes_after(self.state, after)?) {
             if change.revision > at.revision + 1 {
@@ -104,7 +107,7 @@ impl View<'_> {
             if looked_at == LOOK_COST_MAX
                 || is_wanted && !page.take(event_bytes(self.state, watch, &change))
             {
-                // Then the next one begins with this revision, and has all of it if it can.
+                // Drop the partial revision, so that the next page can deliver it whole.
                 if begin > after {
                     events.truncate(whole);
                     page.truncate(whole_items);

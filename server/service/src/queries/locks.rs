@@ -1,4 +1,4 @@
-//! Who holds which lock, and who waits for it.
+//! Lists locks with their holders and waiters.
 
 use bytes::Bytes;
 use protocol::{
@@ -9,10 +9,10 @@ use state::{Claim, Holder, Lock, LockTerms, State, Waiter};
 
 use super::{Page, View};
 
-/// What a page takes at most, unless its first lock takes more: little enough to be answered also when memory is short, and some
-/// tenths of a millisecond of work.
+/// Page size limit, which only a page's first lock may exceed. A page is small enough to send when
+/// memory is short, and takes under a millisecond to build.
 const PAGE_BYTES_MAX: usize = 64 << 10;
-/// What a lock and a claim take besides their names.
+/// Encoded size of a lock without its name. `CLAIM_BYTES` is the size of a claim without its label.
 const LOCK_BYTES: usize = 24;
 const CLAIM_BYTES: usize = 40;
 

@@ -1,4 +1,4 @@
-//! What one reply has room for, and the values that it lacks until they have come from the disk.
+//! Tracks the size of a reply, and fills in the values that must be read from disk.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "few kinds of replies have items")]
 
@@ -8,50 +8,51 @@ use protocol::{Error, ErrorCode, Item, OperationResult, RangeItem, RangeReply, R
 
 use super::{QueryStep, transaction};
 
-/// What reading one value from the disk may bring in besides.
+/// Extra bytes that reading one value may load, because the disk reads whole blocks.
 const READ_BYTES_AROUND: usize = 8 << 10;
-/// A page that lacks so many values takes nothing more.
+/// A page is full once it needs this many values from disk.
 const READS_MAX: usize = 1_024;
 
-/// How full a reply is.
+/// The space used by a reply under construction.
 #[derive(Debug)]
 pub(super) struct Page {
-    /// How many entries it may still have.
+    /// Number of entries that may still be added.
     left: u32,
     entries: usize,
     bytes: usize,
-    /// The items of its entries so far.
+    /// Number of items in the entries so far. An entry has up to two items.
     items: usize,
     missing: Vec<Missing>,
 }
 
-/// A value that is on the disk.
+/// A value that must be read from disk.
 #[derive(Debug)]
 struct Missing {
-    /// Which item of the reply has it, counted from 0.
+    /// Zero-based index of the reply item that needs the value.
     item: usize,
     wanted: ValueRequest,
 }
 
 impl Page {
-    /// An empty one, of at most so many entries; 0 is no limit but its size.
+    /// Creates an empty page of at most `limit` entries; 0 means that only the size limit applies.
     pub(super) fn of(limit: u32) -> Page {
         let mut page = Page { left: 0, entries: 0, bytes: 0, items: 0, missing: Vec::new() };
         page.limit(limit);
         page
     }
 
-    /// From here on it takes at most so many entries.
+    /// Allows at most `limit` further entries; 0 means that only the size limit applies.
     pub(super) fn limit(&mut self, limit: u32) {
         self.left = if limit == 0 { u32::MAX } else { limit };
     }
 
-    /// So much of its room is taken by what stands beside its entries.
+    /// Reserves `bytes` for the parts of the reply that are not entries.
     pub(super) fn reserve(&mut self, bytes: usize) {
         self.bytes += bytes;
     }
 
-    /// Whether it takes another entry, and has room for that much less. An empty one takes any.
+    /// Adds an entry of `bytes` bytes if it fits, and returns whether it did. The first entry
+    /// always fits.
     pub(super) fn take(&mut self, bytes: usize) -> bool {
         let has_room = self.left > 0
             && self.missing.len() < READS_MAX
@@ -64,65 +65,70 @@ impl Page {
         has_room
     }
 
-    /// Whether nothing was taken.
+    /// Returns whether the page has no entries.
     pub(super) fn is_empty(&self) -> bool {
         self.entries == 0
     }
 
-    /// The next item of the last entry lacks this value, or none.
+    /// Records the next item of the last entry, with the disk read for its value if one is needed.
     pub(super) fn note_item(&mut self, missing: Option<ValueRequest>) {
         self.missing.extend(missing.map(|wanted| Missing { item: self.items, wanted }));
         self.items += 1;
     }
 
-    /// How many items its entries have.
+    /// Returns the number of recorded items.
     pub(super) fn items(&self) -> usize {
         self.items
     }
 
-    /// The items from this one on are not told.
+    /// Discards all but the first `items` items.
     pub(super) fn truncate(&mut self, items: usize) {
         self.items = items;
         self.missing.truncate(self.missing.partition_point(|missing| missing.item < items));
     }
 
-    /// The reply with all items that were noted, in their order; or what is to be read for it. The state is guarded still, so
-    /// the slots of the values are those of its items until the pin holds them.
+    /// Returns `reply`, or a fetch if values are missing. `reply` must contain the recorded items
+    /// in order.
+    ///
+    /// Requires: the state is still locked, so that the log slots of the values cannot be reused
+    /// before they are pinned.
     pub(super) fn finish(self, reply: Response, reader: &Reader) -> QueryStep {
         if self.missing.is_empty() {
             return QueryStep::Found(reply);
         }
         let (places, wanted): (Vec<usize>, Vec<ValueRequest>) =
             self.missing.into_iter().map(|missing| (missing.item, missing.wanted)).unzip();
-        // Keys and values that were in memory are in the reply already.
+        // `self.bytes` covers all keys and values; add the overhead of the disk reads.
         let bytes = self.bytes + wanted.len() * READ_BYTES_AROUND;
         QueryStep::Lacks(Fetch { reply, places, bytes, wanted: Some((wanted, reader.pin())) })
     }
 }
 
-/// A reply that lacks values.
+/// A reply that is waiting for values from disk.
 #[derive(Debug)]
 pub struct Fetch {
     reply: Response,
-    /// The items of the reply that lack theirs.
+    /// Indexes of the reply items whose values are missing.
     places: Vec<usize>,
     bytes: usize,
-    /// With what holds their slots.
+    /// The values to read, and the pin that keeps their log slots from being reused.
     wanted: Option<(Vec<ValueRequest>, Pin)>,
 }
 
 impl Fetch {
-    /// The values to be read, with what keeps their slots.
+    /// Takes the values to read, and the pin that keeps their log slots from being reused. Panics
+    /// if called twice.
     pub fn take_wanted(&mut self) -> (Vec<ValueRequest>, Pin) {
         self.wanted.take().expect("the values of a read are fetched once")
     }
 
-    /// Bytes that it may hold when the values have come, with the blocks around them.
+    /// Returns the estimated peak memory of the fetch, including the disk blocks around the values.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The reply, with the values in their places.
+    /// Inserts the fetched values into the reply and returns it, or returns an error if a read
+    /// failed.
     pub fn finish(mut self, values: Vec<Result<Bytes, ReadError>>) -> Response {
         let values: Vec<Bytes> = match values.into_iter().collect() {
             Ok(values) => values,
@@ -131,7 +137,7 @@ impl Fetch {
                 return self.refuse(Error::not_done(ErrorCode::Corrupt, reason));
             }
         };
-        assert_eq!(values.len(), self.places.len(), "one value was asked for each that is missing");
+        assert_eq!(values.len(), self.places.len(), "each missing value was fetched");
         let mut values = self.places.into_iter().zip(values).peekable();
         let mut number = 0;
         for_each_item(&mut self.reply, &mut |item| {
@@ -140,11 +146,12 @@ impl Fetch {
             }
             number += 1;
         });
-        assert!(values.next().is_none(), "the reply has all items that were noted");
+        assert!(values.next().is_none(), "the reply contains every recorded item");
         self.reply
     }
 
-    /// What is said instead of the reply: a transaction was carried out, whatever becomes of its reads.
+    /// Returns an error instead of the reply. For a transaction, the error reports that the
+    /// transaction was applied although its results are unavailable.
     pub fn refuse(self, error: Error) -> Response {
         Response::Error(match self.reply {
             Response::Transaction { revision, .. } => {
@@ -155,7 +162,7 @@ impl Fetch {
     }
 }
 
-/// In the order in which a look notes them.
+/// Visits the items of `reply` in the order in which the query recorded them.
 fn for_each_item(reply: &mut Response, see: &mut dyn FnMut(&mut Item)) {
     match reply {
         Response::Get { item, .. } => item.iter_mut().for_each(see),

@@ -1,8 +1,8 @@
-//! What a client is told of its transaction.
+//! Builds the reply to an applied transaction.
 //!
-//! The state keeps of a transaction only that it was carried out, and which lists its `if`s chose. The rest is read here, on
-//! the node that answers: how many keys an operation has removed, and what it has made of a number, from the changes of the
-//! transaction's revision; and what a read has seen, from the state between two of these changes.
+//! The state records only that a transaction was applied, and which branch each `if` took. The
+//! replying node derives the rest. Delete counts and counter values come from the changes of the
+//! transaction's revision, and each read is evaluated on the state between two of those changes.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -16,24 +16,25 @@ use state::{ChangeRef, RevisionError, sequential_key};
 
 use super::{Page, QueryStep, View, Walked, walk};
 
-/// The longest of a result's own fields.
+/// Maximum encoded size of a result's fixed fields.
 const RESULT_BYTES: usize = 9;
 
-/// A transaction that was carried out.
+/// An applied transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TxnRecord {
-    /// What the client has asked for.
+    /// The operations in the client's request.
     pub operations: Arc<[Operation]>,
-    /// The store's revision after it.
+    /// The store's revision after the transaction.
     pub revision: u64,
-    /// Whether that is its own.
+    /// Whether the transaction changed keys, and so created `revision`.
     pub changed: bool,
-    /// For each `if`, in the order of the request, whether its conditions held.
+    /// One bit per `if`, in request order, set if its conditions held.
     pub branches: u64,
 }
 
 impl TxnRecord {
-    /// What an operation did that needs no look at the changes: the name of a sequential key follows from the revision.
+    /// Returns the result of an operation that does not depend on the change list. The name of a
+    /// sequential key follows from the revision.
     fn made_by(&self, operation: &Operation) -> OperationResult {
         let Operation::PutSequential { prefix, .. } = operation else {
             return OperationResult::Done;
@@ -42,7 +43,7 @@ impl TxnRecord {
     }
 }
 
-/// What results take at most, besides what reads have found.
+/// Returns the maximum encoded size of the results, excluding the items that reads return.
 fn results_bytes(operations: &[Operation]) -> usize {
     let bytes = |operation: &Operation| match operation {
         Operation::If { then, otherwise, .. } => {
@@ -59,18 +60,18 @@ fn results_bytes(operations: &[Operation]) -> usize {
     operations.iter().map(bytes).sum()
 }
 
-/// Follows a transaction through the changes that it made.
+/// Builds a transaction's results by matching its operations to its changes.
 struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
     view: &'v View<'v>,
     record: &'v TxnRecord,
     changes: Peekable<I>,
-    /// How many of them are behind.
+    /// Number of changes consumed so far.
     passed: u64,
-    /// The number of the next `if`.
+    /// Index of the next `if`.
     branch: u32,
-    /// All reads share one.
+    /// The page that all reads of the transaction share.
     page: Page,
-    /// What all looks of its reads have cost.
+    /// Total scan cost of the transaction's reads.
     cost: usize,
 }
 
@@ -87,7 +88,7 @@ impl View<'_> {
         }
     }
 
-    /// What the operations did.
+    /// Returns the result of each operation, and the page that the reads have filled.
     fn tell(&self, record: &TxnRecord) -> Result<(Vec<OperationResult>, Page), RevisionError> {
         let is_silent = |operation: &Operation| {
             matches!(
@@ -133,14 +134,16 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
             Operation::Add { .. } => {
                 let after = self.pass(|_| true).and_then(|change| change.after);
                 let number = after.and_then(|item| item.number());
-                // Without a number that was another request, which had the same sequence and is taken for this one.
+                // If there is no number, the client reused a sequence number, and the recorded
+                // outcome belongs to a different request.
                 number.map_or(OperationResult::Done, OperationResult::Added)
             }
             Operation::PutSequential { .. } => {
                 self.pass(|_| true);
                 self.record.made_by(operation)
             }
-            // Until something is set there, whatever follows finds nothing left in the range.
+            // Consecutive deletions in the range all belong to this operation: a later delete finds
+            // the range empty unless a put comes first.
             Operation::Delete(range) => {
                 let is_own =
                     |change: &ChangeRef<'_>| change.after.is_none() && range.contains(change.key);
@@ -167,14 +170,14 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
         })
     }
 
-    /// The next change, if it is this one.
+    /// Consumes the next change if it matches the predicate.
     fn pass(&mut self, is_it: impl Fn(&ChangeRef<'_>) -> bool) -> Option<ChangeRef<'v>> {
         let change = self.changes.next_if(|change| is_it(change))?;
         self.passed += 1;
         Some(change)
     }
 
-    /// What a read has seen between the last change and the next.
+    /// Evaluates a read on the state between the last consumed change and the next one.
     fn read(&mut self, scan: &Scan) -> Result<OperationResult, RevisionError> {
         let (view, revision) = (self.view, self.record.revision);
         let at = if self.changes.peek().is_none() {
@@ -202,7 +205,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
     }
 }
 
-/// The transaction was carried out, but what it saw cannot be told.
+/// Returns the error for a transaction that was applied, but whose results are unavailable.
 pub(super) fn forgotten(revision: u64, reason: &str) -> Error {
     let message =
         format!("the transaction was applied at or before revision {revision}, but {reason}");

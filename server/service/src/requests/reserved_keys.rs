@@ -1,10 +1,11 @@
-//! The cluster's own keys stand behind all others. Whoever asks for all keys means those of programs.
+//! Hides the reserved keys from range requests. Reserved keys sort after all application keys, so a
+//! request for all keys covers only application keys.
 
 use bytes::Bytes;
 use protocol::{Condition, KeyRange, Operation, Request};
 use state::RESERVED_KEYS;
 
-/// Ends ranges that begin before the cluster's own keys in front of them.
+/// Truncates each range in `request` that starts before the reserved keys and extends into them.
 #[inline]
 pub(super) fn leave_out_own_keys(request: &mut Request) {
     match request {

@@ -1,4 +1,4 @@
-//! Users and permissions, on a node whose state may lag.
+//! Tests of authentication and permissions on a node whose state may lag.
 
 use protocol::KeyRange;
 use state::{Denial, Grant, RESERVED_KEYS, Record, ResourceKind, Verb, Verbs};
@@ -12,7 +12,7 @@ fn grant_key() -> Vec<u8> {
     Record::Grant { role: "r", grant }.to_key()
 }
 
-/// A connection to a node that holds the key `k` and these keys.
+/// Returns a connection to a node that holds the key `k` and `keys`.
 fn connection_with(keys: &[Vec<u8>], caller: Caller) -> Dispatcher<Recorded> {
     let keys = keys.iter().cloned().chain([b"k".to_vec()]);
     let node = node_after(keys.map(|key| (key, Vec::new())));
@@ -20,7 +20,7 @@ fn connection_with(keys: &[Vec<u8>], caller: Caller) -> Dispatcher<Recorded> {
     Dispatcher::begin(&node, ClientId(1), Recorded::default(), budget).with_caller(caller)
 }
 
-/// A connection of the user `u`, whose role has no permissions yet, to a follower.
+/// Returns a connection to a follower as the user `u`, whose role has no permissions yet.
 fn connection_of_user() -> Dispatcher<Recorded> {
     let records = [Record::User("u"), Record::Member { user: "u", role: "r" }];
     let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 2 } };
@@ -34,7 +34,7 @@ fn send(connection: &mut Dispatcher<Recorded>, request: Request) {
     connection.flush();
 }
 
-/// Applies a put of a reserved key, as the replica does.
+/// Applies a put of a reserved key and publishes the permission change, as the replica would.
 fn apply(connection: &Dispatcher<Recorded>, key: &[u8]) {
     change(connection, key, 1);
     connection.shared.rights_changes.fetch_add(1, Ordering::Release);
@@ -52,8 +52,8 @@ fn count(keys: &[Vec<u8>], range: KeyRange) -> u64 {
     count
 }
 
-/// Before the first administrator existed, `range` showed password hashes and `del --all` deleted
-/// all users.
+/// Regression test: before the first administrator existed, `range` showed password hashes and
+/// `del --all` deleted all users.
 #[test]
 fn users_are_hidden_from_ranges_before_authentication_is_enabled() {
     let users = [Record::Preparation.to_key(), Record::User("u").to_key()];
@@ -73,7 +73,8 @@ fn application_key_in_the_reserved_range_stays_visible_until_there_are_users() {
     assert_eq!(count(&[key, grant_key()], KeyRange::all()), 1);
 }
 
-/// A lagging follower denied, with a final error, a permission that had just been granted.
+/// Regression test: a lagging follower denied a newly granted permission with a non-retryable
+/// error.
 #[test]
 fn denial_is_final_only_if_the_permissions_were_current() {
     for (is_granted, code) in [(false, ErrorCode::PermissionDenied), (true, ErrorCode::Unavailable)]
@@ -109,7 +110,7 @@ fn command_rejected_for_its_credential_is_retried_only_if_the_login_is_still_val
     }
 }
 
-/// A lagging follower rejected, with a final error, a token that had just been created.
+/// Regression test: a lagging follower rejected a newly created token with a non-retryable error.
 #[tokio::test(start_paused = true)]
 async fn login_is_rejected_finally_only_by_a_node_that_is_current() {
     let cases = [
@@ -135,7 +136,8 @@ async fn login_is_rejected_finally_only_by_a_node_that_is_current() {
     }
 }
 
-/// A watch that moved to a lagging follower ended there for a permission that it had been granted.
+/// Regression test: a watch that moved to a lagging follower was denied a permission that its user
+/// had been granted.
 #[test]
 fn watch_is_denied_only_after_the_node_has_caught_up() {
     let mut connection = connection_of_user();
