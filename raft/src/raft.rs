@@ -428,7 +428,7 @@ impl Raft {
         match &mut self.role {
             Role::Follower(follower) => follower.installed(last),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
-            Role::Leader(_) => unreachable!("an install ends with its term"),
+            Role::Leader(_) => unreachable!("a term change cancels the install"),
         }
     }
 

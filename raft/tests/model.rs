@@ -47,7 +47,7 @@ fn invariants_hold_and_the_cluster_recovers_whatever_happens() {
         ("failed reads", counts.reads_failed),
         ("torn writes", counts.torn),
         ("stalled disks", counts.stalls),
-        ("changes of the membership", counts.changes),
+        ("membership changes", counts.changes),
         ("transfers", counts.transfers),
         ("repairs", counts.repairs),
         ("recoveries", counts.recoveries),

@@ -395,7 +395,7 @@ fn search_for_the_common_point_takes_a_round_trip_per_term_not_per_entry() {
         world.deliver_at(at);
     }
     assert_eq!(terms(&mut world, 2), terms(&mut world, 1));
-    assert!((1..=2).contains(&refusals), "{refusals} refusals");
+    assert!((1..=2).contains(&refusals), "{refusals} rejections");
 }
 
 // Section 5.4: safety.
@@ -594,7 +594,7 @@ fn read_waits_for_a_majority_to_confirm_leadership() {
     }
     world.deliver(answers.remove(0));
     world.ready(1);
-    assert!(world.node(1).read.is_empty(), "two of five are no majority");
+    assert!(world.node(1).read.is_empty(), "two of five are not a majority");
     world.deliver(answers.remove(0));
     world.ready(1);
     let commit = world.raft(1).commit_index();

@@ -43,7 +43,7 @@ fn scenarios_match_their_golden_traces() {
             eprintln!("{name}:\n{}", difference(&expected, &actual));
         }
     }
-    assert_eq!(broken, 0, "scenarios break an invariant, or cannot be played");
+    assert_eq!(broken, 0, "scenarios violate an invariant or cannot be run");
     assert_eq!(differing, 0, "scenarios differ; UPDATE=1 accepts the lines marked with +");
 }
 

@@ -298,7 +298,7 @@ impl Progress {
         (prev, commit): (LogIndex, LogIndex),
         batches: Vec<Batch>,
     ) {
-        let prev = core.log.id(prev).expect("the caller has checked that the log reaches there");
+        let prev = core.log.id(prev).expect("the caller checked that the log contains this index");
         let term = core.term();
         self.commit_sent = commit;
         core.send(self.id, Message::Append { term, prev, commit, batches });

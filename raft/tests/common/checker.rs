@@ -73,7 +73,7 @@ impl Checker {
                 assert_eq!(came_before.index, index.prev());
                 let known = (batch.kind(), payload, came_before);
                 let first = self.identity.entry(id).or_insert_with(|| known.clone());
-                assert_eq!(*first, known, "two entries are {id:?}");
+                assert_eq!(*first, known, "two different entries have the ID {id:?}");
                 prev = Some(id);
             }
         }
@@ -157,7 +157,7 @@ impl Checker {
             let keeps = |node: NodeId| disks[usize::try_from(node.0 - 1).unwrap()].keeps(id);
             let is_kept =
                 members.iter().any(|members| commits(members, keeps)) || self.has_forged_messages;
-            assert!(is_kept, "{id:?} is committed, but too few nodes keep it");
+            assert!(is_kept, "{id:?} is committed, but too few nodes store it");
             self.committed.push(id);
             self.committed_in.push(by.expect("the first node to commit an entry holds it"));
         }
@@ -175,7 +175,7 @@ impl Checker {
     pub(crate) fn applied(&mut self, node: NodeId, batch: &Batch, mut state: u64) -> u64 {
         for (index, payload) in batch.entries() {
             let id = LogId { term: batch.term(), index };
-            assert_eq!(self.committed_id(index), Some(id), "node {node} applies another entry");
+            assert_eq!(self.committed_id(index), Some(id), "node {node} applies a different entry");
             let known = self.identity.get(&id).expect("every entry was written somewhere first");
             assert_eq!((known.0, &known.1), (batch.kind(), &payload));
             state = mix(state, index, &payload);
@@ -183,7 +183,7 @@ impl Checker {
             if at == self.states.len() {
                 self.states.push(state);
             }
-            assert_eq!(self.states[at], state, "node {node} has another state at {index}");
+            assert_eq!(self.states[at], state, "node {node} has a different state at {index}");
         }
         state
     }
@@ -219,7 +219,7 @@ pub(crate) fn assert_promise(from: NodeId, to: NodeId, message: &Message, disk: 
     match message {
         Message::Vote { .. } => {
             let promise = HardState { term, vote: Some(from) };
-            assert_eq!(durable, promise, "node {from} asks for votes too early");
+            assert_eq!(durable, promise, "node {from} requests votes too early");
         }
         Message::VoteReply { granted: true, .. } => {
             let promise = HardState { term, vote: Some(to) };
@@ -230,10 +230,10 @@ pub(crate) fn assert_promise(from: NodeId, to: NodeId, message: &Message, disk: 
         | Message::Snapshot { .. }
         | Message::ReadReply { index: Some(_), .. }
         | Message::TimeoutNow { .. } => {
-            assert!(durable.term >= term, "node {from} leads a term it may forget");
+            assert!(durable.term >= term, "node {from} leads in a term that is not durable");
         }
         Message::AppendReply { outcome: AppendOutcome::Accepted { match_index }, .. } => {
-            assert!(durable.term >= term, "node {from} acknowledges in a term it may forget");
+            assert!(durable.term >= term, "node {from} acknowledges in a term that is not durable");
             acknowledged(from, *match_index, disk);
         }
         Message::AppendReply { outcome: AppendOutcome::Rejected { .. }, .. }
@@ -251,7 +251,7 @@ fn acknowledged(from: NodeId, index: LogIndex, disk: &Disk) {
         return;
     }
     let held = disk.durable.id(index);
-    assert!(held.is_some(), "node {from} acknowledges {index}, which it may forget");
+    assert!(held.is_some(), "node {from} acknowledges {index}, which is not durable");
     assert_eq!(
         held,
         disk.volatile.id(index),

@@ -100,7 +100,7 @@ impl Image {
         for batch in &write.repairs {
             for (index, payload) in batch.entries() {
                 if step() {
-                    let known = self.entry(index).expect("a repair is of a live entry");
+                    let known = self.entry(index).expect("a repair targets a live entry");
                     assert_eq!((known.term, &known.payload), (batch.term(), &payload));
                     self.damaged.remove(&index);
                 }

@@ -408,7 +408,7 @@ impl World {
                 !hangs || raft.transfer_target().is_some(),
                 "node {id} leads with a stalled disk and starts no transfer"
             );
-            assert!(!hangs_for_long, "node {id} leads although its disk hangs");
+            assert!(!hangs_for_long, "node {id} leads although its disk is stalled");
             let is_new = node.ticks - node.led_since.1 < timeout;
             let is_heard = |peer: NodeId| {
                 let heard = node.heard.get(&peer);
@@ -426,7 +426,7 @@ impl World {
         }
         self.node(id).stalls += u64::from(hangs && was == RoleKind::Leader);
         if was == RoleKind::Follower && role != RoleKind::Follower {
-            assert!(!hangs, "node {id} campaigns although its disk hangs");
+            assert!(!hangs, "node {id} campaigns although its disk is stalled");
         }
     }
 
@@ -479,7 +479,7 @@ impl World {
         node.note_role();
         // A vote in the leader's own term cannot unseat it.
         if asks && is_sticky && message_term > term {
-            assert_eq!(self.raft(to.0).term(), term, "node {to} lets a candidate unseat a leader");
+            assert_eq!(self.raft(to.0).term(), term, "node {to} lets a candidate depose a leader");
             self.ready(to.0);
             let granted = self.wire[sent_before..].iter().any(|in_flight| {
                 matches!(
@@ -488,7 +488,7 @@ impl World {
                         | Message::VoteReply { granted: true, .. }
                 )
             });
-            assert!(!granted, "node {to} helps to unseat a leader that it hears");
+            assert!(!granted, "node {to} helps to depose a leader that it still hears from");
         }
         result
     }

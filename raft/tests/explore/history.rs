@@ -22,7 +22,7 @@ impl History {
         let leads = |facts: &Facts| (facts.role == RoleKind::Leader).then_some(facts.term);
         if let Some(term) = leads(now).filter(|_| leads(was) != leads(now)) {
             if self.led & 1 << term != 0 {
-                self.broken = Some("a term has two leaders, or one twice");
+                self.broken = Some("a term has two leaders, or one leader was elected twice");
             }
             self.led |= 1 << term;
         }
@@ -43,7 +43,7 @@ impl History {
         }
         let keepers = members.iter().filter(|facts| facts.kept.begins_with(self.committed));
         if keepers.count() * 2 <= members.len() {
-            return Err(format!("no majority keeps {:?}, which is committed", self.committed));
+            return Err(format!("no majority stores {:?}, which is committed", self.committed));
         }
         // The last committed entry was committed in its own term, so leaders of that term or later
         // must have all committed entries.
@@ -56,9 +56,7 @@ impl History {
                 let mut pairs =
                     one.possible.iter().flat_map(|a| other.possible.iter().map(move |b| (a, b)));
                 if let Some((a, b)) = pairs.find(|(a, b)| !a.matches(**b)) {
-                    return Err(format!(
-                        "{a:?} and {b:?} share an entry, but not what precedes it"
-                    ));
+                    return Err(format!("{a:?} and {b:?} share an entry, but differ before it"));
                 }
             }
         }

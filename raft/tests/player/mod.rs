@@ -165,7 +165,7 @@ impl Player {
                 let arrives = !command.words.contains(&"fails");
                 self.world.finish_install(command.node(), arrives);
             }
-            verb => panic!("there is no command `{verb}`"),
+            verb => panic!("unknown command `{verb}`"),
         }
         lines
     }
@@ -175,7 +175,7 @@ impl Player {
     }
 
     fn node(&self, id: u64) -> &Node {
-        self.world.nodes.iter().find(|node| node.id.0 == id).expect("there is such a node")
+        self.world.nodes.iter().find(|node| node.id.0 == id).expect("the node exists")
     }
 }
 
@@ -374,9 +374,9 @@ impl Player {
         for (term, first, last) in raft.faulty() {
             add(true, format!("cannot read {}", trace::span(term.0, first.0, last.0)));
         }
-        add(raft.recovery_id().is_some(), "in doubt".to_owned());
+        add(raft.recovery_id().is_some(), "recovering".to_owned());
         if let Some(target) = raft.transfer_target() {
-            add(true, format!("hands over to {target}"));
+            add(true, format!("transferring to {target}"));
         }
         text
     }

@@ -99,26 +99,28 @@ impl Trace<'_> {
             Event::LeaderReady { .. } => (Detail::News, "is ready".to_owned()),
             Event::SteppedDown { cause, .. } => {
                 let cause = match cause {
-                    StepDownCause::DiskStalled => "its disk hangs",
-                    StepDownCause::QuorumSilent => "a quorum is silent",
-                    StepDownCause::Removed => "it is removed",
-                    StepDownCause::Damaged => "it cannot read its log",
+                    StepDownCause::DiskStalled => "disk stalled",
+                    StepDownCause::QuorumSilent => "quorum not responding",
+                    StepDownCause::Removed => "removed from the cluster",
+                    StepDownCause::Damaged => "log unreadable",
                 };
                 (Detail::Facts, format!("steps down: {cause}"))
             }
             Event::ProposalsLost { first } => {
-                (Detail::Facts, format!("proposals from {first} on are in doubt"))
+                (Detail::Facts, format!("proposals from {first} on have an unknown outcome"))
             }
-            Event::Truncated { from } => (Detail::News, format!("cuts its log from {from} on")),
+            Event::Truncated { from } => {
+                (Detail::News, format!("truncates its log from {from} on"))
+            }
             Event::MembershipChanged => return, // Printed by `output`, with the membership.
             Event::TransferFailed { target } => {
-                (Detail::Facts, format!("hand-over to {target} failed"))
+                (Detail::Facts, format!("transfer to {target} failed"))
             }
             Event::PeerForgot { peer, acknowledged, last } => {
-                let what = format!("{peer} has forgotten {}..{acknowledged}", last.next());
+                let what = format!("{peer} has lost {}..{acknowledged}", last.next());
                 (Detail::Facts, what)
             }
-            Event::DoubtEnded { .. } => (Detail::Facts, "doubts no more".to_owned()),
+            Event::DoubtEnded { .. } => (Detail::Facts, "recovery ended".to_owned()),
         };
         self.say(detail, what);
     }
@@ -223,7 +225,7 @@ fn message(message: &Message) -> String {
         Message::PreVote { last, .. } | Message::Vote { last, transfer: false, .. } => {
             format!("last {}", id(*last))
         }
-        Message::Vote { last, transfer: true, .. } => format!("last {} by hand-over", id(*last)),
+        Message::Vote { last, transfer: true, .. } => format!("last {} by transfer", id(*last)),
         Message::PreVoteReply { granted, .. } | Message::VoteReply { granted, .. } => {
             verdict(granted)
         }
@@ -244,7 +246,7 @@ fn outcome_of(outcome: AppendOutcome) -> String {
     match outcome {
         AppendOutcome::Accepted { match_index } => format!("match {match_index}"),
         AppendOutcome::Rejected { prev, hint } => {
-            format!("refused after {}, try {}", id(prev), id(hint))
+            format!("rejected after {}, try {}", id(prev), id(hint))
         }
     }
 }
@@ -253,20 +255,20 @@ fn outcome_of(outcome: AppendOutcome) -> String {
 fn limits(report: &PeerReport) -> String {
     let credit = match report.credit_bytes {
         u32::MAX => String::new(),
-        bytes => format!(", room for {bytes} bytes"),
+        bytes => format!(", credit {bytes} bytes"),
     };
-    let recovering = if report.doubt.is_some() { ", in doubt" } else { "" };
+    let recovering = if report.doubt.is_some() { ", recovering" } else { "" };
     credit + recovering
 }
 
 fn snapshot_order(order: &SnapshotOrder) -> String {
     match order {
-        SnapshotOrder::Send { peer, .. } => format!("is to send {peer} a snapshot"),
-        SnapshotOrder::StopSending { .. } => "is to stop sending".to_owned(),
+        SnapshotOrder::Send { peer, .. } => format!("sends {peer} a snapshot"),
+        SnapshotOrder::StopSending { .. } => "stops sending the snapshot".to_owned(),
         SnapshotOrder::Install { meta, from, .. } => {
-            format!("is to install {} from {from}", id(meta.last))
+            format!("installs {} from {from}", id(meta.last))
         }
-        SnapshotOrder::StopInstalling { .. } => "is to stop installing".to_owned(),
+        SnapshotOrder::StopInstalling { .. } => "stops installing the snapshot".to_owned(),
     }
 }
 
