@@ -197,7 +197,7 @@ impl Cluster {
     /// Runs the node binary with `arguments` to completion.
     pub fn run(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(&self.program);
-        command.args(arguments).stdin(Stdio::null()).output().expect("the program can be started")
+        command.args(arguments).stdin(Stdio::null()).output().expect("the binary can be started")
     }
 
     /// Starts every node that is not running.
@@ -213,11 +213,11 @@ impl Cluster {
     pub fn start_node(&mut self, id: u64) {
         let log = File::options().create(true).append(true).open(self.log_path(id));
         let log = log.expect("the cluster's directory is writable");
-        let out = log.try_clone().expect("a file can be shared");
+        let out = log.try_clone().expect("the file handle can be cloned");
         let child = self.command(id).stdout(out).stderr(log).spawn();
         let node = self.node(id);
         assert!(node.child.is_none(), "node {id} is already running");
-        node.child = Some(child.expect("the node's program can be started"));
+        node.child = Some(child.expect("the node's binary can be started"));
     }
 
     /// Whether a node was started and has not since been killed or observed to exit.
@@ -334,7 +334,11 @@ impl Cluster {
                 return leader;
             }
             let logs: Vec<String> = self.ids().iter().map(|id| self.log(*id)).collect();
-            assert!(!passed(deadline), "no leader in {WAIT_TIMEOUT:?}\n{}", logs.join("\n---\n"));
+            assert!(
+                !passed(deadline),
+                "no leader within {WAIT_TIMEOUT:?}\n{}",
+                logs.join("\n---\n")
+            );
             tokio::time::sleep(POLL).await;
         }
     }
@@ -370,7 +374,7 @@ impl Cluster {
             {
                 return index;
             }
-            assert!(!passed(deadline), "no convergence in {WAIT_TIMEOUT:?}: {applied:?}");
+            assert!(!passed(deadline), "no convergence within {WAIT_TIMEOUT:?}: {applied:?}");
             tokio::time::sleep(POLL).await;
         }
     }

@@ -207,7 +207,7 @@ pub fn read(mut input: impl BufRead) -> Result<Vec<Record>, HistoryError> {
         let record: Record =
             serde_json::from_slice(&text).map_err(|error| bad(error.to_string()))?;
         if !seen.insert((record.client, record.seq)) {
-            return Err(bad(format!("client {} used seq {} before", record.client, record.seq)));
+            return Err(bad(format!("client {} already used seq {}", record.client, record.seq)));
         }
         records.push(record);
     }
@@ -337,7 +337,7 @@ impl TryFrom<Line> for Record {
 
     fn try_from(line: Line) -> Result<Record, String> {
         if line.return_ns.is_some_and(|at| at < line.call_ns) {
-            return Err("return_ns lies before call_ns".to_owned());
+            return Err("return_ns is before call_ns".to_owned());
         }
         let op = op_from(line.op, line.args)?;
         let outcome = match (line.outcome, line.return_ns) {
@@ -410,7 +410,9 @@ fn op_from(name: Name, args: Json) -> Result<Op, String> {
             let LockArgs { shared, limit } = fields("args", args)?;
             let mode = if shared { LockMode::Shared } else { LockMode::limited(limit) };
             if !mode.is_valid() {
-                return Err(format!("args: nobody can hold a lock of {limit} holders"));
+                return Err(format!(
+                    "args: a lock with a limit of {limit} holders cannot be acquired"
+                ));
             }
             Op::Lock(mode)
         }
@@ -558,7 +560,7 @@ mod tests {
     fn bad_line_is_reported_with_its_number() {
         let good = line_of(&ok(Op::Get, Reply::Get { value: None }));
         assert_eq!(reason(&format!("{good}\n{{}}\n")).split(": ").next(), Some("history line 3"));
-        assert!(reason(&format!("{good}{good}")).ends_with("line 2: client 3 used seq 9 before"));
+        assert!(reason(&format!("{good}{good}")).ends_with("line 2: client 3 already used seq 9"));
         assert!(reason(good.trim_end_matches("}\n")).starts_with("history line 1: EOF"));
     }
 

@@ -27,12 +27,12 @@ impl SmallDisk {
         let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
         let mut disk = SmallDisk { dir, is_mounted: false };
         let image = disk.dir.path().join("image");
-        File::create(&image).and_then(|file| file.set_len(bytes)).expect("there is space");
+        File::create(&image).and_then(|file| file.set_len(bytes)).expect("the disk has free space");
         fs::create_dir(disk.path()).expect("the directory is writable");
         disk.is_mounted = ran(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image))
             && ran(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(disk.path()));
         if !disk.is_mounted {
-            eprintln!("skipped: a file system cannot be made and mounted here");
+            eprintln!("skipped: cannot create and mount a file system on this machine");
         }
         disk.is_mounted.then_some(disk)
     }
@@ -68,7 +68,7 @@ impl SmallDisk {
     /// cannot do that, prints a notice and returns `None`.
     pub fn hold_writes(&self, pid: u32) -> Option<HeldWrites> {
         let held = HeldWrites::begin(&self.path(), pid);
-        held.inspect_err(|error| eprintln!("skipped: writes cannot be held back here: {error}"))
+        held.inspect_err(|error| eprintln!("skipped: cannot stall writes on this machine: {error}"))
             .ok()
     }
 
@@ -82,7 +82,7 @@ impl Drop for SmallDisk {
         // Unmount lazily, because a process that was just killed may still have files open.
         let goes = !self.is_mounted || ran(Command::new("umount").arg("--lazy").arg(self.path()));
         if !goes {
-            eprintln!("{} stays mounted", self.path().display());
+            eprintln!("cannot unmount {}", self.path().display());
         }
     }
 }

@@ -226,7 +226,7 @@ impl VirtualClient {
         if !endpoints.is_empty() {
             let endpoint = std::slice::from_ref(random.pick(endpoints));
             let client = Client::connect(endpoint, ClientOptions::default());
-            let client = client.expect("the endpoint is one of the cluster's");
+            let client = client.expect("the endpoint belongs to the cluster");
             self.client = client.with_timeout(self.shared.timeout(self.id));
         }
     }

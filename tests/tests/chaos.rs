@@ -13,5 +13,5 @@ fn cluster_stays_linearizable_under_process_disk_clock_and_network_faults() {
     let stdout = String::from_utf8_lossy(&output.stdout);
     eprintln!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success());
-    assert!(stdout.contains("nothing lost") || stdout.contains("skipped"));
+    assert!(stdout.contains("no data lost") || stdout.contains("skipped"));
 }

@@ -92,7 +92,7 @@ fn expect_illegal(history: &[Record], expected: &str) {
 fn illegal(verdict: Verdict) -> (String, String) {
     match verdict {
         Verdict::Illegal { key, explanation } => (key, explanation),
-        Verdict::Ok => panic!("an illegal history was found legal"),
+        Verdict::Ok => panic!("an illegal history was accepted"),
         Verdict::Unknown { reason } => panic!("an illegal history got no verdict: {reason}"),
     }
 }
@@ -141,14 +141,14 @@ mod registers {
         ];
         expect_illegal(
             &history,
-            "first 3 of 4 answers; the last of them is\n  {\"client\":2,\"seq\":4",
+            "first 3 of 4 responses; the last of these is\n  {\"client\":2,\"seq\":4",
         );
     }
 
     #[test]
     fn reads_may_not_regress_during_a_write() {
         let history = [put(1, 0, 10, "a"), get(2, 2, 3, Some("a")), get(3, 4, 5, None)];
-        expect_illegal(&history, "first 2 of 3 answers");
+        expect_illegal(&history, "first 2 of 3 responses");
     }
 
     #[test]
@@ -158,7 +158,7 @@ mod registers {
             cas(1, (2, 6), Some("a"), "b", true),
             cas(2, (3, 7), Some("a"), "c", true),
         ];
-        expect_illegal(&history, "first 3 of 3 answers");
+        expect_illegal(&history, "first 3 of 3 responses");
     }
 
     #[test]
@@ -255,7 +255,7 @@ mod registers {
             history.push(put(1, 10 * i, 10 * i + 1, &format!("v{i}")));
         }
         history.push(get(2, 5000, 5001, Some("old")));
-        expect_illegal(&history, "answers and then what has none:\n  {\"client\":9,");
+        expect_illegal(&history, "operations without a response:\n  {\"client\":9,");
     }
 
     /// Gives a successful record its call time as its revision. Only valid for histories without
@@ -284,14 +284,14 @@ mod revisions {
     #[test]
     fn two_writes_with_one_revision_are_illegal() {
         let history = [on("j", at(2, put(1, 0, 9, "a"))), at(2, put(2, 1, 8, "b"))];
-        expect_illegal(&history, "two writes have one revision");
+        expect_illegal(&history, "two writes have the same revision");
     }
 
     /// Regression test: these two writes were mistaken for one multi-key request.
     #[test]
     fn simultaneous_writes_of_one_key_cannot_share_a_revision() {
         let history = [at(2, put(1, 3, 9, "a")), at(2, put(2, 3, 8, "b"))];
-        expect_illegal(&history, "two writes have one revision");
+        expect_illegal(&history, "two writes have the same revision");
     }
 
     #[test]
@@ -312,7 +312,10 @@ mod revisions {
     #[test]
     fn read_is_ordered_after_the_write_of_its_revision() {
         let write = at(2, put(1, 0, 9, "a"));
-        expect_illegal(&[write.clone(), at(2, get(2, 1, 2, None))], "of one revision disagree");
+        expect_illegal(
+            &[write.clone(), at(2, get(2, 1, 2, None))],
+            "at the same revision disagree",
+        );
         expect_ok(&[write, at(1, get(2, 1, 2, None))]);
     }
 
@@ -324,7 +327,7 @@ mod revisions {
         expect_ok(&[std::slice::from_ref(&write), &reads(1, 2)].concat());
         expect_illegal(
             &[std::slice::from_ref(&write), &reads(2, 2)].concat(),
-            "of one revision disagree",
+            "at the same revision disagree",
         );
     }
 
@@ -346,17 +349,20 @@ mod inconclusive {
 
     #[test]
     fn empty_history_is_inconclusive() {
-        expect_unknown(&check(&[]), "0 operations were done, at least 1");
+        expect_unknown(&check(&[]), "0 operations succeeded, but at least 1");
         let none = Options { ops_min: 0, ..lenient() };
         expect_unknown(&linearizable::check(&[], &none), "at least 1");
-        expect_unknown(&check(&[unknown(put(1, 0, 1, "a"))]), "0 operations were done");
+        expect_unknown(&check(&[unknown(put(1, 0, 1, "a"))]), "0 operations succeeded");
     }
 
     #[test]
     fn too_few_operations_are_inconclusive() {
         let many = Options { ops_min: 3, ..lenient() };
         let history = [put(1, 0, 1, "a"), get(1, 2, 3, Some("a"))];
-        expect_unknown(&linearizable::check(&history, &many), "2 operations were done, at least 3");
+        expect_unknown(
+            &linearizable::check(&history, &many),
+            "2 operations succeeded, but at least 3",
+        );
     }
 
     #[test]
@@ -386,7 +392,7 @@ mod inconclusive {
     fn multi_key_operations_are_inconclusive() {
         let op = Op::Txn { reads: Vec::new(), writes: BTreeMap::new() };
         let txn = ok(1, 4, 5, op, Reply::Txn { reads: BTreeMap::new() });
-        expect_unknown(&check(&[put(1, 0, 1, "a"), txn]), "several keys");
+        expect_unknown(&check(&[put(1, 0, 1, "a"), txn]), "multi-key operations");
     }
 }
 
@@ -417,14 +423,14 @@ mod locks {
             on("other", granted(3, 2, 8, 3)),
         ];
         lock::check(&history, 3).expect_ok();
-        expect_unknown(&lock::check(&history, 4), "3 locks were granted, at least 4");
-        expect_unknown(&lock::check(&[], 0), "0 locks were granted, at least 1");
+        expect_unknown(&lock::check(&history, 4), "3 locks were granted, but at least 4");
+        expect_unknown(&lock::check(&[], 0), "0 locks were granted, but at least 1");
     }
 
     #[test]
     fn a_second_holder_before_the_release_is_illegal() {
         let history = [granted(1, 0, 1, 1), granted(2, 0, 4, 2), released(1, 5, 6, 1)];
-        expect_illegal_lock(&history, "while the first held it");
+        expect_illegal_lock(&history, "before the first holder called release");
         let elsewhere =
             [granted(1, 0, 1, 1), on("other", granted(2, 0, 4, 2)), released(1, 5, 6, 1)];
         lock::check(&elsewhere, 2).expect_ok();
@@ -447,7 +453,7 @@ mod locks {
             (LockMode::Exclusive, shared),
             (shared, LockMode::Exclusive),
         ] {
-            expect_illegal_lock(&holders(mode, others), "while the first held it");
+            expect_illegal_lock(&holders(mode, others), "before the first holder called release");
         }
     }
 

@@ -55,7 +55,7 @@ fn is_caught(catch: &Catch) -> bool {
 /// Reads a number from an environment variable.
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is no number: {text}")))
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")))
 }
 
 /// The full list takes an hour. `HOLDFAST_HUNT_SECONDS` stops starting new mutants after that many
@@ -91,7 +91,7 @@ fn every_mutant_of_the_list_is_caught() {
         }
     });
     let (missed, left) = (missed.into_inner(), waiting.into_inner().len());
-    eprintln!("{} bugs were hunted, {left} were left out", ALL.len() - left);
+    eprintln!("{} mutants were tested, {left} were skipped", ALL.len() - left);
     assert!(missed.is_empty(), "mutants not caught: {missed:#?}");
 }
 

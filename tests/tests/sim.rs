@@ -85,10 +85,10 @@ fn compares_counters_guards_and_reads_of_old_revisions_agree_under_faults() {
     let summary = run_seeds(Profile::State);
     let of_keys = ["turn", "scan", "count", "history", "keep-place", "readers"];
     for kind in of_keys.into_iter().chain(["acquire", "guarded", "revoke", "locks"]) {
-        assert!(summary.requests(kind, "ok") > 0, "no {kind} was done: {summary}");
+        assert!(summary.requests(kind, "ok") > 0, "no {kind} succeeded: {summary}");
     }
     for kind in ["guarded", "revoke", "jump-ahead"] {
-        assert!(summary.requests(kind, "refused") > 0, "no {kind} was refused: {summary}");
+        assert!(summary.requests(kind, "refused") > 0, "no {kind} was rejected: {summary}");
     }
 }
 

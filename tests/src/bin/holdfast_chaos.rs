@@ -37,7 +37,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     if !sandbox::is_inside() {
         let reason = sandbox::enter();
-        print_line(&format!("skipped: no namespaces can be had here: {reason}"));
+        print_line(&format!("skipped: cannot create namespaces on this machine: {reason}"));
         return ExitCode::SUCCESS;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
@@ -51,7 +51,7 @@ async fn run_until_signal(args: &Args) -> ExitCode {
     let length = Duration::from_secs(args.seconds);
     let options = Options { program, seed: args.seed, nodes: args.nodes, length };
     // PID 1 of a namespace ignores any signal for which it has no handler.
-    let mut terminate = signal(SignalKind::terminate()).expect("signals can be waited for");
+    let mut terminate = signal(SignalKind::terminate()).expect("signal handlers can be installed");
     tokio::select! {
         ran = run(options, journal) => match ran {
             Ok(report) => {
@@ -59,7 +59,7 @@ async fn run_until_signal(args: &Args) -> ExitCode {
                 ExitCode::SUCCESS
             }
             Err(reason) => {
-                print_line(&format!("skipped: the hosts cannot be made here: {reason}"));
+                print_line(&format!("skipped: cannot create the virtual hosts: {reason}"));
                 ExitCode::SUCCESS
             }
         },

@@ -33,8 +33,9 @@ struct Args {
     /// Exit with code 1 if the run misses a coverage mark. With fresh seeds a miss can be chance.
     #[arg(long, conflicts_with_all = ["mutant", "faults", "input"])]
     require_coverage: bool,
-    /// Fault profile: calm, crash, partition, disk, rot, ruin, chaos, churn, mixed (each seed picks
-    /// one of the others except ruin), or state (mixed, with more request types).
+    /// Fault profile: calm, slow (slow links between nodes), crash, partition, disk, rot, ruin,
+    /// chaos, churn, mixed (each seed picks one of the preceding except slow and ruin), state
+    /// (mixed, with more request types), or access (chaos, with users and revoked credentials).
     #[arg(long, default_value = "mixed", value_parser = profile)]
     profile: Profile,
     /// Print the trace hash of every seed.
@@ -67,7 +68,7 @@ struct Args {
 fn profile(name: &str) -> Result<Profile, String> {
     Profile::by_name(name).ok_or_else(|| {
         let known: Vec<&str> = Profile::ALL.iter().map(|(name, _)| *name).collect();
-        format!("there is no such profile; choose one of {}", known.join(", "))
+        format!("unknown profile; choose one of {}", known.join(", "))
     })
 }
 
@@ -126,17 +127,17 @@ fn shrink(args: &Args) -> ExitCode {
     match least(fails) {
         Ok(Some(faults)) => {
             print_line(&format!(
-                "it fails with its first {faults} faults\n{} --faults {faults}",
+                "the seed fails with its first {faults} faults\n{} --faults {faults}",
                 replay(args, args.seed)
             ));
             ExitCode::FAILURE
         }
         Ok(None) => {
-            print_line("it does not fail");
+            print_line("the seed does not fail");
             ExitCode::SUCCESS
         }
         Err(error) => {
-            print_line(&format!("another process cannot be started: {error}"));
+            print_line(&format!("cannot start a child process: {error}"));
             ExitCode::from(2)
         }
     }
@@ -160,12 +161,12 @@ fn run_input(path: &Path, trace: bool) -> ExitCode {
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) => {
-            print_line(&format!("{} cannot be read: {error}", path.display()));
+            print_line(&format!("cannot read {}: {error}", path.display()));
             return ExitCode::from(2);
         }
     };
     let Some((report, result)) = run_script(&bytes, trace) else {
-        print_line(&format!("{} is too short to say anything", path.display()));
+        print_line(&format!("{} is too short to be a fuzz input", path.display()));
         return ExitCode::from(2);
     };
     let mut summary = Summary::default();
@@ -195,7 +196,7 @@ fn chosen_mutant(args: &Args) -> Result<Option<Mutant>, ExitCode> {
         return Err(ExitCode::SUCCESS);
     }
     print_line(&format!(
-        "there is no mutant {name} in this build; most of them need the feature `mutants`"
+        "unknown mutant {name} in this build; most mutants require the `mutants` feature"
     ));
     Err(ExitCode::from(2))
 }
@@ -204,9 +205,9 @@ fn chosen_mutant(args: &Args) -> Result<Option<Mutant>, ExitCode> {
 fn describe_mutant(name: &str) -> String {
     match catches::of(name) {
         Some(catch) => {
-            format!("{name:26} found within {} seeds of {}", catch.seeds, catch.profile.name())
+            format!("{name:26} caught within {} seeds of {}", catch.seeds, catch.profile.name())
         }
-        None => format!("{name:26} not looked for here"),
+        None => format!("{name:26} not covered by the simulator"),
     }
 }
 

@@ -46,11 +46,13 @@ impl Hosts {
         let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
         let clock = WallClock::new(dir.path());
         if clock.is_none() {
-            eprintln!("skipped: faketime is not installed, so wall clocks stay true");
+            eprintln!("skipped: faketime is not installed, so no clock skew is injected");
         }
         let has_tracer = Tracer::is_available();
         if !has_tracer {
-            eprintln!("skipped: strace cannot be used here, so no system call is slow or fails");
+            eprintln!(
+                "skipped: strace is unavailable, so no system call delays or errors are injected"
+            );
         }
         Hosts { _dir: dir, disk: SmallDisk::mount(DISK_BYTES), has_tracer, clock }
     }

@@ -82,10 +82,10 @@ impl Journal {
         for path in logs(&contents.dir) {
             let log = fs::read(&path).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
-            writeln!(out, "--- the end of {}\n{}", path.display(), tail(&log))?;
+            writeln!(out, "--- tail of {}\n{}", path.display(), tail(&log))?;
         }
         let first = contents.events.len().saturating_sub(EVENTS_SHOWN);
-        writeln!(out, "--- what was done last\n{}", contents.events[first..].join("\n"))?;
+        writeln!(out, "--- most recent events\n{}", contents.events[first..].join("\n"))?;
         writeln!(out, "\nseed {} failed: {failure}", self.seed)?;
         writeln!(out, "events, histories, logs and data are kept in {}", contents.dir.display())
     }

@@ -201,7 +201,7 @@ impl Nemesis {
                     "node {node} exited after {failed} failed writes, but must exit after the first"
                 );
             }
-            self.journal.note(format!("node {node} ended, as it must"));
+            self.journal.note(format!("node {node} exited as expected"));
         }
     }
 
@@ -211,10 +211,10 @@ impl Nemesis {
         for node in self.cluster.ids() {
             if self.paused.remove(&node) {
                 self.cluster.resume(node);
-                self.journal.note(format!("node {node} goes on"));
+                self.journal.note(format!("node {node} resumed"));
             } else if !self.cluster.is_running(node) {
                 self.cluster.start_node(node);
-                self.journal.note(format!("node {node} is started"));
+                self.journal.note(format!("node {node} started"));
             }
         }
     }
@@ -236,7 +236,7 @@ impl Nemesis {
             }
         }
         self.revive();
-        self.journal.note("all is healed");
+        self.journal.note("all faults healed");
     }
 
     /// Waits until the node with failing writes has exited.

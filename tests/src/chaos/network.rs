@@ -100,7 +100,7 @@ pub fn command(host: Host, program: &Path) -> Command {
 }
 
 fn number(host: Host) -> u8 {
-    u8::try_from(host).expect("there are few hosts")
+    u8::try_from(host).expect("the host count is small")
 }
 
 /// Connects a namespace to the switch.
@@ -129,6 +129,6 @@ fn rule(verb: &str, (from, to): Link) {
 /// Runs a network tool and panics on failure, since the tool already worked during setup.
 fn must(program: &str, arguments: &str) {
     if let Err(reason) = tool(program, arguments) {
-        panic!("the network cannot be changed: {reason}");
+        panic!("cannot reconfigure the network: {reason}");
     }
 }

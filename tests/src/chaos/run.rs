@@ -210,12 +210,12 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Report { seconds, rounds, done, refused, unknown, grants, .. } = self;
         let verdict = if self.undecided.is_empty() { "all linearizable" } else { "no violation" };
-        writeln!(f, "ran        {seconds:.0} s, {rounds} rounds, {verdict}, nothing lost")?;
-        writeln!(f, "operations {done} done, {refused} refused, {unknown} unknown")?;
+        writeln!(f, "ran        {seconds:.0} s, {rounds} rounds, {verdict}, no data lost")?;
+        writeln!(f, "operations {done} succeeded, {refused} rejected, {unknown} unknown")?;
         writeln!(f, "locks      {grants} granted")?;
         writeln!(
             f,
-            "pause      {:.1} s without a write at most",
+            "pause      {:.1} s (longest interval without a write)",
             self.longest_pause.as_secs_f64()
         )?;
         write!(f, "faults     {}:", self.faults())?;

@@ -28,7 +28,7 @@ pub fn enter() -> String {
     }
     let program = match env::current_exe() {
         Ok(program) => program,
-        Err(error) => return format!("this program's path is unknown: {error}"),
+        Err(error) => return format!("cannot determine the path of this executable: {error}"),
     };
     let mut command = Command::new(UNSHARE);
     command.args(NAMESPACES).arg(program).args(env::args_os().skip(1)).env(INSIDE, "yes");

@@ -43,12 +43,12 @@ pub fn check(history: &[Record], options: &Options) -> Verdict {
     let ops_ok = history.iter().filter(|record| is_register(record) && record.reply().is_some());
     let (ops_ok, ops_min) = (ops_ok.count(), options.ops_min.max(1));
     if ops_ok < ops_min {
-        let reason = format!("{ops_ok} operations were done, at least {ops_min} are needed");
+        let reason = format!("{ops_ok} operations succeeded, but at least {ops_min} are required");
         return Verdict::Unknown { reason };
     }
     if history.iter().any(|record| matches!(record.op, Op::Txn { .. })) {
         let reason =
-            "it has operations on several keys, which this checker does not judge".to_owned();
+            "the history has multi-key operations, which this checker does not support".to_owned();
         return Verdict::Unknown { reason };
     }
     let keys = by_key(history);
@@ -183,7 +183,7 @@ fn check_keys(keys: &[Register<'_>], options: &Options) -> Verdict {
 fn check_key(register: &Register<'_>, options: &Options) -> Verdict {
     let key = register.key;
     if let Some((first, second)) = disagreement(&register.steps) {
-        let mut explanation = "two answers of one revision disagree:".to_owned();
+        let mut explanation = "two responses at the same revision disagree:".to_owned();
         list(&mut explanation, [first, second]);
         return Verdict::Illegal { key: key.to_owned(), explanation };
     }
@@ -315,8 +315,9 @@ fn explain(register: &Register<'_>, options: &Options) -> String {
     let culprit = returns[legal];
     let window = window(register, culprit, &returns[..legal]);
     let mut explanation = format!(
-        "no order explains the first {} of {} answers; the last of them is\n  {}\nand before it, in order of return, \
-         answers and then what has none:",
+        "no linearization exists for the first {} of {} responses; the last of these is\n  \
+         {}\npreceded by these responses, in order of return, and then by operations without a \
+         response:",
         legal + 1,
         returns.len(),
         describe(culprit.record),

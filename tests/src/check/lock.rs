@@ -43,7 +43,7 @@ pub fn check(history: &[Record], grants_min: usize) -> Verdict {
     let grants_min = grants_min.max(1);
     if grants.len() < grants_min {
         let reason =
-            format!("{} locks were granted, at least {grants_min} are needed", grants.len());
+            format!("{} locks were granted, but at least {grants_min} are required", grants.len());
         return Verdict::Unknown { reason };
     }
     tokens_against_real_time(&grants).or_else(|| overlap(&grants)).unwrap_or(Verdict::Ok)
@@ -134,8 +134,8 @@ fn tokens_against_real_time(grants: &[Grant<'_>]) -> Option<Verdict> {
     let mut latest: Option<&Grant<'_>> = None;
     for grant in grants {
         if let Some(earlier) = latest.filter(|earlier| grant.ret < earlier.call) {
-            let reason =
-                "the first was called after the second had been granted, and has the lower token";
+            let reason = "the first acquire started after the second was granted, but has the lower \
+                 token";
             return Some(illegal(reason, earlier.record, grant.record));
         }
         if latest.is_none_or(|latest| latest.call < grant.call) {
@@ -188,7 +188,8 @@ fn overlap(grants: &[Grant<'_>]) -> Option<Verdict> {
     for grant in grants {
         let earlier = releases.entry(&grant.record.key).or_default();
         if let Some(release) = earlier.needed(grant.mode).filter(|it| grant.ret < it.call_ns) {
-            let reason = "the second was granted the lock while the first held it and had not called its release";
+            let reason =
+                "the second client was granted the lock before the first holder called release";
             return Some(illegal(reason, release, grant.record));
         }
         if let Some(release) = grant.released {

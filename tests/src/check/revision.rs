@@ -50,7 +50,7 @@ fn two_writes_at_one_revision<'a>(claims: &[Claim<'a>]) -> Option<Contradiction<
     let pair =
         writes.array_windows().find(|[a, b]| a.position == b.position && !is_one_request(a, b));
     pair.map(|[a, b]| Contradiction {
-        reason: "two writes have one revision",
+        reason: "two writes have the same revision",
         first: a.record,
         second: b.record,
     })
@@ -79,7 +79,7 @@ fn order_against_real_time<'a>(claims: &[Claim<'a>]) -> Option<Contradiction<'a>
         }
         if let Some(earlier) = highest.filter(|earlier| earlier.position > claim.position) {
             return Some(Contradiction {
-                reason: "the second was called after the first had returned, and has the lower revision",
+                reason: "the second write started after the first returned, but has the lower revision",
                 first: earlier.record,
                 second: claim.record,
             });

@@ -235,7 +235,7 @@ pub fn check(watch_checker: &WatchChecker) -> Result<(), String> {
             }
         } else if revision > began && key == token_key(&token(generation)) {
             if token_deadline_ms.take().is_some_and(|deadline_ms| time_ms < deadline_ms) {
-                return Err(format!("{} expires early, at revision {revision}", token(generation)));
+                return Err(format!("{} expired early, at revision {revision}", token(generation)));
             }
         } else if let Some((_, used)) =
             text.strip_prefix("tenant/").and_then(|it| it.split_once('/'))

@@ -262,7 +262,7 @@ impl Client {
             }
             NetOutput::Closed { conn, .. } => {
                 if let Some(name) = self.forget(conn) {
-                    self.core.disconnected(now, name, "the connection ended");
+                    self.core.disconnected(now, name, "the connection closed");
                 }
             }
             NetOutput::Data { conn, bytes, .. } => {
@@ -348,7 +348,9 @@ impl Client {
                 }
                 Output::SessionInJeopardy { .. } => {
                     if self.plan.profile == Profile::Calm && self.phase == ClientPhase::Working {
-                        ctx.oracle.fail(|| "a session was in jeopardy in the calm".to_owned());
+                        ctx.oracle.fail(|| {
+                            "a session was in jeopardy while no faults were injected".to_owned()
+                        });
                     }
                 }
                 Output::SessionSafe { .. } => {}
@@ -361,11 +363,13 @@ impl Client {
 
     fn connect(&mut self, conn: CoreConn, addr: &str, ctx: &mut Context) {
         let Some(to) = node_at(addr) else {
-            return ctx.oracle.fail(|| format!("a client was sent to the address {addr:?}"));
+            return ctx
+                .oracle
+                .fail(|| format!("a client was redirected to the unknown address {addr:?}"));
         };
         if let Some(NodePin { refuses, .. }) = self.pin.filter(|pin| host_of(pin.node) != to) {
             if refuses {
-                self.core.disconnected(Micros(ctx.now_us()), conn, "there is a wall");
+                self.core.disconnected(Micros(ctx.now_us()), conn, "blocked by the firewall");
             }
             return;
         }
@@ -386,7 +390,8 @@ impl Client {
     fn session_lost(&mut self, key: SessionKey, reason: &str, ctx: &mut Context) {
         ctx.counters.sessions_lost += 1;
         if self.plan.profile == Profile::Calm && self.phase == ClientPhase::Working {
-            ctx.oracle.fail(|| format!("a session was lost in the calm: {reason}"));
+            ctx.oracle
+                .fail(|| format!("a session was lost while no faults were injected: {reason}"));
         }
         for worker in &mut self.workers {
             if matches!(worker.session, Session::Opening(of) | Session::Open(of, _) if of == key) {
@@ -427,7 +432,7 @@ impl Client {
             Some((worker, in_flight))
         });
         let Some((worker, in_flight)) = waiting_for.next() else {
-            return ctx.oracle.fail(|| format!("a call that nobody made has ended: {result:?}"));
+            return ctx.oracle.fail(|| format!("an unknown call completed: {result:?}"));
         };
         worker.next_us = ctx.now_us() + think_us;
         match in_flight.request_kind {

@@ -65,7 +65,8 @@ impl ClusterTime {
         let early_ms = self.offset_ms(time_ms, now_us) - self.offset_ms_max;
         if early_ms > ROUNDING_MS {
             return Err(format!(
-                "the cluster time jumps from {} to {time_ms} at entry {index}: TTLs, tokens and lock delays end {early_ms} ms early",
+                "the cluster time jumps from {} to {time_ms} at entry {index}: TTLs, tokens and \
+                 lock delays expire {early_ms} ms early",
                 self.time_ms
             ));
         }

@@ -256,7 +256,9 @@ impl Context {
     /// disks, because repair from peers would otherwise hide a bug.
     pub fn report_missing_data(&mut self, node: NodeId, what: &str) {
         if self.preserves_durable_data {
-            self.oracle.fail(|| format!("node {node} misses {what} though nothing was damaged"));
+            self.oracle.fail(|| {
+                format!("node {node} is missing {what} although no corruption was injected")
+            });
         }
     }
 
@@ -300,7 +302,7 @@ impl Context {
             | Answer::Reply(_) => false,
         };
         if is_missed {
-            self.report_missing_data(node, "what a client asks for");
+            self.report_missing_data(node, "data that a client requested");
         }
     }
 
@@ -325,7 +327,8 @@ impl Context {
         ];
         self.trace.note(self.schedule.now_us(), &numbers, || {
             format!(
-                "node {} turned: {:?} of term {} under {:?}, last {}, durable {}, commit {}, applied {}, state {:016x}",
+                "node {} after a turn: {:?} in term {}, leader {:?}, last {}, durable {}, commit \
+                 {}, applied {}, state {:016x}",
                 view.node,
                 raft.role(),
                 view.term,

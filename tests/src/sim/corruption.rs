@@ -182,7 +182,7 @@ impl Corrupter {
         let node = *self.random.pick(&victims);
         let id = node.id();
         if !ctx.fault_budget.is_persistent(id) && node.is_healed(ctx.oracle.committed()) {
-            ctx.note(&[id.0], || format!("the disk of node {id} is sound again"));
+            ctx.note(&[id.0], || format!("the disk of node {id} is intact again"));
             ctx.fault_budget.healed(id);
             return None;
         }
@@ -197,7 +197,7 @@ impl Corrupter {
         }
         let from_newest = self.random.skewed(&(1..=frames.len() as u64));
         let count = self.random.skewed(&(1..=8));
-        let end = frames.len() + 1 - usize::try_from(from_newest).expect("an index");
+        let end = frames.len() + 1 - usize::try_from(from_newest).expect("the index fits in usize");
         let start = end.saturating_sub(usize::try_from(count).expect("the number is small"));
         for frame in frames.get(start..end).unwrap_or_default() {
             // Once the log no longer needs a frame, only a later frame in the same slot can reveal

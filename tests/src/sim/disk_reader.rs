@@ -40,7 +40,7 @@ impl<'a> Bytes<'a> {
     fn slice(&self, at: usize, length: usize) -> Result<&'a [u8], String> {
         let end = at.checked_add(length);
         let found = end.and_then(|end| self.0.get(at..end));
-        found.ok_or_else(|| format!("{length} bytes at {at} are beyond the end"))
+        found.ok_or_else(|| format!("{length} bytes at {at} are beyond the end of the file"))
     }
 
     /// A little-endian number of up to eight bytes.
@@ -113,7 +113,7 @@ fn check_checkpoint(bytes: &Bytes<'_>, index: u64) -> Result<(), String> {
         && bytes.number(48, 8)? == index
         && bytes.slice(footer, 8)? == b"HFCKEND\x01"
         && bytes.number(footer + 24, 8)? == index;
-    if is_whole { Ok(()) } else { Err("its header or footer is not there".to_owned()) }
+    if is_whole { Ok(()) } else { Err("the header or footer is missing".to_owned()) }
 }
 
 /// Parses the log segment in a slot, if it holds one.

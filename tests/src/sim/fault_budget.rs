@@ -155,7 +155,7 @@ impl FaultBudget {
     }
 
     fn change(&mut self, node: NodeId, change: impl FnOnce(&mut Victim)) {
-        change(self.victims.get_mut(&node).expect("only the disks of victims are damaged"));
+        change(self.victims.get_mut(&node).expect("only the disks of victims are corrupted"));
     }
 }
 

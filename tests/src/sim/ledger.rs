@@ -215,7 +215,8 @@ impl Ledger {
         }
         let (count_max, newest) = (self.count_max, self.balances.last_key_value());
         Err(format!(
-            "{ledger_request:?} was answered with {result:?}, after at most {count_max} turns and {newest:?}"
+            "{ledger_request:?} returned {result:?}; the counter is at most {count_max} and the \
+             latest balances are {newest:?}"
         ))
     }
 

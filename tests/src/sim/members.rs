@@ -95,7 +95,7 @@ impl Members {
         known.before = is_changed.then(|| std::mem::replace(&mut known.now, now.clone()));
         if transfer.is_some() && raft.transfer_target().is_none() {
             let leads = raft.role() == RoleKind::Leader;
-            self.count(if leads { "transfers failed" } else { "transfers done" });
+            self.count(if leads { "transfers failed" } else { "transfers completed" });
         }
         is_changed
     }
@@ -133,7 +133,9 @@ impl Members {
             }
             let Some(known) = self.committed.replace(next.clone()) else { continue };
             if !follows(&known, next) {
-                return Err(format!("at {index} the members became {next:?} after {known:?}"));
+                return Err(format!(
+                    "at index {index} the membership changed to {next:?} from {known:?}"
+                ));
             }
             self.count_change(&known, next, raft);
         }
@@ -161,7 +163,7 @@ impl Members {
         }
         let began = self.joint.take_if(|joint| joint.membership == *known);
         if began.is_some_and(|joint| joint.term != raft.term().0) {
-            self.count("changes that another leader finished");
+            self.count("changes completed by another leader");
         }
     }
 }

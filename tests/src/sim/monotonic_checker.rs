@@ -76,7 +76,7 @@ impl MonotonicChecker {
             if let Some(rejected) = register.rejected.iter().find(|rejected| !has_reason(rejected))
             {
                 return Err(format!(
-                    "register {name:?} refused the highest token that anybody had: {rejected:?}"
+                    "register {name:?} rejected the highest token issued: {rejected:?}"
                 ));
             }
         }
@@ -148,6 +148,6 @@ mod tests {
         };
         register(true, false).unwrap();
         assert!(register(true, true).unwrap_err().contains("came after"));
-        assert!(register(false, false).unwrap_err().contains("refused the highest token"));
+        assert!(register(false, false).unwrap_err().contains("rejected the highest token"));
     }
 }

@@ -86,7 +86,7 @@ impl Nemesis {
             return self.corrupter.inject(corruption, at, nodes, ctx).into_iter().collect();
         }
         let id = NodeId(at as u64 + 1);
-        let node = nodes.get_mut(at).expect("an index below the length");
+        let node = nodes.get_mut(at).expect("the index is within bounds");
         // A node needs free space to bootstrap; afterwards it must tolerate a full disk.
         let is_full = fault == Fault::Machine(Machine::DiskFull);
         // A frozen clock violates the drift bound that leases rely on.
@@ -245,7 +245,7 @@ impl Nemesis {
 
     /// Ends the partition with index `cut`.
     pub fn heal(&self, cut: usize, ctx: &mut Context) {
-        let cut = self.cuts.get(cut).expect("only cuts that were made are healed");
+        let cut = self.cuts.get(cut).expect("only existing partitions are healed");
         ctx.network.unblock(cut);
     }
 }

@@ -160,7 +160,7 @@ impl Operator {
 
     /// Describes the current job, for a failure message.
     pub fn state(&self) -> String {
-        format!("operator: {:?}, content: {}", self.job, self.is_finished)
+        format!("operator: {:?}, finished: {}", self.job, self.is_finished)
     }
 
     /// Takes the operator's next step, using its dedicated `client`. Returns the machine actions to
@@ -175,7 +175,7 @@ impl Operator {
             let Some(answer) = client.take_result() else { return Vec::new() };
             self.has_request = false;
             self.next_us = ctx.now_us() + POLL_US;
-            ctx.note(&[u64::from(answer.is_ok())], || format!("operator is told: {answer:?}"));
+            ctx.note(&[u64::from(answer.is_ok())], || format!("operator receives: {answer:?}"));
             return match answer {
                 Ok(Response::Members(members)) => self.advance(&members, client, nodes, ctx),
                 Ok(_) | Err(_) => Vec::new(),
@@ -188,7 +188,7 @@ impl Operator {
     }
 
     fn send(&mut self, request: Request, client: &mut Client, ctx: &mut Context) {
-        ctx.note(&[], || format!("operator asks: {request:?}"));
+        ctx.note(&[], || format!("operator requests: {request:?}"));
         let deadline = Micros(ctx.now_us() + DEADLINE_US);
         client.send_request(Call::to_leader(request, deadline), ctx);
         self.has_request = true;
@@ -209,7 +209,7 @@ impl Operator {
             (job.requested_us, job.step_us) = (None, now_us);
         }
         let Some(step) = job.steps.front().copied() else {
-            ctx.note(&[job.kind as u64], || format!("operator is done: {:?}", job.kind));
+            ctx.note(&[job.kind as u64], || format!("operator finished: {:?}", job.kind));
             if job.loses_disk {
                 ctx.oracle.count("lost disks replaced");
             }
@@ -218,7 +218,7 @@ impl Operator {
         };
         let is_late = now_us > job.begun_us + self.operator_plan.job_timeout_us;
         if is_late && !job.loses_disk && !ctx.faults_stopped {
-            ctx.note(&[job.kind as u64], || format!("operator gives up: {job:?}"));
+            ctx.note(&[job.kind as u64], || format!("operator aborts: {job:?}"));
             self.end_job(now_us);
             return Vec::new();
         }
@@ -275,7 +275,7 @@ impl Operator {
             }
         };
         let Some((kind, steps, actions)) = planned else { return Vec::new() };
-        ctx.note(&[kind as u64], || format!("operator begins: {kind:?}: {steps:?}"));
+        ctx.note(&[kind as u64], || format!("operator starts: {kind:?}: {steps:?}"));
         let (now_us, loses_disk) = (ctx.now_us(), reinstalled.is_some() || !actions.is_empty());
         if loses_disk {
             ctx.oracle.count("disks lost");
@@ -337,7 +337,9 @@ impl Operator {
                 let count = voters.len() as u64;
                 let election = random.below(count - count / 2 + 1);
                 let election = if election == 0 { 0 } else { count / 2 + election };
-                vec![Step::ElectionQuorum(u8::try_from(election).expect("there are few voters"))]
+                vec![Step::ElectionQuorum(
+                    u8::try_from(election).expect("the voter count is small"),
+                )]
             }
         };
         Some((steps, Vec::new()))

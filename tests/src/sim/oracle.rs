@@ -151,7 +151,7 @@ impl Oracle {
         let is_split = matches!(finding, Finding::Split(_)) && !self.flipped.is_empty();
         let is_right = is_split || self.is_flipped(node, start);
         self.expect(is_right, || {
-            format!("node {node} takes a sound state for a wrong one: {finding}")
+            format!("node {node} reports an intact state as corrupt: {finding}")
         });
     }
 
@@ -239,7 +239,11 @@ impl Oracle {
             let goes_back = view.commit_index < before.commit_index
                 || view.applied_index < before.applied_index
                 || view.term < before.term;
-            self.expect(!goes_back, || format!("went back: {before:?}, then {view:?}"));
+            self.expect(!goes_back, || {
+                format!(
+                    "term, commit index or applied index went backwards: {before:?}, then {view:?}"
+                )
+            });
         }
     }
 
@@ -279,7 +283,7 @@ impl Oracle {
         });
         self.expect(commits.unwrap_or(2 * count > self.voters), || {
             format!(
-                "node {} commits {} which is durable on {count} nodes only",
+                "node {} commits {}, which is durable on only {count} nodes",
                 view.node, view.commit_index
             )
         });
@@ -335,7 +339,7 @@ impl Oracle {
     fn entry(&mut self, term: u64, index: u64, payload: u64, from: NodeId) {
         let known = *self.payloads.entry((term, index)).or_insert(payload);
         self.expect(known == payload, || {
-            format!("node {from} sends another entry {index} of term {term} than was sent before")
+            format!("node {from} sent two different entries at index {index} in term {term}")
         });
     }
 
@@ -431,7 +435,10 @@ impl Oracle {
         let has_quorum = has_quorum.unwrap_or(2 * recent > self.voters);
         let begun_us = self.begun.get(&node).copied().unwrap_or(0);
         self.expect(has_quorum || begun_us >= since_us, || {
-            format!("node {node} leads though it has heard only {recent} nodes for long")
+            format!(
+                "node {node} is still the leader although it has recently heard from only \
+                 {recent} nodes"
+            )
         });
     }
 
@@ -450,7 +457,10 @@ impl Oracle {
         let begun_us = self.begun.get(&view.node).copied().unwrap_or(0);
         let for_us = now.1.saturating_sub(since.1.max(begun_us));
         self.expect(for_us <= STEP_DOWN_US_MAX, || {
-            format!("node {} leads though its disk has hung for {for_us} us", view.node)
+            format!(
+                "node {} is still the leader although its disk has been stalled for {for_us} us",
+                view.node
+            )
         });
     }
 
@@ -470,7 +480,8 @@ impl Oracle {
         if let Some(ago_us) = self.sticky.get(&(voter, candidate, term)).copied() {
             self.fail(|| {
                 format!(
-                    "node {voter} votes in term {term}, asked {ago_us} us after it heard a leader"
+                    "node {voter} granted a vote in term {term}, requested {ago_us} us after it \
+                     heard from a leader"
                 )
             });
         }
@@ -483,7 +494,10 @@ impl Oracle {
         let sent = held.and_then(|(term, _)| self.payloads.get(&(term, index)).copied());
         let is_sent = sent.is_none() || sent == held.map(|(_, payload)| payload);
         self.expect(held.is_some() && held == first && is_sent, || {
-            format!("the disk of node {node} holds {held:?} as committed entry {index}, another one {first:?}, and {sent:?} was sent")
+            format!(
+                "the disk of node {node} holds {held:?} as committed entry {index}, another disk \
+                 holds {first:?}, and {sent:?} was sent"
+            )
         });
     }
 
@@ -492,19 +506,31 @@ impl Oracle {
     pub fn started(&mut self, node: NodeId, (term, vote): (u64, u64), last_index: u64) {
         let given = self.votes.get(&(node, term)).copied();
         self.expect(given.is_none_or(|candidate| candidate.0 == vote), || {
-            format!("node {node} starts with a vote for {vote} in term {term} though it had voted for {given:?}")
+            format!(
+                "node {node} starts with a vote for {vote} in term {term} although it had voted \
+                 for {given:?}"
+            )
         });
         let (of, acknowledged) = self.acknowledged.get(&node).copied().unwrap_or_default();
         self.expect(of != term || acknowledged <= last_index, || {
-            format!("node {node} starts with entries up to {last_index} though it had acknowledged {acknowledged}")
+            format!(
+                "node {node} starts with entries up to {last_index} although it had acknowledged \
+                 {acknowledged}"
+            )
         });
         let kept = self.kept.get(&node).copied().unwrap_or(0);
         self.expect(kept <= last_index, || {
-            format!("node {node} starts with entries up to {last_index} though it held {kept}, which is committed")
+            format!(
+                "node {node} starts with entries up to {last_index} although it held {kept}, \
+                 which is committed"
+            )
         });
         let term_min = self.term_min.get(&node).copied().unwrap_or(0);
         self.expect(term_min <= term, || {
-            format!("node {node} starts in term {term} though it had voted or acknowledged in {term_min}")
+            format!(
+                "node {node} starts in term {term} although it had voted or acknowledged in term \
+                 {term_min}"
+            )
         });
     }
 }
@@ -562,7 +588,7 @@ mod tests {
             oracle.observe(view(1, 3, false, 5, 1));
             oracle.observe(view(1, 3, false, 4, 2));
         });
-        assert!(reason.contains("went back"), "{reason}");
+        assert!(reason.contains("went backwards"), "{reason}");
     }
 
     #[test]
@@ -571,7 +597,7 @@ mod tests {
         oracle.observe(view(1, 3, true, 0, 1));
         oracle.observe(view(2, 3, false, 0, 1));
         oracle.observe(view(1, 3, true, 5, 1));
-        assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on 1")));
+        assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on only 1")));
     }
 
     /// A deposed leader's log is long enough, but its entries are from an older term.
@@ -581,7 +607,7 @@ mod tests {
         oracle.observe(view(1, 4, true, 0, 1));
         oracle.observe(NodeView { durable_index: 7, durable_term: 3, ..view(2, 3, false, 0, 1) });
         oracle.observe(view(1, 4, true, 5, 1));
-        assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on 1")));
+        assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on only 1")));
     }
 
     /// A leader counts itself towards the quorum without sending an acknowledgement.
@@ -636,7 +662,7 @@ mod tests {
             oracle.advance(at_us);
             oracle.observe(NodeView { last_index: 9, ..view(1, 3, true, 0, 1) });
         }
-        assert!(oracle.failure().is_some_and(|reason| reason.contains("has hung")));
+        assert!(oracle.failure().is_some_and(|reason| reason.contains("has been stalled")));
     }
 
     #[test]
@@ -651,7 +677,7 @@ mod tests {
             oracle.received(NodeId(1), NodeId(3), &ask);
             oracle.sent(NodeId(1), NodeId(3), &granted);
         });
-        assert!(reason.contains("asked 1000 us after"), "{reason}");
+        assert!(reason.contains("requested 1000 us after"), "{reason}");
     }
 
     /// The leader's heartbeat arrives together with `TimeoutNow`, when the node is already a
@@ -712,7 +738,7 @@ mod tests {
             assert_eq!(oracle.failure(), None);
             oracle.holds(NodeId(2), 5, Some((4, 7)));
         });
-        assert!(reason.contains("another one Some((3, 7))"), "{reason}");
+        assert!(reason.contains("another disk holds Some((3, 7))"), "{reason}");
         let reason = failure(|oracle| {
             oracle.entry(3, 5, 8, NodeId(2));
             oracle.holds(NodeId(1), 5, Some((3, 7)));

@@ -74,7 +74,7 @@ impl Power {
 }
 
 fn no_power() -> io::Error {
-    io::Error::other("the power of this simulated machine has failed")
+    io::Error::other("simulated power failure")
 }
 
 impl Disk for Power {

@@ -46,7 +46,7 @@ impl Random {
     ///
     /// Requires: `count > 0`.
     pub fn index(&mut self, count: usize) -> usize {
-        usize::try_from(self.below(count as u64)).expect("below a usize")
+        usize::try_from(self.below(count as u64)).expect("the result fits in usize")
     }
 
     /// A uniformly distributed number in `range`.
@@ -76,7 +76,7 @@ impl Random {
     /// Requires: `items` is not empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         let at = self.index(items.len());
-        items.get(at).expect("an index below the length")
+        items.get(at).expect("the index is within bounds")
     }
 
     /// One of `items`, with probability proportional to its weight.

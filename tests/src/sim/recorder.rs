@@ -175,7 +175,7 @@ impl Recorder {
         for record in self.records.iter().filter(is_reported) {
             let Some(revision) = record.revision else { continue };
             if !watch_checker.has(&record.key, revision, value_of(&record.op)) {
-                return Err(format!("no change of a key is that of {record:?}"));
+                return Err(format!("no recorded change matches {record:?}"));
             }
         }
         Ok(())
@@ -245,6 +245,6 @@ fn verdict(name: &str, verdict: Verdict) -> Result<(), String> {
         Verdict::Illegal { key, explanation } => {
             Err(format!("the history is not {name}: {key:?}: {explanation}"))
         }
-        Verdict::Unknown { reason } => Err(format!("nothing shown by {name}: {reason}")),
+        Verdict::Unknown { reason } => Err(format!("the {name} check is inconclusive: {reason}")),
     }
 }

@@ -67,7 +67,7 @@ impl TtlChecker {
             SessionEvent::Lives { .. } => {}
             SessionEvent::Ended { session } => {
                 if self.lives.get(&session).is_some_and(|guarantee| guarantee.until_us > now_us) {
-                    return Err(format!("session {session} is refused within its time to live"));
+                    return Err(format!("session {session} was rejected before its TTL elapsed"));
                 }
             }
             SessionEvent::Closed { session } => {
@@ -86,7 +86,7 @@ impl TtlChecker {
         let mut guaranteed = self.lives.iter().filter(|(_, guarantee)| knows(guarantee));
         match guaranteed.find(|(session, _)| state.session(**session).is_none()) {
             Some((session, guarantee)) => {
-                Err(format!("session {session} has ended within its time to live: {guarantee:?}"))
+                Err(format!("session {session} expired before its TTL elapsed: {guarantee:?}"))
             }
             None => Ok(()),
         }

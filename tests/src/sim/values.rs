@@ -31,9 +31,9 @@ pub fn expand(name: &str) -> Bytes {
 pub fn recognise(value: &[u8]) -> Result<String, String> {
     let end = value.iter().position(|byte| *byte == b':');
     let name = end.and_then(|end| value.get(..end)).and_then(|name| str::from_utf8(name).ok());
-    let name = name.ok_or_else(|| format!("{} bytes that nobody wrote", value.len()))?;
+    let name = name.ok_or_else(|| format!("{} bytes that no client wrote", value.len()))?;
     if expand(name) != value {
-        return Err(format!("the value {name} with other bytes than were written"));
+        return Err(format!("the value {name} with different bytes than were written"));
     }
     Ok(name.to_owned())
 }

@@ -117,7 +117,9 @@ impl WatchChecker {
             None => self.newest + 1,
             Some(RevisionError::Compacted { oldest, .. }) if self.changes.is_empty() => oldest,
             Some(RevisionError::NoHistory) => return Ok(()),
-            Some(error) => return Err(format!("nobody has seen what became of keys: {error}")),
+            Some(error) => {
+                return Err(format!("the checker missed part of the change history: {error}"));
+            }
         };
         let mut at = ChangePosition::default();
         for change in state.changes_after((first - 1).into()).map_err(|error| error.to_string())? {
@@ -199,7 +201,8 @@ impl WatchChecker {
                 (happened, received) if happened == received && happened.is_some() => {}
                 (happened, received) => {
                     return Err(format!(
-                        "{watch:?} was told {received:?} between {after:?} and {upto:?} where {happened:?} happened"
+                        "{watch:?} received {received:?} between {after:?} and {upto:?}, \
+                         expected {happened:?}"
                     ));
                 }
             }
@@ -211,7 +214,7 @@ impl WatchChecker {
         let response =
             self.early.iter().find(|response| !self.is_untrusted(response.upto.revision));
         response.map_or(Ok(()), |response| {
-            Err(format!("nobody has applied what a client was told: {response:?}"))
+            Err(format!("a client received a revision that no node applied: {response:?}"))
         })
     }
 

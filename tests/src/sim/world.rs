@@ -190,7 +190,7 @@ impl World {
     fn run(&mut self) -> Result<(), String> {
         let (mut second, mut turns) = (0, 0);
         while self.phase != Phase::Over {
-            let event = self.ctx.schedule.pop().ok_or("nothing is left to happen")?;
+            let event = self.ctx.schedule.pop().ok_or("the event queue is empty")?;
             self.ctx.network.advance(self.ctx.now_us());
             self.ctx.oracle.advance(self.ctx.now_us());
             self.handle(event)?;
@@ -203,7 +203,7 @@ impl World {
                 turns = self.ctx.counters.turns;
             }
             if self.ctx.counters.turns - turns > TURNS_PER_SECOND_MAX {
-                return Err("a replica turns without end and never waits".to_owned());
+                return Err("a replica is busy-looping".to_owned());
             }
         }
         Ok(())
@@ -255,7 +255,7 @@ impl World {
             }
             Event::Resume { node, start } => self.with_process(node, start, |process, ctx| {
                 if process.is_paused() {
-                    ctx.note(&[node.0], || format!("node {node} goes on"));
+                    ctx.note(&[node.0], || format!("node {node} resumes"));
                     ctx.network.set_power(host_of(node), Power::Up);
                     process.resume(ctx);
                 }
@@ -264,12 +264,12 @@ impl World {
             // All partitions were healed when fault injection stopped.
             Event::Heal { .. } if self.ctx.faults_stopped => Ok(()),
             Event::Heal { cut } => {
-                self.ctx.note(&[cut as u64], || format!("cut {cut} is healed"));
+                self.ctx.note(&[cut as u64], || format!("partition {cut} is healed"));
                 self.nemesis.heal(cut, &mut self.ctx);
                 Ok(())
             }
             Event::SpaceFreed { node } => {
-                self.ctx.note(&[node.0], || format!("node {node} has room again"));
+                self.ctx.note(&[node.0], || format!("node {node} has free space again"));
                 self.node(node).disk().set_capacity(None);
                 Ok(())
             }
@@ -358,7 +358,7 @@ impl World {
     }
 
     fn ended(&mut self, id: NodeId, end: &Exit) -> Result<(), String> {
-        self.ctx.note(&[id.0], || format!("node {id} ends: {end:?}"));
+        self.ctx.note(&[id.0], || format!("node {id} exits: {end:?}"));
         let node = self.node(id);
         let may_fail = node.may_fail();
         match end {
@@ -374,7 +374,7 @@ impl World {
             }
             Exit::Failed(reason) if self.ctx.fault_budget.is_victim(id) => {
                 self.ctx.counters.refusals += 1;
-                self.ctx.note(&[], || format!("node {id} could not go on: {reason}"));
+                self.ctx.note(&[], || format!("node {id} cannot continue: {reason}"));
                 let failures_max = if self.ctx.faults_stopped { 0 } else { FAILURES_MAX };
                 self.ctx.fault_budget.failed(id, failures_max);
                 match self.ctx.fault_budget.guarantee() {
@@ -384,10 +384,10 @@ impl World {
             }
             Exit::Failed(reason) if may_fail => {
                 self.ctx.counters.failures += 1;
-                self.ctx.note(&[], || format!("node {id} could not go on: {reason}"));
+                self.ctx.note(&[], || format!("node {id} cannot continue: {reason}"));
                 self.ended_down(id, false, false);
             }
-            Exit::Failed(reason) => return Err(format!("node {id} ended by itself: {reason}")),
+            Exit::Failed(reason) => return Err(format!("node {id} exited unexpectedly: {reason}")),
         }
         Ok(())
     }
@@ -407,7 +407,7 @@ impl World {
     fn left(&mut self, id: NodeId, reason: &str) -> Result<(), String> {
         let member = self.node(id).member();
         if member.is_some_and(|member| self.ctx.oracle.members().contains(member)) {
-            return Err(format!("node {id} is a member and has ended by itself: {reason}"));
+            return Err(format!("node {id} exited although it is still a member: {reason}"));
         }
         if self.random.chance(700_000) {
             self.node(id).retire();
@@ -434,7 +434,7 @@ impl World {
         let actions = operator.tick(client, &self.nodes, &mut self.ctx);
         self.ctx.schedule.after(OPERATOR_US, Event::Operator);
         for action in actions {
-            self.ctx.note(&[], || format!("the operator's hands: {action:?}"));
+            self.ctx.note(&[], || format!("operator action: {action:?}"));
             match action {
                 MachineAction::Install(node, peers) => {
                     self.destroy(node);
@@ -590,7 +590,10 @@ impl World {
             self.ctx.network.block(if listens { &[] } else { &back });
         }
         self.ctx.note(some, || {
-            format!("left out: {some:?} from 0 on, heard {talks}, hearing {listens}, by {rest:?}")
+            format!(
+                "isolated: {some:?} (zero-based), can send {talks}, can receive {listens}, peers \
+                 {rest:?}"
+            )
         });
     }
 
@@ -609,7 +612,7 @@ impl World {
             self.next_phase();
         } else if is_late {
             return Err(format!(
-                "{:?} did not end in time: {}",
+                "{:?} did not finish in time: {}",
                 self.phase,
                 self.describe_pending()
             ));
@@ -632,7 +635,8 @@ impl World {
             let replica = self.node(id).replica();
             let faulty = replica.map(|replica| replica.raft().faulty()).unwrap_or_default();
             if !faulty.is_empty() && self.ctx.fault_budget.guarantee() == Guarantee::Survival {
-                let reason = || format!("nobody has given node {id} back {faulty:?}");
+                let reason =
+                    || format!("no peer repaired the corrupt entries of node {id}: {faulty:?}");
                 self.ctx.oracle.fail(reason);
             }
             if self.ctx.fault_budget.is_persistent(id) || !self.node(id).is_healed(committed) {
@@ -693,7 +697,7 @@ impl World {
             Phase::Convergence | Phase::Over => Phase::Over,
         };
         let phase = self.phase;
-        self.ctx.note(&[phase as u64], || format!("act: {phase:?}"));
+        self.ctx.note(&[phase as u64], || format!("phase: {phase:?}"));
     }
 
     /// Cuts the power of all nodes, so that the final reads see only what is on disk.

@@ -33,7 +33,7 @@ async fn all_keys(client: &Client, revision: u64) -> BTreeMap<Bytes, Bytes> {
 /// limit.
 async fn wait_for_extended_history(client: &Client, endpoint: &str) {
     let outlasted = async {
-        while client.figures(endpoint).await.expect("the leader answers")["history_ms"] < 3_000 {
+        while client.figures(endpoint).await.expect("the leader responds")["history_ms"] < 3_000 {
             tokio::time::sleep(POLL).await;
         }
     };
@@ -66,7 +66,7 @@ fn backup_under_load_restores_the_keys_at_its_revision() {
         let endpoints = cluster.endpoints().join(",");
         let mut save = Command::new(PROGRAM);
         save.args(["backup", "save", "-", "--endpoints", &endpoints]).stdout(Stdio::piped());
-        let mut save = save.spawn().expect("the program can be started");
+        let mut save = save.spawn().expect("the binary can be started");
         let mut stdout = save.stdout.take().expect("stdout is piped");
         let mut backup = vec![0; HEADER_BYTES];
         stdout.read_exact(&mut backup).expect("a backup has a header");
@@ -86,7 +86,7 @@ fn backup_under_load_restores_the_keys_at_its_revision() {
         cluster.leader().await;
         let file = cluster.dir().join("backup");
         fs::write(&file, &backup).expect("the cluster's directory is writable");
-        let file = file.to_str().expect("the build directory is text");
+        let file = file.to_str().expect("the build directory's path is UTF-8");
         let endpoints = cluster.endpoints().join(",");
         let restore = ["backup", "restore", file, "--endpoints", &endpoints];
         expect_done(&cluster.run(&restore));

@@ -20,7 +20,7 @@ fn send_and_read(cluster: &Cluster, node: u64, bytes: &[u8]) -> Vec<u8> {
         stream.read_to_end(&mut answer)?;
         Ok(answer)
     };
-    exchange().expect("the node answers and closes")
+    exchange().expect("the node responds and closes the connection")
 }
 
 /// Decodes responses into their request ids, each with its error code if it was rejected.

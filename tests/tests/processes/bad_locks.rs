@@ -169,7 +169,7 @@ fn lock_and_session_misuse_has_specific_errors_in_the_client() {
             (session(86_400_001).await.err(), LONG_TTL),
         ];
         for (row, (error, (code, message))) in table.into_iter().enumerate() {
-            let Some(error) = error else { panic!("row {row} was not refused: {message}") };
+            let Some(error) = error else { panic!("row {row} was not rejected: {message}") };
             assert!(
                 error.code() == code && error.to_string().contains(message),
                 "row {row}: {error:?}"

@@ -82,19 +82,19 @@ fn corrupt_value_fails_only_reads_of_its_key() {
         cluster.leader().await;
         let client = cluster.client();
         let value = value_of(0);
-        client.put("rotten", value.clone()).await.unwrap();
+        client.put("corrupt", value.clone()).await.unwrap();
         client.put("sound", "sound").await.unwrap();
         evict_caches(&client).await;
         corrupt(&first_slot(&cluster, 1), &value);
-        let error = client.get("rotten").await.unwrap_err();
+        let error = client.get("corrupt").await.unwrap_err();
         assert_eq!(error.code(), ErrorCode::Corrupt, "{error}");
         assert!(
             error.to_string().contains("a stored value cannot be read on this node"),
             "{error}"
         );
         assert_eq!(client.get("sound").await.unwrap().item.unwrap().value, "sound");
-        client.put("rotten", "anew").await.unwrap();
-        assert_eq!(client.get("rotten").await.unwrap().item.unwrap().value, "anew");
+        client.put("corrupt", "rewritten").await.unwrap();
+        assert_eq!(client.get("corrupt").await.unwrap().item.unwrap().value, "rewritten");
         assert!(cluster.stop(1).success());
     });
 }
@@ -117,7 +117,7 @@ fn corrupt_entry_is_repaired_from_a_peer_despite_crashes() {
         let mut cluster = three_nodes();
         let value = value_of(0);
         cluster.leader().await;
-        cluster.client().put("rotten", value.clone()).await.unwrap();
+        cluster.client().put("corrupt", value.clone()).await.unwrap();
         let load = loaded(&cluster).await;
         let node = cluster.leader().await % 3 + 1;
         cluster.kill(node);
@@ -137,7 +137,7 @@ fn corrupt_entry_is_repaired_from_a_peer_despite_crashes() {
         load.progress(300, WAIT_TIMEOUT).await;
         check_history(&load.finish().await);
         cluster.converged().await;
-        let read = cluster.client().get("rotten").await.unwrap();
+        let read = cluster.client().get("corrupt").await.unwrap();
         assert_eq!(read.item.unwrap().value, value);
     });
 }
@@ -150,7 +150,7 @@ fn entry_corrupt_on_all_nodes_is_reported_and_blocks_requests() {
         let value = value_of(0);
         cluster.leader().await;
         let client = cluster.client();
-        client.put("rotten", value.clone()).await.unwrap();
+        client.put("corrupt", value.clone()).await.unwrap();
         client.put("after", "it").await.unwrap();
         cluster.converged().await;
         cluster.kill_all();

@@ -25,13 +25,13 @@ async fn client(cluster: &Cluster) -> Client {
     ready(cluster).await.with_timeout(WAIT_TIMEOUT)
 }
 
-/// The value of the next leader that an observer sees, or `NOBODY`.
+/// The value of the next leader that an observer sees, or `NO_LEADER`.
 async fn next(observer: &mut Observer) -> Bytes {
     let leader = observer.next().await.expect("the cluster is available");
-    leader.map_or(NOBODY, |leader| leader.value)
+    leader.map_or(NO_LEADER, |leader| leader.value)
 }
 
-const NOBODY: Bytes = Bytes::from_static(b"nobody");
+const NO_LEADER: Bytes = Bytes::from_static(b"no leader");
 
 #[test]
 fn candidates_lead_in_order_and_observers_see_every_change() {
@@ -39,7 +39,7 @@ fn candidates_lead_in_order_and_observers_see_every_change() {
         let cluster = three_nodes();
         let client = client(&cluster).await;
         let mut observer = client.observe("chief");
-        assert_eq!(next(&mut observer).await, NOBODY);
+        assert_eq!(next(&mut observer).await, NO_LEADER);
         let (first, second) = tokio::join!(
             client.session(WAIT_TIMEOUT, "first"),
             client.session(WAIT_TIMEOUT, "second")
@@ -60,7 +60,7 @@ fn candidates_lead_in_order_and_observers_see_every_change() {
         leads.resign().await.unwrap();
         let (next_token, _leads) = waiting.await.unwrap();
         assert!(next_token > token);
-        for seen in ["first", "first, still", "nobody"] {
+        for seen in ["first", "first, still", "no leader"] {
             assert_eq!(next(&mut observer).await, seen);
         }
         let leader = observer.next().await.unwrap().expect("the second leads");
@@ -98,7 +98,7 @@ fn paused_leader_is_replaced_and_fenced() {
 
         let awake = client.session(WAIT_TIMEOUT, "awake").await.unwrap();
         let leads = campaign(&awake, "awake").await;
-        assert_eq!(next(&mut observer).await, NOBODY);
+        assert_eq!(next(&mut observer).await, NO_LEADER);
         assert_eq!(next(&mut observer).await, "awake");
         wake.send(()).unwrap();
         assert!(sleeper.await.unwrap().is_err());
@@ -133,7 +133,7 @@ fn leadership_survives_failovers_and_is_released_on_drop() {
         drop(leads);
         client.settle().await.unwrap();
         let mut observer = client.observe("chief");
-        assert_eq!(next(&mut observer).await, NOBODY);
+        assert_eq!(next(&mut observer).await, NO_LEADER);
         assert_eq!(client.lock_state("chief").await.unwrap().holder, None);
         assert_eq!(session.state(), SessionState::Safe);
     });
@@ -153,7 +153,7 @@ fn revoked_leader_removes_only_its_own_value() {
         assert_eq!(next(&mut observer).await, "former");
         assert_eq!(former.proclaim("still").await.unwrap_err().code(), ErrorCode::NotHolder);
         assert_eq!(former.resign().await.unwrap_err().code(), ErrorCode::NotHolder);
-        assert_eq!(next(&mut observer).await, NOBODY);
+        assert_eq!(next(&mut observer).await, NO_LEADER);
 
         let former = campaign(&session, "former").await;
         client.revoke_lock("chief", former.token()).await.unwrap();

@@ -331,7 +331,7 @@ impl Etcd {
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.args(["--initial-cluster", &format!("default={peers}")]);
-        command.stdout(out.try_clone().expect("a file can be shared")).stderr(out);
+        command.stdout(out.try_clone().expect("the file handle can be cloned")).stderr(out);
         let process = command.spawn().unwrap_or_else(|error| {
             panic!("etcd 3.4 must be on the PATH (Debian: apt install etcd-server): {error}")
         });
@@ -344,7 +344,7 @@ impl Etcd {
         };
         let ready = tokio::time::timeout(WAIT_TIMEOUT, ready).await;
         let log = fs::read_to_string(log).unwrap_or_default();
-        assert!(ready.is_ok(), "etcd does not answer\n{log}");
+        assert!(ready.is_ok(), "etcd does not respond\n{log}");
         etcd
     }
 
@@ -427,7 +427,7 @@ impl Etcd {
         let mut lines = BufReader::new(self.send("watch", &body).expect("etcd listens")).lines();
         let mut events: Vec<Event> = Vec::new();
         while events.last().is_none_or(|event| event.revision < upto) {
-            let line = lines.next().expect("the stream continues").expect("etcd answers");
+            let line = lines.next().expect("the stream continues").expect("etcd responds");
             // Skip the HTTP header lines.
             let Ok(reply) = serde_json::from_str::<Value>(&line) else { continue };
             let reply = &reply["result"];
@@ -440,14 +440,14 @@ impl Etcd {
     }
 
     fn call(&self, method: &str, body: &Value) -> Result<Value, ErrorCode> {
-        let reply = self.post(&format!("kv/{method}"), body).expect("etcd answers");
+        let reply = self.post(&format!("kv/{method}"), body).expect("etcd responds");
         match reply["error"].as_str() {
             None => Ok(reply),
             Some(error) if error.ends_with("has been compacted") => Err(ErrorCode::Compacted),
             Some(error) if error.ends_with("is a future revision") => {
                 Err(ErrorCode::FutureRevision)
             }
-            Some(error) => panic!("etcd refuses {method} {body}: {error}"),
+            Some(error) => panic!("etcd rejects {method} {body}: {error}"),
         }
     }
 

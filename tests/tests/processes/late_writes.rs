@@ -74,7 +74,7 @@ fn late_write_of_a_killed_node_never_overwrites_acknowledged_data() {
 #[ignore = "long: scripts/soak runs it"]
 fn stopped_node_that_waits_for_its_disk_takes_no_connections() {
     if !Tracer::is_available() {
-        return eprintln!("skipped: there is no strace");
+        return eprintln!("skipped: strace is not installed");
     }
     run(async {
         let flags = [&FLAGS[..4], &["--io", "syscall", "--checkpoint-interval-bytes", "8MiB"]];

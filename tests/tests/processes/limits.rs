@@ -26,7 +26,7 @@ pub(super) fn script(lines: &str, dir: &TempDir) -> String {
     let mut writer = Command::new("/bin/sh");
     writer.args(["-c", "printf %s \"$1\" > \"$0\" && chmod +x \"$0\""]).arg(&path).arg(script);
     assert!(writer.status().expect("there is a shell").success());
-    path.to_str().expect("the path is text").to_owned()
+    path.to_str().expect("the path is UTF-8").to_owned()
 }
 
 /// Regression test: clients used up all file descriptors, and the node exited when it could not

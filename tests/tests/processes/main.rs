@@ -77,5 +77,5 @@ fn run(test: impl Future<Output = ()>) {
     let _serial = SERIAL.lock();
     // Turn a hang into a failure of a named test.
     let bounded = async { tokio::time::timeout(Duration::from_mins(3), test).await };
-    assert!(runtime().block_on(bounded).is_ok(), "the test did not end in three minutes");
+    assert!(runtime().block_on(bounded).is_ok(), "the test did not finish within three minutes");
 }

@@ -66,9 +66,9 @@ fn membership_changes_under_load_lose_no_acknowledged_write() {
         report("steady", &load).await;
 
         add_voter(&mut cluster, &client, 4, &[1, 2, 3, 4]).await;
-        report("fourth node let in", &load).await;
+        report("fourth node added", &load).await;
         add_voter(&mut cluster, &client, 5, &[1, 2, 3, 4, 5]).await;
-        report("fifth node let in", &load).await;
+        report("fifth node added", &load).await;
 
         let leader = cluster.leader().await;
         let rest: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
@@ -117,7 +117,7 @@ fn leadership_is_transferred_to_the_requested_node() {
             let target = leader % 3 + 1;
             load.take_longest_pause();
             transfer_leadership(&client, target).await;
-            report("leadership handed over", &load).await;
+            report("leadership transferred", &load).await;
         }
         check_history(&load.finish().await);
     });

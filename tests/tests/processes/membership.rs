@@ -34,7 +34,7 @@ fn second_process_on_a_directory_is_refused() {
         formed(&cluster).await;
         // Use separate ports but the data directory of node 1.
         let ports = [("--listen", "127.0.0.1:17990"), ("--peer-listen", "127.0.0.1:17991")];
-        let output = cluster.command_with(1, &ports).output().expect("the program runs");
+        let output = cluster.command_with(1, &ports).output().expect("the binary runs");
         assert_eq!(output.status.code(), Some(1));
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(text.contains("in use") || text.contains("locked"), "{text}");
@@ -48,9 +48,9 @@ fn port_in_use_is_named_with_its_flag_and_nothing_is_written() {
         let mut cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"]);
         cluster.leader().await;
         let other = cluster.data(1).with_extension("other");
-        let data = other.to_str().expect("the path is text");
+        let data = other.to_str().expect("the path is UTF-8");
         let output =
-            cluster.command_with(1, &[("--data", data)]).output().expect("the program runs");
+            cluster.command_with(1, &[("--data", data)]).output().expect("the binary runs");
         assert_eq!(output.status.code(), Some(1));
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(text.contains("--listen") && text.contains(&cluster.endpoint(1)), "{text}");
@@ -67,9 +67,9 @@ fn directory_of_another_node_is_rejected_and_left_unchanged() {
         cluster.stop(1);
         cluster.stop(2);
         let data = cluster.data(2);
-        let data = data.to_str().expect("the path is text");
+        let data = data.to_str().expect("the path is UTF-8");
         let output =
-            cluster.command_with(1, &[("--data", data)]).output().expect("the program runs");
+            cluster.command_with(1, &[("--data", data)]).output().expect("the binary runs");
         assert_eq!(output.status.code(), Some(1));
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(text.contains("node 2"), "{text}");
@@ -107,7 +107,7 @@ fn node_with_peers_that_differ_from_the_members_does_not_start() {
             ),
         ] {
             let mut command = cluster.command_with(1, &[("--peers", &peers.join(","))]);
-            let output = command.output().expect("the program runs");
+            let output = command.output().expect("the binary runs");
             let text = String::from_utf8_lossy(&output.stderr);
             assert_eq!(output.status.code(), Some(2), "{text}");
             assert!(
@@ -233,7 +233,7 @@ fn waiting_for_a_new_voter_reports_that_it_is_unreachable_and_ends_with_its_remo
         cluster.kill(2);
         let mut add = Command::new(PROGRAM);
         add.args(["member", "add", "2", "--timeout", "60s", "--endpoints", &cluster.endpoint(1)]);
-        let mut add = add.stderr(Stdio::piped()).spawn().expect("the program runs");
+        let mut add = add.stderr(Stdio::piped()).spawn().expect("the binary runs");
         let stderr = BufReader::new(add.stderr.take().expect("stderr is piped"));
         let mut lines = stderr.lines().map_while(Result::ok);
         assert!(lines.any(|line| line.contains("node 2 is unreachable")));

@@ -117,7 +117,7 @@ impl Client {
 
     fn receive(&mut self) -> (u64, Vec<u8>) {
         let mut header = [0; 24];
-        self.stream.read_exact(&mut header).expect("the node answers");
+        self.stream.read_exact(&mut header).expect("the node responds");
         let [b'H', b'F', b'D', 1, _, _, _, _, length @ .., kind, 0, 0, 0] = &header[..16] else {
             panic!("a header of version 1: {header:02x?}");
         };

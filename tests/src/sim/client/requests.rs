@@ -292,7 +292,7 @@ impl Client {
                     key.clone(),
                     Op::Del,
                 );
-                recorder.unknown(end, "ends by itself");
+                recorder.unknown(end, "expires by TTL");
             }
             pending.push(recorder.begin_part(&pending[0], client, key, Op::Put { value }));
         }

@@ -264,7 +264,7 @@ impl Worker {
             (Op::Unlock { token: Some(token) }, Response::LockReleased) => {
                 (Reply::Unlock { token: *token }, None)
             }
-            (_, other) => return Err(format!("answered with {other:?}")),
+            (_, other) => return Err(format!("unexpected response {other:?}")),
         };
         Ok(Some((reply, revision)))
     }
@@ -275,7 +275,7 @@ impl Worker {
         let is_release = matches!(pending.record.op, Op::Unlock { .. });
         if is_release && lives && error.code() == ErrorCode::NotHolder {
             ctx.oracle.fail(|| {
-                format!("client {} lost a lock though its session lives: {pending:?}", self.id)
+                format!("client {} lost a lock although its session is alive: {pending:?}", self.id)
             });
         }
     }
@@ -294,7 +294,9 @@ impl Worker {
         ctx.counters.count_op(kind.name(), outcome_of(&result));
         let Ok(response) = result else { return };
         let Response::Range { revision, items, more } = response else {
-            return ctx.oracle.fail(|| format!("a range was answered with {response:?}"));
+            return ctx
+                .oracle
+                .fail(|| format!("unexpected response to a range read: {response:?}"));
         };
         let mut found = BTreeMap::new();
         for item in &items {
@@ -302,7 +304,7 @@ impl Worker {
                 Ok(value) => {
                     found.insert(String::from_utf8_lossy(&item.key).into_owned(), value);
                 }
-                Err(wrong) => return ctx.oracle.fail(|| format!("a range held {wrong}")),
+                Err(wrong) => return ctx.oracle.fail(|| format!("a range read returned {wrong}")),
             }
         }
         let last = found.keys().next_back().cloned();
@@ -325,11 +327,13 @@ impl Worker {
             Ok(Response::Transaction { revision, results }) => match results.first() {
                 Some(OperationResult::Read { items, more: false }) => (*revision, items.first()),
                 other => {
-                    return ctx.oracle.fail(|| format!("a read was answered with {other:?}"));
+                    return ctx.oracle.fail(|| format!("unexpected response to a read: {other:?}"));
                 }
             },
             Ok(other) => {
-                return ctx.oracle.fail(|| format!("a transaction was answered with {other:?}"));
+                return ctx
+                    .oracle
+                    .fail(|| format!("unexpected response to a transaction: {other:?}"));
             }
             Err(error) if error.certainty() == Certainty::NotDone => {
                 return all
@@ -362,18 +366,24 @@ impl Worker {
         let is_seen = match result {
             Ok(Response::Transaction { results, .. }) => {
                 let Some(OperationResult::Created(key)) = results.last() else {
-                    return ctx.oracle.fail(|| format!("no key was made: {results:?}"));
+                    return ctx
+                        .oracle
+                        .fail(|| format!("no sequential key was created: {results:?}"));
                 };
                 let digits = String::from_utf8_lossy(&key[SEQUENTIAL_PREFIX.len()..]).into_owned();
                 match digits.parse() {
                     Ok(number) => recorder.monotonic.record_key(number, when),
-                    Err(_) => ctx.oracle.fail(|| format!("a key has the number {digits:?}")),
+                    Err(_) => ctx
+                        .oracle
+                        .fail(|| format!("a sequential key has the invalid number {digits:?}")),
                 }
                 true
             }
             Err(error) if error.code() == ErrorCode::TokenPassed => false,
             Ok(other) => {
-                return ctx.oracle.fail(|| format!("a transaction was answered with {other:?}"));
+                return ctx
+                    .oracle
+                    .fail(|| format!("unexpected response to a transaction: {other:?}"));
             }
             Err(_) => return,
         };
@@ -414,7 +424,7 @@ impl Worker {
                 let parts = all.into_iter().zip(iter::repeat(reply)).collect();
                 recorder.ok_together(parts, *revision, now_us);
             }
-            Ok(other) => ctx.oracle.fail(|| format!("a delete was answered with {other:?}")),
+            Ok(other) => ctx.oracle.fail(|| format!("unexpected response to a delete: {other:?}")),
             Err(error) if error.certainty() == Certainty::NotDone => {
                 for pending in all {
                     recorder.fail(pending, &error.to_string(), now_us);
@@ -437,14 +447,16 @@ impl Worker {
         ctx.counters.count_op(kind.name(), outcome_of(&result));
         let Ok(response) = result else { return };
         let Response::Get { revision, item } = response else {
-            return ctx.oracle.fail(|| format!("a stale read was answered with {response:?}"));
+            return ctx
+                .oracle
+                .fail(|| format!("unexpected response to a stale read: {response:?}"));
         };
         match value_of(item.as_ref(), revision) {
             Ok(value) => {
                 let written = item.map(|item| item.mod_revision).zip(value);
                 recorder.stale(key, revision, written);
             }
-            Err(wrong) => ctx.oracle.fail(|| format!("a stale read brought {wrong}")),
+            Err(wrong) => ctx.oracle.fail(|| format!("a stale read returned {wrong}")),
         }
     }
 }
@@ -454,7 +466,9 @@ fn value_of(item: Option<&Item>, revision: u64) -> Result<Option<String>, String
     let Some(item) = item else { return Ok(None) };
     let (created, modified) = (item.create_revision, item.mod_revision);
     if created > modified || modified > revision || item.version == 0 {
-        return Err(format!("an item of revisions {created} to {modified} at revision {revision}"));
+        return Err(format!(
+            "an item created at {created} and modified at {modified}, at revision {revision}"
+        ));
     }
     recognise(&item.value).map(Some)
 }
