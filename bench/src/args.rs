@@ -15,7 +15,7 @@ pub(crate) fn parse_number<N: FromStr + PartialOrd + fmt::Display>(
 ) -> Result<N, String> {
     let number = text.parse().ok().filter(|number| allowed.contains(number));
     number.ok_or_else(|| {
-        format!("`{text}` is no number from {} to {}", allowed.start(), allowed.end())
+        format!("`{text}` is not a number from {} to {}", allowed.start(), allowed.end())
     })
 }
 
@@ -23,7 +23,7 @@ pub(crate) fn parse_number<N: FromStr + PartialOrd + fmt::Display>(
 pub(crate) fn parse_named<T: ValueEnum + fmt::Display>(name: &str) -> Result<T, String> {
     T::from_str(name, true).map_err(|_| {
         let names: Vec<String> = T::value_variants().iter().map(T::to_string).collect();
-        format!("`{name}` is none of {}", names.join(", "))
+        format!("`{name}` is not one of {}", names.join(", "))
     })
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn seconds_to_ns(
 ) -> Result<u64, Error> {
     let is_good = (0.0..=8_640_000.0).contains(&seconds) && (seconds > 0.0 || !must_be_positive);
     if !is_good {
-        return Err(usage(format!("{option} {seconds} is not a sensible number of seconds")));
+        return Err(usage(format!("{option} {seconds} is not a valid number of seconds")));
     }
     Ok((seconds * 1e9) as u64)
 }

@@ -13,7 +13,7 @@ pub enum Error {
     #[error("{0}")]
     Usage(String),
     /// No leader was reachable at startup.
-    #[error("no leader can be reached at {endpoints}: {problem}; is the cluster up?")]
+    #[error("cannot reach a leader at {endpoints}: {problem}; is the cluster up?")]
     Unreachable {
         /// The endpoints, separated by commas.
         endpoints: String,
@@ -31,7 +31,7 @@ pub enum Error {
         problem: String,
     },
     /// No operation succeeded in the measurement window.
-    #[error("no operation was done in the time that counts; errors: {errors:?}")]
+    #[error("no operation succeeded in the measurement window; errors: {errors:?}")]
     NothingDone {
         /// Error counts by code.
         errors: BTreeMap<String, u64>,
@@ -59,7 +59,7 @@ pub enum Error {
     #[error("{0}")]
     Client(#[from] client::Error),
     /// A process's statistics could not be read from `/proc`.
-    #[error("process {pid}: {source}; is it the leader's, on this machine?")]
+    #[error("process {pid}: {source}; is this the PID of the leader on this machine?")]
     Process {
         /// The process ID.
         pid: u32,
@@ -75,7 +75,7 @@ pub enum Error {
         problem: String,
     },
     /// Not enough ports are free for the servers.
-    #[error("no port can be listened at on {host}; is the loopback interface up?")]
+    #[error("cannot listen on any port of {host}; is the loopback interface up?")]
     NoPorts {
         /// The loopback address on which binding failed.
         host: Ipv4Addr,
@@ -89,7 +89,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The Tokio runtime or the open-loop timer failed.
-    #[error("the runtime cannot start: {0}")]
+    #[error("cannot start the runtime: {0}")]
     Runtime(#[source] io::Error),
 }
 

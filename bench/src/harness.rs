@@ -98,7 +98,7 @@ impl Harness {
     pub fn method(&self) -> String {
         let Harness { seconds, warmup, keys, value_bytes, age, .. } = self;
         let aged = if *age > 0.0 {
-            format!(", on servers that had {age} s of puts")
+            format!(", on servers aged by {age} s of puts")
         } else {
             String::new()
         };
@@ -234,7 +234,7 @@ pub fn locate(program: &Path) -> Option<PathBuf> {
 
 /// Parses an option that names an existing program.
 pub fn parse_program(text: &str) -> Result<PathBuf, &'static str> {
-    locate(Path::new(text)).ok_or("there is no such program")
+    locate(Path::new(text)).ok_or("program not found")
 }
 
 /// Parses an option that names an output file. Checks the directory up front, so that a bad path
@@ -242,7 +242,7 @@ pub fn parse_program(text: &str) -> Result<PathBuf, &'static str> {
 pub fn parse_output_file(text: &str) -> Result<PathBuf, &'static str> {
     let path = std::path::absolute(text).ok().filter(|path| !path.is_dir());
     path.filter(|path| path.parent().is_some_and(Path::is_dir))
-        .ok_or("expected a file in a directory that is there")
+        .ok_or("expected a file in an existing directory")
 }
 
 /// Parses a node count from 1 to 7.

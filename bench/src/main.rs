@@ -150,7 +150,7 @@ fn check_and_report(options: &CheckOptions) -> Result<ExitCode, Error> {
             Ok(ExitCode::FAILURE)
         }
         Verdict::Unknown { reason } => {
-            print(&format!("not shown: {file}: {reason}"))?;
+            print(&format!("inconclusive: {file}: {reason}"))?;
             Ok(ExitCode::FAILURE)
         }
     }

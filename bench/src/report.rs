@@ -93,7 +93,7 @@ impl fmt::Display for Report {
             rows.insert(2, ("items", format!("{items_per_s:.0} items/s")));
         }
         if let Some(rate) = self.rate {
-            rows.insert(1, ("asked for", format!("{rate} ops/s")));
+            rows.insert(1, ("target rate", format!("{rate} ops/s")));
         }
         rows.push(("errors", format!("{}, of which {} unknown", self.errors, self.unknown)));
         for (code, count) in &self.errors_by_code {

@@ -98,14 +98,14 @@ fn server_exit_is_reported_with_its_last_output() {
     workdir.script("server", "[ $1 = serve ] || exit 0; echo no room; exit 3");
     let (code, stderr) = workdir.failure("compare --no-rivals --holdfast ./server");
     assert_eq!(code, Some(1));
-    assert!(stderr.ends_with("./server: ended, exit status: 3\n    no room\n"), "{stderr}");
+    assert!(stderr.ends_with("./server: exited, exit status: 3\n    no room\n"), "{stderr}");
 }
 
 #[test]
 fn invalid_options_are_rejected_before_servers_start() {
     for (words, why) in [
-        ("compare --yardstick ./missing", "no such program"),
-        ("compare --svg missing/a.svg", "a directory that is there"),
+        ("compare --yardstick ./missing", "program not found"),
+        ("compare --svg missing/a.svg", "an existing directory"),
         ("cost --seconds 0", "--seconds 0"),
         ("cost --threads 2", "--threads 2"),
         ("scale --settle NaN", "--settle NaN"),
@@ -145,7 +145,7 @@ fn early_generator_exit_closes_the_pipe() {
 fn installed_rivals_run_every_supported_workload() {
     let report = Workdir::new().report("compare --rounds 1 --work mixed:2x4,lock:2x4,e:2x2@200");
     let notes = report["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
-    notes.filter(|note| note.contains("is left out:")).for_each(|note| eprintln!("{note}"));
+    notes.filter(|note| note.contains("is skipped:")).for_each(|note| eprintln!("{note}"));
     let names = report["names"].as_array().unwrap();
     let with_ranges = 1 + usize::from(names.contains(&"etcd".into()));
     assert_all_worked(&report["rows"], 2 * names.len() + with_ranges);
@@ -162,7 +162,7 @@ fn missing_rival_is_reported_and_skipped() {
          --rivals redis --redis ./missing",
     );
     assert_all_worked(&report["rows"], 3);
-    assert!(report["notes"].to_string().contains("redis is left out: there is no `./missing`"));
+    assert!(report["notes"].to_string().contains("redis is skipped: cannot find `./missing`"));
 }
 
 #[test]

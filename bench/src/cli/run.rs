@@ -107,14 +107,18 @@ impl RunOptions {
         let (target, op) = (self.target, self.workload.unwrap_or(self.op));
         let is_recorded = self.history.is_some();
         if target != Target::Holdfast && (is_recorded || self.uses_tls()) {
-            return Err(usage(format!("{target} is driven without --history and certificates")));
+            return Err(usage(format!(
+                "--history and certificates are not supported for {target}"
+            )));
         }
         if !op.is_supported_by(target) {
-            return Err(usage(format!("{target} has no ranges; use another --op than {op}")));
+            return Err(usage(format!(
+                "{target} does not support range reads; use an --op other than {op}"
+            )));
         }
         if is_recorded && !matches!(op, OpKind::Put | OpKind::Get | OpKind::Mixed | OpKind::Lock) {
             return Err(usage(
-                "ranges and YCSB cannot be recorded; use another --op with --history",
+                "range and YCSB workloads cannot be recorded; use another --op with --history",
             ));
         }
         let value_bytes =
@@ -153,7 +157,7 @@ impl RunOptions {
     /// Fails unless the target is holdfast.
     pub(super) fn require_holdfast(&self) -> Result<(), Error> {
         if self.target != Target::Holdfast {
-            return Err(usage(format!("only `run` and `compare` drive {}", self.target)));
+            return Err(usage(format!("only `run` and `compare` support {}", self.target)));
         }
         Ok(())
     }
@@ -185,9 +189,12 @@ mod tests {
     #[test]
     fn unsupported_option_error_names_the_target() {
         assert!(
-            error_of(&["--target", "redis", "--workload", "e"]).starts_with("redis has no ranges")
+            error_of(&["--target", "redis", "--workload", "e"])
+                .starts_with("redis does not support range reads")
         );
-        assert!(error_of(&["--target", "etcd", "--history", "x"]).starts_with("etcd is driven"));
+        assert!(
+            error_of(&["--target", "etcd", "--history", "x"]).starts_with("not supported for etcd")
+        );
         assert_eq!(plan(&["--target", "etcd", "--workload", "E"]).unwrap().op, OpKind::YcsbE);
     }
 
@@ -198,7 +205,7 @@ mod tests {
         assert!(error_of(&["--seconds", "0"]).contains("--seconds 0"));
         assert!(error_of(&["--warmup", "NaN"]).contains("--warmup NaN"));
         assert!(error_of(&["--value-bytes", "8388609"]).contains("exceeds"));
-        assert!(error_of(&["--op", "range", "--history", "x"]).contains("ranges"));
+        assert!(error_of(&["--op", "range", "--history", "x"]).contains("range and YCSB"));
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl StrainOptions {
     pub fn plan(self) -> Result<StrainPlan, Error> {
         self.load.require_holdfast()?;
         if self.load.history.is_some() || self.load.uses_tls() {
-            return Err(usage("a load under strain has neither --history nor certificates"));
+            return Err(usage("`strain` does not support --history or certificates"));
         }
         let StrainOptions { load, idle, silent, slow, unfinished, deaf, rounds } = self;
         Ok(StrainPlan { load: load.plan()?, idle, silent, slow, unfinished, deaf, rounds })

@@ -60,8 +60,7 @@ impl WatchOptions {
             || self.load.history.is_some()
             || self.load.uses_tls()
         {
-            let message =
-                "the load beside watchers is one of puts, without --history and certificates";
+            let message = "`watch` supports only puts, without --history or certificates";
             return Err(usage(message));
         }
         let every =

@@ -157,7 +157,7 @@ impl Participants {
     fn start_rival(&mut self, options: &CompareOptions, rival: Rival) -> Result<(), Error> {
         let (CompareOptions { programs, harness, nodes, .. }, target) = (options, rival.target());
         if let Some(why) = programs.missing(rival) {
-            let note = format!("{target} is left out: {why}.");
+            let note = format!("{target} is skipped: {why}.");
             eprintln!("{note}");
             self.notes.push(note);
             return Ok(());
@@ -165,7 +165,9 @@ impl Participants {
         let alone = if rival == Rival::Redis && *nodes > 1 { " (1 node)" } else { "" };
         self.add(format!("{target}{alone}"), || programs.start(rival, harness, *nodes))?;
         if options.work.iter().any(|work| !work.op.is_supported_by(target)) {
-            self.notes.push(format!("{target} has no ranges, and is left out of works with them."));
+            self.notes.push(format!(
+                "{target} does not support range reads and is skipped for range workloads."
+            ));
         }
         Ok(())
     }
@@ -175,7 +177,7 @@ impl Participants {
         name: String,
         start: impl FnOnce() -> Result<Servers, Error>,
     ) -> Result<(), Error> {
-        eprintln!("starting {name} and writing its keys");
+        eprintln!("starting {name} and preloading its keys");
         let servers = start()?;
         self.notes.push(format!("{name}: {}", servers.setup));
         self.systems.push((name, Participant::Servers(Box::new(servers))));

@@ -64,7 +64,7 @@ pub fn run(options: &CostOptions) -> Result<Costs, Error> {
     harness.check()?;
     if harness.threads > 1 {
         return Err(usage(format!(
-            "--threads {}: they would end before their cost is read; use one",
+            "--threads {}: the threads would exit before their cost is measured; use one thread",
             harness.threads
         )));
     }
@@ -144,7 +144,7 @@ impl Probe<'_> {
         let ops = self.run_briefly()?;
         match perf.and_then(Perf::system_calls) {
             Ok(calls) => self.record_per_op(&calls, ops, |cost| &mut cost.system_calls),
-            Err(why) => costs.note(format!("System calls could not be counted: perf: {why}")),
+            Err(why) => costs.note(format!("Cannot count system calls: perf: {why}")),
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ impl Probe<'_> {
                 self.record_per_op(&bytes.sent, ops, |cost| &mut cost.sent_bytes);
                 self.record_per_op(&bytes.received, ops, |cost| &mut cost.received_bytes);
             }
-            Err(why) => costs.note(format!("Bytes of sockets could not be counted: perf: {why}")),
+            Err(why) => costs.note(format!("Cannot count socket bytes: perf: {why}")),
         }
         Ok(())
     }

@@ -88,7 +88,10 @@ impl Holdfast {
         let count =
             read_metric(self.launcher.metrics[node], r#"holdfast_checkpoints_total{result="ok"}"#);
         let name = self.launcher.program.display().to_string();
-        count.map_err(|error| Error::Program { name, problem: format!("its metrics: {error}") })
+        count.map_err(|error| Error::Program {
+            name,
+            problem: format!("cannot read metrics: {error}"),
+        })
     }
 }
 
@@ -114,20 +117,17 @@ impl Launcher {
     fn describe(&self, version: &str, flags: &[&str]) -> String {
         let given = self.harness.serve_flag.iter().map(String::as_str);
         let flags: Vec<&str> = flags.iter().copied().chain(given).collect();
-        let other = if flags.is_empty() {
-            String::new()
-        } else {
-            format!(" but for `{}`", flags.join(" "))
-        };
+        let other =
+            if flags.is_empty() { String::new() } else { format!(" except `{}`", flags.join(" ")) };
         let tls = if self.harness.tls { ", TLS to clients and peers" } else { "" };
-        format!("`{version}`, its defaults{other}{tls}; linearizable reads.")
+        format!("`{version}`, default settings{other}{tls}; linearizable reads.")
     }
 }
 
 fn default_program() -> Result<PathBuf, Error> {
     let beside = std::env::current_exe().ok().map(|this| this.with_file_name("holdfast"));
     let missing =
-        || usage("there is no `holdfast` beside this program; build it, or give --holdfast");
+        || usage("cannot find `holdfast` next to this binary; build it, or pass --holdfast");
     beside.filter(|path| path.is_file()).ok_or_else(missing)
 }
 

@@ -73,7 +73,7 @@ impl Programs {
     /// is installed.
     pub fn missing(&self, rival: Rival) -> Option<String> {
         let lacks = |path: &Path, package| {
-            format!("there is no `{}` (Debian's package is {package})", path.display())
+            format!("cannot find `{}` (Debian package: {package})", path.display())
         };
         let (program, package) = match rival {
             Rival::Etcd => (&*self.etcd, "etcd-server"),
@@ -122,10 +122,10 @@ impl Programs {
             )?;
         }
         Ok(format!(
-            "`{version}`, its defaults but for `{}` and a log of errors only; gRPC without TLS, \
-             linearizable reads, its lock service with a lease for each client. That service queues \
-             waiters and creates a client session on the server for every call, so it does more work \
-             than the lock recipes used for ZooKeeper and Redis.",
+            "`{version}`, default settings except `{}` and error-level logging; gRPC without TLS, \
+             linearizable reads, etcd's lock service with one lease per client. That service \
+             queues waiters and creates a client session on the server for every call, so it does \
+             more work than the lock recipes used for ZooKeeper and Redis.",
             ETCD_FLAGS.join(" ")
         ))
     }
@@ -156,7 +156,8 @@ impl Programs {
         }
         Ok(format!(
             "`{version}`, `{ZOOKEEPER_HEAP}`, `{}`, log and snapshots on the same disk, no TLS; \
-             its reads ask no majority and are not linearizable; a lock is one ephemeral znode, without a queue.",
+             reads do not contact a quorum and are not linearizable; a lock is one ephemeral \
+             znode, without a queue.",
             ZOOKEEPER_SETTINGS.join(" ")
         ))
     }
@@ -187,8 +188,8 @@ impl Programs {
         command.arg("--dir").arg(sandbox.dir()).args(REDIS_FLAGS);
         sandbox.start(0, &mut command)?;
         Ok(format!(
-            "`{version}`, always one node, without replication and TLS, `{}''`; \
-             a lock is `SET NX PX` and a script that deletes it, without a queue.",
+            "`{version}`, always one node, without replication or TLS, `{}''`; a lock is `SET NX \
+             PX` and a script that deletes it, without a queue.",
             REDIS_FLAGS.join(" ")
         ))
     }

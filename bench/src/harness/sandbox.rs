@@ -103,8 +103,8 @@ impl Sandbox {
         let problem = loop {
             match self.children.get_mut(&number).expect("the process was started").try_wait() {
                 Ok(None) if clock.elapsed() < takes + TIMEOUT => pause(POLL),
-                Ok(None) => break Some("does not end".to_owned()),
-                Ok(Some(status)) => break (!status.success()).then(|| format!("ended, {status}")),
+                Ok(None) => break Some("did not exit".to_owned()),
+                Ok(Some(status)) => break (!status.success()).then(|| format!("exited, {status}")),
                 Err(error) => break Some(error.to_string()),
             }
         };
@@ -143,7 +143,7 @@ impl Sandbox {
     pub fn require_alive(&mut self) -> Result<(), Error> {
         let mut children = self.children.iter_mut();
         match children.find_map(|(number, child)| Some((*number, child.try_wait().ok()??))) {
-            Some((number, status)) => Err(self.failure(number, &format!("ended, {status}"))),
+            Some((number, status)) => Err(self.failure(number, &format!("exited, {status}"))),
             None => Ok(()),
         }
     }
@@ -216,6 +216,6 @@ pub fn free_addresses(count: usize) -> Result<Vec<SocketAddrV4>, Error> {
 fn spawn(command: &mut Command) -> Result<Child, Error> {
     let name = command.get_program().display().to_string();
     let failure =
-        |error: io::Error| Error::Program { name, problem: format!("cannot be started: {error}") };
+        |error: io::Error| Error::Program { name, problem: format!("cannot start: {error}") };
     command.spawn().map_err(failure)
 }

@@ -128,8 +128,10 @@ fn measure_axis(options: &ScaleOptions, points: &Points) -> Result<Curve, Error>
         kept = axis.varies_concurrency().then_some(servers);
     }
     rows.sort_by_key(|row| (options.op.iter().position(|op| *op == row.work.op), row.at));
-    let rounds =
-        format!("Medians of {} runs; what a row says overrules the next line.", options.rounds);
+    let rounds = format!(
+        "Medians of {} runs; a row's own parameters override those on the next line.",
+        options.rounds
+    );
     Ok(Curve { axis, rows, notes: vec![rounds, options.harness.method(), setup] })
 }
 

@@ -118,7 +118,7 @@ pub fn run(options: &TailOptions) -> Result<TailReport, Error> {
     harness.check()?;
     if work.op.has_inserts() && options.event.contains(&Event::Expiry) {
         return Err(usage(format!(
-            "{} adds keys, which hides that others expire; choose another --event",
+            "{} adds keys, which masks the expiry of other keys; choose another --event",
             work.op
         )));
     }

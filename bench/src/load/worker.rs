@@ -175,11 +175,13 @@ impl Worker {
             }
             Ok(Ok(Connected::Follower(Some(leader)))) if leader != addr => {
                 leader_cache.set_leader(&leader);
-                return Err(format!("{addr} says that {leader} leads"));
+                return Err(format!("{addr} reports {leader} as the leader"));
             }
-            Ok(Ok(Connected::Follower(_))) => format!("{addr} does not lead, and names no leader"),
+            Ok(Ok(Connected::Follower(_))) => {
+                format!("{addr} is not the leader and knows no leader")
+            }
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("{addr} does not answer"),
+            Err(_) => format!("{addr} does not respond"),
         };
         leader_cache.invalidate(addr);
         sleep(RETRY_AFTER).await;
@@ -311,12 +313,16 @@ impl Worker {
     fn disconnect_if_due(&mut self, job: &mut impl Job, now: u64) {
         if let Some(since) = self.draining_since {
             if self.pending.is_empty() || now - since > DRAIN_TIMEOUT_NS {
-                self.disconnect(job, "disconnected", "left a node that does not lead");
+                self.disconnect(
+                    job,
+                    "disconnected",
+                    "disconnected from a node that is not the leader",
+                );
             }
         } else if let Some(sent) = self.pending.oldest_sent_ns()
             && now - sent > self.shared.timeout_ns
         {
-            self.disconnect(job, "no_answer", "the answer did not come in time");
+            self.disconnect(job, "no_answer", "timed out waiting for the response");
         }
     }
 

@@ -95,8 +95,8 @@ mod tests {
     fn parse_error_states_the_allowed_values() {
         let error_of = |text: &str| text.parse::<Workload>().unwrap_err();
         assert_eq!(error_of("put"), "expected OP:CxP, such as put:30x33");
-        assert_eq!(error_of("put:0x1"), "`0` is no number from 1 to 10000");
-        assert!(error_of("set:1x1").starts_with("`set` is none of put, get, "));
-        assert!(error_of("put:1x1@0").starts_with("`0` is no number"));
+        assert_eq!(error_of("put:0x1"), "`0` is not a number from 1 to 10000");
+        assert!(error_of("set:1x1").starts_with("`set` is not one of put, get, "));
+        assert!(error_of("put:1x1@0").starts_with("`0` is not a number"));
     }
 }

@@ -95,7 +95,7 @@ fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + length);
     out.put_u8(0);
-    out.put_u32(u32::try_from(length).expect("values are limited"));
+    out.put_u32(u32::try_from(length).expect("value sizes are limited"));
     message.encode(&mut out).expect("the buffer has enough capacity");
     out.freeze()
 }
@@ -108,7 +108,7 @@ fn decode<R: Message + Default>(body: &Bytes, status: &HeaderMap) -> io::Result<
             let message = R::decode(body.slice(PREFIX_BYTES..));
             return message.map(Ok).map_err(|error| malformed(&format!("message: {error}")));
         }
-        Some("0") | None => return Err(malformed("answer of gRPC")),
+        Some("0") | None => return Err(malformed("gRPC response")),
         Some("3") => ErrorCode::BadRequest,
         Some("4") => ErrorCode::Timeout,
         // In these workloads, `NOT_FOUND` can only refer to a lease.

@@ -77,7 +77,7 @@ impl<D: Codec> Pipeline<D> {
             let (request_id, pending) = self
                 .pending
                 .pop_front()
-                .ok_or_else(|| malformed("stream: an answer to nothing"))?;
+                .ok_or_else(|| malformed("stream: a response without a request"))?;
             match self.codec.interpret(pending, message, &mut self.out)? {
                 Step::Done(response) => replies.push(Reply { request_id, response }),
                 Step::Again(pending) => self.pending.push_back((request_id, pending)),

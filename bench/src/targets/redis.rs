@@ -126,7 +126,7 @@ impl Codec for Redis {
             }
             (Pending::Unlock, Message::Number(1)) => Response::LockReleased,
             (Pending::Unlock, Message::Number(0)) => {
-                rejection(ErrorCode::NotHolder, "it has expired")
+                rejection(ErrorCode::NotHolder, "the lock has expired")
             }
             (Pending::Session(response), Message::Status) => *response,
             (_, Message::Error(why)) if why.starts_with("READONLY") => {
@@ -134,7 +134,7 @@ impl Codec for Redis {
             }
             (_, Message::Error(why)) => rejection(ErrorCode::Internal, &why),
             (pending, message) => {
-                return Err(malformed(&format!("answer to {pending:?}: {message:?}")));
+                return Err(malformed(&format!("response to {pending:?}: {message:?}")));
             }
         }))
     }

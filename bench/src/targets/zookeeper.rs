@@ -66,7 +66,7 @@ pub(super) async fn connect(addr: &str) -> io::Result<Connected> {
         round_trip::<Zookeeper>(&mut stream, |out| zookeeper.create(&parent, PERSISTENT, out));
     match take_code(&mut created.await?)? {
         OK | NODE_EXISTS => Ok(Connected::Leader(Box::new(Pipeline::new(stream, zookeeper)))),
-        code => Err(io::Error::other(format!("/bench cannot be created: error {code}"))),
+        code => Err(io::Error::other(format!("cannot create /bench: error {code}"))),
     }
 }
 
@@ -78,7 +78,7 @@ async fn is_leader(addr: &str) -> io::Result<bool> {
     stream.read_to_string(&mut text).await?;
     match text.lines().find_map(|line| line.strip_prefix("Mode: ")) {
         Some(mode) => Ok(matches!(mode, "leader" | "standalone")),
-        None => Err(io::Error::other(format!("`srvr` is answered with {:?}", text.trim()))),
+        None => Err(io::Error::other(format!("unexpected response to `srvr`: {:?}", text.trim()))),
     }
 }
 
@@ -185,7 +185,7 @@ impl Codec for Zookeeper {
             (Pending::Lock(znode), NODE_EXISTS) => Step::Again(self.lock(znode, out)),
             (Pending::Unlock, OK) => Step::Done(Response::LockReleased),
             (Pending::Unlock, NO_NODE) => {
-                rejection(protocol::Error::not_done(ErrorCode::NotHolder, "it has expired"))
+                rejection(protocol::Error::not_done(ErrorCode::NotHolder, "the lock has expired"))
             }
             (Pending::Session(response), OK) => Step::Done(*response),
             (_, code) => {
@@ -221,7 +221,7 @@ fn put_length_prefixed(out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
     out.put_i32(0);
     body(out);
-    let length = i32::try_from(out.len() - start - LENGTH_BYTES).expect("values are limited");
+    let length = i32::try_from(out.len() - start - LENGTH_BYTES).expect("value sizes are limited");
     (&mut out[start..]).put_i32(length);
 }
 

@@ -40,10 +40,10 @@ impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "{} rounds, medians; ratios: median (lowest to highest) of the rounds\n",
+            "medians of {} rounds; ratios are median (min to max) over the rounds\n",
             self.rounds.len()
         )?;
-        writeln!(f, "| work | system | entries/s | MB/s to the disk | holdfast ÷ this |")?;
+        writeln!(f, "| workload | system | entries/s | MB/s to disk | holdfast ÷ this |")?;
         writeln!(f, "| --- | --- | --- | --- | --- |")?;
         for &(work, system) in self.rounds.first().into_iter().flat_map(BTreeMap::keys) {
             let rate = median(self.per_round(|round| Some(round.get(&(work, system))?.rate)));

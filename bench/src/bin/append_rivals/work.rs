@@ -120,7 +120,7 @@ pub(crate) struct Bench {
 
 impl Bench {
     pub(crate) fn new(dir: &Path, backend: Backend) -> Result<Bench, Failure> {
-        let missing = "the backend cannot be had here";
+        let missing = "the backend is unavailable on this machine";
         let batched = Options { frame_bytes_max: HALF_BYTES, ..Options::default() };
         let shared = create_subdir(dir, "shared")?;
         // The driving thread changes with every batch, which the system call backend permits. The
@@ -342,7 +342,7 @@ impl EngineStats {
 
     /// Mean frame size, rounded up to whole blocks.
     fn frame_bytes(&self) -> usize {
-        let bytes = usize::try_from(self.bytes() / self.frames()).expect("a frame fits memory");
+        let bytes = usize::try_from(self.bytes() / self.frames()).expect("a frame fits in memory");
         bytes.next_multiple_of(FRAME_BYTES)
     }
 
@@ -361,10 +361,11 @@ impl std::fmt::Display for EngineStats {
             (self.in_flight(), self.after.prewrite_bytes - self.before.prewrite_bytes);
         write!(
             f,
-            "{backend}, {sync}, {entries:.1} entries and {bytes} bytes a frame, at most {in_flight} in flight on average"
+            "{backend}, {sync}, {entries:.1} entries and {bytes} bytes per frame, at most \
+             {in_flight} in flight on average"
         )?;
         if zeros > 0 {
-            write!(f, ", not warm yet: {zeros} bytes pre-written")?;
+            write!(f, ", still warming up: {zeros} bytes pre-written")?;
         }
         Ok(())
     }

@@ -90,10 +90,12 @@ pub(crate) fn measure(
     let peak = peak(&mut driver, &payload, &mut work)?;
     let rate = peak / 2;
     let mut table = format!(
-        "peak {peak} entries/s of {COMMANDS} commands of {VALUE_BYTES} bytes, driven at half of it\n"
+        "peak {peak} entries/s ({COMMANDS} commands of {VALUE_BYTES} bytes each); running at half \
+         that rate\n"
     );
     table.push_str(
-        "round | alone: p50, p99, p99.9 us | beside it | p99.9 ratio | read or moved beside it\n",
+        "round | baseline: p50, p99, p99.9 us | with background task | p99.9 ratio | background \
+         throughput\n",
     );
     let mut pairs = Vec::new();
     for round in 1..=rounds {
@@ -124,8 +126,7 @@ pub(crate) fn measure(
     let mut ratios: Vec<f64> = pairs.iter().map(ratio).collect();
     ratios.sort_unstable_by(f64::total_cmp);
     let middle = ratios[ratios.len() / 2];
-    writeln!(table, "\nmedian of the ratios: {middle:.2}")
-        .expect("writing to a String cannot fail");
+    writeln!(table, "\nmedian ratio: {middle:.2}").expect("writing to a String cannot fail");
     Ok(table)
 }
 

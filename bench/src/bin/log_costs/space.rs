@@ -51,7 +51,8 @@ pub(crate) fn measure(dir: &Path, user_bytes: u64) -> io::Result<String> {
     // Warm up until the log recycles its slots.
     run(&mut driver, &mut live, &mut next, 64, 8 * INTERVAL_BYTES)?;
     let mut table = String::from(
-        "commands a frame | log / user | padding / log | pre-written / log | checkpoints / log | counters / device\n",
+        "commands per frame | log / user | padding / log | pre-written / log | checkpoints / log \
+         | counters / device\n",
     );
     for commands in COMMANDS {
         // First rewrite every key at this frame size, because padding between live values also
@@ -148,6 +149,6 @@ fn device_bytes(dir: &Path) -> io::Result<u64> {
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"))?;
     let sectors = stat.split_whitespace().nth(6).and_then(|field| field.parse::<u64>().ok());
-    let sectors = sectors.ok_or_else(|| io::Error::other("the device states no sectors"))?;
+    let sectors = sectors.ok_or_else(|| io::Error::other("the device reports no sector count"))?;
     Ok(sectors * 512)
 }

@@ -101,7 +101,7 @@ impl Comparison {
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let headers =
-            [Sample::HEADERS, ["ops/s ratio", "p50 ratio", "p99 ratio", "ops/s of the rounds"]];
+            [Sample::HEADERS, ["ops/s ratio", "p50 ratio", "p99 ratio", "ops/s per round"]];
         let mut table = Table::new(&["work", "target"], headers.as_flattened());
         for row in &self.rows {
             let names = [row.work.to_string(), row.name.clone()];
@@ -115,16 +115,17 @@ impl fmt::Display for Comparison {
         let (rounds, nodes, first) = (disk_rates.len(), self.nodes, &self.names[0]);
         writeln!(
             f,
-            "- Medians of {rounds} alternating rounds on clusters of {nodes}; errors are sums."
+            "- Medians of {rounds} alternating rounds on clusters of {nodes}; errors are totals."
         )?;
         writeln!(
             f,
-            "- A ratio is the figure of {first} by that of the row, taken within each round."
+            "- Each ratio is the result of {first} divided by the row's result, computed per \
+             round."
         )?;
         let (disk_rate, spread) = (cell(median(disk_rates.clone()), short), spread(disk_rates));
         writeln!(
             f,
-            "- The disk made {disk_rate} durable 4 KiB writes a second, one at a time ({spread})."
+            "- The disk sustained {disk_rate} durable 4 KiB writes/s at queue depth 1 ({spread})."
         )?;
         write_notes(&self.notes, f)
     }

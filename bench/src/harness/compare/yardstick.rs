@@ -18,7 +18,7 @@ pub(super) fn supports(work: Workload) -> bool {
 pub(super) fn describe(program: &Path, harness: &Harness) -> String {
     let (name, seconds) =
         (program.file_name().unwrap_or_default().display(), harness.seconds.ceil());
-    format!("yardstick: `{name}` for {seconds} s, with nodes, values and a load of its own.")
+    format!("yardstick: `{name}` for {seconds} s, with its own nodes, values and load.")
 }
 
 /// Runs the external benchmark. Returns its throughput in puts/s.

@@ -106,7 +106,7 @@ fn parse_counts(text: &str) -> io::Result<Counts> {
     };
     let counts: Counts = text.lines().filter_map(count).collect();
     if counts.is_empty() {
-        return Err(io::Error::other("it has counted nothing"));
+        return Err(io::Error::other("no events were counted"));
     }
     Ok(counts)
 }

@@ -12,11 +12,10 @@ use crate::report::table::{Table, cell, write_notes};
 /// A thread needs at least this share of its process's CPU time to get a table row.
 const SHARE_MIN: f64 = 0.01;
 
-const LIMITS: &str = "\
-- Figures are for one operation; `all` includes the threads with less than 1 % of the time, which have no row.
-- The bound is one second by the time of the busiest thread of any node; it holds for batches of this size, if disk and network keep up.
-- Bytes to the device include the files that a growing log writes ahead of need.
-- Not seen are the kernel's own threads, and threads that end during a run; on loopback a sender also pays for the delivery.";
+const LIMITS: &str = "- Results are per operation; `all` includes threads with less than 1% of the CPU time, which have no row.
+- The bound is one second divided by the CPU time of the busiest thread on any node; it applies to this batch size, if disk and network keep up.
+- Bytes to the device include the log files that are preallocated as the log grows.
+- Kernel threads and threads that exit during a run are not measured; on loopback, the sender also pays for delivery.";
 
 /// The results of `cost`. Serialized as the JSON output.
 #[derive(Debug, Serialize)]

@@ -138,7 +138,7 @@ mod tests {
         let at = |text: &str| text.parse::<Points>().map(|points| points.at);
         assert_eq!(at("nodes").unwrap(), [1, 3, 5]);
         assert_eq!(at("value-bytes=7,9").unwrap(), [7, 9]);
-        assert_eq!(at("nodes=0").unwrap_err(), "`0` is no number from 1 to 7");
+        assert_eq!(at("nodes=0").unwrap_err(), "`0` is not a number from 1 to 7");
         assert!(at("disks").unwrap_err().contains("connections, inflight"));
     }
 

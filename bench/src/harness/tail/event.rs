@@ -83,19 +83,20 @@ impl Event {
     /// Describes the event for the notes of a report.
     pub(super) fn describe(self) -> String {
         let action = match self {
-            Event::Nothing => "no checkpoint and no cleaning",
-            Event::Checkpoint => "all nodes take checkpoints and clean all the time",
+            Event::Nothing => "no checkpoints or garbage collection",
+            Event::Checkpoint => "all nodes run checkpoints and garbage collection continuously",
             Event::Snapshot => {
-                "a follower comes back that the log no longer reaches, and is sent a snapshot"
+                "a follower rejoins after the log was compacted, and receives a snapshot"
             }
-            Event::Compaction => "the whole history is dropped at once",
-            Event::Expiry => "as many further keys as there are expire at the same moment",
-            Event::Transfer => "the leader hands over to another node",
+            Event::Compaction => "the entire history is compacted in one step",
+            Event::Expiry => "additional keys, as many as the existing ones, expire simultaneously",
+            Event::Transfer => "the leader transfers leadership to another node",
             Event::Failover => "the leader is killed",
         };
         if self == Event::Checkpoint {
             return format!(
-                "{self}: {action}, by `{}`; a node does not tell how much it has cleaned.",
+                "{self}: {action}, using `{}`; nodes do not report how much garbage they \
+                 collected.",
                 BUSY_FLAGS.join(" ")
             );
         }
@@ -196,7 +197,7 @@ impl Scenario {
         }
         let seconds = Duration::from_nanos(BURSTS_MAX * BURST_NS).as_secs();
         Err(Error::Stuck {
-            what: "leaving a node behind",
+            what: "making a follower lag",
             seconds,
             problem: "too few checkpoints".to_owned(),
         })

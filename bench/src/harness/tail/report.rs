@@ -11,10 +11,9 @@ use crate::report::rounds::{Metric, Sample, ratio};
 use crate::report::stats::{short, time, to_f64};
 use crate::report::table::{Table, cell, write_notes};
 
-const LEGEND: &str = "\
-- Latency counts from when an operation was due, so the longest is the longest pause that anybody saw in any round.
-- Medians of the rounds; errors and the leader's checkpoints are sums; the ratio is to the p99.9 with nothing in the same round.
-- Covered are the rounds in which the event was seen to be done within the run; only they enter the p99.9 and its ratio. A longer `--seconds` covers more.";
+const LEGEND: &str = "- Latency is measured from each operation's scheduled start, so the maximum is the longest pause that any client saw in any round.
+- Results are medians of the rounds; errors and leader checkpoints are totals; the ratio is relative to the p99.9 of `nothing` in the same round.
+- A round is covered if the event completed within the run; only covered rounds count toward the p99.9 and its ratio. A longer `--seconds` covers more rounds.";
 
 /// The plotted percentiles, with x positions that are evenly spaced on a logarithmic axis.
 const QUANTILES: [(f64, &str, Metric); 4] = [
@@ -113,7 +112,7 @@ impl fmt::Display for TailReport {
         let (work, peak) = (self.work, short(to_f64(self.peak_ops_per_s)));
         writeln!(
             f,
-            "{table}\n- An open loop of {work} on {NODES} nodes, whose peak is {peak} ops/s.\n{LEGEND}"
+            "{table}\n- Open loop of {work} on {NODES} nodes; peak throughput {peak} ops/s.\n{LEGEND}"
         )?;
         write_notes(&self.notes, f)
     }

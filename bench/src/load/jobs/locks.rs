@@ -349,7 +349,7 @@ fn not_acquired() -> Failure {
     Failure {
         code: "not_acquired".to_owned(),
         is_unknown: false,
-        message: "somebody else kept the lock".to_owned(),
+        message: "another client held the lock".to_owned(),
     }
 }
 

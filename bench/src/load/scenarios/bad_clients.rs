@@ -80,12 +80,12 @@ impl fmt::Display for StrainReport {
             let all: Vec<String> = all.iter().map(|us| format!("{:.1}", us / 1000.0)).collect();
             all.join(" ")
         };
-        writeln!(f, "clients     {} that behave badly", self.clients)?;
-        writeln!(f, "alone       p99 {} ms", listed(&self.alone_p99_us))?;
-        writeln!(f, "beside them p99 {} ms, {} errors", listed(&self.beside_p99_us), self.errors)?;
-        writeln!(f, "ratio       {:.2}, the median of the rounds", self.ratio)?;
+        writeln!(f, "clients     {} misbehaving", self.clients)?;
+        writeln!(f, "baseline    p99 {} ms", listed(&self.alone_p99_us))?;
+        writeln!(f, "with them   p99 {} ms, {} errors", listed(&self.beside_p99_us), self.errors)?;
+        writeln!(f, "ratio       {:.2} (median of the rounds)", self.ratio)?;
         let [before, beside] = [self.memory_before, self.memory_beside].map(|bytes| bytes >> 20);
-        write!(f, "memory      {before} MiB before, {beside} MiB beside them")
+        write!(f, "memory      {before} MiB before, {beside} MiB with them")
     }
 }
 

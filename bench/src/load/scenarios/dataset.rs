@@ -91,7 +91,7 @@ impl fmt::Display for DatasetReport {
         }
         writeln!(f, "took        {seconds:.1} s: {keys_per_s:.0} keys/s, {mib_per_s:.0} MiB/s")?;
         let tenths: Vec<String> = self.tenths.iter().map(|rate| format!("{rate:.0}")).collect();
-        write!(f, "each tenth  {} keys/s", tenths.join(" "))
+        write!(f, "per tenth   {} keys/s", tenths.join(" "))
     }
 }
 

@@ -75,11 +75,11 @@ impl fmt::Display for SessionsReport {
         let SessionsReport { sessions, opened_per_s, keep_alive_cores, ending } = self;
         writeln!(f, "sessions    {sessions}, opened at {opened_per_s:.0}/s")?;
         if let Some(cores) = keep_alive_cores {
-            writeln!(f, "keep-alives {:.1} % of one core of the leader", cores * 100.0)?;
+            writeln!(f, "keep-alives {:.1}% of one core on the leader", cores * 100.0)?;
         }
         let EndingReport { sessions, took_ms, put_ms_max, put_beside_ms_max } = ending;
-        writeln!(f, "ending      {sessions} at once, which took {took_ms:.0} ms")?;
-        write!(f, "longest put {put_ms_max:.1} ms before, {put_beside_ms_max:.1} ms meanwhile")
+        writeln!(f, "expiry      {sessions} sessions together, in {took_ms:.0} ms")?;
+        write!(f, "longest put {put_ms_max:.1} ms before, {put_beside_ms_max:.1} ms during expiry")
     }
 }
 
@@ -128,7 +128,7 @@ pub(crate) async fn find_leader(client: &Client, endpoints: &[String]) -> Result
         match client.status(endpoint).await {
             Ok(status) if status.role == Role::Leader => return Ok(endpoint.clone()),
             Ok(NodeStatus { leader: Some(leader), .. }) => return Ok(leader.addr),
-            Ok(_) => problem = format!("{endpoint} knows none"),
+            Ok(_) => problem = format!("{endpoint} knows no leader"),
             Err(error) => problem = error.to_string(),
         }
     }
@@ -189,7 +189,10 @@ fn cpu_seconds(pid: u32) -> Result<f64, Error> {
     let mut fields = text.rsplit(')').next().into_iter().flat_map(str::split_whitespace).skip(11);
     let mut ticks = || fields.next()?.parse::<u32>().ok();
     let (Some(own), Some(kernel)) = (ticks(), ticks()) else {
-        return Err(unreadable(io::Error::new(ErrorKind::InvalidData, "its times are no numbers")));
+        return Err(unreadable(io::Error::new(
+            ErrorKind::InvalidData,
+            "cannot parse the CPU times",
+        )));
     };
     // `/proc` reports times in hundredths of a second, regardless of the kernel's tick rate.
     Ok((f64::from(own) + f64::from(kernel)) / 100.0)
@@ -220,8 +223,8 @@ async fn put_until_expired(
             return Ok(EndingReport { sessions, took_ms, put_ms_max, put_beside_ms_max });
         }
     }
-    let problem = "do other clients open sessions, too?".to_owned();
-    Err(Error::Stuck { what: "the end of the sessions", seconds: EXPIRY_GRACE_S, problem })
+    let problem = "are other clients also opening sessions?".to_owned();
+    Err(Error::Stuck { what: "session expiry", seconds: EXPIRY_GRACE_S, problem })
 }
 
 fn ms_since(clock: Clock, ns: u64) -> f64 {

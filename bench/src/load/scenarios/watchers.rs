@@ -95,13 +95,16 @@ impl fmt::Display for WatchReport {
             let rates: Vec<String> = rates.iter().map(|rate| format!("{rate:.0}")).collect();
             rates.join(" ")
         };
-        writeln!(f, "watchers    {idle} idle, {followers} follow, {deaf} read nothing")?;
-        writeln!(f, "alone       {} puts/s", listed(&self.alone))?;
+        writeln!(f, "watchers    {idle} idle, {followers} active, {deaf} not reading")?;
+        writeln!(f, "baseline    {} puts/s", listed(&self.alone))?;
         writeln!(f, "watched     {} puts/s", listed(&self.watched))?;
-        writeln!(f, "ratio       {:.2}, the median of the rounds", self.ratio)?;
-        writeln!(f, "told        {told}, {lost} lost, {misplaced} twice or out of order")?;
+        writeln!(f, "ratio       {:.2} (median of the rounds)", self.ratio)?;
+        writeln!(
+            f,
+            "events      {told} delivered, {lost} lost, {misplaced} duplicated or out of order"
+        )?;
         let [p50, p99] = [self.p50_us, self.p99_us].map(|us| us / 1000.0);
-        write!(f, "after       p50 {p50:.1} ms, p99 {p99:.1} ms")
+        write!(f, "latency     p50 {p50:.1} ms, p99 {p99:.1} ms")
     }
 }
 
