@@ -25,7 +25,7 @@ DOWNLOAD_FAILURE = re.compile(
 )
 # The two ways in which the hunt for deliberate bugs fails. Only the first is a fault in the product.
 SEED_FAILS_WITHOUT_BUG = "this seed fails without"
-BUG_UNDETECTED = "nothing was found of ["
+BUG_UNDETECTED = "mutants not caught: ["
 EXCERPT = re.compile(r"panicked at|^seed .* failed|^replay|^finding: |FAILED|^FAIL: |EXPECTED|ERROR: |^error")
 
 
