@@ -62,7 +62,7 @@ class Node:
         began = time.monotonic()
         while time.monotonic() < began + seconds:
             if self.running().poll() is not None:
-                raise SystemExit(f"the node ended:\n{self.log()[-2000:]}")
+                raise SystemExit(f"the node exited:\n{self.log()[-2000:]}")
             try:
                 socket.create_connection(("127.0.0.1", self.port), 0.2).close()
             except OSError:
@@ -72,7 +72,7 @@ class Node:
             done = subprocess.run(get, check=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             if done.returncode in (0, 3):
                 return time.monotonic() - began
-        raise SystemExit("the node does not serve")
+        raise SystemExit("the node did not start serving")
 
     def start_bench(self, subcommand: str, keys: int, value_bytes: int) -> subprocess.Popen[str]:
         command = [self.bench, subcommand, "--endpoints", self.endpoint, "--keys", str(keys)]
