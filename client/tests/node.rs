@@ -259,7 +259,7 @@ async fn connection_matches_many_replies_to_their_requests() {
     }
     assert_eq!(connection.queued_bytes(), 0);
     let answered: Vec<u64> = replies.iter().map(|reply| reply.request_id).collect();
-    assert_eq!(answered, expected, "this node answers in order");
+    assert_eq!(answered, expected, "the fake node responds in order");
     assert_eq!(replies.last().map(|reply| &reply.response), Some(&Response::Pong));
     assert_eq!(node.executed(), 1000);
 }
@@ -270,7 +270,8 @@ async fn broken_connection_leaves_requests_unknown() {
     let mut connection = Connection::connect(&node.addr(), &Hello::new("test")).await.unwrap();
     node.inject(Fault::ApplyAndDisconnect);
     connection.submit_put(Origin::NONE, b"k", b"v");
-    let error = connection.exchange(&mut Vec::new()).await.expect_err("the node hung up");
+    let error =
+        connection.exchange(&mut Vec::new()).await.expect_err("the node closed the connection");
     assert_eq!(error.certainty(), Certainty::Unknown);
 }
 

@@ -74,12 +74,13 @@ fn print(counters: &Counters, begun: Instant) {
     );
     let Counters { scenarios_cleaned, slots_cleaned, cleaned_reused, values_reused, .. } = counters;
     println!(
-        "  {whole} whole, {torn} with a torn tail cut, {replaced} replaced by a snapshot; {cut_in_open} cut again in \
-         their open, {values_read} with every value read, {gone_on} appended to"
+        "  {whole} intact, {torn} with a torn tail truncated, {replaced} replaced by a snapshot; \
+         {cut_in_open} crashed again during recovery, {values_read} with every value read, \
+         {gone_on} appended to"
     );
     println!(
-        "  {slots_cleaned} slots emptied by the cleaner in {scenarios_cleaned} scenarios, {cleaned_reused} of them \
-         reused; {values_reused} segments of values replaced"
+        "  {slots_cleaned} slots emptied by the cleaner in {scenarios_cleaned} scenarios, \
+         {cleaned_reused} of them reused; {values_reused} value segments replaced"
     );
 }
 

@@ -19,7 +19,7 @@ fn main() {
         "descending" => (0..count).rev().collect(),
         "random" => shuffled(count),
         "removed" => shuffled(2 * count),
-        _ => panic!("no such order"),
+        _ => panic!("unknown order"),
     };
     let before = resident_bytes();
     let tree = match &order[..] {
@@ -28,7 +28,7 @@ fn main() {
     };
     let bytes = resident_bytes() - before;
     assert!(tree.len() == u64::from(count));
-    eprintln!("{order}: {} bytes a key", bytes.div_ceil(count.into()));
+    eprintln!("{order}: {} bytes per key", bytes.div_ceil(count.into()));
 }
 
 fn built(numbers: &[u32]) -> Tree<Value> {

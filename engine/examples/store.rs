@@ -99,7 +99,7 @@ impl Map {
 
     fn put(&mut self, key: &str, value: &str) -> Result<(), Box<dyn Error>> {
         if [key, value].iter().any(|word| word.contains(['\t', '\n'])) {
-            return Err("keys and values are words without tabs and line ends".into());
+            return Err("keys and values must not contain tabs or newlines".into());
         }
         let line = format!("{key}\t{value}");
         self.last = Position { index: self.last.index + 1, term: TERM };

@@ -103,7 +103,7 @@ fn check(name: &str, bytes: &[u8]) {
     let document = document();
     let block = document.split(&format!("```hex {name}\n")).nth(1).unwrap();
     let shown = block.split("```").next().unwrap();
-    assert_eq!(shown, dump(bytes), "docs/internals/log-format.md does not show {name} as it is");
+    assert_eq!(shown, dump(bytes), "docs/internals/log-format.md does not match {name}");
 }
 
 fn document() -> String {
@@ -300,7 +300,7 @@ fn check_table(table: &[Row], bytes: &[u8], magic: &[u8], fields: &[(&str, u128)
             }
         }
     }
-    assert_eq!(fields.next(), None, "a field that the document does not have");
+    assert_eq!(fields.next(), None, "the document does not list this field");
     let bytes = bytes.len();
     assert!(end == bytes || end == bytes.min(META_HEADER_BYTES), "{end} of {bytes} bytes");
 }
@@ -496,7 +496,7 @@ fn documented_sizes_and_constants_match_code() {
         format!("{SEGMENT_KIND_LOG} log; {SEGMENT_KIND_VALUES} values"),
         format!("| {FORMAT_VERSION} |\n"),
     ] {
-        assert!(document.contains(&stated), "the document does not say {stated:?}");
+        assert!(document.contains(&stated), "the document does not contain {stated:?}");
     }
     assert_eq!((NUMBER_MAX, TERM_UNKNOWN), ((1 << 62) - 1, u64::MAX));
     assert!(document.contains("at most 2^62 − 1"));

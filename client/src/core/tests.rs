@@ -194,7 +194,7 @@ impl World {
     fn take(&mut self, addr: &str) -> ReceivedRequest {
         let conn = self.link(addr);
         let arrived = self.arrived.get_mut(&conn).filter(|arrived| !arrived.is_empty());
-        arrived.unwrap_or_else(|| panic!("{addr} has no request to answer")).remove(0)
+        arrived.unwrap_or_else(|| panic!("{addr} has no pending request")).remove(0)
     }
 
     /// Returns the unanswered requests at the node `addr`.
@@ -230,7 +230,7 @@ impl World {
         let until = self.now.plus(micros);
         let mut turns = 0;
         while self.core.wake_at() <= until {
-            assert!(self.core.wake_at() > self.now || turns < 1_000, "the core spins");
+            assert!(self.core.wake_at() > self.now || turns < 1_000, "the core is busy-looping");
             turns += 1;
             self.now = self.now.max(self.core.wake_at());
             self.core.tick(self.now);
@@ -379,7 +379,7 @@ fn redirect_loop_backs_off() {
         world.advance(5 * MS);
     }
     assert_eq!(world.certainty(ticket), Certainty::NotDone);
-    assert!((5..80).contains(&answers), "{answers} answers in a second");
+    assert!((5..80).contains(&answers), "{answers} responses in one second");
 }
 
 #[test]

@@ -89,7 +89,7 @@ impl World {
         let mut wakes = 0;
         while self.core.wake_at() <= until {
             wakes = if self.core.wake_at() > self.now { 0 } else { wakes + 1 };
-            assert!(wakes < WAKES_MAX, "the core spins");
+            assert!(wakes < WAKES_MAX, "the core is busy-looping");
             self.now = self.now.max(self.core.wake_at());
             self.core.tick(self.now);
             self.drain_outputs();

@@ -354,17 +354,19 @@ impl State {
                 })
             }
             Request::Members | Request::ChangeMembers(_) | Request::Transfer { .. } => {
-                Some(refusal(ErrorCode::BadRequest, "this node has no members"))
+                Some(refusal(ErrorCode::BadRequest, "the fake node does not support membership"))
             }
             Request::Watch(_) | Request::KeepPlace { .. } | Request::Readers { .. } => {
-                Some(refusal(ErrorCode::UpgradePending, "this node follows no changes"))
+                Some(refusal(ErrorCode::UpgradePending, "the fake node does not support watches"))
             }
-            Request::Transaction { .. } => {
-                Some(refusal(ErrorCode::UpgradePending, "this node has no transactions"))
-            }
-            Request::LockClaim { .. } | Request::Locks { .. } => {
-                Some(refusal(ErrorCode::UpgradePending, "this node knows exclusive locks alone"))
-            }
+            Request::Transaction { .. } => Some(refusal(
+                ErrorCode::UpgradePending,
+                "the fake node does not support transactions",
+            )),
+            Request::LockClaim { .. } | Request::Locks { .. } => Some(refusal(
+                ErrorCode::UpgradePending,
+                "the fake node supports only exclusive locks",
+            )),
             Request::JumpAhead { number } => {
                 self.revision = self.revision.max(number);
                 Some(Response::JumpedAhead { revision: self.revision })
@@ -381,7 +383,7 @@ impl State {
                 let answer = self.history.answer(about_a_revision, self.revision);
                 Some(answer.unwrap_or_else(Response::Error))
             }
-            Request::Status | Request::Range { .. } => unreachable!("answered by the caller"),
+            Request::Status | Request::Range { .. } => unreachable!("handled by the caller"),
         }
     }
 

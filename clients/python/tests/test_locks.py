@@ -82,7 +82,7 @@ class Locks(unittest.TestCase):
     def test_lock_delay_blocks_acquires_after_the_holder_expires(self) -> None:
         dying = self.client.session(ttl=1)
         self.assertTrue(dying.lock("oven", delay=TIMEOUT).acquire())
-        dying._state.reason = "nobody keeps it alive any more"
+        dying._state.reason = "keep-alives have stopped"
         while self.holders("oven"):
             pass
         (oven,) = self.client.locks("oven")
@@ -136,7 +136,7 @@ class Locks(unittest.TestCase):
         faults: dict[str, tuple[Callable[[], object], Code, str]] = {
             "closed session": (closed.lock("a").acquire, Code.SESSION_EXPIRED, "the session is lost"),
             "ended session": (end_unnoticed, Code.SESSION_EXPIRED, "no such session"),
-            "token that nobody has": (lambda: self.client.revoke_lock("three", 1 << 40), Code.NOT_HOLDER, "token"),
+            "unknown token": (lambda: self.client.revoke_lock("three", 1 << 40), Code.NOT_HOLDER, "token"),
             "release of what another may hold": (lose(self.session.lock("b")).release, Code.NOT_HOLDER, "does not hold"),
             "another limit": (self.client.lock("three", limit=4).acquire, Code.LIMIT_DIFFERS, "another limit"),
             "no limit": (self.client.lock("three").acquire, Code.LIMIT_DIFFERS, "another limit"),

@@ -57,7 +57,7 @@ pub(super) fn recover_patched(data: &[u8]) {
         let faulty: u64 = log.index.faulty().iter().map(|range| range.last + 1 - range.first).sum();
         assert!(faulty == 0 || refusing.is_err());
         assert!(faulty <= log.index.last().index - log.index.start().index);
-        let again = recover(&mut slots, &known).expect("a recovery can be repeated");
+        let again = recover(&mut slots, &known).expect("recovery is repeatable");
         assert_eq!(log.index.last(), again.index.last());
         assert!(log.index.start().index <= log.index.last().index);
     }

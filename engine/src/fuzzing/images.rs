@@ -344,12 +344,12 @@ impl Explorer {
         self.world.with_power_for(operations, |world| {
             world.try_open().expect("an image that can be opened");
         });
-        let again = self.world.open_and_check("the image after a power cut in its open");
+        let again = self.world.open_and_check("the image after a power cut during recovery");
         assert_eq!(again.last, found.last);
         assert_eq!(again.terms, found.terms);
         assert_eq!(again.hard_state, found.hard_state);
         assert_eq!(again.checkpoint, found.checkpoint);
-        self.world.check_values("the image's values after a power cut in its open");
+        self.world.check_values("the image's values after a power cut during recovery");
     }
 
     /// Appends to the recovered log, crashes and checks again. With garbage collection, continues

@@ -185,7 +185,8 @@ impl Oracle {
         while content.seen(checkpoint, found.start) != *found {
             let Some(step) = self.steps.get(next) else {
                 panic!(
-                    "{what}: recovered {:?} to {:?} with {:?}, which is no prefix that holds {:?} to {:?}",
+                    "{what}: recovered {:?} to {:?} with {:?}, which is not a prefix that \
+                     contains {:?} to {:?}",
                     found.start,
                     found.last(),
                     found.hard_state,

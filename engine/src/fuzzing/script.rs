@@ -209,7 +209,7 @@ impl Runner {
                 // While a replacing frame is in flight, either version of the entry may be the
                 // durable one.
                 let is_settled = is_acknowledged && !world.oracle.is_being_replaced(at.index);
-                assert!(!is_settled, "{at} is acknowledged and not durable");
+                assert!(!is_settled, "{at} is acknowledged but not durable");
             }
             Err(_) => {}
         }
@@ -346,7 +346,7 @@ fn applied(world: &World, back: u64) -> Position {
     let newest = world.oracle.newest();
     let last = newest.last().index;
     let index = last.saturating_sub(back % 4).max(newest.start.index).max(world.model.applied);
-    let term = newest.term_at(index).expect("the log reaches from its start to its end");
+    let term = newest.term_at(index).expect("the log is contiguous from start to end");
     Position { index, term }
 }
 

@@ -179,7 +179,7 @@ impl World {
     pub fn open_and_check(&mut self, what: &str) -> Recovered {
         let recovered = match self.try_open() {
             Ok(recovered) => recovered,
-            Err(error) => panic!("{what}: refused: {error}"),
+            Err(error) => panic!("{what}: rejected: {error}"),
         };
         self.check(&recovered, what);
         recovered
@@ -202,7 +202,10 @@ impl World {
     pub fn check(&mut self, recovered: &Recovered, what: &str) {
         let known = self.checkpoint.map_or(0, |info| info.at.index);
         let found = recovered.checkpoint.map_or(0, |info| info.at.index);
-        assert!(found >= known, "{what}: checkpoint {known} was durable, {found} is found");
+        assert!(
+            found >= known,
+            "{what}: checkpoint {known} was durable, but recovery found {found}"
+        );
         if let Some(info) = recovered.checkpoint {
             self.check_body(&info);
         }
@@ -340,9 +343,9 @@ impl World {
         // The body of a snapshot part is its ID.
         let mut bodies = Vec::new();
         let loaded = self.engine().load_parts(&mut |body| bodies.push(body.to_vec()));
-        assert_eq!(loaded, Ok(()), "{what}: a part is damaged");
+        assert_eq!(loaded, Ok(()), "{what}: a part is corrupt");
         checkpoint_models.extend(bodies.into_iter().map(|body| {
-            let name = body.try_into().expect("a part was written whole");
+            let name = body.try_into().expect("a part was written completely");
             self.checkpoint_models[&u64::from_le_bytes(name)].clone()
         }));
         let mut values: Vec<Value> =
@@ -350,7 +353,7 @@ impl World {
         let entries = self.oracle.certain().entries;
         for (index, Entry { payload, .. }) in entries.range(self.model.applied + 1..) {
             let Some(place) = self.engine().location(*index) else {
-                panic!("{what}: entry {index} after {} has no place", self.model.applied);
+                panic!("{what}: entry {index} after {} has no location", self.model.applied);
             };
             values.extend(Value::of(place, payload));
         }
@@ -554,7 +557,7 @@ impl World {
                 return Ok(self.checkpoint.expect("the checkpoint was reported durable"));
             }
         }
-        panic!("the checkpoint at {at} never ends");
+        panic!("the checkpoint at {at} never completes");
     }
 
     /// Waits until the log is durable, then writes a local checkpoint at its last entry.
@@ -579,7 +582,7 @@ fn check_runs(content: &Content, runs: &[(u64, u64)]) {
             expected.push((entry.term, entry.index));
         }
     }
-    assert_eq!(runs, expected, "runs of terms");
+    assert_eq!(runs, expected, "term runs");
 }
 
 /// The deterministic body of the test checkpoint at `at`.

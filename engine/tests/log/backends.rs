@@ -22,10 +22,7 @@ fn options(open: u64) -> Options {
     Options { seed: [77, open], inflight_frames_max: 1, ..engine::fuzzing::small_options() }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "real devices are given a minute before they count as stuck"
-)]
+#[expect(clippy::disallowed_methods, reason = "real devices get a one-minute timeout")]
 fn deadline() -> Instant {
     Instant::now() + Duration::from_mins(1)
 }
@@ -105,7 +102,7 @@ impl<D: Disk> Node<D> {
             answer = node.take(is_match);
             answer.is_some()
         });
-        let Some(Event::Entries { result, .. }) = answer else { panic!("no answer") };
+        let Some(Event::Entries { result, .. }) = answer else { panic!("no result") };
         let entries = result.unwrap();
         assert!(entries.iter().map(|entry| entry.index).eq(first..=last));
         assert!(entries.iter().all(|entry| entry.payload == payload(entry.index)));
@@ -172,7 +169,7 @@ fn check_coverage(files: &Files) {
     let used = slots().filter(|slot| slot.starts_with(b"HFSEG")).count() as u64;
     let segments = slots().map(number).max().unwrap();
     assert!(notes > 3, "{notes} NOTE frames");
-    assert!(segments > used, "{segments} segments in {used} slots: none was used again");
+    assert!(segments > used, "{segments} segments in {used} slots: no slot was reused");
     let checkpoints: Vec<&String> = files.keys().filter(|path| path.starts_with("ckpt/")).collect();
     assert!(checkpoints.len() == 3 && checkpoints[2] == "ckpt/spare.tmp", "{checkpoints:?}");
 }

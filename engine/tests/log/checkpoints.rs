@@ -141,7 +141,7 @@ fn torn_roll_into_reused_slot_with_corrupt_checkpoint_fails_open() {
     assert!(matches!(error, OpenError::SegmentMissing { .. }), "{error}");
     assert_eq!(world.disk.files(), files);
     world.disk.restore(&torn);
-    assert_eq!(world.open_and_check("with a sound checkpoint").checkpoint.unwrap().at, newest);
+    assert_eq!(world.open_and_check("with an intact checkpoint").checkpoint.unwrap().at, newest);
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn snapshot_with_conflicting_term_replaces_log_on_open() {
     assert_eq!((recovered.log_start, recovered.last), (at, at));
     world.append_entries(3, 2, 100);
     world.settle();
-    let recovered = world.open_and_check("after more");
+    let recovered = world.open_and_check("after more writes");
     assert_eq!(recovered.last, Position { index: 7, term: 3 });
 }
 
@@ -223,7 +223,7 @@ fn checkpoint_without_space_fails_cleanly_and_can_be_retried() {
     world.disk.fail_after(OpKind::Allocate, 1, ErrorKind::StorageFull);
     let error = world.checkpoint(at, LOCAL, 200_000).unwrap_err();
     assert!(matches!(error, CheckpointError::NoSpace { .. }), "{error}");
-    world.turn_until("space for the next one", |world| world.disk.in_flight() == 0);
+    world.turn_until("space for the next checkpoint", |world| world.disk.in_flight() == 0);
     assert_eq!(world.disk.files(), files);
     world.checkpoint(at, LOCAL, 200_000).unwrap();
 }
@@ -263,7 +263,7 @@ fn abort(world: &mut World, origin: CheckpointOrigin, files: &[String]) {
     let newest = world.engine().checkpoints()[0];
     world.engine().checkpoint_abort(origin);
     world.turn_until("abort", |world| !world.engine().status().checkpoint_in_progress);
-    world.turn_until("space for the next one", |world| world.disk.in_flight() == 0);
+    world.turn_until("space for the next checkpoint", |world| world.disk.in_flight() == 0);
     assert_eq!(ends(world), (1, false));
     assert_eq!(world.disk.files(), files);
     assert_eq!(world.engine().checkpoints()[0], newest);
@@ -502,5 +502,5 @@ fn load_rejected_by_sink_leaves_nothing_in_flight() {
     assert_eq!(world.disk.in_flight(), 0);
     world.append_entries(1, 3, 500);
     world.settle();
-    world.open_and_check("after a refused load");
+    world.open_and_check("after a rejected load");
 }

@@ -520,12 +520,12 @@ fn verify_detects_corrupt_value_segment() {
         let bytes = world.disk.read_file(&path(at.slot())).unwrap();
         bytes[36..40] == [2, 0, 0, 0]
     };
-    let at = moved.iter().find(is_of_values).expect("the cleaner has moved the cold ones");
+    let at = moved.iter().find(is_of_values).expect("the cleaner has moved the cold values");
     let slot = at.slot();
     world.disk.flip_bit(&path(slot), (at.offset() + 20) * 8);
-    let rotten = verify(&world);
-    assert_eq!(rotten.len(), 1, "{rotten:?}");
-    assert_eq!((rotten[0].slot, rotten[0].check), (slot, engine::Check::RecordChecksum));
+    let corruptions = verify(&world);
+    assert_eq!(corruptions.len(), 1, "{corruptions:?}");
+    assert_eq!((corruptions[0].slot, corruptions[0].check), (slot, engine::Check::RecordChecksum));
 }
 
 #[test]

@@ -150,7 +150,7 @@ fn torn_first_write_is_not_resurrected_by_slot_rewrite() {
         Some(512..4096) => Fate::New,
         _ => Fate::Old,
     });
-    let again = world.open_and_check("after the second one");
+    let again = world.open_and_check("after the second power cut");
     assert_eq!(again.last, found.last);
 }
 
@@ -388,7 +388,7 @@ fn temporary_files_are_deleted_only_by_successful_open() {
     assert!(world.try_open().is_err());
     assert_eq!(world.disk.files(), files);
     world.disk.write_file("META", &intact);
-    world.open_and_check("with a sound META");
+    world.open_and_check("with an intact META");
     assert!(world.disk.files().iter().all(|path| path != "ckpt/0000000000000003.1.tmp"));
     assert!(world.disk.files().iter().all(|path| path != "seg/00000007.tmp"));
 }

@@ -51,7 +51,7 @@ impl IntactLog {
         let segments = segments(&image);
         // A full device cannot create slots, which keeps each open fast.
         world.disk.set_capacity(Some(world.disk.used_bytes()));
-        let recovered = world.open_and_check("the sound log");
+        let recovered = world.open_and_check("the intact log");
         assert!(recovered.report.torn.is_none());
         assert!(recovered.report.quarantined.is_empty());
         let content = world.read_content(&recovered);
@@ -148,7 +148,7 @@ fn three_segments(last: Last) -> IntactLog {
     if last == Last::Note {
         world.options.note_after_us = 5_000;
     }
-    world.open_and_roll("another one");
+    world.open_and_roll("another new segment");
     append(&mut world, 2, 1, 600);
     world.vote(3, 1);
     append(&mut world, 3, 2, 300);
@@ -264,7 +264,7 @@ fn zeroed_frames_covered_by_watermark_fail_open() {
     }
     let at = Position { index: 2, term: 1 };
     let info = world.checkpoint(at, CheckpointOrigin::Local, 10).unwrap();
-    assert_eq!(info.durable_seq, 3, "everything that was durable when it was begun");
+    assert_eq!(info.durable_seq, 3, "everything that was durable when the checkpoint started");
     let mut intact = IntactLog::of(world);
     let (path, end) = (intact.last().path(), intact.last().end());
     let file = intact.world.disk.read_file(&path).unwrap();
@@ -357,7 +357,7 @@ fn bit_flip_in_first_segment_is_harmless_or_located() {
     let mut intact = three_segments(Last::Note);
     let end = intact.segments[0].end();
     let (refused, cut) = flip_segment(&mut intact, 0, 0..end);
-    assert!(refused >= content_bits(&intact, 0), "{refused} were refused");
+    assert!(refused >= content_bits(&intact, 0), "{refused} were rejected");
     assert_eq!(cut, 0);
 }
 
@@ -367,7 +367,7 @@ fn bit_flip_in_middle_segment_is_harmless_or_located() {
     let mut intact = three_segments(Last::Note);
     let end = intact.segments[1].end();
     let (refused, cut) = flip_segment(&mut intact, 1, 0..end);
-    assert!(refused >= 8 * 512 + content_bits(&intact, 1), "{refused} were refused");
+    assert!(refused >= 8 * 512 + content_bits(&intact, 1), "{refused} were rejected");
     assert_eq!(cut, 0);
 }
 
@@ -381,7 +381,7 @@ fn bit_flip_in_idle_log_tail_loses_nothing_silently() {
     let [.., data, note] = &frames[..] else { panic!("{frames:?}") };
     assert!(!data.is_note && note.is_note);
     let (refused, cut) = flip_segment(&mut intact, 2, 0..note.offset);
-    assert!(refused >= 8 * 512, "{refused} were refused");
+    assert!(refused >= 8 * 512, "{refused} were rejected");
     assert_eq!(cut, 0);
     let (refused, cut) = flip_segment(&mut intact, 2, note.offset..note.offset + BLOCK);
     assert_eq!(

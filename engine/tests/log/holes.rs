@@ -384,7 +384,7 @@ fn hole_that_replaced_entries_requires_intact_record_table() {
     log.flip(replacing.seq, 4);
     log.flip(after[0], 4);
     log.flip(after[1], 4);
-    assert_eq!(log.expect_rejected("in a row").seq, replacing.seq);
+    assert_eq!(log.expect_rejected("consecutive frames").seq, replacing.seq);
 }
 
 #[test]
@@ -439,7 +439,7 @@ fn corrupt_note_or_vote_inside_log_loses_nothing() {
     for seq in empty {
         log.restore();
         log.flip(seq, 4);
-        let recovered = log.open_with_faulty("a note or a vote");
+        let recovered = log.open_with_faulty("a NOTE frame or a vote");
         assert_eq!(recovered.report.holes.len(), 1);
         log.world.disk.kill();
     }
@@ -465,7 +465,7 @@ fn corruption_without_later_description_fails_open() {
     for byte in [4, 20, 130, 200] {
         log.restore();
         log.flip(seq, byte);
-        let damage = log.expect_rejected("promised by a checkpoint");
+        let damage = log.expect_rejected("covered by a checkpoint's watermark");
         assert!(matches!(damage.proof, Some(engine::Proof::Checkpoint { .. })), "{damage}");
     }
     // With a corrupt segment header, the frames cannot be attributed to a segment.
@@ -716,7 +716,7 @@ fn read_stops_before_first_faulty_entry() {
                 assert_eq!((range.first, range.last), (first, first));
             }
         }
-        assert!(answers > 20 && faulty.len() > 10, "{answers} answers, {} faulty", faulty.len());
+        assert!(answers > 20 && faulty.len() > 10, "{answers} results, {} faulty", faulty.len());
     }
 }
 
@@ -904,7 +904,7 @@ fn repair_is_ignored_if_original_is_intact() {
     log.world.disk.kill();
     log.flip(seq, 4);
     log.world.options.on_damage = OnDamage::Refuse;
-    let recovered = log.world.open_and_check("sound again");
+    let recovered = log.world.open_and_check("intact again");
     assert!(recovered.report.holes.is_empty());
     let place = log.world.engine().location(faulty[0]).unwrap();
     let frame = log.frame(seq);
@@ -971,9 +971,9 @@ fn unreadable_blocks_make_entries_faulty() {
                 repair(&mut log, &found);
                 log.world.settle();
                 log.world.options.on_damage = OnDamage::Refuse;
-                log.world.open_and_check("what could not be read was repaired");
+                log.world.open_and_check("the unreadable entries were repaired");
                 log.world.disk.clear_unreadable_pages();
-                log.world.open_and_check("what can be read again");
+                log.world.open_and_check("the entries are readable again");
                 log.world.options.on_damage = OnDamage::HandUp;
             }
             Err(OpenError::Damaged { .. } | OpenError::Unreadable { .. }) => refused += 1,
@@ -1179,7 +1179,7 @@ fn random_corruption_is_reported_exactly_or_fails_open() {
                 }
                 Err(OpenError::Damaged { .. }) => {
                     let replaces = |seq: &u64| log.frame(*seq).replaces;
-                    assert!(hit.iter().any(replaces), "{what}: refused without need");
+                    assert!(hit.iter().any(replaces), "{what}: rejected unnecessarily");
                     refused += 1;
                 }
                 Err(error) => panic!("{what}: {error}"),
@@ -1187,5 +1187,5 @@ fn random_corruption_is_reported_exactly_or_fails_open() {
             log.world.disk.kill();
         }
     }
-    assert!(opened > 300 && refused > 10, "{opened} opened, {refused} refused");
+    assert!(opened > 300 && refused > 10, "{opened} opened, {refused} rejected");
 }

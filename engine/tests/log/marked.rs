@@ -82,7 +82,7 @@ fn marked_entries_replaced_by_snapshot_are_not_returned() {
         assert_eq!((recovered.last, marked(&recovered)), (at, vec![]), "{is_told}");
         append(&mut world, 3, 7, &[(PLAIN, "new"), (MARKED_KIND, "new, too")]);
         world.settle();
-        let recovered = world.open_and_check("the log goes on");
+        let recovered = world.open_and_check("the log continues");
         assert_eq!(marked(&recovered), [(5, 7, "new, too")]);
     }
 }
@@ -96,7 +96,7 @@ fn faulty_marked_entry_is_not_returned_from_older_frame() {
     world.settle();
     append(&mut world, 5, 1, &[(MARKED_KIND, "f")]);
     world.settle();
-    let recovered = world.open_and_check("it is back");
+    let recovered = world.open_and_check("the marked entry is restored");
     assert_eq!(marked(&recovered), [(2, 1, "b"), (4, 1, "d"), (6, 1, "f")]);
     world.disk.kill();
     let path = "seg/00000000.seg";

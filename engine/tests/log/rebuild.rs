@@ -39,10 +39,10 @@ fn rejected_directory_opens_after_log_id_change() {
     type Fault = fn(&World);
     let slot = "seg/00000000.seg";
     let faults: [(&str, Fault); 4] = [
-        ("a slot that is missing", |world| world.disk.remove_file("seg/00000000.seg")),
-        ("a slot that was cut", |world| world.disk.set_len("seg/00000000.seg", 4096)),
-        ("a block that is lost", |world| world.disk.make_page_unreadable("seg/00000000.seg", 0)),
-        ("checkpoints that rot", |world| {
+        ("a missing slot", |world| world.disk.remove_file("seg/00000000.seg")),
+        ("a truncated slot", |world| world.disk.set_len("seg/00000000.seg", 4096)),
+        ("a lost block", |world| world.disk.make_page_unreadable("seg/00000000.seg", 0)),
+        ("corrupt checkpoints", |world| {
             let files = world.disk.files().into_iter();
             let is_checkpoint =
                 |path: &String| Path::new(path).extension() == Some("ckpt".as_ref());

@@ -17,7 +17,7 @@ fn world() -> World {
 fn expect_rejected(world: &mut World) -> OpenError {
     let before: Vec<_> = world.disk.files().into_iter().collect();
     let bytes: Vec<_> = before.iter().map(|path| world.disk.read_file(path)).collect();
-    let error = world.try_open().expect_err("this directory is refused");
+    let error = world.try_open().expect_err("this directory is rejected");
     assert_eq!(world.disk.files(), before);
     for (path, bytes) in before.iter().zip(bytes) {
         assert!(world.disk.read_file(path) == bytes, "{path} has changed");
@@ -59,7 +59,7 @@ fn corrupt_meta_is_repaired_from_second_copy() {
         let recovered = world.open_and_check("from the second copy");
         assert!(recovered.report.meta_damage.is_some(), "byte {byte}");
         assert_eq!(world.disk.read_file("META").unwrap(), intact, "byte {byte}");
-        assert_eq!(world.open_and_check("whole again").report.meta_damage, None);
+        assert_eq!(world.open_and_check("intact again").report.meta_damage, None);
     }
 }
 

@@ -265,7 +265,7 @@ fn log_slot_reused_for_values_is_scrubbed_as_value_segment() {
     }
     let used: Vec<u32> = (0..u32::try_from(world.engine().status().slots).unwrap()).collect();
     let places = place_large_values(&mut world);
-    assert!(used.contains(&places[0].slot()), "the log has used it");
+    assert!(used.contains(&places[0].slot()), "the log has used the slot before");
     assert_ne!(places[0].slot(), places[11].slot());
     assert_eq!(take_found(&mut world), []);
     assert_eq!(pass(&mut world), []);

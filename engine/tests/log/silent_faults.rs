@@ -67,7 +67,7 @@ fn stale_location_never_returns_another_value() {
     let all = known.iter().map(|(location, value)| wanted(*location, value)).collect();
     for (result, (location, value)) in world.read_values(all).into_iter().zip(&known) {
         match result {
-            Ok(found) => assert!(found == *value, "{location} gives another value"),
+            Ok(found) => assert!(found == *value, "{location} returns a different value"),
             Err(ReadError::ValueDamaged { .. }) => gone += 1,
             Err(other) => panic!("{other}"),
         }
@@ -120,7 +120,7 @@ fn slot_reverted_to_older_content_fails_open() {
             Err(other) => panic!("{path}: {other}"),
         }
     }
-    assert!(refused > 50, "{refused} refused, {harmless} harmless");
+    assert!(refused > 50, "{refused} rejected, {harmless} harmless");
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn lost_or_misdirected_write_is_always_detected() {
             Err(_) => found += 1,
         }
     }
-    assert!(found > 40, "{found} were refused");
+    assert!(found > 40, "{found} were rejected");
 }
 
 /// The recovered state: the whole log, read back, and the checkpoint.
@@ -205,7 +205,7 @@ fn one_bad_read_during_open_loses_nothing() {
             }
         }
     }
-    assert!(same > 1_000 && refused < same, "{same} are the same, {refused} were refused");
+    assert!(same > 1_000 && refused < same, "{same} are identical, {refused} were rejected");
 }
 
 /// Regression: a directory was rejected for a corrupt segment header. On a later start, one read
@@ -278,15 +278,18 @@ fn open_without_first_write(world: &mut World, (path, old): (&str, &[u8])) -> u6
     let undone = [old, &world.disk.read_file(path).unwrap()[FIRST_WRITE_BYTES..]].concat();
     let others = world.disk.files().into_iter().filter(|other| other != path && other != "META");
     let mut noticed = 0;
-    for rotten in others.map(Some).chain([None]) {
+    for corrupt_path in others.map(Some).chain([None]) {
         world.disk.restore(&image);
         world.disk.write_file(path, &undone);
-        if let Some(rotten) = &rotten {
-            (0..8).for_each(|bit| world.disk.flip_bit(rotten, bit));
+        if let Some(corrupt_path) = &corrupt_path {
+            (0..8).for_each(|bit| world.disk.flip_bit(corrupt_path, bit));
         }
         let opened = world.try_open();
         let is_whole = opened.as_ref().is_ok_and(|recovered| recovered.last == last);
-        assert!(is_whole || opened.is_err(), "{path}, {rotten:?}: {last:?} became {opened:?}");
+        assert!(
+            is_whole || opened.is_err(),
+            "{path}, {corrupt_path:?}: {last:?} became {opened:?}"
+        );
         noticed += u64::from(opened.is_err());
     }
     world.disk.restore(&image);

@@ -77,7 +77,7 @@ fn full_disk_lowers_space_level_and_keeps_acknowledged_writes() {
     world.turn_until("slots", |world| world.engine().status().slots_ready == 2);
     world.disk.set_capacity(Some(0));
     world.append_entries(1, 1, 100_000);
-    world.turn_until("low room", |world| world.engine().space_level() == SpaceLevel::Low);
+    world.turn_until("low space", |world| world.engine().space_level() == SpaceLevel::Low);
     assert_eq!(world.engine().status().slots_ready, 1, "the reserve");
     assert!(world.events.iter().any(|event| matches!(event, Event::RoomChanged(SpaceLevel::Low))));
     // Votes can still be written to the remaining space.

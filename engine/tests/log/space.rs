@@ -116,7 +116,7 @@ fn full_disk_fails_meta_update_without_halting() {
     assert_eq!(world.engine().meta().application, b"old");
     world.disk.set_capacity(None);
     world.engine().set_application_meta(b"new".to_vec()).unwrap();
-    world.open_and_check("with room again");
+    world.open_and_check("with free space again");
     assert_eq!(world.engine().meta().application, b"new");
 }
 
@@ -187,7 +187,7 @@ fn two_checkpoints_free_unneeded_slots_on_full_disk() {
     world.append_entries(1, 6, 100_000);
     world.settle();
     world.disk.crash_drop_all();
-    world.open_and_check("with room again");
+    world.open_and_check("with free space again");
 }
 
 /// Bytes that checkpoints would free if exactly the slots in `live` were live.
@@ -250,7 +250,7 @@ fn checkpoint_space_is_reserved_before_slots() {
     // Leave enough space for a slot, but not for the checkpoint.
     world.disk.set_capacity(Some(world.disk.used_bytes() + (3 << 20)));
     world.engine().expect_checkpoint(4 << 20);
-    world.turn_until("low room", |world| world.engine().space_level() == SpaceLevel::Low);
+    world.turn_until("low space", |world| world.engine().space_level() == SpaceLevel::Low);
     let slots = world.engine().status().slots;
     world.append_entries(1, 16, 100_000);
     world.turn_until("durable", |world| world.oracle.is_settled());
@@ -357,8 +357,8 @@ fn slot_creation_is_retried_after_full_disk_at_any_step() {
             let mut world = World::new(skip, options(), SimFaults::none());
             world.try_open().unwrap();
             world.disk.fail_after(kind, skip, ErrorKind::StorageFull);
-            world.turn_until("low room", |world| world.engine().space_level() == SpaceLevel::Low);
-            world.turn_until("taken back", |world| world.disk.in_flight() == 0);
+            world.turn_until("low space", |world| world.engine().space_level() == SpaceLevel::Low);
+            world.turn_until("no operation in flight", |world| world.disk.in_flight() == 0);
             let slots = world.engine().status().slots;
             let files = world.disk.files();
             assert_eq!(files.len(), 1 + slots, "{kind:?} {skip}: META and the slots: {files:?}");
@@ -394,7 +394,7 @@ fn full_disk_at_any_checkpoint_step_fails_only_that_checkpoint() {
                 if world.disk.counters().errors_injected == before {
                     break;
                 }
-                world.turn_until("taken back", |world| world.disk.in_flight() == 0);
+                world.turn_until("no operation in flight", |world| world.disk.in_flight() == 0);
                 if let Err(error) = ended {
                     failed += 1;
                     assert!(matches!(error, CheckpointError::NoSpace { .. }), "{error}");

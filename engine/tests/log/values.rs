@@ -32,7 +32,7 @@ fn all_wanted(world: &mut World) -> Vec<(ValueRequest, Bytes)> {
     let entries = entries.into_iter().filter(|entry| entry.index > start);
     let engine = world.engine();
     let wanted = entries.map(|Entry { index, payload, .. }| {
-        let place = engine.location(index).expect("an entry in a frame has a place");
+        let place = engine.location(index).expect("an entry in a frame has a location");
         (wanted_of(place, &payload), payload.slice(KEY_BYTES..))
     });
     wanted.collect()
@@ -398,7 +398,7 @@ fn superseded_install_does_not_free_values_immediately() {
     while !world.checkpoint_push(at, INSTALLED, &mut pushed, 500) {
         world.turn().unwrap();
     }
-    world.turn_until("the end of it", |world| {
+    world.turn_until("the checkpoint's outcome", |world| {
         let is_match = |event: &Event| {
             let Event::CheckpointFailed { error, .. } = event else { return false };
             matches!(error, CheckpointError::NotNewer { .. })

@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     fn timeout(certainty: Certainty) -> Failure {
-        Failure::from(Error::Timeout { certainty, problem: "nobody answers".to_owned() })
+        Failure::from(Error::Timeout { certainty, problem: "no node responded".to_owned() })
     }
 
     #[test]

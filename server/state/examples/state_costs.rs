@@ -36,29 +36,29 @@ fn main() {
     let before = resident_bytes();
     let put_ns = put_all(&mut state, &numbers);
     let key_bytes = (resident_bytes() - before).div_ceil(count.into());
-    eprintln!("a new key: {key_bytes} bytes, {put_ns} ns");
+    eprintln!("new key: {key_bytes} bytes, {put_ns} ns");
     let started = Clock::start();
     while state.check(512) == CheckStatus::More {}
-    eprintln!("a key of a pass: {} ns", per(started, count));
-    eprintln!("a change without history: {} ns", put_all(&mut state, &numbers));
+    eprintln!("self-check, per key: {} ns", per(started, count));
+    eprintln!("update without history: {} ns", put_all(&mut state, &numbers));
     let raise = encode_raise(1, HISTORY_LEVEL);
     apply(&mut state, &raise);
     let (before, revision) = (resident_bytes(), state.revision() + 1);
     let put_ns = put_all(&mut state, &numbers);
     let change_bytes = resident_bytes().saturating_sub(before).div_ceil(count.into());
-    eprintln!("a change with history: {change_bytes} bytes, {put_ns} ns");
+    eprintln!("update with history: {change_bytes} bytes, {put_ns} ns");
     let started = Clock::start();
     for &number in &numbers {
         state.get_at(&key(number), revision).expect("the key existed at that revision");
     }
-    eprintln!("a read of the past: {} ns", per(started, count));
+    eprintln!("historical read: {} ns", per(started, count));
     let started = Clock::start();
     let all = state::Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 };
     let floor = state.compactable(&all).expect("history is enabled");
     let compact = CommandRef::Compact { revision: floor, by_leader: true };
     apply(&mut state, &entry(&[compact]));
     state.trim(u64::MAX);
-    eprintln!("a change that is dropped: {} ns", per(started, count));
+    eprintln!("compaction, per change: {} ns", per(started, count));
     delete_all(&mut state, count);
     hold_locks(&mut state, count.into());
 }
@@ -72,7 +72,7 @@ fn hold_locks(state: &mut State, count: u64) {
         |nonce: u64| (Origin::NONE, CommandRef::SessionOpen { ttl_ms, nonce: nonce.into(), label });
     let ns = run_all(state, count, |number, take| take(open(number)));
     let opened = resident_bytes();
-    eprintln!("a session: {} bytes, {ns} ns", (opened - before).div_ceil(count));
+    eprintln!("session: {} bytes, {ns} ns", (opened - before).div_ceil(count));
     let ns = run_all(state, count, |session, take| {
         let (name, terms) =
             (key(u32::try_from(session).expect("the count fits in a u32")), LockTerms::PLAIN);
@@ -82,11 +82,11 @@ fn hold_locks(state: &mut State, count: u64) {
             CommandRef::LockAcquire { name: &name, others: b"", terms, wait: Wait::Try },
         ));
     });
-    eprintln!("its lock: {} bytes, {ns} ns", (resident_bytes() - opened).div_ceil(count));
+    eprintln!("lock: {} bytes, {ns} ns", (resident_bytes() - opened).div_ceil(count));
     assert_eq!(state.locks_count() as u64, count);
     let expire = |session| (Origin::NONE, CommandRef::SessionExpire { session, generation: 1 });
     let ns = run_all(state, count, |session, take| take(expire(session)));
-    eprintln!("the end of both: {ns} ns");
+    eprintln!("expiry of a session with a lock: {ns} ns");
 }
 
 /// Applies one command for each number in `1..=count`. Returns the mean time per command in
@@ -133,7 +133,7 @@ fn delete_all(state: &mut State, count: u32) {
         }
     }
     let ns = per(started, count);
-    eprintln!("a deleted key: {ns} ns, in portions of which the longest took {longest_us} us");
+    eprintln!("range delete, per key: {ns} ns; longest step {longest_us} us");
 }
 
 /// Puts every key. Returns the mean time per put in nanoseconds.

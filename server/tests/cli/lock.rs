@@ -372,7 +372,7 @@ fn signals_that_were_ignored_at_the_start_stay_ignored() {
 /// concurrently with the next holder for 5 s.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
-#[expect(clippy::disallowed_methods, reason = "a session lives in real time")]
+#[expect(clippy::disallowed_methods, reason = "sessions expire in real time")]
 fn command_is_signaled_and_killed_before_the_session_expires() {
     let node = Node::start();
     let stubborn = "trap 'echo told' TERM; echo runs; while :; do sleep 0.02; done";

@@ -180,7 +180,7 @@ impl Process {
             return line;
         }
         let stderr_text = if self.0.stderr.is_some() { self.read_stderr() } else { String::new() };
-        panic!("the process ended before it wrote that line: {stderr_text}");
+        panic!("the process exited before it wrote that line: {stderr_text}");
     }
 }
 

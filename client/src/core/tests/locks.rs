@@ -61,7 +61,7 @@ fn releases_are_sent_when_window_is_full_behind_blocking_acquire() {
     assert_eq!(
         releases_sent(&world),
         RESERVED_SEQUENCES + 1,
-        "the last release waited for room in the window"
+        "the last release waited for space in the window"
     );
 }
 

@@ -59,7 +59,7 @@ fn closed_session_is_neither_in_jeopardy_nor_safe() {
 
 /// Regression: every tick visited every session, so each held lock slowed down all calls.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "compares the processor time of two turns")]
+#[expect(clippy::disallowed_methods, reason = "compares the CPU time of two turns")]
 fn idle_sessions_do_not_slow_down_tick() {
     // The minimum of many short measurements does not depend on the machine's load.
     let fastest_turn = |world: &mut World| {
@@ -79,7 +79,7 @@ fn idle_sessions_do_not_slow_down_tick() {
         world.answer("a:1", Response::SessionOpened { session, generation: 1, ttl_ms: 10_000 });
     }
     let with_many = fastest_turn(&mut world);
-    assert!(with_many < with_one * 10, "{with_many:?} against {with_one:?}");
+    assert!(with_many < with_one * 10, "{with_many:?} compared with {with_one:?}");
 
     world.advance(10_000 * MS);
     assert!(world.core.sessions.is_empty() && world.core.session_timers.is_empty());

@@ -460,7 +460,7 @@ fn segment_header_preserves_hard_state_of_skipped_segment() {
     // The header of the new segment survives, its first frame does not.
     let mut slots = tear(&model.slots, &frames, |sector| u8::from(sector < 8));
     let found = slots.recover().unwrap();
-    assert_eq!(found.chain.len(), 2, "the segment of votes is not needed");
+    assert_eq!(found.chain.len(), 2, "the segment that holds only votes is not needed");
     assert_eq!(found.chain.back().unwrap().last_seq, frames[0].seq - 1);
     assert_eq!((found.hard_state, found.index.last().index), (voted, 2));
 }

@@ -13,8 +13,8 @@ pub(crate) struct Candidate {
     pub(crate) age_bytes: u64,
 }
 
-/// Maximum victim slots per run. Victims are released only at the end of a run, so many nearly
-/// empty slots are split across runs.
+/// Maximum victim slots per run. Victims are released only at the end of a run, so a large set of
+/// nearly empty slots is split across runs.
 const VICTIMS_MAX: usize = 8;
 
 /// A slot that is more than this percent live is never collected.

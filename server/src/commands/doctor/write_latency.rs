@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn writes_are_measured_and_leave_nothing_behind() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("doctor-notes"), "somebody's file").unwrap();
+        fs::write(dir.path().join("doctor-notes"), "an unrelated file").unwrap();
         let killed = dir.path().join("doctor-killed");
         fs::create_dir(&killed).unwrap();
         fs::write(killed.join(FILE), "left over").unwrap();

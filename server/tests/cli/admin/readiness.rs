@@ -110,7 +110,7 @@ fn node_certificate_can_probe_the_cluster_and_do_nothing_else() {
     let add = ["user", "add", "root", "--role", "admin", "--new-password-file", &file("password")];
     run_as("admin", 0, "60s", &add).expect(0, &[]);
     for index in 0..3 {
-        wait_until("a login is needed", || {
+        wait_until("a login is required", || {
             run_as("n", index, "60s", &["get", "a"]).code == Some(1)
         });
         run_as("n", index, "60s", &["status", "--ready"]).expect(0, &[]);

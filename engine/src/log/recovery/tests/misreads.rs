@@ -134,7 +134,7 @@ fn single_misread_recovers_same_log_or_fails() {
             }
         }
     }
-    assert!(same > 1_500 && refused < same / 10, "{same} the same, {refused} refused");
+    assert!(same > 1_500 && refused < same / 10, "{same} identical, {refused} rejected");
 }
 
 #[test]
