@@ -35,7 +35,6 @@ mod members;
 mod page;
 mod readiness;
 mod routes;
-mod stream;
 
 pub use console::Transport;
 use history::History;

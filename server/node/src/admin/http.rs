@@ -16,13 +16,13 @@ use hyper::header::{
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
 use support::certificates::Certificate;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::console::HttpClient;
 use super::page::Page;
-use super::stream::Stream;
 use super::{Admin, AdminPort, Transport, host};
 
 /// Maximum lifetime of an HTTP connection.
@@ -54,7 +54,7 @@ pub async fn serve(
     // response.
     http.half_close(true);
     http.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
-    let served = timeout(DEADLINE, http.serve_connection(Stream(stream), service)).await;
+    let served = timeout(DEADLINE, http.serve_connection(TokioIo::new(stream), service)).await;
     served.map_err(|_| io::ErrorKind::TimedOut)?.map_err(io::Error::other)
 }
 

@@ -1,6 +1,7 @@
 //! Parses the query string of a URL.
 
 use bytes::Bytes;
+use percent_encoding::percent_decode_str;
 use protocol::{Error, ErrorCode};
 
 /// Decoded query parameters. Names and values are arbitrary bytes, because keys are.
@@ -31,21 +32,7 @@ impl Parameters {
 
 /// Decodes `%XX` escapes and `+`. An invalid escape is kept literally.
 fn decoded(text: &str) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, more @ ..] = rest {
-        rest = more;
-        let digit = |at: usize| more.get(at).and_then(|digit| char::from(*digit).to_digit(16));
-        bytes.push(match (first, digit(0), digit(1)) {
-            (b'%', Some(high), Some(low)) => {
-                rest = &more[2..];
-                u8::try_from(high << 4 | low).expect("two digits are a byte")
-            }
-            (b'+', ..) => b' ',
-            _ => *first,
-        });
-    }
-    bytes
+    percent_decode_str(&text.replace('+', " ")).collect()
 }
 
 #[cfg(test)]
@@ -54,8 +41,8 @@ mod tests {
 
     #[test]
     fn parameters_decode_to_arbitrary_bytes() {
-        let parameters = Parameters::parse("prefix=a%2Fb+c%ff&after=17&after=18&%&x=%4");
-        assert_eq!(parameters.bytes("prefix").as_deref(), Some(&b"a/b c\xff"[..]));
+        let parameters = Parameters::parse("prefix=a%2Fb+c%ff%2B&after=17&after=18&%&x=%4");
+        assert_eq!(parameters.bytes("prefix").as_deref(), Some(&b"a/b c\xff+"[..]));
         assert_eq!(parameters.number("after").unwrap(), 17);
         assert_eq!(
             (parameters.number("none").unwrap(), parameters.bytes("x").as_deref()),
