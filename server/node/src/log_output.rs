@@ -17,14 +17,16 @@ use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, poll};
 use serde_json::json;
 use tracing::{Level, Metadata};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
 use crate::config::LogFormat;
 
+mod filter;
 mod journal;
+
+pub use filter::filter;
 
 /// Maximum size of the queue, about 8,000 lines.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
@@ -62,13 +64,6 @@ impl Queue {
     fn is_empty(&self) -> bool {
         self.lines.is_empty() && self.dropped == 0
     }
-}
-
-/// The log filter of `HOLDFAST_LOG`.
-pub fn filter() -> Result<EnvFilter, String> {
-    let builder = EnvFilter::builder().with_default_directive(Level::INFO.into());
-    let filter = builder.with_env_var("HOLDFAST_LOG").from_env();
-    filter.map_err(|error| format!("HOLDFAST_LOG: {error}"))
 }
 
 impl LogOutput {
