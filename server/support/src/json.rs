@@ -99,14 +99,14 @@ pub fn claim_json(claim: &LockClaimant) -> Map<String, Value> {
 pub fn node_json(
     (id, address): (Option<u64>, &str),
     status: Result<&NodeStatus, &str>,
-    stats: &BTreeMap<String, u64>,
+    counters: &BTreeMap<String, u64>,
 ) -> Value {
     let mut object = match status {
         Ok(status) => status_json(status),
         Err(error) => json!({ "reachable": false, "node": id, "error": error }),
     };
     for name in STAT_NAMES {
-        if let Some(value) = stats.get(name) {
+        if let Some(value) = counters.get(name) {
             object[name] = Value::from(*value);
         }
     }
