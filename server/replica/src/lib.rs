@@ -30,6 +30,7 @@ pub mod fuzzing;
 mod input;
 mod latency;
 mod levels;
+pub mod link;
 pub mod log_store;
 mod members;
 pub mod membership;

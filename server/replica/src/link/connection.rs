@@ -1,0 +1,159 @@
+//! The state of one peer connection: its receive buffer, its deadline and its keep-alive timer.
+
+use bytes::BytesMut;
+use raft::{Link, Micros, NodeId};
+
+use super::LinkError;
+use crate::Input;
+use crate::peer_message::{
+    BODY_BYTES_MAX, HELLO_BYTES_MAX, Hello, KEEP_ALIVE_AFTER, Parts, PeerMessage, decode,
+    keep_alive,
+};
+
+/// Timeout for setting up the transport, and then again for receiving the peer's hello.
+pub const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
+/// A link that receives no bytes for this long is closed.
+pub const SILENCE_US_MAX: u64 = 5_000_000;
+const KEEP_ALIVE_US: u64 = KEEP_ALIVE_AFTER.as_secs() * 1_000_000;
+
+const _: () = assert!(0 < KEEP_ALIVE_US && 2 * KEEP_ALIVE_US < SILENCE_US_MAX);
+
+/// The receiving side of one peer connection, from the dial or the accept until it closes.
+#[derive(Debug)]
+pub struct Connection {
+    /// `None` for an inbound connection.
+    attempt: Option<Attempt>,
+    /// `None` until the handshake has succeeded.
+    linked: Option<Linked>,
+    buffer: BytesMut,
+    deadline: Micros,
+}
+
+/// The dial that opened a connection.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) peer: NodeId,
+    pub(super) address: String,
+    pub(super) started_at: Micros,
+}
+
+#[derive(Debug)]
+struct Linked {
+    peer: NodeId,
+    link: Link,
+    progress_interval_us: u64,
+    /// When the replica last got an input from this link.
+    notified_at: Micros,
+}
+
+impl Connection {
+    /// Creates the state of a connection that a peer has opened.
+    pub fn inbound(now: Micros) -> Connection {
+        Connection::new(None, now)
+    }
+
+    pub(super) fn new(attempt: Option<Attempt>, now: Micros) -> Connection {
+        let deadline = Micros(now.0 + HANDSHAKE_TIMEOUT_US);
+        Connection { attempt, linked: None, buffer: BytesMut::new(), deadline }
+    }
+
+    /// The peer and the link number, once the handshake has succeeded.
+    pub fn link(&self) -> Option<(NodeId, Link)> {
+        self.linked.as_ref().map(|linked| (linked.peer, linked.link))
+    }
+
+    /// When the driver must close the connection with [`LinkError::Silent`]. Only bytes on an
+    /// established link postpone the deadline, so a slow hello cannot hold a connection open.
+    pub fn deadline(&self) -> Micros {
+        self.deadline
+    }
+
+    /// The buffer to which the driver appends received bytes.
+    pub fn buffer(&mut self) -> &mut BytesMut {
+        &mut self.buffer
+    }
+
+    /// Decodes the buffered messages of an established link into `inputs`.
+    ///
+    /// While a large frame arrives slowly, periodic [`Input::PeerPart`] notifications show the
+    /// replica that the peer is alive.
+    pub fn receive(&mut self, now: Micros, inputs: &mut Vec<Input>) -> Result<(), LinkError> {
+        let linked = self.linked.as_mut().expect("the link is established");
+        let (from, link, count) = (linked.peer, linked.link, inputs.len());
+        self.deadline = Micros(now.0 + SILENCE_US_MAX);
+        while let Some(message) = decode(&mut self.buffer, BODY_BYTES_MAX)? {
+            inputs.push(Input::Peer { from, link, message });
+        }
+        if inputs.len() > count {
+            linked.notified_at = now;
+        } else if !self.buffer.is_empty()
+            && now.0 >= linked.notified_at.0 + linked.progress_interval_us
+        {
+            linked.notified_at = now;
+            inputs.push(Input::PeerPart { from, link });
+        }
+        Ok(())
+    }
+
+    pub(super) fn attempt(&self) -> Option<&Attempt> {
+        self.attempt.as_ref()
+    }
+
+    pub(super) fn start_handshake(&mut self, now: Micros) {
+        self.deadline = Micros(now.0 + HANDSHAKE_TIMEOUT_US);
+    }
+
+    /// Decodes the peer's first message, which must be a hello.
+    pub(super) fn read_hello(&mut self) -> Result<Option<Hello>, LinkError> {
+        assert!(self.linked.is_none(), "the handshake has already completed");
+        match decode(&mut self.buffer, HELLO_BYTES_MAX)? {
+            None => Ok(None),
+            Some(PeerMessage::Hello(hello)) => Ok(Some(hello)),
+            Some(PeerMessage::Refused { reason }) => Err(LinkError::Refused(reason)),
+            Some(_) => Err(LinkError::NoHello),
+        }
+    }
+
+    pub(super) fn establish(
+        &mut self,
+        peer: NodeId,
+        link: Link,
+        progress_interval_us: u64,
+        now: Micros,
+    ) {
+        assert!(self.linked.is_none(), "a connection carries only one link");
+        self.linked = Some(Linked { peer, link, progress_interval_us, notified_at: now });
+        self.deadline = Micros(now.0 + SILENCE_US_MAX);
+    }
+}
+
+/// The keep-alive timer of a link's sending side. Followers send each other no other messages, so
+/// their links would otherwise time out.
+#[derive(Debug)]
+pub struct KeepAlive {
+    sent_at: Micros,
+}
+
+impl KeepAlive {
+    pub(super) fn new(now: Micros) -> KeepAlive {
+        KeepAlive { sent_at: now }
+    }
+
+    /// Records that the driver has sent bytes on the link.
+    pub fn record_send(&mut self, now: Micros) {
+        self.sent_at = now;
+    }
+
+    /// When the next keep-alive is due.
+    pub fn due(&self) -> Micros {
+        Micros(self.sent_at.0 + KEEP_ALIVE_US)
+    }
+
+    /// Returns a keep-alive frame to send, if one is due.
+    pub fn poll(&mut self, now: Micros) -> Option<Parts> {
+        (now >= self.due()).then(|| {
+            self.record_send(now);
+            keep_alive()
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! The reasons for which a peer connection ends.
+
+use std::io;
+
+use raft::NodeId;
+use thiserror::Error;
+
+use crate::bootstrap::Refusal;
+use crate::membership::LocalMembership;
+use crate::peer_message::PeerFrameError;
+
+/// Why a link closed or could not be established.
+#[derive(Debug, Error)]
+pub enum LinkError {
+    /// Name resolution, the socket or the TLS handshake failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The peer sent an invalid frame, or supports no common protocol version.
+    #[error(transparent)]
+    Frame(#[from] PeerFrameError),
+    /// This node rejected the peer's hello, or learned from it that it must not run.
+    #[error(transparent)]
+    Refusal(#[from] Refusal),
+    /// The peer rejected this node's hello, for the given reason.
+    #[error("the peer rejected the connection: {0}")]
+    Refused(String),
+    /// The peer's first message was neither a hello nor a refusal.
+    #[error("the peer's first message was not a handshake")]
+    NoHello,
+    /// The peer closed the connection.
+    #[error("the peer closed the connection")]
+    Closed,
+    /// The connection's deadline passed.
+    #[error("no message from the peer for {} s", super::SILENCE_US_MAX / 1_000_000)]
+    Silent,
+    /// The peer did not use TLS on a port that requires it.
+    #[error("the peer connected without TLS, but this node has --tls-cert and requires it")]
+    Plaintext,
+    /// The peer's certificate does not match the ID in its hello.
+    #[error("the certificate of node {peer} is not valid for its address {}", hosts.join(" or "))]
+    WrongCertificate {
+        /// The ID that the peer claims.
+        peer: NodeId,
+        /// The hosts that belong to that ID.
+        hosts: Vec<String>,
+    },
+    /// The link is no longer the current link to its peer.
+    #[error("a newer connection to the peer replaced this one")]
+    Replaced,
+    /// At least one of the two nodes is not a member yet.
+    #[error("this node or the peer is not a member yet")]
+    NotMember,
+    /// The peer's hello made this node a member. It can link once the record is durable.
+    #[error("this node or the peer is not a member yet")]
+    Admitted(LocalMembership),
+}
