@@ -39,10 +39,7 @@ impl Outbox for NetworkOutbox {
     }
 
     fn close(&mut self, peer: NodeId, link: Link) {
-        let queue = self.links.queues.to(peer);
-        queue.close(link);
-        // The link's task sees that it is no longer current, and closes its socket.
-        queue.wake();
+        self.links.disconnect(peer, link);
     }
 
     fn answer(&mut self, to: ReplyTo, answer: Answer) {

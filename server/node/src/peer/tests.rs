@@ -1,0 +1,87 @@
+//! Tests of the driver over loopback sockets. `replica::link` tests the protocol itself.
+
+use bytes::Bytes;
+use raft::{Lane, SendId};
+use replica::bootstrap::LocalNode;
+use replica::membership::{InitialMembership, Member, MemberInfo};
+use replica::peer_message::{PeerMessage, encode, keep_alive};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+fn member(id: u64) -> Member {
+    Member { id: NodeId(id), incarnation: 7 }
+}
+
+async fn listen() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    (listener, address)
+}
+
+/// The links of node `id` in a cluster of nodes 1 and 2, with node 2 configured at `address`.
+fn links(id: u64, address: &str) -> Arc<Links> {
+    let listed = [(NodeId(2), address.to_owned())].into();
+    let local = LocalNode { me: member(id), address: String::new(), listed, joins: false };
+    let initial = InitialMembership::new(vec![member(1), member(2)]).unwrap();
+    let gate = MembershipGate::new(local, Some(&LocalMembership::initial(initial)));
+    let (gate, (events, _)) = (Arc::new(Mutex::new(gate)), mpsc::unbounded_channel());
+    Links::new(gate, String::new(), &Ports::default(), Arc::default(), events)
+}
+
+/// Waits for the replica's next inputs.
+async fn inputs(links: &Links) -> Vec<Input> {
+    let mut inputs = Vec::new();
+    while inputs.is_empty() {
+        timeout(TIMEOUT, links.inbox.filled()).await.expect("an input arrives");
+        links.inbox.take(&mut inputs);
+    }
+    inputs
+}
+
+/// All nodes of a cluster had moved, and the member list still had their old addresses, now used by
+/// other hosts.
+#[tokio::test]
+async fn moved_peer_is_linked_at_its_configured_address_and_receives_messages() {
+    let ((old, old_address), (new, address)) = (listen().await, listen().await);
+    let (one, two) = (links(1, &address), links(2, &address));
+    let moved = MemberInfo { member: member(2), address: old_address, becomes_voter: false };
+    let table = one.founder.lock().view().unwrap().roster.with(moved);
+    one.members(LogIndex(9), &table, table.clone());
+    tokio::spawn(Arc::clone(&one).run(listen().await.0));
+    tokio::spawn(Arc::clone(&two).run(new));
+    drop(old.accept().await.unwrap());
+    let [Input::PeerUp { peer, link, .. }] = inputs(&one).await[..] else { panic!("no link") };
+    assert!(matches!(inputs(&two).await[..], [Input::PeerUp { peer: NodeId(1), .. }]));
+
+    let bytes = Bytes::from_static(b"chunk");
+    let chunk = PeerMessage::SnapshotChunk { send: SendId(1), offset: 0, total: 5, bytes };
+    one.queues.to(peer).push(link, Lane::Bulk, chunk.clone());
+    one.queues.to(peer).wake();
+    assert!(matches!(&inputs(&two).await[..], [Input::Peer { message, .. }] if *message == chunk));
+
+    one.disconnect(peer, link);
+    for links in [one, two] {
+        assert!(matches!(inputs(&links).await[0], Input::PeerLost { .. }));
+    }
+}
+
+/// Two followers exchanged no messages, so their link timed out every five seconds.
+#[tokio::test]
+async fn idle_link_sends_a_keep_alive() {
+    let (listener, address) = listen().await;
+    let (one, two) = (links(1, &address), links(2, &address));
+    let hello = |from: &Links, to: &Links| {
+        let to = to.me();
+        encode(&PeerMessage::Hello(from.founder.lock().hello(to, ""))).concat()
+    };
+    tokio::spawn(Arc::clone(&two).run(listener));
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(&hello(&one, &two)).await.unwrap();
+    let expected = [hello(&two, &one), keep_alive().concat()].concat();
+    let mut received = vec![0; expected.len()];
+    timeout(TIMEOUT, stream.read_exact(&mut received)).await.unwrap().unwrap();
+    assert_eq!(received, expected);
+}

@@ -1,0 +1,179 @@
+//! Socket I/O for peer links: connecting, and the read and write loops of an established link.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use raft::{Link, Micros};
+use replica::link::{Connection, KeepAlive, LinkError};
+use replica::peer_message::{COPIED_BYTES_MAX, Parts, encode};
+use service::inbox::Inbox;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::queue::{PeerQueue, Replaced};
+
+/// Delay between connection attempts to the successive addresses of one host name, some of which
+/// may be dead.
+const HEAD_START: Duration = Duration::from_millis(100);
+const READ_BYTES: usize = 256 << 10;
+// A payload that is not copied keeps its whole read buffer alive, so it must be a large fraction of
+// that buffer. A buffer that grew around the start of a long frame may be twice as large.
+const _: () = assert!(2 * COPIED_BYTES_MAX >= READ_BYTES);
+/// Limits one vectored write, together with `WRITE_BYTES_TARGET`, so that heartbeats can overtake
+/// queued bulk data.
+const WRITE_PARTS_MAX: usize = 64;
+const WRITE_BYTES_TARGET: usize = 256 << 10;
+
+/// Converts between tokio's clock and the microseconds that the link protocol uses.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Epoch(Instant);
+
+impl Epoch {
+    pub(super) fn start() -> Epoch {
+        Epoch(Instant::now())
+    }
+
+    pub(super) fn now(self) -> Micros {
+        Micros(u64::try_from(self.0.elapsed().as_micros()).unwrap_or(u64::MAX))
+    }
+
+    pub(super) fn instant(self, time: Micros) -> Instant {
+        self.0 + Duration::from_micros(time.0)
+    }
+}
+
+/// Connects to the first of `addresses` that accepts.
+pub(super) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let mut attempts = JoinSet::new();
+    for (address, before) in addresses.into_iter().zip(0..) {
+        attempts.spawn(async move {
+            sleep(HEAD_START * before).await;
+            TcpStream::connect(address).await
+        });
+    }
+    let mut last = io::Error::other("the host name resolves to no address");
+    while let Some(attempt) = attempts.join_next().await {
+        match attempt.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+/// Reads more bytes into the connection's buffer, unless its deadline passes first.
+pub(super) async fn read(
+    reader: &mut (impl AsyncRead + Unpin),
+    connection: &mut Connection,
+    epoch: Epoch,
+) -> Result<(), LinkError> {
+    let deadline = epoch.instant(connection.deadline());
+    let read = timeout_at(deadline, reader.read_buf(connection.buffer())).await;
+    if read.map_err(|_| LinkError::Silent)?? == 0 { Err(LinkError::Closed) } else { Ok(()) }
+}
+
+/// Delivers a link's messages to the replica, one batch per read, until the link fails.
+pub(super) async fn receive(
+    mut reader: impl AsyncRead + Unpin,
+    connection: &mut Connection,
+    inbox: &Inbox,
+    epoch: Epoch,
+) -> Result<Infallible, LinkError> {
+    let mut inputs = Vec::new();
+    loop {
+        connection.receive(epoch.now(), &mut inputs)?;
+        inbox.push_all(&mut inputs);
+        connection.buffer().reserve(READ_BYTES);
+        read(&mut reader, connection, epoch).await?;
+    }
+}
+
+/// Writes a link's queued messages and keep-alives, until the link fails or is replaced.
+pub(super) async fn send(
+    mut writer: impl AsyncWrite + Unpin,
+    (queue, link): (&PeerQueue, Link),
+    mut keep_alive: KeepAlive,
+    epoch: Epoch,
+) -> Result<Infallible, LinkError> {
+    let mut parts = Parts::new();
+    loop {
+        let mut bytes = 0;
+        while bytes < WRITE_BYTES_TARGET && parts.len() < WRITE_PARTS_MAX {
+            let next = queue.pop(link).map_err(|Replaced| LinkError::Replaced)?;
+            let Some(message) = next else { break };
+            for part in encode(&message) {
+                bytes += part.len();
+                parts.push(part);
+            }
+        }
+        if parts.is_empty() {
+            if timeout_at(epoch.instant(keep_alive.due()), queue.ready()).await.is_ok() {
+                continue;
+            }
+            let Some(frame) = keep_alive.poll(epoch.now()) else { continue };
+            parts = frame;
+        }
+        write_parts(&mut writer, &mut parts).await?;
+        keep_alive.record_send(epoch.now());
+    }
+}
+
+/// Writes and flushes all of `parts`, and leaves the vector empty for reuse.
+pub(super) async fn write_parts(
+    write: &mut (impl AsyncWrite + Unpin),
+    parts: &mut Vec<Bytes>,
+) -> io::Result<()> {
+    let mut chain = PartsBuf { parts: std::mem::take(parts), at: 0 };
+    while chain.has_remaining() {
+        write.write_buf(&mut chain).await?;
+    }
+    write.flush().await?;
+    chain.parts.clear();
+    *parts = chain.parts;
+    Ok(())
+}
+
+/// Presents several byte slices as one buffer, for vectored writes.
+struct PartsBuf {
+    parts: Vec<Bytes>,
+    at: usize,
+}
+
+impl Buf for PartsBuf {
+    fn remaining(&self) -> usize {
+        self.parts[self.at..].iter().map(Bytes::len).sum()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.parts.get(self.at).map_or(&[], |part| part)
+    }
+
+    fn chunks_vectored<'a>(&'a self, into: &mut [io::IoSlice<'a>]) -> usize {
+        let parts = self.parts[self.at..].iter();
+        let pairs = into.iter_mut().zip(parts);
+        pairs.map(|(slice, part)| *slice = io::IoSlice::new(part)).count()
+    }
+
+    fn advance(&mut self, mut count: usize) {
+        while count > 0 {
+            let part = &mut self.parts[self.at];
+            let step = count.min(part.len());
+            part.advance(step);
+            count -= step;
+            self.skip_empty();
+        }
+    }
+}
+
+impl PartsBuf {
+    fn skip_empty(&mut self) {
+        while self.parts.get(self.at).is_some_and(Bytes::is_empty) {
+            self.at += 1;
+        }
+    }
+}
