@@ -1,31 +1,31 @@
-//! The peer links of one process, with the same handshake, bootstrap rule and wire format as on
-//! real sockets.
+//! Drives the production peer link protocol, [`replica::link`], over the simulated network.
 //!
-//! The node with the smaller id dials, as does a node that is searching for a peer; retries use
-//! exponential backoff. A side that has sent nothing for `KEEP_ALIVE_US` sends a keep-alive, and a
-//! link that is silent for `SILENCE_US` is closed. A newer link to the same peer replaces the older
-//! one, whose last bytes may still be read for a moment.
+//! This module only turns the protocol's decisions into network calls and scheduled events. It adds
+//! one fault: a replaced link stays open for a random moment, so that its last bytes can still
+//! arrive.
 
 use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
-use raft::{Lane, Link, LogIndex, NodeId};
+use bytes::Bytes;
+use raft::{Lane, Link, LogIndex, Micros, NodeId};
 use replica::Input;
-use replica::bootstrap::{DialScope, HelloOutcome, MembershipGate, Refusal};
-use replica::membership::{LocalMembership, MemberTable};
-use replica::peer_message::{
-    BODY_BYTES_MAX, HELLO_BYTES_MAX, Hello, Parts, PeerMessage, decode, encode, keep_alive,
+use replica::bootstrap::{DialScope, MembershipGate};
+pub use replica::link::HandshakeEvent;
+use replica::link::{
+    Connection, Handshake, KeepAlive, LinkError, LinkManager, LinkOptions, SEARCH_AFTER_US,
+    ScheduledDial,
 };
+use replica::membership::{LocalMembership, MemberTable};
+use replica::peer_message::{Hello, PeerMessage, encode};
 
 use super::network::{ConnId, Host, Network, Port};
 use super::random::Random;
 
-const HANDSHAKE_US: u64 = 5_000_000;
-const SILENCE_US: u64 = 5_000_000;
-const KEEP_ALIVE_US: u64 = 1_000_000;
-const RETRY_US_MIN: u64 = 20_000;
-const RETRY_US_MAX: u64 = 500_000;
-const SEARCH_US: u64 = 3_000_000;
+/// Reports every partial frame and retries a first dial sooner than a real node does. Changing
+/// these values changes the schedule of every seed.
+const OPTIONS: LinkOptions = LinkOptions { progress_interval_us: 0, first_backoff_factor: 1 };
+/// Maximum time for which a replaced link stays open.
+const LINGER_US_MAX: u64 = 2_000;
 
 /// A timer of the peer links.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,35 +40,13 @@ pub enum LinkEvent {
     DialScope,
 }
 
-/// A handshake result that the process must act on.
-#[derive(Debug)]
-pub enum HandshakeEvent {
-    /// This node has become a member and must persist its membership record.
-    Found(LocalMembership),
-    /// The process must exit.
-    Fatal(Refusal),
-}
-
-#[derive(Debug, Default)]
-struct Peer {
-    /// Whether a dial to this peer is in progress or scheduled.
-    is_dialled: bool,
-    /// The dialled connection, and when the attempt began.
-    dialled: Option<(ConnId, u64)>,
-    pause_us: u64,
-    current: Option<(Link, ConnId)>,
-}
-
 #[derive(Debug)]
 struct Conn {
-    peer: Option<NodeId>,
-    is_dialled: bool,
-    link: Option<Link>,
+    connection: Connection,
+    /// The keep-alive timer, once the link is established.
+    keep_alive: Option<KeepAlive>,
     /// The peer's incarnation, known after the handshake.
     incarnation: u128,
-    input: BytesMut,
-    heard_us: u64,
-    sent_us: u64,
     /// When to close this connection, which a newer link has replaced.
     replaced_us: Option<u64>,
 }
@@ -76,17 +54,11 @@ struct Conn {
 /// All peer links of one process.
 #[derive(Debug)]
 pub struct Links {
-    founder: MembershipGate,
-    advertise: String,
-    peers: BTreeMap<NodeId, Peer>,
+    gate: MembershipGate,
+    manager: LinkManager,
     conns: BTreeMap<ConnId, Conn>,
-    next_link: u64,
-    /// The current leader, as far as this node knows.
-    leader: Option<NodeId>,
-    /// When this node was last linked with a leader other than itself.
-    led_us: u64,
     random: Random,
-    now_us: u64,
+    now: Micros,
     /// Inputs for the process's inbox.
     pub inputs: Vec<Input>,
     /// Timers for the simulator to schedule.
@@ -102,107 +74,34 @@ pub fn host_of(node: NodeId) -> Host {
 
 impl Links {
     /// Creates the links of a newly started process and schedules the first dials.
-    pub fn new(founder: MembershipGate, advertise: String, now_us: u64, random: Random) -> Links {
+    pub fn new(gate: MembershipGate, advertise: String, now_us: u64, random: Random) -> Links {
         let mut links = Links {
-            later: vec![(now_us + SEARCH_US, LinkEvent::DialScope)],
-            peers: BTreeMap::new(),
-            founder,
-            advertise,
+            gate,
+            manager: LinkManager::new(OPTIONS, advertise, Micros(now_us)),
             conns: BTreeMap::new(),
-            next_link: 1,
-            leader: None,
-            led_us: now_us,
             random,
-            now_us,
+            now: Micros(now_us),
             inputs: Vec::new(),
+            later: vec![(now_us + SEARCH_AFTER_US, LinkEvent::DialScope)],
             handshake_events: Vec::new(),
         };
-        links.dial_new();
+        links.schedule_dials();
         links
     }
 
     /// Whether `link` is the current link to `peer`, rather than a replaced one.
     pub fn is_current(&self, peer: NodeId, link: Link) -> bool {
-        let current = self.peers.get(&peer).and_then(|peer| peer.current);
-        current.is_some_and(|(of, _)| of == link)
+        self.manager.is_current(peer, link)
     }
 
     /// This node's knowledge of the membership.
-    pub fn founder(&self) -> &MembershipGate {
-        &self.founder
-    }
-
-    /// Notes that this node's membership record is durable.
-    pub fn become_member(&mut self, charter: &LocalMembership) {
-        self.founder.become_member(charter);
-        self.dial_new();
-    }
-
-    /// See [`MembershipGate::members`].
-    pub fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable) {
-        self.founder.members(index, roster, in_force);
-        self.dial_new();
-    }
-
-    /// Sets the current leader, as far as this node knows.
-    pub fn follows(&mut self, leader: Option<NodeId>) {
-        self.led_us = self.led_us();
-        self.leader = leader;
-    }
-
-    fn is_linked(&self, peer: NodeId) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| peer.current.is_some())
-    }
-
-    /// When this node was last linked with a leader other than itself.
-    fn led_us(&self) -> u64 {
-        let mut others = self.leader.iter().filter(|leader| **leader != self.founder.me().id);
-        if others.any(|leader| self.is_linked(*leader)) { self.now_us } else { self.led_us }
-    }
-
-    fn search(&self) -> DialScope {
-        if self.now_us < self.led_us() + SEARCH_US {
-            DialScope::Nobody
-        } else if self.leader == Some(self.founder.me().id) {
-            DialScope::Members
-        } else {
-            DialScope::Everybody
-        }
+    pub fn gate(&self) -> &MembershipGate {
+        &self.gate
     }
 
     /// All peers that this node knows of.
     pub fn known_peers(&self) -> Vec<NodeId> {
-        self.founder.dial_targets(DialScope::Everybody, |_| false)
-    }
-
-    /// The peers that should be dialled and whose address is known.
-    fn dials(&self) -> Vec<NodeId> {
-        let mut dials = self.founder.dial_targets(self.search(), |peer| self.is_linked(peer));
-        dials.retain(|id| self.founder.address(*id).is_some());
-        dials
-    }
-
-    /// Schedules a dial to each peer that needs one and has none pending.
-    fn dial_new(&mut self) {
-        for id in self.dials() {
-            let after_us = if self.is_first(id) { 0 } else { RETRY_US_MAX };
-            let peer = self.peers.entry(id).or_default();
-            if !peer.is_dialled {
-                peer.is_dialled = true;
-                self.later.push((self.now_us + after_us, LinkEvent::Dial(id)));
-            }
-        }
-    }
-
-    /// Whether this node dials `peer` first and retries more often. The member with the smaller id
-    /// does, and so does a joining node.
-    fn is_first(&self, peer: NodeId) -> bool {
-        peer > self.founder.me().id || self.founder.is_joining()
-    }
-
-    /// Advances the links' clock.
-    pub fn advance(&mut self, now_us: u64) {
-        self.now_us = now_us;
+        self.gate.dial_targets(DialScope::Everybody, |_| false)
     }
 
     /// Whether `conn` is a peer connection of this process.
@@ -210,248 +109,180 @@ impl Links {
         self.conns.contains_key(&conn)
     }
 
+    /// Advances the links' clock.
+    pub fn advance(&mut self, now_us: u64) {
+        self.now = Micros(now_us);
+    }
+
+    /// Notes that this node's membership record is durable.
+    pub fn become_member(&mut self, record: &LocalMembership) {
+        self.gate.become_member(record);
+        self.schedule_dials();
+    }
+
+    /// See [`MembershipGate::members`].
+    pub fn members(&mut self, index: LogIndex, committed: &MemberTable, latest: MemberTable) {
+        self.gate.members(index, committed, latest);
+        self.schedule_dials();
+    }
+
+    /// Sets the current leader, as far as this node knows.
+    pub fn set_leader(&mut self, leader: Option<NodeId>) {
+        self.manager.set_leader(leader, self.now);
+    }
+
     /// Handles a timer.
     pub fn handle(&mut self, event: LinkEvent, network: &mut Network) {
         match event {
-            LinkEvent::Dial(peer) => self.dial(peer, network),
+            LinkEvent::Dial(peer) => {
+                if let Some((connection, _)) = self.manager.dial(&self.gate, peer, self.now) {
+                    self.open(network.dial(self.host(), host_of(peer), Port::Peers), connection);
+                }
+            }
             LinkEvent::Check(conn) => self.check(conn, network),
             LinkEvent::KeepAlive(conn) => self.keep_alive(conn, network),
             LinkEvent::DialScope => {
-                self.dial_new();
-                self.later.push((self.now_us + SEARCH_US, LinkEvent::DialScope));
+                self.schedule_dials();
+                self.later.push((self.now.0 + SEARCH_AFTER_US, LinkEvent::DialScope));
             }
         }
     }
 
-    fn dial(&mut self, to: NodeId, network: &mut Network) {
-        let me = host_of(self.founder.me().id);
-        let is_wanted = self.dials().contains(&to);
-        let Some(peer) = self.peers.get_mut(&to) else { return };
-        if !is_wanted {
-            peer.is_dialled = false;
-            return;
-        }
-        let conn = network.dial(me, host_of(to), Port::Peers);
-        peer.dialled = Some((conn, self.now_us));
-        self.open(conn, Some(to));
-    }
-
-    fn open(&mut self, conn: ConnId, dialled: Option<NodeId>) {
-        let state = Conn {
-            peer: dialled,
-            is_dialled: dialled.is_some(),
-            link: None,
-            incarnation: 0,
-            input: BytesMut::new(),
-            heard_us: self.now_us,
-            sent_us: self.now_us,
-            replaced_us: None,
-        };
-        self.conns.insert(conn, state);
-        self.later.push((self.now_us + HANDSHAKE_US, LinkEvent::Check(conn)));
-    }
-
     /// Handles an inbound connection.
-    pub fn accepted(&mut self, conn: ConnId) {
-        self.open(conn, None);
+    pub fn accepted(&mut self, id: ConnId) {
+        self.open(id, Connection::inbound(self.now));
     }
 
-    /// Sends the hello on an outbound connection that has been established.
-    pub fn connected(&mut self, conn: ConnId, network: &mut Network) {
-        let Some(peer) = self.conns.get(&conn).and_then(|conn| conn.peer) else { return };
-        self.send_hello(conn, peer, network);
+    /// Handles an outbound connection that has been established.
+    pub fn connected(&mut self, id: ConnId, network: &mut Network) {
+        let Some(conn) = self.conns.get_mut(&id) else { return };
+        if let Some(hello) = self.manager.connected(&self.gate, &mut conn.connection, self.now) {
+            self.write(id, &hello, network);
+        }
     }
 
     /// Handles a connection that the peer closed.
-    pub fn closed(&mut self, conn: ConnId) {
-        self.forget(conn);
+    pub fn closed(&mut self, id: ConnId) {
+        self.remove(id, &LinkError::Closed);
     }
 
     /// Handles bytes received from a peer.
     pub fn data(&mut self, id: ConnId, bytes: &[u8], network: &mut Network) {
-        let Some(conn) = self.conns.get_mut(&id) else { return };
-        conn.heard_us = self.now_us;
-        conn.input.extend_from_slice(bytes);
-        let before = self.inputs.len();
-        while let Some(conn) = self.conns.get_mut(&id) {
-            let bytes_max = if conn.link.is_some() { BODY_BYTES_MAX } else { HELLO_BYTES_MAX };
-            match decode(&mut conn.input, bytes_max) {
-                Ok(Some(message)) => self.heard(id, message, network),
-                Ok(None) => break,
-                Err(error) => unreachable!("the simulated wire changes no byte: {error}"),
+        let Some(Conn { connection, .. }) = self.conns.get_mut(&id) else { return };
+        connection.buffer().extend_from_slice(bytes);
+        if connection.link().is_none() {
+            let handshake = self.manager.handshake(&mut self.gate, connection, |_, _| Ok(()));
+            let Some(Handshake { reply, result }) = handshake else { return };
+            self.schedule_dials();
+            if let Some(reply) = reply {
+                self.write(id, &reply, network);
+            }
+            match result {
+                Ok(hello) => self.establish(id, hello),
+                Err(LinkError::Frame(error)) => unreachable!("the network altered bytes: {error}"),
+                Err(error) => return self.abort(id, &error, network),
             }
         }
-        if let Some(Conn { link: Some(link), peer: Some(from), input, .. }) = self.conns.get(&id)
-            && !input.is_empty()
-            && self.inputs.len() == before
-        {
-            self.inputs.push(Input::PeerPart { from: *from, link: *link });
-        }
-    }
-
-    fn heard(&mut self, id: ConnId, message: PeerMessage, network: &mut Network) {
-        let Some(conn) = self.conns.get(&id) else { return };
-        if let (Some(link), Some(from)) = (conn.link, conn.peer) {
-            return self.inputs.push(Input::Peer { from, link, message });
-        }
-        match message {
-            PeerMessage::Hello(hello) => self.handle_hello(id, &hello, network),
-            PeerMessage::Refused { .. }
-            | PeerMessage::Raft(_)
-            | PeerMessage::SnapshotPull { .. }
-            | PeerMessage::SnapshotChunk { .. }
-            | PeerMessage::SnapshotGone { .. }
-            | PeerMessage::ValuePull { .. }
-            | PeerMessage::Value { .. }
-            | PeerMessage::ValueLater { .. }
-            | PeerMessage::EntriesPull { .. }
-            | PeerMessage::Entries { .. }
-            | PeerMessage::Levels { .. }
-            | PeerMessage::StateHash { .. }
-            | PeerMessage::Relay { .. }
-            | PeerMessage::Relayed { .. } => self.end(id, network),
-        }
-    }
-
-    fn handle_hello(&mut self, id: ConnId, hello: &Hello, network: &mut Network) {
-        let is_dialled = self.conns.get(&id).is_some_and(|conn| conn.is_dialled);
-        let heard = self.founder.handle_hello(hello);
-        self.dial_new();
-        let me = self.founder.me().id;
-        let answers =
-            heard.as_ref().err().is_none_or(|refusal| refusal.is_fatal_for(hello.from.id));
-        if !is_dialled && answers {
-            // Reply even if the link will be closed, so that the dialler learns about the cluster.
-            self.send_hello(id, hello.from.id, network);
-        }
-        match heard {
-            Ok(HelloOutcome::Linked) => self.link(id, hello),
-            Ok(HelloOutcome::Later) => self.end(id, network),
-            Ok(HelloOutcome::Found(charter)) => {
-                self.handshake_events.push(HandshakeEvent::Found(charter));
-                self.end(id, network);
-            }
-            Err(refusal) => {
-                if refusal.is_fatal_for(me) && self.founder.view().is_some() {
-                    self.inputs.push(Input::Stop);
-                } else if refusal.is_fatal_for(me) {
-                    self.handshake_events.push(HandshakeEvent::Fatal(refusal));
-                }
-                self.end(id, network);
-            }
-        }
-    }
-
-    fn link(&mut self, id: ConnId, hello: &Hello) {
-        let from = hello.from.id;
-        let Some(conn) = self.conns.get_mut(&id) else { return };
-        let peer = self.peers.entry(from).or_default();
-        let link = Link(self.next_link);
-        self.next_link += 1;
-        conn.peer = Some(from);
-        conn.link = Some(link);
-        conn.incarnation = hello.from.incarnation;
-        self.later.push((self.now_us + KEEP_ALIVE_US, LinkEvent::KeepAlive(id)));
-        let older = peer.current.replace((link, id));
-        let (incarnation, advertise) = (hello.from.incarnation, hello.advertise.clone());
-        let known = hello.known.clone();
-        self.inputs.push(Input::PeerUp { peer: from, incarnation, known, link, advertise });
-        if let Some((_, older)) = older
-            && let Some(conn) = self.conns.get_mut(&older)
-        {
-            let end_us = self.now_us + self.random.below(2_000);
-            conn.replaced_us = Some(end_us);
-            self.later.push((end_us, LinkEvent::Check(older)));
-        }
-    }
-
-    fn send_hello(&mut self, conn: ConnId, to: NodeId, network: &mut Network) {
-        let hello = self.founder.hello(to, &self.advertise);
-        let from = host_of(hello.from.id);
-        network.send(conn, from, joined(encode(&PeerMessage::Hello(hello))).freeze());
-    }
-
-    fn check(&mut self, id: ConnId, network: &mut Network) {
-        let Some(conn) = self.conns.get(&id) else { return };
-        if conn.replaced_us.is_some_and(|end_us| end_us <= self.now_us) {
-            return self.end(id, network);
-        }
-        let silence_us = if conn.link.is_some() { SILENCE_US } else { HANDSHAKE_US };
-        let due_us = conn.heard_us + silence_us;
-        if due_us <= self.now_us {
-            self.end(id, network);
-        } else {
-            self.later.push((due_us, LinkEvent::Check(id)));
-        }
-    }
-
-    fn keep_alive(&mut self, id: ConnId, network: &mut Network) {
-        let Some(conn) = self.conns.get_mut(&id) else { return };
-        if conn.sent_us + KEEP_ALIVE_US <= self.now_us {
-            conn.sent_us = self.now_us;
-            network.send(id, host_of(self.founder.me().id), joined(keep_alive()).freeze());
-        }
-        self.later.push((conn.sent_us + KEEP_ALIVE_US, LinkEvent::KeepAlive(id)));
-    }
-
-    fn end(&mut self, id: ConnId, network: &mut Network) {
-        network.close(id, host_of(self.founder.me().id));
-        self.forget(id);
-    }
-
-    fn forget(&mut self, id: ConnId) {
-        let Some(conn) = self.conns.remove(&id) else { return };
-        let Some(to) = conn.peer else { return };
-        self.led_us = self.led_us();
-        let (pause_us_min, pause_us_max) = if self.is_first(to) {
-            (RETRY_US_MIN, RETRY_US_MAX)
-        } else {
-            (RETRY_US_MAX, 2 * RETRY_US_MAX)
-        };
-        if let Some(link) = conn.link {
-            self.inputs.push(Input::PeerLost { peer: to, link });
-        }
-        let Some(peer) = self.peers.get_mut(&to) else { return };
-        if peer.current.is_some_and(|(_, current)| current == id) {
-            peer.current = None;
-        }
-        if let Some((_, began_us)) = peer.dialled.take_if(|(dialled, _)| *dialled == id) {
-            // A long-lived link resets the backoff.
-            let lasted = self.now_us - began_us > RETRY_US_MAX;
-            let doubled = (peer.pause_us * 2).clamp(pause_us_min, pause_us_max);
-            peer.pause_us = if lasted { pause_us_min } else { doubled };
-            self.later.push((self.now_us + peer.pause_us, LinkEvent::Dial(to)));
-        }
+        let conn = self.conns.get_mut(&id).expect("the link is open");
+        let received = conn.connection.receive(self.now, &mut self.inputs);
+        received.expect("the simulated network never alters bytes");
     }
 
     /// Closes a link at the replica's request. Returns the peer's incarnation.
     pub fn close(&mut self, link: Link, network: &mut Network) -> Option<u128> {
-        let found = self.conns.iter().find(|(_, conn)| conn.link == Some(link));
-        let (id, incarnation) = found.map(|(id, conn)| (*id, conn.incarnation))?;
-        self.end(id, network);
+        let (id, conn) = find(&mut self.conns, link)?;
+        let incarnation = conn.incarnation;
+        self.abort(id, &LinkError::Replaced, network);
         Some(incarnation)
     }
 
     /// Sends a message to a peer. The message is dropped if `link` is no longer current.
     pub fn send(&mut self, to: NodeId, link: Link, message: &PeerMessage, network: &mut Network) {
-        let current = self.peers.get(&to).and_then(|peer| peer.current);
-        if let Some((current, id)) = current
-            && current == link
-            && let Some(conn) = self.conns.get_mut(&id)
+        if self.manager.is_current(to, link)
+            && let Some((id, Conn { keep_alive: Some(timer), .. })) = find(&mut self.conns, link)
         {
-            conn.sent_us = self.now_us;
-            network.send(id, host_of(self.founder.me().id), joined(encode(message)).freeze());
+            timer.record_send(self.now);
+            self.write(id, &encode(message), network);
         }
+    }
+
+    fn host(&self) -> Host {
+        host_of(self.gate.me().id)
+    }
+
+    fn write(&self, id: ConnId, frame: &[Bytes], network: &mut Network) {
+        network.send(id, self.host(), frame.concat().into());
+    }
+
+    fn schedule_dials(&mut self) {
+        let dials = self.manager.schedule_dials(&self.gate, self.now);
+        self.later.extend(dials.into_iter().map(dial_timer));
+    }
+
+    fn open(&mut self, id: ConnId, connection: Connection) {
+        self.later.push((connection.deadline().0, LinkEvent::Check(id)));
+        let conn = Conn { connection, keep_alive: None, incarnation: 0, replaced_us: None };
+        self.conns.insert(id, conn);
+    }
+
+    fn establish(&mut self, id: ConnId, hello: Hello) {
+        let conn = self.conns.get_mut(&id).expect("the connection is open");
+        conn.incarnation = hello.from.incarnation;
+        let link = self.manager.establish(&mut self.gate, &mut conn.connection, hello, self.now);
+        self.later.push((link.keep_alive.due().0, LinkEvent::KeepAlive(id)));
+        conn.keep_alive = Some(link.keep_alive);
+        self.inputs.push(link.input);
+        if let Some((id, older)) = link.replaced.and_then(|older| find(&mut self.conns, older)) {
+            let end_us = self.now.0 + self.random.below(LINGER_US_MAX);
+            older.replaced_us = Some(end_us);
+            self.later.push((end_us, LinkEvent::Check(id)));
+        }
+    }
+
+    fn check(&mut self, id: ConnId, network: &mut Network) {
+        let Some(conn) = self.conns.get(&id) else { return };
+        let deadline = conn.connection.deadline();
+        if conn.replaced_us.is_some_and(|end_us| end_us <= self.now.0) {
+            self.abort(id, &LinkError::Replaced, network);
+        } else if deadline <= self.now {
+            self.abort(id, &LinkError::Silent, network);
+        } else {
+            self.later.push((deadline.0, LinkEvent::Check(id)));
+        }
+    }
+
+    fn keep_alive(&mut self, id: ConnId, network: &mut Network) {
+        let Some(Conn { keep_alive: Some(timer), .. }) = self.conns.get_mut(&id) else { return };
+        let frame = timer.poll(self.now);
+        self.later.push((timer.due().0, LinkEvent::KeepAlive(id)));
+        if let Some(frame) = frame {
+            self.write(id, &frame, network);
+        }
+    }
+
+    /// Closes this end of a connection.
+    fn abort(&mut self, id: ConnId, reason: &LinkError, network: &mut Network) {
+        network.close(id, self.host());
+        self.remove(id, reason);
+    }
+
+    fn remove(&mut self, id: ConnId, reason: &LinkError) {
+        let Some(conn) = self.conns.remove(&id) else { return };
+        let closed = self.manager.close(&self.gate, conn.connection, reason, self.now);
+        self.inputs.extend(closed.input);
+        self.handshake_events.extend(closed.event);
+        self.later.extend(closed.redial.map(dial_timer));
     }
 }
 
-/// Concatenates the parts of a frame.
-fn joined(parts: Parts) -> BytesMut {
-    let mut bytes = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
-    for part in parts {
-        bytes.extend_from_slice(&part);
-    }
-    bytes
+/// The connection that carries `link`, if it is still open.
+fn find(conns: &mut BTreeMap<ConnId, Conn>, link: Link) -> Option<(ConnId, &mut Conn)> {
+    let mut conns = conns.iter_mut().map(|(id, conn)| (*id, conn));
+    conns.find(|(_, conn)| conn.connection.link().is_some_and(|(_, carried)| carried == link))
+}
+
+fn dial_timer(dial: ScheduledDial) -> (u64, LinkEvent) {
+    (dial.at.0, LinkEvent::Dial(dial.peer))
 }
 
 /// Sort key for outgoing messages: urgent ones first.

@@ -162,7 +162,7 @@ impl Process {
         serving.inbox.take(&mut self.new_requests);
         for mut input in self.new_requests.drain(..) {
             if let Input::Members { nodes, .. } = &mut input {
-                *nodes = self.links.founder().nodes();
+                *nodes = self.links.gate().nodes();
             }
             let is_read = matches!(input, Input::Fetch { .. });
             match late_us().filter(|_| is_read) {
@@ -365,7 +365,7 @@ impl Node {
 
     /// The node's id and the incarnation of its data directory, if it has a process.
     pub fn member(&self) -> Option<Member> {
-        self.process.as_ref().map(|process| process.links.founder().me())
+        self.process.as_ref().map(|process| process.links.gate().me())
     }
 
     /// Moves the node's wall clock by `by_ms`.
@@ -507,7 +507,7 @@ impl Node {
             unreachable!("a process starts serving only once");
         };
         let fuse = process.fuse.clone();
-        if process.links.founder().view().is_none() {
+        if process.links.gate().view().is_none() {
             engine
                 .set_application_meta(charter.encode())
                 .map_err(|error| exit_of(&fuse, &error))?;
@@ -554,7 +554,7 @@ impl Node {
             clients: Arc::new(Clients::default()),
             // Only a snapshot: `take_requests` fills membership requests with the links' current
             // knowledge.
-            founder: Arc::new(Mutex::new(process.links.founder().clone())),
+            founder: Arc::new(Mutex::new(process.links.gate().clone())),
             state: replica.state(),
             reader: replica.reader(),
             known_from: replica.known_from(),
@@ -823,7 +823,7 @@ impl Node {
         let sent = replica.outbox();
         if std::mem::take(&mut sent.is_leader_changed) {
             serving.clients.follow(sent.leader.clone());
-            process.links.follows(sent.leader.as_ref().map(|leader| NodeId(leader.node)));
+            process.links.set_leader(sent.leader.as_ref().map(|leader| NodeId(leader.node)));
         }
         if let Some((index, roster, in_force)) = sent.members.take() {
             process.links.members(index, &roster, in_force);
