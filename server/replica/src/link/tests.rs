@@ -24,7 +24,7 @@ fn member(id: u64) -> Member {
 /// A node that lists nodes 1 and 2 as peers. `cluster` is its initial membership, if it has one.
 fn node(me: Member, cluster: Option<[Member; 2]>) -> Node {
     let listed = [1, 2].map(|id| (NodeId(id), format!("node{id}:1"))).into();
-    let local = LocalNode { me, address: format!("node{}:1", me.id), listed, joins: false };
+    let local = LocalNode { me, address: String::new(), listed, joins: false };
     let initial = cluster.map(|members| InitialMembership::new(members.to_vec()).unwrap());
     let gate = MembershipGate::new(local, initial.map(LocalMembership::initial).as_ref());
     Node { gate, manager: LinkManager::new(LinkOptions::default(), String::new(), START) }
