@@ -1,0 +1,89 @@
+//! Dependencies between the crates of the workspace go one way. Dev-dependencies are exempt.
+
+use std::path::Path;
+
+use super::{Package, assert_no_violations, packages};
+
+/// Each package's directory, and the packages that it may depend on. A row names only earlier rows.
+///
+/// `server/ctl` and `server/backup` are clients of a cluster: no part of a node depends on them,
+/// and only the binary combines the two sides. A front end for another client protocol may depend
+/// on `server/service`, `protocol` and `tls` only.
+#[rustfmt::skip]
+const ALLOWED: &[(&str, &[&str])] = &[
+    ("engine", &[]),
+    ("raft", &[]),
+    ("protocol", &[]),
+    ("tls", &[]),
+    ("client", &["protocol", "tls"]),
+    ("compat/protocol", &["protocol"]),
+    ("compat/client", &["client"]),
+
+    ("server/support", &["engine", "raft", "protocol", "tls"]),
+    ("server/state", &["engine", "protocol"]),
+    ("server/replica", &["engine", "raft", "protocol", "server/support", "server/state"]),
+    ("server/service", &[
+        "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
+    ]),
+    ("server/node", &[
+        "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
+        "server/service",
+    ]),
+
+    ("server/ctl", &[
+        "engine", "raft", "protocol", "tls", "client", "server/support", "server/state",
+    ]),
+    ("server/backup", &["protocol", "client", "server/support", "server/state", "server/ctl"]),
+
+    ("server", &[
+        "engine", "raft", "protocol", "tls", "client", "server/support", "server/state",
+        "server/replica", "server/service", "server/node", "server/ctl", "server/backup",
+    ]),
+];
+
+/// Unpublished test and benchmark packages, which may depend on any package.
+const TOOLS: [&str; 4] = ["tests", "bench", "bench/criterion", "fuzz"];
+
+fn violations(package: &Package) -> Vec<String> {
+    let dir = package.dir.to_str().unwrap();
+    if TOOLS.contains(&dir) {
+        return Vec::new();
+    }
+    let Some((_, allowed)) = ALLOWED.iter().find(|(row, _)| *row == dir) else {
+        return vec![format!("{dir} has no row in the table of allowed dependencies")];
+    };
+    let dependencies = package.dependencies.iter();
+    dependencies
+        .filter(|dependency| !allowed.iter().any(|allowed| Path::new(allowed) == *dependency))
+        .map(|dependency| format!("{dir} must not depend on {}", dependency.display()))
+        .collect()
+}
+
+#[test]
+fn crates_have_only_allowed_dependencies() {
+    assert_no_violations(&packages().iter().flat_map(violations).collect::<Vec<_>>());
+}
+
+#[test]
+fn table_lists_each_package_after_its_dependencies() {
+    for (index, (dir, allowed)) in ALLOWED.iter().enumerate() {
+        for dependency in *allowed {
+            let is_earlier = ALLOWED[..index].iter().any(|(row, _)| row == dependency);
+            assert!(is_earlier, "{dependency} must be listed before {dir}");
+        }
+    }
+}
+
+#[test]
+fn forbidden_dependency_and_unlisted_package_are_reported() {
+    let check = |dir: &str, dependency: &str| {
+        let dependencies = vec![dependency.into()];
+        violations(&Package { dir: dir.into(), dependencies, roots: Vec::new() })
+    };
+    assert!(check("server/node", "server/service").is_empty());
+    assert_eq!(check("server/node", "server/ctl"), ["server/node must not depend on server/ctl"]);
+    assert_eq!(
+        check("server/new", "protocol"),
+        ["server/new has no row in the table of allowed dependencies"]
+    );
+}
