@@ -16,10 +16,11 @@ use crate::meta;
 use crate::opening::open;
 use crate::options::Options;
 use crate::segment::frame::{
-    FrameHeader, FrameKind, LogTag, Predecessor, Record, RecordKind, Staged, decode_records,
-    encode, padded_frame_bytes,
+    FrameHeader, LogTag, Predecessor, Record, RecordKind, Staged, decode_records, encode,
+    padded_frame_bytes,
 };
-use crate::segment::header::{FirstBlock, SegmentHeader, SegmentKind, ValidEnd};
+use crate::segment::header::{FirstBlock, SegmentHeader, ValidEnd};
+use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::types::{Append, CheckpointInfo, Entry, HardState, Identity, Meta, Position};
 use crate::values::batch::{ValueBatch, values_in};
 

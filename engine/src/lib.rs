@@ -138,7 +138,7 @@ pub use opening::reset::{change_meta, read_meta};
 pub use opening::{CheckpointSink, Opened, open, open_with};
 pub use options::{OnDamage, Options};
 pub use report::{Recovered, Report};
-pub use segment::header::SegmentKind;
+pub use segment::kind::SegmentKind;
 pub use segment::pins::Pin;
 pub use types::{
     Append, CheckpointInfo, CheckpointOrigin, Entry, HardState, Identity, Location, Meta, Position,

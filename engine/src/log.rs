@@ -30,10 +30,9 @@ use crate::log::recovery::RecoveredLog;
 use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::random::Random;
-use crate::segment::frame::{
-    FrameExtent, FrameKind, LogTag, Staged, padded_frame_bytes, record_bytes,
-};
-use crate::segment::header::{Segment, SegmentKind, ValidEnd};
+use crate::segment::frame::{FrameExtent, LogTag, Staged, padded_frame_bytes, record_bytes};
+use crate::segment::header::{Segment, ValidEnd};
+use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::recent::{RecentFrames, SharedFrames};
 use crate::segment::slots::Purpose;
 use crate::segment::writer::{

@@ -11,6 +11,7 @@
 
 pub(crate) mod frame;
 pub(crate) mod header;
+pub(crate) mod kind;
 pub(crate) mod pins;
 pub(crate) mod reader;
 pub(crate) mod recent;

@@ -28,23 +28,30 @@ mod build;
 mod deferred_drop;
 mod fences;
 mod heads;
-mod inner;
 mod key;
-mod leaf;
 mod node;
 mod prefetch;
 mod range;
+/// Reads `words`, which loads their cache lines into the CPU cache.
+///
+/// Summing them keeps the compiler from removing the reads. No read depends on the sum, so they can
+/// overlap.
+pub fn touch(words: impl Iterator<Item = usize>) {
+    black_box(words.fold(0, usize::wrapping_add));
+}
+
 #[cfg(test)]
 mod tests;
 
 pub use build::{Builder, Run};
 pub use deferred_drop::DeferredDrop;
-pub use prefetch::{Hint, touch};
+pub use prefetch::Hint;
 pub use range::Range;
 
 use fences::Fences;
-use leaf::Leaf;
 use node::Node;
+use node::leaf::Leaf;
+use std::hint::black_box;
 use std::mem;
 
 /// An ordered map from byte keys to values. A clone is an O(1) view that later changes do not

@@ -7,7 +7,8 @@ use super::images::Counters;
 use super::world::IDENTITY;
 use crate::disk::simulated::SimDisk;
 use crate::format::{SEGMENT_HEADER_BYTES, slot_path};
-use crate::segment::header::{FirstBlock, SegmentHeader, SegmentKind};
+use crate::segment::header::{FirstBlock, SegmentHeader};
+use crate::segment::kind::SegmentKind;
 
 /// Identifies the segment that a slot currently holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -18,10 +18,9 @@ use crate::log::index::LogIndex;
 use crate::log::locations::EntryLocations;
 use crate::mutant::{self, Mutant};
 use crate::options::OnDamage;
-use crate::segment::frame::{
-    FrameExtent, FrameHeader, FrameKind, LogTag, Predecessor, Record, RecordKind,
-};
-use crate::segment::header::{FirstBlock, Segment, SegmentHeader, SegmentKind, ValidEnd};
+use crate::segment::frame::{FrameExtent, FrameHeader, LogTag, Predecessor, Record, RecordKind};
+use crate::segment::header::{FirstBlock, Segment, SegmentHeader, ValidEnd};
+use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::reader::{has_first_frame, log_headers};
 use crate::segment::scan::{Failure, Scan, ScannedFrame, ScannedHole, Scanner, StatedEnd};
 use crate::types::{CheckpointInfo, Entry, HardState, Location, Position};

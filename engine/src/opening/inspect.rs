@@ -18,8 +18,9 @@ use crate::log::recovery::{RecoveredLog, Slots};
 use crate::options::OnDamage;
 use crate::report::Recovered;
 use crate::scrub::segment::check_slot;
-use crate::segment::frame::{FrameKind, LogTag, Record, RecordKind};
-use crate::segment::header::{FirstBlock, SegmentHeader, SegmentKind};
+use crate::segment::frame::{LogTag, Record, RecordKind};
+use crate::segment::header::{FirstBlock, SegmentHeader};
+use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::scan::{Failure, Scan, ScannedFrame, ScannedHole, Scanner};
 use crate::types::{CheckpointInfo, HardState, Meta, Position};
 

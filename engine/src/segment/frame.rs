@@ -23,7 +23,7 @@ use crate::format::{
     RECORD_HEADER_BYTES, RECORD_REPAIR, RECORD_RESET, RECORD_VALUES, TERM_UNKNOWN,
 };
 use crate::mutant::{self, Mutant};
-use crate::segment::header::SegmentKind;
+use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::types::{Entry, HardState, Position};
 
 /// The checksum seed derived from the log ID, which makes frames from another log fail their header
@@ -56,16 +56,6 @@ pub(crate) struct Predecessor {
     /// log; 0 if none. If two frames record the same value, the frames between them only appended
     /// entries, so their effect is known even if they are corrupt.
     pub(crate) replaced_seq: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum FrameKind {
-    /// A frame that changes the log or the hard state.
-    Data,
-    /// A frame that only advances the durability watermark.
-    Note,
-    /// A frame that holds values, in a value segment.
-    Values,
 }
 
 /// A frame's header, except its checksum.

@@ -14,10 +14,11 @@ use crate::codec::{Reader, Writer, crc};
 use crate::damage::Check;
 use crate::format::{
     ALIGN_SHIFT, BLOCK_BYTES, CHECKSUM_CRC32_IEEE, FORMAT_VERSION, NUMBER_MAX,
-    SEGMENT_HEADER_BYTES, SEGMENT_KIND_LOG, SEGMENT_KIND_VALUES, SEGMENT_MAGIC,
+    SEGMENT_HEADER_BYTES, SEGMENT_MAGIC,
 };
 use crate::mutant::{self, Mutant};
-use crate::segment::frame::{FrameKind, Predecessor};
+use crate::segment::frame::Predecessor;
+use crate::segment::kind::SegmentKind;
 use crate::types::{HardState, Position};
 
 /// The valid end of the previous segment. All zero if no previous segment is needed.
@@ -52,42 +53,6 @@ impl Segment {
     pub(crate) fn valid_end(&self) -> ValidEnd {
         let Segment { number, end, last_seq, last_crc, .. } = *self;
         ValidEnd { number, end, last_seq, last_crc }
-    }
-}
-
-/// What a segment stores.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum SegmentKind {
-    /// Log entries. The frames of all log segments form one chain.
-    Log,
-    /// Values stored outside entries. Each value segment is its own chain, numbered from 1, and has
-    /// no predecessor.
-    Values,
-}
-
-impl SegmentKind {
-    /// Returns the kind of segment that stores frames of this kind.
-    pub(crate) fn for_frame(frame: FrameKind) -> SegmentKind {
-        match frame {
-            FrameKind::Data | FrameKind::Note => SegmentKind::Log,
-            FrameKind::Values => SegmentKind::Values,
-        }
-    }
-
-    /// Returns whether this kind of segment may store frames of the given kind.
-    pub(crate) fn allows(self, frame: FrameKind) -> bool {
-        SegmentKind::for_frame(frame) == self
-    }
-
-    fn code(self) -> u32 {
-        u32::from(match self {
-            SegmentKind::Log => SEGMENT_KIND_LOG,
-            SegmentKind::Values => SEGMENT_KIND_VALUES,
-        })
-    }
-
-    fn of(code: u32) -> Option<SegmentKind> {
-        [SegmentKind::Log, SegmentKind::Values].into_iter().find(|kind| kind.code() == code)
     }
 }
 

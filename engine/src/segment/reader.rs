@@ -16,9 +16,10 @@
 use crate::damage::Check;
 use crate::format::{BLOCK_BYTES, FRAME_MAGIC, SEGMENT_HEADER_BYTES};
 use crate::segment::frame::{
-    Expected, FrameHeader, FrameKind, LogTag, Predecessor, Record, RecordKind, decode_records_into,
+    Expected, FrameHeader, LogTag, Predecessor, Record, RecordKind, decode_records_into,
 };
-use crate::segment::header::{SegmentHeader, SegmentKind};
+use crate::segment::header::SegmentHeader;
+use crate::segment::kind::{FrameKind, SegmentKind};
 
 /// A cursor over the frames of a segment.
 #[derive(Debug)]

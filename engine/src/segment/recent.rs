@@ -166,7 +166,8 @@ impl SlotFrames {
 mod tests {
     use super::*;
     use crate::buffer::FramePool;
-    use crate::segment::frame::{FrameKind, Predecessor};
+    use crate::segment::frame::Predecessor;
+    use crate::segment::kind::FrameKind;
     use crate::types::{HardState, Position};
 
     const BLOCK: u64 = BLOCK_BYTES as u64;

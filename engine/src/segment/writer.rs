@@ -13,9 +13,10 @@ use std::sync::Arc;
 use crate::buffer::{Frame, FramePool};
 use crate::format::{BLOCK_BYTES, FRAME_HEADER_BYTES, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use crate::segment::frame::{
-    FrameExtent, FrameHeader, FrameKind, LogTag, Predecessor, Staged, encode, padded_frame_bytes,
+    FrameExtent, FrameHeader, LogTag, Predecessor, Staged, encode, padded_frame_bytes,
 };
-use crate::segment::header::{Segment, SegmentHeader, SegmentKind, ValidEnd};
+use crate::segment::header::{Segment, SegmentHeader, ValidEnd};
+use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::reader::block_of;
 use crate::segment::recent::{RecentFrame, SharedFrames};
 use crate::types::{HardState, Location, Position};

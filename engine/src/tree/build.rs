@@ -3,10 +3,10 @@
 use super::Tree;
 use super::fences::Fences;
 use super::heads::FANOUT;
-use super::inner::Inner;
 use super::key::Key;
-use super::leaf::{ITEMS_MAX, Item, Leaf};
 use super::node::Node;
+use super::node::inner::Inner;
+use super::node::leaf::{ITEMS_MAX, Item, Leaf};
 
 /// A sequence of leaves built from ascending keys, possibly on another thread, to be passed to a
 /// [`Builder`].

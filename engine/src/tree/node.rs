@@ -1,11 +1,14 @@
 //! Reference-counted inner and leaf nodes, and the descents from the root to a leaf.
 
+pub(super) mod inner;
+pub(super) mod leaf;
+
+use self::inner::Inner;
+use self::leaf::{ITEMS_MAX, Leaf};
 use super::fences::Fences;
 use super::heads::FANOUT;
-use super::inner::Inner;
 use super::key::Key;
-use super::leaf::{ITEMS_MAX, Leaf};
-use super::prefetch::touch;
+use super::touch;
 use triomphe::{Arc, UniqueArc};
 
 /// A node with fewer items or children than this after a removal is merged or rebalanced with a

@@ -4,7 +4,7 @@
 //! discards the sum.
 
 use super::node::{Kind, Node, Path};
-use std::hint::black_box;
+use super::touch;
 
 /// The number of keys that descend together. Half as many leave memory bandwidth unused, and twice
 /// as many are barely faster.
@@ -52,12 +52,4 @@ fn descend<V>(nodes: &mut [&Node<V>], keys: &[&[u8]], paths: &mut [Path], level:
         *node = &inner.children()[at];
     }
     true
-}
-
-/// Reads `words`, which loads their cache lines into the CPU cache.
-///
-/// Summing them keeps the compiler from removing the reads. No read depends on the sum, so they can
-/// overlap.
-pub fn touch(words: impl Iterator<Item = usize>) {
-    black_box(words.fold(0, usize::wrapping_add));
 }

@@ -3,7 +3,7 @@
 //! A range is a pair of ranks, computed up front. The two ends therefore meet by counting rather
 //! than by comparing keys, and an end that exhausts its leaves finds the next ones by rank.
 
-use super::leaf::Item;
+use super::node::leaf::Item;
 use super::node::{Kind, Node};
 use std::{ops, slice};
 

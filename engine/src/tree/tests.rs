@@ -1,7 +1,7 @@
 //! Tests the tree against a `BTreeMap` model, and checks its invariants after changes.
 
-use super::leaf::ITEMS_MAX;
 use super::node::Kind;
+use super::node::leaf::ITEMS_MAX;
 use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;

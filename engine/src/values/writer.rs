@@ -37,8 +37,9 @@ use crate::format::RECORD_COUNT_MAX;
 use crate::mutant::{self, Mutant};
 use crate::options::Options;
 use crate::random::Random;
-use crate::segment::frame::{FrameExtent, FrameKind, Staged, padded_frame_bytes, record_bytes};
-use crate::segment::header::{Segment, SegmentKind};
+use crate::segment::frame::{FrameExtent, Staged, padded_frame_bytes, record_bytes};
+use crate::segment::header::Segment;
+use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::segment::recent::SharedFrames;
 use crate::segment::writer::{
     BuiltFrame, CarriedState, FrameContent, SegmentWriter, body_bytes, payload_locations,

@@ -13,7 +13,8 @@ use crate::error::OpenError;
 use crate::format::BLOCK_BYTES;
 use crate::mutant::{self, Mutant};
 use crate::segment::frame::FrameHeader;
-use crate::segment::header::{FirstBlock, SegmentHeader, SegmentKind};
+use crate::segment::header::{FirstBlock, SegmentHeader};
+use crate::segment::kind::SegmentKind;
 use crate::segment::scan::Failure;
 
 impl Recovery<'_> {

@@ -1,12 +1,12 @@
 //! Inner nodes, which hold separators, children, and the key count of each child.
 
-use super::fences::Fences;
-use super::heads::{FANOUT, Heads};
-use super::key::Key;
 use super::leaf::ITEMS_MAX;
-use super::node::{
+use super::{
     Node, Path, WIDTH_JOINED_MAX, WIDTH_MIN, insert_with_linear_growth, touch_ref_counts, trim,
 };
+use crate::tree::fences::Fences;
+use crate::tree::heads::{FANOUT, Heads};
+use crate::tree::key::Key;
 
 /// The number of siblings on each side that are checked for free space before a full leaf is split.
 const SIBLING_DISTANCE_MAX: usize = 6;
@@ -16,7 +16,7 @@ const FREE_ITEMS_MIN: u64 = 4;
 /// An inner node. Each separator is greater than all keys of the child to its left, and at most the
 /// keys of the child to its right.
 #[repr(C)]
-pub(super) struct Inner<V> {
+pub(in crate::tree) struct Inner<V> {
     heads: Heads,
     separators: Vec<Key>,
     children: Vec<Node<V>>,
@@ -37,7 +37,7 @@ impl<V> Clone for Inner<V> {
 }
 
 impl<V> Inner<V> {
-    pub(super) fn new(
+    pub(in crate::tree) fn new(
         separators: Vec<Key>,
         children: Vec<Node<V>>,
         fences: Fences<'_>,
@@ -47,31 +47,31 @@ impl<V> Inner<V> {
         Inner { heads: Heads::of(&separators, fences), separators, children, counts }
     }
 
-    pub(super) fn children(&self) -> &[Node<V>] {
+    pub(in crate::tree) fn children(&self) -> &[Node<V>] {
         &self.children
     }
 
-    pub(super) fn counts(&self) -> &[u64] {
+    pub(in crate::tree) fn counts(&self) -> &[u64] {
         &self.counts
     }
 
     /// Prefetches the node's heads, like [`super::leaf::Leaf::touch`].
     #[inline]
-    pub(super) fn touch(&self) -> usize {
+    pub(in crate::tree) fn touch(&self) -> usize {
         self.heads.touch()
     }
 
-    pub(super) fn into_children(self) -> Vec<Node<V>> {
+    pub(in crate::tree) fn into_children(self) -> Vec<Node<V>> {
         self.children
     }
 
-    pub(super) fn child_mut(&mut self, at: usize) -> &mut Node<V> {
+    pub(in crate::tree) fn child_mut(&mut self, at: usize) -> &mut Node<V> {
         &mut self.children[at]
     }
 
     /// Returns the index of the child whose range contains `key`.
     #[inline]
-    pub(super) fn route(&self, key: &[u8]) -> usize {
+    pub(in crate::tree) fn route(&self, key: &[u8]) -> usize {
         self.heads.search(&self.separators, key).map_or_else(|at| at, |at| at + 1)
     }
 
@@ -108,7 +108,7 @@ impl<V> Inner<V> {
 impl<V: Clone> Inner<V> {
     /// Inserts an absent key into the subtree. If this node overflows, splits it and returns the
     /// separator and the new right node.
-    pub(super) fn insert(
+    pub(in crate::tree) fn insert(
         &mut self,
         fences: Fences<'_>,
         key: &[u8],
@@ -132,7 +132,7 @@ impl<V: Clone> Inner<V> {
 
     /// Removes the item at the end of `path`, and rebalances the child if it underflows. This node
     /// is at depth `level`.
-    pub(super) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> V {
+    pub(in crate::tree) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> V {
         let at = path.at(level);
         self.counts[at] -= 1;
         let value =
@@ -145,7 +145,7 @@ impl<V: Clone> Inner<V> {
 
     /// Merges or rebalances with the right sibling, like [`super::leaf::Leaf::join`]. The parent's
     /// `separator` moves down between the two sets of children.
-    pub(super) fn join(
+    pub(in crate::tree) fn join(
         &mut self,
         separator: Key,
         mut right: Inner<V>,
@@ -216,7 +216,7 @@ impl<V: Clone> Inner<V> {
 
 #[cfg(test)]
 impl<V> Inner<V> {
-    pub(super) fn check(&self, fences: Fences<'_>) {
+    pub(in crate::tree) fn check(&self, fences: Fences<'_>) {
         self.heads.check(&self.separators, fences);
         assert!(self.children.len() == self.separators.len() + 1);
         assert!(self.children.len() == self.counts.len());

@@ -1,19 +1,19 @@
 //! Leaf nodes, which hold the keys and values.
 
-use super::fences::Fences;
-use super::heads::{FANOUT, Heads};
-use super::key::{Key, Keyed};
-use super::node::{GROWTH, WIDTH_JOINED_MAX};
+use super::{GROWTH, WIDTH_JOINED_MAX};
+use crate::tree::fences::Fences;
+use crate::tree::heads::{FANOUT, Heads};
+use crate::tree::key::{Key, Keyed};
 
 /// The capacity of a leaf. With 48-byte values, the items take just under 4 KiB, a size that
 /// allocators serve without waste. A capacity of 64 wasted 25%.
-pub(super) const ITEMS_MAX: usize = 51;
+pub(in crate::tree) const ITEMS_MAX: usize = 51;
 const _: () = assert!(WIDTH_JOINED_MAX < ITEMS_MAX && ITEMS_MAX <= FANOUT);
 
 #[derive(Clone)]
-pub(super) struct Item<V> {
-    pub(super) key: Key,
-    pub(super) value: V,
+pub(in crate::tree) struct Item<V> {
+    pub(in crate::tree) key: Key,
+    pub(in crate::tree) value: V,
 }
 
 impl<V> Keyed for Item<V> {
@@ -24,51 +24,51 @@ impl<V> Keyed for Item<V> {
 
 #[derive(Clone)]
 #[repr(C)]
-pub(super) struct Leaf<V> {
+pub(in crate::tree) struct Leaf<V> {
     heads: Heads,
     items: Vec<Item<V>>,
 }
 
 impl<V> Leaf<V> {
-    pub(super) const EMPTY: Leaf<V> = Leaf { heads: Heads::EMPTY, items: Vec::new() };
+    pub(in crate::tree) const EMPTY: Leaf<V> = Leaf { heads: Heads::EMPTY, items: Vec::new() };
 
     /// Requires: `items` is sorted, within the fences, and at most `ITEMS_MAX` long.
-    pub(super) fn new(items: Vec<Item<V>>, fences: Fences<'_>) -> Leaf<V> {
+    pub(in crate::tree) fn new(items: Vec<Item<V>>, fences: Fences<'_>) -> Leaf<V> {
         debug_assert!(items.len() <= ITEMS_MAX);
         Leaf { heads: Heads::of(&items, fences), items }
     }
 
-    pub(super) fn items(&self) -> &[Item<V>] {
+    pub(in crate::tree) fn items(&self) -> &[Item<V>] {
         &self.items
     }
 
     /// Returns the index of `key`, or its insertion index as an error.
     #[inline]
-    pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
+    pub(in crate::tree) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         self.heads.search(&self.items, key)
     }
 
     /// Prefetches the leaf's heads. The last of their cache lines, or the next one, holds the
     /// pointer to the items.
     #[inline]
-    pub(super) fn touch(&self) -> usize {
+    pub(in crate::tree) fn touch(&self) -> usize {
         self.heads.touch()
     }
 
     /// Estimates the index of `key` from its head alone.
     #[inline]
-    pub(super) fn guess(&self, key: &[u8]) -> usize {
+    pub(in crate::tree) fn guess(&self, key: &[u8]) -> usize {
         self.heads.guess(key)
     }
 
     /// Prefetches item `at`. Also reads the next key, to load the cache line in which the value
     /// ends.
     #[inline]
-    pub(super) fn touch_item(&self, at: usize) -> usize {
+    pub(in crate::tree) fn touch_item(&self, at: usize) -> usize {
         self.items.iter().skip(at).take(2).fold(0, |sum, item| sum ^ item.key.touch())
     }
 
-    pub(super) fn value_mut(&mut self, at: usize) -> &mut V {
+    pub(in crate::tree) fn value_mut(&mut self, at: usize) -> &mut V {
         &mut self.items[at].value
     }
 
@@ -76,7 +76,7 @@ impl<V> Leaf<V> {
     /// leaf.
     ///
     /// Requires: the key is absent.
-    pub(super) fn insert(
+    pub(in crate::tree) fn insert(
         &mut self,
         fences: Fences<'_>,
         key: &[u8],
@@ -102,7 +102,7 @@ impl<V> Leaf<V> {
         Some((self.separate(&mut right, fences), right))
     }
 
-    pub(super) fn remove(&mut self, at: usize) -> V {
+    pub(in crate::tree) fn remove(&mut self, at: usize) -> V {
         self.heads.remove(at);
         let item = self.items.remove(at);
         if self.items.len() + GROWTH < self.items.capacity() * 2 / 3 {
@@ -115,7 +115,7 @@ impl<V> Leaf<V> {
 
     /// Merges the right sibling into this leaf. If the result would be too wide, rebalances the two
     /// instead, and returns the new separator and the sibling.
-    pub(super) fn join(
+    pub(in crate::tree) fn join(
         &mut self,
         mut right: Leaf<V>,
         fences: Fences<'_>,
@@ -134,7 +134,7 @@ impl<V> Leaf<V> {
     /// separator.
     ///
     /// Requires: neither leaf ends up empty or overfull, and `fences` encloses both.
-    pub(super) fn redistribute(
+    pub(in crate::tree) fn redistribute(
         &mut self,
         right: &mut Leaf<V>,
         width: usize,
@@ -151,7 +151,7 @@ impl<V> Leaf<V> {
         self.separate(right, fences)
     }
 
-    pub(super) fn set_fences(&mut self, fences: Fences<'_>) {
+    pub(in crate::tree) fn set_fences(&mut self, fences: Fences<'_>) {
         self.heads = Heads::of(&self.items, fences);
     }
 
@@ -175,7 +175,7 @@ impl<V> Leaf<V> {
     }
 
     #[cfg(test)]
-    pub(super) fn check(&self, fences: Fences<'_>) {
+    pub(in crate::tree) fn check(&self, fences: Fences<'_>) {
         self.heads.check(&self.items, fences);
         assert!(self.items.capacity() <= ITEMS_MAX);
     }

@@ -1,0 +1,50 @@
+//! The kinds of segments and frames, and which frames each kind of segment may store.
+
+use crate::format::{SEGMENT_KIND_LOG, SEGMENT_KIND_VALUES};
+
+/// What a frame stores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum FrameKind {
+    /// A frame that changes the log or the hard state.
+    Data,
+    /// A frame that only advances the durability watermark.
+    Note,
+    /// A frame that holds values, in a value segment.
+    Values,
+}
+
+/// What a segment stores.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum SegmentKind {
+    /// Log entries. The frames of all log segments form one chain.
+    Log,
+    /// Values stored outside entries. Each value segment is its own chain, numbered from 1, and has
+    /// no predecessor.
+    Values,
+}
+
+impl SegmentKind {
+    /// Returns the kind of segment that stores frames of this kind.
+    pub(crate) fn for_frame(frame: FrameKind) -> SegmentKind {
+        match frame {
+            FrameKind::Data | FrameKind::Note => SegmentKind::Log,
+            FrameKind::Values => SegmentKind::Values,
+        }
+    }
+
+    /// Returns whether this kind of segment may store frames of the given kind.
+    pub(crate) fn allows(self, frame: FrameKind) -> bool {
+        SegmentKind::for_frame(frame) == self
+    }
+
+    pub(super) fn code(self) -> u32 {
+        u32::from(match self {
+            SegmentKind::Log => SEGMENT_KIND_LOG,
+            SegmentKind::Values => SEGMENT_KIND_VALUES,
+        })
+    }
+
+    pub(super) fn of(code: u32) -> Option<SegmentKind> {
+        [SegmentKind::Log, SegmentKind::Values].into_iter().find(|kind| kind.code() == code)
+    }
+}
