@@ -30,10 +30,12 @@
 #![forbid(unsafe_code)]
 
 mod codec;
+mod consistency;
 mod error;
 pub mod frame;
 pub mod fuzzing;
 mod handshake;
+mod item;
 pub mod kind;
 mod lifetime;
 mod limits;
@@ -48,12 +50,15 @@ mod scan;
 mod status;
 mod stream;
 mod transaction;
+mod validate;
 mod watch;
 
 pub use codec::DecodeError;
+pub use consistency::Consistency;
 pub use error::{Certainty, Error, ErrorCode, LeaderHint};
 pub use frame::{Frame, FrameError, Header, IfNotLeader};
 pub use handshake::{Hello, Welcome};
+pub use item::{Item, ItemRef, RangeItem};
 pub use lifetime::{Expiry, Lifetime};
 pub use limits::{
     FRAME_SLACK_BYTES, HANDSHAKE_BODY_BYTES_MAX, KEY_BYTES_MAX, KEY_TTL_MS_MAX, KEY_TTL_MS_MIN,
@@ -71,13 +76,8 @@ pub use login::Login;
 pub use members::{MemberChange, MemberRole, MemberStatus, Members};
 pub use page::{EventRef, EventsReply, HistoryReply, RangeReply};
 pub use range::KeyRange;
-pub use request::{
-    Consistency, Expect, Origin, Request, Wait, encode_get_request, encode_put_request,
-};
-pub use response::{
-    ConsumerOffset, Item, ItemRef, KeyChange, LockHolder, RangeItem, Response, Stat,
-    encode_get_reply,
-};
+pub use request::{Expect, Origin, Request, Wait, encode_get_request, encode_put_request};
+pub use response::{ConsumerOffset, KeyChange, LockHolder, Response, Stat, encode_get_reply};
 pub use scan::{Filter, Order, Scan};
 pub use status::{DiskStatus, NodeStatus, PeerState, PeerStatus, Role};
 pub use stream::{StreamRequest, StreamResponse};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::limits::{KEY_TTL_MS_MAX, KEY_TTL_MS_MIN};
-use crate::request::require;
+use crate::validate::require;
 
 /// The lifetime that a put gives to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]

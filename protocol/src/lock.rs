@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::codec::{DecodeError, Reader, put_bytes, put_list};
 use crate::error::{Error, ErrorCode};
 use crate::limits::Limits;
-use crate::request::{check_key, require};
+use crate::validate::{check_key, require};
 
 /// The maximum number of permits of a semaphore.
 pub const LOCK_HOLDERS_MAX: u32 = 100_000;

@@ -6,8 +6,8 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::codec::{put_bytes, put_optional};
+use crate::item::{Item, ItemRef};
 use crate::limits::RANGE_PAGE_BYTES_MAX;
-use crate::response::{Item, ItemRef};
 use crate::watch::{ChangePosition, Event};
 use crate::{frame, kind};
 

@@ -5,6 +5,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
+use crate::consistency::Consistency;
 use crate::error::{Error, ErrorCode};
 use crate::limits::{
     LABEL_BYTES_MAX, Limits, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW,
@@ -14,6 +15,7 @@ use crate::members::MemberChange;
 use crate::range::KeyRange;
 use crate::scan::Scan;
 use crate::transaction::{self, Operation};
+use crate::validate::{check_key, check_length, check_range, check_read_range, require};
 use crate::watch::Watch;
 use crate::{IfNotLeader, frame, kind};
 
@@ -28,17 +30,6 @@ pub struct Origin {
     /// The lowest sequence number that the client may still retry. The server discards its cached
     /// responses below it. At most `sequence`; 0 without a session.
     pub lowest_unanswered: u64,
-}
-
-/// The consistency level of a read.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum Consistency {
-    /// The read sees every write acknowledged before it was sent.
-    #[default]
-    Linearizable,
-    /// The read sees the responding node's local state, which may be arbitrarily old. The response
-    /// includes the revision of that state.
-    Stale,
 }
 
 /// The state that the key must have for the compare-and-set to succeed.
@@ -816,23 +807,6 @@ fn encode_get_body(consistency: Consistency, key: &[u8], out: &mut BytesMut) {
     put_bytes(out, key);
 }
 
-impl Consistency {
-    pub(crate) fn encode_body(self, out: &mut BytesMut) {
-        out.put_u8(match self {
-            Consistency::Linearizable => 0,
-            Consistency::Stale => 1,
-        });
-    }
-
-    pub(crate) fn read(reader: &mut Reader) -> Result<Consistency, DecodeError> {
-        match reader.u8("consistency")? {
-            0 => Ok(Consistency::Linearizable),
-            1 => Ok(Consistency::Stale),
-            value => Err(DecodeError::BadField { field: "consistency", value: u64::from(value) }),
-        }
-    }
-}
-
 impl Expect {
     fn value_bytes(&self) -> usize {
         match self {
@@ -889,42 +863,13 @@ impl Wait {
     }
 }
 
-pub(crate) fn require(condition: bool, message: impl FnOnce() -> String) -> Result<(), Error> {
-    if condition { Ok(()) } else { Err(Error::not_done(ErrorCode::BadRequest, message())) }
-}
-
-pub(crate) fn check_length(what: &str, length: usize, max: u32) -> Result<(), Error> {
-    if length <= max as usize {
-        return Ok(());
-    }
-    let message = format!("{what} of {length} bytes exceeds the limit of {max} bytes");
-    Err(Error::not_done(ErrorCode::TooLarge, message))
-}
-
 fn check_reader(name: &[u8]) -> Result<(), Error> {
     require(!name.is_empty(), || "a reader's name must have at least one byte".to_owned())?;
     check_label("a reader's name", name)
 }
 
-pub(crate) fn check_key(key: &[u8], limits: &Limits) -> Result<(), Error> {
-    require(!key.is_empty(), || "a key or lock name must have at least one byte".to_owned())?;
-    check_length("a key or lock name", key.len(), limits.key_bytes_max)
-}
-
 fn check_value(bytes: usize, limits: &Limits) -> Result<(), Error> {
     check_length("a value (plus any expected value)", bytes, limits.value_bytes_max)
-}
-
-/// Validates the range of a read. Its bounds may exceed the key size limit by one byte, because the
-/// next page starts at the last key plus a zero byte.
-pub(crate) fn check_read_range(range: &KeyRange, limits: &Limits) -> Result<(), Error> {
-    check_range(range, limits.key_bytes_max.saturating_add(1))
-}
-
-pub(crate) fn check_range(range: &KeyRange, bound_bytes_max: u32) -> Result<(), Error> {
-    check_length("the start of a range", range.start.len(), bound_bytes_max)?;
-    let end_bytes = range.end.as_ref().map_or(0, Bytes::len);
-    check_length("the end of a range", end_bytes, bound_bytes_max)
 }
 
 fn check_session_id(session: u64) -> Result<(), Error> {

@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 use crate::error::Error;
-use crate::lifetime::Expiry;
+use crate::item::{Item, ItemRef, RangeItem};
 use crate::lock::LockStatus;
 use crate::members::Members;
 use crate::page::{EventsReply, HistoryReply, RangeReply};
@@ -14,47 +14,6 @@ use crate::status::NodeStatus;
 use crate::transaction::OperationResult;
 use crate::watch::{ChangePosition, Event};
 use crate::{frame, kind};
-
-/// A key's value and metadata.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Item {
-    /// The value.
-    pub value: Bytes,
-    /// The revision that created the key.
-    pub create_revision: u64,
-    /// The revision that last modified the key.
-    pub mod_revision: u64,
-    /// The number of writes to the key since its creation, starting at 1.
-    pub version: u64,
-    /// The key's encoded expiry: 0 for none, a session ID if below 2^63, or else a time. See
-    /// [`Item::end`].
-    pub session: u64,
-}
-
-/// An [`Item`] whose value is borrowed.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct ItemRef<'a> {
-    /// The value.
-    pub value: &'a [u8],
-    /// The revision that created the key.
-    pub create_revision: u64,
-    /// The revision that last modified the key.
-    pub mod_revision: u64,
-    /// The number of writes to the key since its creation, starting at 1.
-    pub version: u64,
-    /// The key's encoded expiry: 0 for none, a session ID if below 2^63, or else a time. See
-    /// [`Item::end`].
-    pub session: u64,
-}
-
-/// A key with its value and metadata.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct RangeItem {
-    /// The key.
-    pub key: Bytes,
-    /// The key's value and metadata. The value is empty in a keys-only read.
-    pub item: Item,
-}
 
 /// A key's state after a revision that changed it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -252,44 +211,6 @@ pub enum Response {
     },
     /// The request failed.
     Error(Error),
-}
-
-impl Item {
-    /// Returns when the key expires: never, with a session, or at a time.
-    pub fn end(&self) -> Expiry {
-        Expiry::from_word(self.session)
-    }
-
-    /// Returns a borrowed view of the item.
-    pub fn as_ref(&self) -> ItemRef<'_> {
-        ItemRef {
-            value: &self.value,
-            create_revision: self.create_revision,
-            mod_revision: self.mod_revision,
-            version: self.version,
-            session: self.session,
-        }
-    }
-
-    pub(crate) fn read(reader: &mut Reader) -> Result<Item, DecodeError> {
-        Ok(Item {
-            create_revision: reader.u64("create_revision")?,
-            mod_revision: reader.u64("mod_revision")?,
-            version: reader.u64("version")?,
-            session: reader.u64("session")?,
-            value: reader.bytes("value")?,
-        })
-    }
-}
-
-impl ItemRef<'_> {
-    pub(crate) fn encode_body(self, out: &mut BytesMut) {
-        out.put_u64_le(self.create_revision);
-        out.put_u64_le(self.mod_revision);
-        out.put_u64_le(self.version);
-        out.put_u64_le(self.session);
-        put_bytes(out, self.value);
-    }
 }
 
 /// Appends a [`Response::Get`] frame to `out` directly from a borrowed item.

@@ -5,9 +5,10 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::codec::{DecodeError, Reader};
+use crate::consistency::Consistency;
 use crate::error::Error;
 use crate::range::KeyRange;
-use crate::request::{Consistency, require};
+use crate::validate::require;
 
 /// The sort order of the keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]

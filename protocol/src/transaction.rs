@@ -6,15 +6,15 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{DecodeError, Reader, put_bytes, put_list, put_optional};
 use crate::error::{Error, ErrorCode};
+use crate::item::{Item, RangeItem};
 use crate::lifetime::Lifetime;
 use crate::limits::{
     Limits, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX, TRANSACTION_BRANCHES_MAX,
     TRANSACTION_OPERATIONS_MAX, TRANSACTION_ORDERED_MAX,
 };
 use crate::range::KeyRange;
-use crate::request::{check_key, check_length, check_range, check_read_range, require};
-use crate::response::{Item, RangeItem};
 use crate::scan::Scan;
+use crate::validate::{check_key, check_length, check_range, check_read_range, require};
 
 /// The fixed size that each operation counts towards the transaction size limit, in addition to its
 /// keys and values, in bytes.

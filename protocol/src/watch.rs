@@ -5,8 +5,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{DecodeError, Reader, put_optional};
+use crate::item::Item;
 use crate::range::KeyRange;
-use crate::response::Item;
 
 /// A position in the change history: after a revision, and possibly partway through the next one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
