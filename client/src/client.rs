@@ -10,17 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, Consistency, ErrorCode, Expect, Hello, Item, KeyRange, LockHolder, LockStatus,
-    Login, MemberChange, Members, NodeStatus, Origin, RangeItem, Request, Response, Wait,
+    Certainty, Consistency, Expect, Hello, Item, KeyRange, LockHolder, LockStatus, Login,
+    MemberChange, Members, NodeStatus, Origin, RangeItem, Request, Response,
 };
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
 
 use crate::core::{Core, SessionKey, Target};
-use crate::driver::{self, Command, Opened};
-use crate::lock::{LockGuard, LockOptions, acquire_timeout};
+use crate::driver::{self, Command};
 use crate::login::ReloadableLogin;
-use crate::session::Session;
 use crate::tls::Tls;
 use crate::{Error, Result};
 
@@ -77,6 +74,8 @@ impl Default for ClientOptions {
 ///
 /// A write outside a session is never retried after a lost response: [`Error::certainty`] is then
 /// [`Certainty::Unknown`]. A write in a [`Session`] is retried and takes effect exactly once.
+///
+/// [`Session`]: crate::Session
 #[derive(Clone)]
 pub struct Client {
     commands: mpsc::UnboundedSender<Command>,
@@ -349,81 +348,6 @@ impl Client {
         }
     }
 
-    /// Opens a session, which the client keeps alive until it is closed or dropped.
-    ///
-    /// The session expires `ttl` (1 s to 24 h) after its last keep-alive. `label` identifies it to
-    /// operators and is at most 255 bytes long.
-    pub async fn session(&self, ttl: Duration, label: impl Into<Bytes>) -> Result<Session> {
-        self.open_session(ttl, label.into(), self.timeout).await
-    }
-
-    /// Opens a session. `timeout` limits only the open request; later calls in the session use the
-    /// client's timeout.
-    async fn open_session(
-        &self,
-        ttl: Duration,
-        label: Bytes,
-        timeout: Duration,
-    ) -> Result<Session> {
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        let (reply_to, reply) = oneshot::channel();
-        self.send(Command::OpenSession { ttl_ms, label, timeout, reply_to })?;
-        let Opened { session, id, ttl_ms, state } = reply.await.map_err(|_| closed())??;
-        Ok(Session::new(self.clone(), session, id, Duration::from_millis(ttl_ms), state))
-    }
-
-    /// Acquires an exclusive lock in a dedicated session. Returns `None` if the lock did not become
-    /// available within `wait`. The session expires `ttl` after its last keep-alive, and is closed
-    /// when the guard and all other clones of the session are dropped.
-    ///
-    /// If the session expires during the wait because the cluster is unreachable, the client opens
-    /// a new session and rejoins the queue, until `wait` has elapsed. If the cluster is unreachable
-    /// from the start, the call fails. [`Wait::Millis`] also limits the time to open the session,
-    /// with a grace period of 2 s.
-    ///
-    /// Dropping the returned future cancels the acquisition in the background. [`Client::settle`]
-    /// waits for the cancellation.
-    pub async fn lock(
-        &self,
-        name: impl Into<Bytes>,
-        wait: Wait,
-        ttl: Duration,
-        label: impl Into<Bytes>,
-    ) -> Result<Option<LockGuard>> {
-        self.lock_with([name], LockOptions::default(), wait, ttl, label).await
-    }
-
-    /// Acquires one or more locks with [`LockOptions`], in a dedicated session. Returns `None` if
-    /// they did not become available within `wait`.
-    ///
-    /// See [`Session::lock_with`] for multi-lock acquisition, and [`Client::lock`] for the
-    /// session's lifetime.
-    pub async fn lock_with(
-        &self,
-        names: impl IntoIterator<Item = impl Into<Bytes>>,
-        options: LockOptions,
-        wait: Wait,
-        ttl: Duration,
-        label: impl Into<Bytes>,
-    ) -> Result<Option<LockGuard>> {
-        let names = names.into_iter().map(Into::into).collect::<Vec<Bytes>>();
-        let (label, budget) = (label.into(), WaitBudget::begin(wait));
-        let open = || self.open_session(ttl, label.clone(), budget.open_timeout(self.timeout));
-        let mut session = open().await?;
-        loop {
-            match session.lock_with(names.clone(), options, budget.remaining()).await {
-                Err(error) if is_session_lost(&error) && !budget.is_over() => {}
-                ended => return ended,
-            }
-            session = loop {
-                match open().await {
-                    Err(Error::Timeout { .. }) if !budget.is_over() => {}
-                    opened => break opened?,
-                }
-            };
-        }
-    }
-
     /// Waits for in-flight requests, including the background cleanup of dropped guards, sessions
     /// and lock acquisitions. Call it before the process exits.
     ///
@@ -490,43 +414,6 @@ impl Client {
     pub(crate) async fn write(&self, request: Request) -> Result<Response> {
         self.call_in(self.session, request, Some(self.timeout)).await
     }
-}
-
-/// The wait budget of one lock acquisition, which may span several sessions.
-struct WaitBudget {
-    wait: Wait,
-    began: Instant,
-}
-
-impl WaitBudget {
-    fn begin(wait: Wait) -> WaitBudget {
-        WaitBudget { wait, began: Instant::now() }
-    }
-
-    /// Returns the remaining wait for the next acquire request. A timed wait is at least 1 ms.
-    fn remaining(&self) -> Wait {
-        match self.wait {
-            Wait::Millis(millis) => {
-                let waited = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-                Wait::Millis(millis.saturating_sub(waited).max(1))
-            }
-            Wait::Try | Wait::Forever => self.wait,
-        }
-    }
-
-    /// Returns the timeout for opening a session: the client's `timeout`, capped by the timeout of
-    /// an acquire with the remaining wait.
-    fn open_timeout(&self, timeout: Duration) -> Duration {
-        acquire_timeout(self.remaining(), timeout).map_or(timeout, |limit| limit.min(timeout))
-    }
-
-    fn is_over(&self) -> bool {
-        matches!(self.remaining(), Wait::Try | Wait::Millis(1))
-    }
-}
-
-fn is_session_lost(error: &Error) -> bool {
-    matches!(error.code(), ErrorCode::SessionUnknown | ErrorCode::SessionExpired)
 }
 
 fn deleted(response: Response) -> Result<DeleteReply> {

@@ -24,7 +24,7 @@ use crate::connection::{configure_socket, poll_read_some, poll_write_all};
 use crate::core::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
 use crate::login::ReloadableLogin;
 use crate::resolver::{self, NodeAddr, Resolver};
-use crate::session::SessionState;
+use crate::session_state::SessionState;
 use crate::tls::wrap_stream;
 
 /// The maximum number of commands, and of events, in one batch. A batch's requests share one write

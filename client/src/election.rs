@@ -19,8 +19,8 @@ use tokio::sync::oneshot;
 
 use crate::client::{Client, closed, unexpected};
 use crate::driver::Command;
-use crate::lock::LockGuard;
 use crate::session::Session;
+use crate::session::lock::LockGuard;
 use crate::watch::Watcher;
 use crate::{Error, Result};
 
@@ -314,7 +314,7 @@ mod tests {
     use super::*;
     use crate::core::SessionKey;
     use crate::driver::ReplyTo;
-    use crate::session::SessionState;
+    use crate::session_state::SessionState;
 
     /// Takes the next update of the election key from the queue. Returns the value that it puts
     /// (`None` for a delete) and its reply channel.

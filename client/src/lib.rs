@@ -60,12 +60,12 @@ pub mod core;
 mod driver;
 mod election;
 mod error;
-mod lock;
 mod login;
 mod mutant;
 mod resolver;
 mod revisions;
 mod session;
+mod session_state;
 mod tls;
 mod transaction;
 mod watch;
@@ -78,7 +78,6 @@ pub use client::{
 pub use connection::{Connection, Reply};
 pub use election::{Leader, Leadership, Observer};
 pub use error::Error;
-pub use lock::{LockGuard, LockOptions};
 pub use login::{secret_in, secret_of};
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
@@ -91,7 +90,9 @@ pub use protocol::{
     OperationResult, Order, Property, RangeItem, Relation, Scan, Wait, Watch,
 };
 pub use revisions::{CountReply, HistoryPage, Pages};
-pub use session::{Session, SessionState};
+pub use session::Session;
+pub use session::lock::{LockGuard, LockOptions};
+pub use session_state::SessionState;
 pub use transaction::{OptimisticTxn, TransactionReply};
 pub use watch::Watcher;
 

@@ -13,11 +13,14 @@ use bytes::Bytes;
 use protocol::{Expect, KeyRange, Origin, Request, Response, Wait};
 use tokio::sync::{oneshot, watch};
 
+use self::lock::{LockGuard, LockOptions, acquire_timeout};
 use crate::client::{Client, CompareAndSetReply, DeleteReply, closed, unexpected};
 use crate::core::SessionKey;
-use crate::driver::Command;
-use crate::lock::{LockGuard, LockOptions, acquire_timeout};
+use crate::driver::{Command, Opened};
+use crate::session_state::SessionState;
 use crate::{Error, Result};
+
+pub(crate) mod lock;
 
 /// A session on the cluster, kept alive in the background. Clones refer to the same session.
 ///
@@ -47,26 +50,28 @@ struct Inner {
     state: watch::Receiver<SessionState>,
 }
 
-/// The state of a session, as seen by the client.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum SessionState {
-    /// Keep-alives are being acknowledged in time.
-    Safe,
-    /// No keep-alive has been acknowledged for two thirds of the TTL. The session is lost unless
-    /// one is acknowledged in the remaining third.
-    Jeopardy,
-    /// The session was closed, has expired, or must be assumed to have expired. Its locks are lost.
-    /// This state is final.
-    Lost {
-        /// The reason the session was lost.
-        reason: String,
-    },
-}
+impl Client {
+    /// Opens a session, which the client keeps alive until it is closed or dropped.
+    ///
+    /// The session expires `ttl` (1 s to 24 h) after its last keep-alive. `label` identifies it to
+    /// operators and is at most 255 bytes long.
+    pub async fn session(&self, ttl: Duration, label: impl Into<Bytes>) -> Result<Session> {
+        self.open_session(ttl, label.into(), self.timeout()).await
+    }
 
-impl SessionState {
-    /// Returns whether the session was closed, has expired, or must be assumed to have expired.
-    pub fn is_lost(&self) -> bool {
-        matches!(self, SessionState::Lost { .. })
+    /// Opens a session. `timeout` limits only the open request; later calls in the session use the
+    /// client's timeout.
+    async fn open_session(
+        &self,
+        ttl: Duration,
+        label: Bytes,
+        timeout: Duration,
+    ) -> Result<Session> {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let (reply_to, reply) = oneshot::channel();
+        self.send(Command::OpenSession { ttl_ms, label, timeout, reply_to })?;
+        let Opened { session, id, ttl_ms, state } = reply.await.map_err(|_| closed())??;
+        Ok(Session::new(self.clone(), session, id, Duration::from_millis(ttl_ms), state))
     }
 }
 

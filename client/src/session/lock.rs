@@ -1,12 +1,14 @@
-//! Lock options and guards.
+//! Lock options and guards, and lock acquisition in a dedicated session.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use protocol::{LockMode, Wait};
+use protocol::{ErrorCode, LockMode, Wait};
+use tokio::time::Instant;
 
-use crate::Result;
-use crate::session::Session;
+use super::Session;
+use crate::client::Client;
+use crate::{Error, Result};
 
 /// How long the client waits for the node's response after a timed wait has ended.
 const REPLY_GRACE: Duration = Duration::from_secs(2);
@@ -46,7 +48,7 @@ impl LockOptions {
 
     /// Returns options for a semaphore with `holders` permits (1 to 100,000). All clients of the
     /// semaphore must use the same number, or they fail with
-    /// [`ErrorCode::LimitDiffers`](crate::ErrorCode::LimitDiffers).
+    /// [`ErrorCode::LimitDiffers`].
     pub fn limited(holders: u32) -> LockOptions {
         LockOptions { mode: LockMode::limited(holders), ..LockOptions::default() }
     }
@@ -109,7 +111,7 @@ impl LockGuard {
 
     /// Waits until the session, and therefore the lock, is lost, and returns the reason. The caller
     /// must then stop using the protected resource. This does not detect
-    /// [`Client::revoke_lock`](crate::Client::revoke_lock).
+    /// [`Client::revoke_lock`].
     pub async fn lost(&self) -> String {
         self.session.lost().await
     }
@@ -129,4 +131,95 @@ impl Drop for LockGuard {
             self.session.release_unwatched(self.name().clone(), self.token);
         }
     }
+}
+
+impl Client {
+    /// Acquires an exclusive lock in a dedicated session. Returns `None` if the lock did not become
+    /// available within `wait`. The session expires `ttl` after its last keep-alive, and is closed
+    /// when the guard and all other clones of the session are dropped.
+    ///
+    /// If the session expires during the wait because the cluster is unreachable, the client opens
+    /// a new session and rejoins the queue, until `wait` has elapsed. If the cluster is unreachable
+    /// from the start, the call fails. [`Wait::Millis`] also limits the time to open the session,
+    /// with a grace period of 2 s.
+    ///
+    /// Dropping the returned future cancels the acquisition in the background. [`Client::settle`]
+    /// waits for the cancellation.
+    pub async fn lock(
+        &self,
+        name: impl Into<Bytes>,
+        wait: Wait,
+        ttl: Duration,
+        label: impl Into<Bytes>,
+    ) -> Result<Option<LockGuard>> {
+        self.lock_with([name], LockOptions::default(), wait, ttl, label).await
+    }
+
+    /// Acquires one or more locks with [`LockOptions`], in a dedicated session. Returns `None` if
+    /// they did not become available within `wait`.
+    ///
+    /// See [`Session::lock_with`] for multi-lock acquisition, and [`Client::lock`] for the
+    /// session's lifetime.
+    pub async fn lock_with(
+        &self,
+        names: impl IntoIterator<Item = impl Into<Bytes>>,
+        options: LockOptions,
+        wait: Wait,
+        ttl: Duration,
+        label: impl Into<Bytes>,
+    ) -> Result<Option<LockGuard>> {
+        let names = names.into_iter().map(Into::into).collect::<Vec<Bytes>>();
+        let (label, budget) = (label.into(), WaitBudget::begin(wait));
+        let open = || self.open_session(ttl, label.clone(), budget.open_timeout(self.timeout()));
+        let mut session = open().await?;
+        loop {
+            match session.lock_with(names.clone(), options, budget.remaining()).await {
+                Err(error) if is_session_lost(&error) && !budget.is_over() => {}
+                ended => return ended,
+            }
+            session = loop {
+                match open().await {
+                    Err(Error::Timeout { .. }) if !budget.is_over() => {}
+                    opened => break opened?,
+                }
+            };
+        }
+    }
+}
+
+/// The wait budget of one lock acquisition, which may span several sessions.
+struct WaitBudget {
+    wait: Wait,
+    began: Instant,
+}
+
+impl WaitBudget {
+    fn begin(wait: Wait) -> WaitBudget {
+        WaitBudget { wait, began: Instant::now() }
+    }
+
+    /// Returns the remaining wait for the next acquire request. A timed wait is at least 1 ms.
+    fn remaining(&self) -> Wait {
+        match self.wait {
+            Wait::Millis(millis) => {
+                let waited = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+                Wait::Millis(millis.saturating_sub(waited).max(1))
+            }
+            Wait::Try | Wait::Forever => self.wait,
+        }
+    }
+
+    /// Returns the timeout for opening a session: the client's `timeout`, capped by the timeout of
+    /// an acquire with the remaining wait.
+    fn open_timeout(&self, timeout: Duration) -> Duration {
+        acquire_timeout(self.remaining(), timeout).map_or(timeout, |limit| limit.min(timeout))
+    }
+
+    fn is_over(&self) -> bool {
+        matches!(self.remaining(), Wait::Try | Wait::Millis(1))
+    }
+}
+
+fn is_session_lost(error: &Error) -> bool {
+    matches!(error.code(), ErrorCode::SessionUnknown | ErrorCode::SessionExpired)
 }
