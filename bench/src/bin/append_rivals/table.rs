@@ -3,19 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::work::{System, Workload};
-
-/// The throughput of one system on one workload in one round.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Measurement {
-    pub(crate) work: Workload,
-    pub(crate) system: System,
-    /// Entries per second. For raw writes, writes per second times the entries that a write would
-    /// hold.
-    pub(crate) rate: f64,
-    /// Bytes per second written to the device, or 0 if unknown.
-    pub(crate) bytes: f64,
-}
+use crate::work::{Measurement, System, Workload};
 
 /// The measurements of all rounds.
 #[derive(Default)]

@@ -14,7 +14,6 @@ use crate::rivals::{Okaywal, RaftEngine, Rival, Writer};
 use crate::support::{
     Node, Raw, checkpoint_if_due, micros_since, noise, now, on_threads, open_new,
 };
-use crate::table::Measurement;
 
 const ENTRY_BYTES: usize = 256;
 const WRITERS: usize = 64;
@@ -47,6 +46,18 @@ pub(crate) enum System {
     Holdfast,
     RaftEngine,
     Okaywal,
+}
+
+/// The throughput of one system on one workload in one round.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Measurement {
+    pub(crate) work: Workload,
+    pub(crate) system: System,
+    /// Entries per second. For raw writes, writes per second times the entries that a write would
+    /// hold.
+    pub(crate) rate: f64,
+    /// Bytes per second written to the device, or 0 if unknown.
+    pub(crate) bytes: f64,
 }
 
 impl Workload {
