@@ -11,10 +11,9 @@
 
 use client::core::{Call, Micros};
 use protocol::{
-    Condition, Error, ErrorCode, KeyRange, Lifetime, Login, Operation, Origin, Request, Response,
+    Condition, ErrorCode, KeyRange, Lifetime, Login, Operation, Origin, Request, Response,
 };
-use service::authenticator::{Caller, Proof};
-use state::{ADMIN_ROLE, Grant, Record, ResourceKind, State, Verb, Verbs};
+use state::{ADMIN_ROLE, Grant, Record, ResourceKind, Verb, Verbs};
 use support::password::token_hash;
 
 use super::client::Client;
@@ -204,22 +203,6 @@ fn step(number: u64) -> Vec<Operation> {
         operations.extend(previous.map(|previous| Operation::delete(token_key(&token(previous)))));
     }
     operations
-}
-
-/// Authenticates a client against one node's state. Passwords are stored as plain text here,
-/// because Argon2 would dominate the run time. A client without a login is an administrator.
-pub fn identify(login: Option<Login>, state: &State) -> Result<Caller, Error> {
-    let caller = match login {
-        None => Some(Caller::Administrator),
-        Some(Login::Token(token)) => Caller::of_token(&token, state),
-        Some(Login::Password { user, password }) => {
-            let stored = state.get(&Record::User(&user).to_key());
-            let stored = stored.filter(|it| it.checksum == crc32fast::hash(password.as_bytes()));
-            let proof = stored.map(|it| Proof::Password { revision: it.mod_revision });
-            proof.map(|proof| Caller::User { name: user, proof })
-        }
-    };
-    caller.ok_or_else(|| Error::not_done(ErrorCode::Unauthenticated, "unknown credential"))
 }
 
 /// Checks all applied changes, including those of writes whose responses were lost.

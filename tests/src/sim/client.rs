@@ -18,11 +18,12 @@ use super::random::Random;
 use super::recorder::Recorder;
 use super::watch_checker::WatchChecker;
 
+mod names;
 mod requests;
 mod watcher;
 mod worker;
 
-use requests::{BALLAST_KEYS, ballast, key_of};
+use names::{BALLAST_KEYS, ballast, key_of};
 use watcher::Watcher;
 use worker::{RequestKind, Session, Worker, outcome_of};
 

@@ -9,10 +9,10 @@ use protocol::{
     Error, ErrorCode, HANDSHAKE_BODY_BYTES_MAX, Limits, Login, Request, Response, frame, kind,
 };
 use replica::{Answer, ClientId, ReplyTo};
-use service::authenticator::Caller;
+use service::authenticator::{Caller, Proof};
 use service::native::{Budget, Dispatcher, Frames, Shared, answer_hello};
+use state::{Record, State};
 
-use super::access;
 use super::network::{ConnId, Host, Network};
 use super::ttl_checker::SessionEvent;
 
@@ -103,7 +103,7 @@ impl Connections {
         let caller = match (&first, serving) {
             (Ok(hello), Some(shared)) if self.has_users => {
                 let login = Login::of_hello(hello.body.clone()).expect("clients send valid logins");
-                access::identify(login, &shared.state.read())
+                identify(login, &shared.state.read())
             }
             _ => Ok(Caller::Nobody),
         };
@@ -215,4 +215,20 @@ impl SessionObserver {
             }
         }
     }
+}
+
+/// Authenticates a client against one node's state. Passwords are stored as plain text here,
+/// because Argon2 would dominate the run time. A client without a login is an administrator.
+fn identify(login: Option<Login>, state: &State) -> Result<Caller, Error> {
+    let caller = match login {
+        None => Some(Caller::Administrator),
+        Some(Login::Token(token)) => Caller::of_token(&token, state),
+        Some(Login::Password { user, password }) => {
+            let stored = state.get(&Record::User(&user).to_key());
+            let stored = stored.filter(|it| it.checksum == crc32fast::hash(password.as_bytes()));
+            let proof = stored.map(|it| Proof::Password { revision: it.mod_revision });
+            proof.map(|proof| Caller::User { name: user, proof })
+        }
+    };
+    caller.ok_or_else(|| Error::not_done(ErrorCode::Unauthenticated, "unknown credential"))
 }

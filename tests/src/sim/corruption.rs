@@ -14,14 +14,16 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use engine::disk::simulated::{OpKind, SimDisk, SimFaults};
+use engine::disk::simulated::{OpKind, SimDisk};
 use engine::format::{BLOCK_BYTES, META_PATH, SEGMENT_HEADER_BYTES, slot_path};
 use engine::{Dumped, FrameView, SegmentKind};
 use state::BitFlip;
 
 use super::context::Context;
-use super::nemesis::FaultAction;
 use super::node::Node;
+use super::power::durable_copy;
+use super::profile::FaultAction;
+use super::profile::corruption::Corruption;
 use super::random::Random;
 use super::trace::digest;
 
@@ -30,90 +32,6 @@ const REBUILT_PPM: u32 = 200_000;
 
 /// Probability of restarting a node after corrupting its disk, in parts per million.
 const RESTARTED_PPM: u32 = 600_000;
-
-/// A type of disk or memory corruption.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Corruption {
-    /// Bits flip in consecutive frames.
-    Frames,
-    /// Bits flip in a segment header.
-    Segment,
-    /// Bits flip in a checkpoint.
-    Checkpoint,
-    /// Bits flip in `META`, the file that identifies the data directory.
-    Meta,
-    /// A block becomes unreadable: every read fails until the block is rewritten.
-    Block,
-    /// A write reports success and changes nothing.
-    LostWrite,
-    /// A write reports success but goes to the wrong location.
-    StrayWrite,
-    /// A read returns flipped bits.
-    FlippedRead,
-    /// A read returns bytes from the wrong location.
-    StrayRead,
-    /// A read fails.
-    ReadError,
-    /// A bit of the state flips in memory.
-    Memory,
-}
-
-impl Corruption {
-    /// Every corruption type with its relative weight.
-    pub const ALL: [(Corruption, u32); 11] = [
-        (Corruption::Frames, 24),
-        (Corruption::Segment, 3),
-        (Corruption::Checkpoint, 8),
-        (Corruption::Meta, 2),
-        (Corruption::Block, 8),
-        (Corruption::LostWrite, 6),
-        (Corruption::StrayWrite, 6),
-        (Corruption::FlippedRead, 8),
-        (Corruption::StrayRead, 8),
-        (Corruption::ReadError, 5),
-        (Corruption::Memory, 8),
-    ];
-
-    /// The fault's name in the summary.
-    pub fn name(self) -> &'static str {
-        match self {
-            Corruption::Frames => "rotten-frames",
-            Corruption::Segment => "rotten-segment",
-            Corruption::Checkpoint => "rotten-checkpoint",
-            Corruption::Meta => "rotten-meta",
-            Corruption::Block => "lost-block",
-            Corruption::LostWrite => "lost-write",
-            Corruption::StrayWrite => "stray-write",
-            Corruption::FlippedRead => "flipped-read",
-            Corruption::StrayRead => "stray-read",
-            Corruption::ReadError => "read-error",
-            Corruption::Memory => "flipped-memory",
-        }
-    }
-
-    /// Whether the fault changes data already on the disk.
-    fn changes_disk(self) -> bool {
-        matches!(
-            self,
-            Corruption::Frames
-                | Corruption::Segment
-                | Corruption::Checkpoint
-                | Corruption::Meta
-                | Corruption::Block
-        )
-    }
-
-    /// Whether the fault is transient and leaves the disk unchanged.
-    fn is_transient(self) -> bool {
-        matches!(
-            self,
-            Corruption::FlippedRead
-                | Corruption::StrayRead
-                | Corruption::ReadError
-                | Corruption::Memory
-        )
-    }
-}
 
 /// Injects corruption faults.
 #[derive(Clone, Debug)]
@@ -300,14 +218,6 @@ fn inject_bad_write(corruption: Corruption, node: &Node, ctx: &mut Context) -> b
         node.disk().misdirect_next_write();
     }
     true
-}
-
-/// A copy of the disk after a power failure that drops everything not yet durable.
-pub fn durable_copy(disk: &SimDisk) -> SimDisk {
-    let copy = SimDisk::new(0, SimFaults::none());
-    copy.restore(&disk.snapshot());
-    copy.crash_drop_all();
-    copy
 }
 
 /// A frame covered by a later frame's durability watermark.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use engine::disk::simulated::SimDisk;
 
-use super::corruption::durable_copy;
+use super::power::durable_copy;
 use super::trace::digest;
 
 const BLOCK_BYTES: usize = 4_096;

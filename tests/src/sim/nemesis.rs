@@ -11,7 +11,7 @@ use super::corruption::Corrupter;
 use super::links::host_of;
 use super::network::{Host, Port, Power};
 use super::node::Node;
-use super::profile::{Cut, Down, Fault, Machine, Plan};
+use super::profile::{Cut, Down, Fault, FaultAction, Machine, Plan};
 use super::random::Random;
 use super::script::Script;
 use super::trace::digest;
@@ -28,27 +28,6 @@ pub struct Nemesis {
     corrupter: Corrupter,
     /// The fuzzer input that supplies the faults, if they do not come from the seed.
     script: Option<Script>,
-}
-
-/// The part of a fault that the nemesis leaves to the world's event loop.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FaultAction {
-    /// A node's process is killed, optionally by a power failure.
-    Down {
-        /// The affected node.
-        node: NodeId,
-        /// Whether the machine loses power.
-        is_power: bool,
-        /// Delay until the restart, in microseconds.
-        for_us: u64,
-    },
-    /// The client process with this index crashes.
-    Client(usize),
-    /// A node is stopped and rebuilt from its peers.
-    Rebuild {
-        /// The affected node.
-        node: NodeId,
-    },
 }
 
 impl Nemesis {

@@ -13,7 +13,6 @@
 //! machine here.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 
 use client::core::{Call, Micros};
 use protocol::{MemberChange, MemberRole, MemberStatus, Members, Request, Response};
@@ -22,6 +21,7 @@ use raft::NodeId;
 use super::client::Client;
 use super::context::Context;
 use super::node::Node;
+use super::profile::operator::{Kind, OperatorPlan};
 use super::random::Random;
 
 /// Interval at which the operator polls for the completion of a step, in microseconds.
@@ -33,67 +33,6 @@ const RETRY_US: u64 = 2_000_000;
 /// A joining node that has not contacted the leader for this long is reinstalled, because its
 /// configured peers may be gone. In microseconds.
 const SILENCE_US: u64 = 6_000_000;
-
-/// The operator's parameters for one seed.
-#[derive(Clone, Debug)]
-pub struct OperatorPlan {
-    /// Number of spare machines beyond the initial members.
-    pub spares: usize,
-    /// Pause between two jobs, in microseconds.
-    pub pause_us: RangeInclusive<u64>,
-    /// Time after which a job is abandoned, unless it replaces a lost disk. In microseconds.
-    pub job_timeout_us: u64,
-    /// The job types and their relative weights.
-    pub jobs: Vec<(Kind, u32)>,
-}
-
-/// A type of operator job.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Kind {
-    /// Add a node as a voter.
-    AddVoter,
-    /// Add a node as a learner.
-    AddLearner,
-    /// Promote a learner to voter.
-    Promote,
-    /// Remove a member.
-    Remove,
-    /// Remove the leader.
-    RemoveLeader,
-    /// Wipe a voter's disk and add the node again under the same id.
-    Replace,
-    /// Destroy a voter's machine and replace it with a different node.
-    Substitute,
-    /// Transfer leadership.
-    Transfer,
-    /// Change the size of the election quorum.
-    Quorum,
-}
-
-/// Every job type with its relative weight.
-pub const KINDS: &[(Kind, u32)] = &[
-    (Kind::AddVoter, 5),
-    (Kind::AddLearner, 3),
-    (Kind::Promote, 2),
-    (Kind::Remove, 3),
-    (Kind::RemoveLeader, 3),
-    (Kind::Replace, 4),
-    (Kind::Substitute, 2),
-    (Kind::Transfer, 3),
-    (Kind::Quorum, 2),
-];
-
-impl OperatorPlan {
-    /// Draws random parameters for an operator that runs `jobs`.
-    pub fn draw(jobs: Vec<(Kind, u32)>, random: &mut Random) -> OperatorPlan {
-        OperatorPlan {
-            spares: random.index(3) + 1,
-            pause_us: 1_000..=random.skewed(&(20_000..=2_000_000)),
-            job_timeout_us: random.within(&(1_000_000..=8_000_000)),
-            jobs,
-        }
-    }
-}
 
 /// A step of a job, expressed as the condition that completes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

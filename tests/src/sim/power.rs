@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use engine::disk::simulated::{SimDisk, SimHandle};
+use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
 use engine::disk::{Class, Completion, Disk, Op, Tag, Wake};
 
 /// A countdown of disk operations until the power fails, shared by the node and its disk.
@@ -126,6 +126,14 @@ impl Disk for Power {
     fn is_direct(&self) -> bool {
         self.handle.is_direct()
     }
+}
+
+/// A copy of the disk after a power failure that drops everything not yet durable.
+pub fn durable_copy(disk: &SimDisk) -> SimDisk {
+    let copy = SimDisk::new(0, SimFaults::none());
+    copy.restore(&disk.snapshot());
+    copy.crash_drop_all();
+    copy
 }
 
 #[cfg(test)]

@@ -5,13 +5,16 @@
 use std::ops::RangeInclusive;
 
 use engine::disk::simulated::SimFaults;
+use raft::NodeId;
 
-use super::context::Counters;
-use super::corruption::Corruption;
+use self::corruption::Corruption;
+use self::operator::OperatorPlan;
 use super::fault_budget::Guarantee;
 use super::network::NetFaults;
-use super::operator::{self, OperatorPlan};
 use super::random::Random;
+
+pub mod corruption;
+pub mod operator;
 
 /// A named set of allowed faults and workloads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -119,6 +122,27 @@ pub enum Cut {
     Reset,
     /// One direction between two nodes becomes slow.
     Clog,
+}
+
+/// The part of a fault that the nemesis leaves to the world's event loop.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FaultAction {
+    /// A node's process is killed, optionally by a power failure.
+    Down {
+        /// The affected node.
+        node: NodeId,
+        /// Whether the machine loses power.
+        is_power: bool,
+        /// Delay until the restart, in microseconds.
+        for_us: u64,
+    },
+    /// The client process with this index crashes.
+    Client(usize),
+    /// A node is stopped and rebuilt from its peers.
+    Rebuild {
+        /// The affected node.
+        node: NodeId,
+    },
 }
 
 impl Fault {
@@ -704,13 +728,6 @@ impl Plan {
     /// The minimum activity for this run.
     pub fn minimum(&self) -> MinimumActivity {
         MinimumActivity { ops: 1_000, faults: if self.faults.is_empty() { 0 } else { 10 } }
-    }
-}
-
-impl MinimumActivity {
-    /// Whether `counters` reach the minimum.
-    pub fn is_reached(&self, counters: &Counters) -> bool {
-        counters.ops_with("ok") >= self.ops && counters.faults_total() >= self.faults
     }
 }
 

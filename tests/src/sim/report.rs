@@ -39,6 +39,13 @@ pub struct Report {
     pub disk: BTreeMap<&'static str, u64>,
 }
 
+impl MinimumActivity {
+    /// Whether `counters` reach the minimum.
+    pub fn is_reached(&self, counters: &Counters) -> bool {
+        counters.ops_with("ok") >= self.ops && counters.faults_total() >= self.faults
+    }
+}
+
 impl Report {
     /// Collects the statistics at the end of a run.
     pub fn new(

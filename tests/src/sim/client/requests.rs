@@ -8,6 +8,7 @@ use client::core::{Call, Micros, Target};
 use protocol::{Condition, Consistency, KeyRange, Lifetime, LockMode, Operation, Origin, Request};
 use raft::NodeId;
 
+use super::names::{BALLAST_KEYS, SEQUENTIAL_PREFIX, ballast, key_of, lock_of};
 use super::worker::{InFlight, RequestKind, Session};
 use super::{Client, ClientPhase};
 use crate::history::Op;
@@ -31,28 +32,8 @@ const SET_EVERY: u64 = 4;
 /// Offset added to a writer's client id for the synthetic delete that models a key's expiry.
 const EXPIRY_CLIENT_OFFSET: u64 = 500;
 
-/// The name of a key.
-pub(super) fn key_of(at: usize) -> String {
-    format!("k{at}")
-}
-
-/// Number of ballast keys, which exist to make the state large.
-pub(super) const BALLAST_KEYS: u64 = 150;
 /// Size range of the padding in ballast values, in bytes.
 const BALLAST_BYTES: RangeInclusive<u64> = 4_096..=16_383;
-
-/// The name of a ballast key. Ballast keys sort after the regular keys.
-pub(super) fn ballast(at: u64) -> String {
-    format!("m{at:03}")
-}
-
-/// Prefix of sequential keys.
-pub(super) const SEQUENTIAL_PREFIX: &str = "n";
-
-/// The name of a lock.
-fn lock_of(at: usize) -> String {
-    format!("l{at}")
-}
 
 impl Client {
     pub(super) fn maybe_abandon(&mut self, at: usize, ctx: &mut Context, recorder: &mut Recorder) {

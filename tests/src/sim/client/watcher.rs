@@ -6,7 +6,7 @@ use client::core::{Call, Core, Micros, Target, Ticket};
 use protocol::{ErrorCode, EventKind, KeyRange, Request, Response, Watch};
 use raft::NodeId;
 
-use super::requests::key_of;
+use super::names::key_of;
 use crate::sim::context::Context;
 use crate::sim::node::address_of;
 use crate::sim::profile::Plan;

@@ -11,7 +11,7 @@ use protocol::{
     Response, Wait,
 };
 
-use super::requests::{SEQUENTIAL_PREFIX, key_of};
+use super::names::{SEQUENTIAL_PREFIX, key_of};
 use crate::history::{Op, Reply};
 use crate::sim::context::Context;
 use crate::sim::ledger::LedgerRequest;

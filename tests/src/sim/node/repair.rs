@@ -8,7 +8,7 @@ use raft::{LogIndex, NodeId, RecoveryId};
 use replica::membership::LocalMembership;
 
 use super::Node;
-use crate::sim::corruption::durable_copy;
+use crate::sim::power::durable_copy;
 
 impl Node {
     /// The node's id.

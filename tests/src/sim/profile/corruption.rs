@@ -1,0 +1,85 @@
+//! The types of corruption faults, and their weights.
+
+/// A type of disk or memory corruption.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Corruption {
+    /// Bits flip in consecutive frames.
+    Frames,
+    /// Bits flip in a segment header.
+    Segment,
+    /// Bits flip in a checkpoint.
+    Checkpoint,
+    /// Bits flip in `META`, the file that identifies the data directory.
+    Meta,
+    /// A block becomes unreadable: every read fails until the block is rewritten.
+    Block,
+    /// A write reports success and changes nothing.
+    LostWrite,
+    /// A write reports success but goes to the wrong location.
+    StrayWrite,
+    /// A read returns flipped bits.
+    FlippedRead,
+    /// A read returns bytes from the wrong location.
+    StrayRead,
+    /// A read fails.
+    ReadError,
+    /// A bit of the state flips in memory.
+    Memory,
+}
+
+impl Corruption {
+    /// Every corruption type with its relative weight.
+    pub const ALL: [(Corruption, u32); 11] = [
+        (Corruption::Frames, 24),
+        (Corruption::Segment, 3),
+        (Corruption::Checkpoint, 8),
+        (Corruption::Meta, 2),
+        (Corruption::Block, 8),
+        (Corruption::LostWrite, 6),
+        (Corruption::StrayWrite, 6),
+        (Corruption::FlippedRead, 8),
+        (Corruption::StrayRead, 8),
+        (Corruption::ReadError, 5),
+        (Corruption::Memory, 8),
+    ];
+
+    /// The fault's name in the summary.
+    pub fn name(self) -> &'static str {
+        match self {
+            Corruption::Frames => "rotten-frames",
+            Corruption::Segment => "rotten-segment",
+            Corruption::Checkpoint => "rotten-checkpoint",
+            Corruption::Meta => "rotten-meta",
+            Corruption::Block => "lost-block",
+            Corruption::LostWrite => "lost-write",
+            Corruption::StrayWrite => "stray-write",
+            Corruption::FlippedRead => "flipped-read",
+            Corruption::StrayRead => "stray-read",
+            Corruption::ReadError => "read-error",
+            Corruption::Memory => "flipped-memory",
+        }
+    }
+
+    /// Whether the fault changes data already on the disk.
+    pub fn changes_disk(self) -> bool {
+        matches!(
+            self,
+            Corruption::Frames
+                | Corruption::Segment
+                | Corruption::Checkpoint
+                | Corruption::Meta
+                | Corruption::Block
+        )
+    }
+
+    /// Whether the fault is transient and leaves the disk unchanged.
+    pub fn is_transient(self) -> bool {
+        matches!(
+            self,
+            Corruption::FlippedRead
+                | Corruption::StrayRead
+                | Corruption::ReadError
+                | Corruption::Memory
+        )
+    }
+}
