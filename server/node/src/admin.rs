@@ -8,12 +8,10 @@
 //! event-loop iterations. The console reads keys and locks through the same path as a client.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use replica::ClientId;
 use service::listener::Phase;
 use support::certificates::Certificate;
 use support::clock::Clock;
@@ -81,8 +79,6 @@ pub struct Admin {
     address: String,
     /// Host names that the admin port accepts in a `Host` header.
     names: Vec<String>,
-    /// How many requests the console and the readiness checks have sent to the replica.
-    requests_sent: AtomicU64,
     history: Mutex<History>,
     /// Starts the task that fills `history`. The admin port may have several listeners.
     sampler: Once,
@@ -99,14 +95,8 @@ impl Admin {
         let addresses = config.admin_listen.iter().chain([&config.advertise]);
         let names = addresses.map(|address| host_of(address).to_owned()).collect();
         let (id, address) = (config.id, config.advertise.clone());
-        let (requests_sent, history, sampler) = (AtomicU64::new(0), Mutex::default(), Once::new());
-        Admin { phase, clock, node, id, address, names, requests_sent, history, sampler }
-    }
-
-    /// A client id for one internal request. These ids count down from `u64::MAX`, so they never
-    /// collide with the ids of connections, which count up.
-    fn next_client_id(&self) -> ClientId {
-        ClientId(!self.requests_sent.fetch_add(1, Ordering::Relaxed))
+        let (history, sampler) = (Mutex::default(), Once::new());
+        Admin { phase, clock, node, id, address, names, history, sampler }
     }
 }
 

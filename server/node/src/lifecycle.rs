@@ -11,15 +11,17 @@ mod replica_thread;
 mod spin;
 mod startup;
 
+use self::startup::ClientSide;
 use std::io;
 use std::net::TcpListener as StdListener;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 use replica::StateReloads;
+use service::admission;
+use service::budget::Budget;
 use service::counters::ClientCounters;
 use service::listener::{self, Phase};
-use service::native::{self as connection, Budget};
 use support::certificates::{self, EarliestExpiry};
 use support::clock::Clock;
 use tls::Port;
@@ -66,9 +68,9 @@ fn run_on(
         let _guard = runtime.enter();
         let sockets = listeners.clients.into_iter().map(TcpListener::from_std);
         let sockets = sockets.collect::<io::Result<_>>()?;
-        let (budget, counters) = (Arc::clone(&budget), Arc::clone(&counters));
+        let counters = Arc::clone(&counters);
         let port = ports.clients.clone();
-        listener::accept(sockets, port, Arc::clone(phase), connections_max, budget, counters)
+        listener::accept(sockets, port, Arc::clone(phase), connections_max, counters)
     };
     let acceptor = runtime.spawn(accepts);
     let certificate_expiry = EarliestExpiry::default();
@@ -77,10 +79,10 @@ fn run_on(
         certificate_expiry.clone(),
         clock,
     ));
-    runtime.spawn(connection::admit(Arc::clone(&budget), Arc::clone(&counters), clock));
+    runtime.spawn(admission::admit(Arc::clone(&budget), Arc::clone(&counters), clock));
     let node = metrics::Node {
         counters: Arc::clone(&counters),
-        budget,
+        budget: Arc::clone(&budget),
         connections_max,
         data: config.data.clone(),
         space_bytes_max: config.space_bytes_max,
@@ -102,12 +104,13 @@ fn run_on(
         notify::report(Stage::Stopping, "stopping; a leader transfers leadership first");
         requested
     });
+    let client_side = ClientSide { runtime: runtime.handle().clone(), budget, counters };
     let mut reloads = StateReloads::default();
     loop {
         let peers =
             listeners.peers.iter().map(StdListener::try_clone).collect::<io::Result<_>>()?;
         let replica_run =
-            ReplicaRun::spawn(config, (ports, peers), phase, reloads, (clock, &counters))?;
+            ReplicaRun::spawn(config, (ports, peers), phase, reloads, (clock, &client_side))?;
         let outcome = runtime.block_on(replica_run.run(&mut stopping))?;
         if let Some(next) = outcome.reloads() {
             tracing::warn!(renewals = next.count, "reloading the in-memory state from disk");
@@ -143,7 +146,7 @@ mod tests {
     use bytes::{Bytes, BytesMut};
     use protocol::IfNotLeader;
     use replica::{ClientId, Input, Proposal, ReplyTo, SpaceNeed};
-    use service::native::Shared;
+    use service::Service;
     use state::{BitFlip, Command, Origin, ValueRef, encode_command};
 
     use super::replica_thread::{join, spawn};
@@ -176,12 +179,12 @@ mod tests {
     }
 
     /// Waits until the node serves a state that is not quarantined.
-    fn serving(phase: &RwLock<Phase>) -> Arc<Shared> {
+    fn serving(phase: &RwLock<Phase>) -> Arc<Service> {
         loop {
-            if let Phase::Serving(shared) = &*phase.read()
-                && !shared.state.read().is_quarantined()
+            if let Phase::Serving(service) = &*phase.read()
+                && !service.state().read().is_quarantined()
             {
-                return Arc::clone(shared);
+                return Arc::clone(service);
             }
             std::thread::yield_now();
         }
@@ -196,28 +199,28 @@ mod tests {
         let listeners = Listeners::bind(&config, &look_up).unwrap();
         let main = move || run_on(&config, (&Ports::default(), listeners), stop, &seen);
         let node = spawn("node", main).unwrap();
-        let shared = serving(&phase);
-        while shared.clients.leader().is_none() {
+        let service = serving(&phase);
+        while service.view().leader.is_none() {
             std::thread::yield_now();
         }
         let (key, mut command) = (Bytes::from_static(b"key"), BytesMut::new());
         let put = Command::Put { key: key.clone(), value: Bytes::from_static(b"value") };
         encode_command(Origin::NONE, &put, &mut command);
-        shared.inbox.push(Input::Propose(Proposal {
-            reply_to: ReplyTo::new(ClientId(1), 1),
+        service.inbox().push(Input::Propose(Proposal {
+            reply_to: ReplyTo::new(ClientId(0), 1),
             if_not_leader: IfNotLeader::Refuse,
             command: command.freeze(),
             room: SpaceNeed::Needs,
             wait: None,
             level: 0,
         }));
-        while !shared.state.write().flip(BitFlip::Value, 0) {
+        while !service.state().write().flip(BitFlip::Value, 0) {
             std::thread::yield_now();
         }
-        while !shared.state.read().is_quarantined() {
+        while !service.state().read().is_quarantined() {
             std::thread::yield_now();
         }
-        let state = Arc::clone(&serving(&phase).state);
+        let state = Arc::clone(serving(&phase).state());
         while state.read().get(&key).is_none() {
             std::thread::yield_now();
         }

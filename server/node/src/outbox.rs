@@ -7,8 +7,9 @@ use protocol::LeaderHint;
 use raft::{Lane, Link, LogIndex, NodeId};
 use replica::membership::MemberTable;
 use replica::peer_message::PeerMessage;
-use replica::{Answer, ClientId, Outbox, ReplyTo};
-use service::clients::{ClientOutbox, Clients};
+use replica::{Answer, Notice, Outbox, ReplyTo};
+use service::clients::Clients;
+use service::outbox::ClientOutbox;
 
 use crate::peer::{Links, PeerQueue};
 
@@ -50,8 +51,12 @@ impl Outbox for NetworkOutbox {
         self.clients.slow_us()
     }
 
-    fn is_there(&self, client: ClientId) -> bool {
-        self.clients.is_there(client)
+    fn notify(&mut self, notice: Notice) {
+        self.clients.notify(notice);
+    }
+
+    fn matched_revision(&self) -> Option<u64> {
+        self.clients.matched_revision()
     }
 
     fn leader(&mut self, leader: Option<LeaderHint>) {

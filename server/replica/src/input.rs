@@ -7,6 +7,7 @@ use protocol::{
 };
 use raft::{Lane, Link, LogIndex, Micros, NodeId};
 use state::Outcome;
+use state::{ChangeSlice, Compaction};
 use tokio::sync::oneshot;
 
 use crate::latency::LatencyBreakdown;
@@ -53,16 +54,10 @@ pub enum Input {
         /// The revision being read.
         revision: u64,
     },
-    /// A client waits for a change of these keys: answered with [`Answer::ReadOn`],
-    /// [`Answer::Waited`] or [`Answer::Progress`].
-    Watch {
-        /// The destination of the reply.
-        reply_to: ReplyTo,
-        /// Which keys, and the position that the client knows.
-        watch: Box<Watch>,
-        /// The keys have not changed between the client's position and this one.
-        after: ChangePosition,
-    },
+    /// Kept for source compatibility: the service layer now runs watches. The replica answers at
+    /// once with [`Answer::ReadOn`].
+    #[doc(hidden)]
+    Watch { reply_to: ReplyTo, watch: Box<Watch>, after: ChangePosition },
     /// Renews a session.
     KeepAlive {
         /// The destination of the reply.
@@ -88,7 +83,8 @@ pub enum Input {
     Figures(ReplyTo),
     /// Requests the full report for metrics and health checks.
     Report(ReportTo),
-    /// Which keys are watched here, and by how many?
+    /// Kept for source compatibility: the replica holds no watches, and answers with an empty list.
+    #[doc(hidden)]
     Watches(oneshot::Sender<Vec<(KeyRange, usize)>>),
     /// A request to list or change the members. Only the leader serves it.
     Members {
@@ -189,22 +185,12 @@ pub enum Answer {
     Outcome(Outcome),
     /// The connection may now serve this linearizable read from the local state.
     ReadNow,
-    /// There may be something to tell to a client that waits for changes.
-    ReadOn {
-        /// Nothing up to there concerns it.
-        after: ChangePosition,
-    },
-    /// A client has waited for a change for long enough.
-    Waited {
-        /// Nothing up to there concerns it.
-        after: ChangePosition,
-    },
-    /// A watch must advance its position now, because the node stops serving it or compaction
-    /// approaches the position.
-    Progress {
-        /// The watched keys have not changed up to this moment.
-        upto: ChangePosition,
-    },
+    /// Kept for source compatibility; answers [`Input::Watch`].
+    #[doc(hidden)]
+    ReadOn { after: ChangePosition },
+    /// Kept for source compatibility; never sent.
+    #[doc(hidden)]
+    Waited { after: ChangePosition },
     /// The session was renewed.
     Alive {
         /// The session's TTL in milliseconds, counted from when the request was sent.
@@ -222,6 +208,26 @@ pub enum Answer {
     Error(protocol::Error),
 }
 
+/// A change in the replica that concerns all connections.
+#[derive(Debug)]
+pub enum Notice {
+    /// The replica has applied entries or installed a snapshot.
+    Applied,
+    /// The Raft term has changed.
+    Term(u64),
+    /// A compaction is about to be applied. The state is locked for writing during this notice.
+    Compacting {
+        /// Who requested the compaction.
+        compaction: Compaction,
+        /// The changes after [`Outbox::matched_revision`].
+        changes: ChangeSlice,
+    },
+    /// The node is isolated or shutting down, so its watches must fail with this error.
+    Unavailable(protocol::Error),
+    /// The node has a leader again.
+    Available,
+}
+
 /// The replica's output side. No method blocks; each peer's and client's queue is bounded by its
 /// window.
 pub trait Outbox {
@@ -231,7 +237,8 @@ pub trait Outbox {
     fn close(&mut self, peer: NodeId, link: Link);
     /// Queues a reply. The reply is dropped if the client has disconnected.
     fn answer(&mut self, to: ReplyTo, answer: Answer);
-    /// Whether the client is still connected.
+    /// Kept for source compatibility; never called.
+    #[doc(hidden)]
     fn is_there(&self, _client: ClientId) -> bool {
         true
     }
@@ -244,6 +251,12 @@ pub trait Outbox {
     /// Reports the members. `roster` is the newest applied membership, as of `index`; `in_force` is
     /// the newest one in the log.
     fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable);
+    /// Passes a notice to the service layer at once, without waiting for a flush.
+    fn notify(&mut self, _notice: Notice) {}
+    /// The revision up to which waiting watches have been matched; `None` if no watch is waiting.
+    fn matched_revision(&self) -> Option<u64> {
+        None
+    }
     /// Wakes the peers and clients for which output was queued.
     fn flush(&mut self);
 }

@@ -36,6 +36,7 @@ mod members;
 pub mod membership;
 #[cfg(test)]
 mod mutant_tests;
+mod notifier;
 mod options;
 pub mod peer_message;
 mod peers;
@@ -57,17 +58,17 @@ mod space;
 mod testing;
 mod values;
 mod waiters;
-mod watches;
 
 pub use checkpoint_body::{BodyError, BodyReader, Loader};
 pub use cleanable::Cleanable;
 pub use compactor::HistoryLimits;
 pub use error::{Finding, ReplicaError, StateReloads};
-pub use input::{AcquireWait, Answer, ClientId, Input, MembersRequest, Outbox, Proposal, ReplyTo};
+pub use input::{
+    AcquireWait, Answer, ClientId, Input, MembersRequest, Notice, Outbox, Proposal, ReplyTo,
+};
 pub use latency::LatencyBreakdown;
 pub use membership::KnownNodes;
 pub use options::ReplicaOptions;
 pub use peer_message::SpaceNeed;
 pub use replica::Replica;
 pub use report::{Check, Counters, Report, ReportTo};
-use shutdown::Stop;

@@ -28,6 +28,7 @@ use crate::levels::FeatureLevels;
 use crate::log_store::stored_of;
 use crate::members::Promoter;
 use crate::membership::{ClusterId, LocalMembership};
+use crate::notifier::Notifier;
 use crate::options::ReplicaOptions;
 use crate::peers::Peers;
 use crate::proposer::Proposer;
@@ -43,7 +44,6 @@ use crate::snapshots::SnapshotTransfer;
 use crate::space::{DiskMonitor, cluster_space_level};
 use crate::values::Values;
 use crate::waiters::Waiters;
-use crate::watches::Watches;
 
 /// Borrows a [`Context`] from the fields of a replica. A method would borrow the components too.
 macro_rules! context {
@@ -73,23 +73,23 @@ pub struct Replica<D: Disk, O: Outbox> {
     cluster_id: ClusterId,
 
     // The parts of the `Context`.
-    pub(crate) raft: Raft,
+    raft: Raft,
     engine: Engine<D>,
-    pub(crate) state: Arc<RwLock<State>>,
-    pub(crate) out: O,
+    state: Arc<RwLock<State>>,
+    out: O,
     peers: Peers,
-    pub(crate) now: Micros,
-    pub(crate) stop: Stop,
+    now: Micros,
+    stop: Stop,
 
     // Client requests.
     proposer: Proposer,
     forwarder: Forwarder,
     applier: Applier,
-    pub(crate) waiters: Waiters,
+    waiters: Waiters,
     reads: Reads,
     values: Values,
     deadlines: Deadlines,
-    pub(crate) watches: Watches,
+    notifier: Notifier,
 
     // Storage.
     checkpointer: Checkpointer,
@@ -151,7 +151,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             reads: Reads::default(),
             values: Values::default(),
             deadlines: Deadlines::default(),
-            watches: Watches::default(),
+            notifier: Notifier::default(),
             checkpointer: Checkpointer::new(options.checkpoint_interval_bytes),
             compactor: Compactor::new(options.history),
             repair: Repair::default(),
@@ -312,7 +312,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             ]
         });
         let figures = history
-            .chain([("fencing_token", token), ("watches", self.watches.len() as u64)])
+            .chain([("fencing_token", token)])
             .chain([("clock_ms", self.clock.timestamp_ms())])
             .chain(self.self_check.figures());
         let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });

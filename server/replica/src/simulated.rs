@@ -31,13 +31,18 @@ pub fn charter(count: u64) -> LocalMembership {
 impl<O: Outbox> Node<O> {
     /// Starts node 1 of a cluster of `count` nodes on an empty disk.
     pub fn start(count: u64, out: O) -> Node<O> {
-        let disk = SimDisk::new(1, SimFaults::none());
+        Node::start_as(1, count, out)
+    }
+
+    /// Starts node `id` of a cluster of `count` nodes on an empty disk.
+    pub fn start_as(id: u64, count: u64, out: O) -> Node<O> {
+        let disk = SimDisk::new(id, SimFaults::none());
         // Disable the caches, so that every read of durable data goes to the disk.
         let (tail_bytes_max, cache_bytes_max) = (0, 0);
         let options =
             Options { slot_bytes: 1 << 20, tail_bytes_max, cache_bytes_max, ..Options::default() };
         let entry_bytes_max = u32::try_from(options.entry_bytes_max()).expect("slots are small");
-        let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
+        let identity = Identity { node: id, incarnation: id.into(), log_id: id.into() };
         let (path, mut loader) = (Path::new("simulated"), Loader::inline());
         let opened = engine::open_with(disk.handle(), path, options, identity, &mut loader);
         let opened = opened.expect("an empty directory opens");
@@ -45,11 +50,11 @@ impl<O: Outbox> Node<O> {
         let charter = charter(count);
         let options = ReplicaOptions {
             history: Some(HistoryLimits::default()),
-            raft: raft::Config { entry_bytes_max, ..raft::Config::new(NodeId(1)) },
+            raft: raft::Config { entry_bytes_max, ..raft::Config::new(NodeId(id)) },
             checkpoint_interval_bytes: 1 << 20,
-            advertise: "node-1:7400".to_owned(),
+            advertise: format!("node-{id}:7400"),
             cluster_id: charter.founding.cluster_id(),
-            seed: 1,
+            seed: id,
         };
         let replica = Replica::new(options, engine, (&recovered, loader), &charter, out);
         Node { replica: replica.expect("an empty log recovers"), disk, now_us: 0 }

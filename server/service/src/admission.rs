@@ -12,7 +12,7 @@ use raft::Micros;
 use support::clock::Clock;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::budget::Budget;
+use crate::budget::{Budget, Work};
 use crate::counters::ClientCounters;
 
 /// Target for the longest queueing delay of an admitted request.
@@ -26,28 +26,6 @@ const BUSY: u64 = 512;
 const REQUESTS_MIN: u64 = 1_024;
 /// Minimum interval between overload warnings in the log.
 const TELL_EVERY_US: u64 = 60_000_000;
-
-/// The kind of work that a request needs. Each kind has a separate limit, because read and write
-/// throughput can differ widely.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Work {
-    /// A query of the state.
-    Read,
-    /// A request that goes through the Raft log.
-    Write,
-}
-
-impl Work {
-    /// Every kind of work, in discriminant order.
-    pub(crate) const ALL: [Work; 2] = [Work::Read, Work::Write];
-
-    fn name(self) -> &'static str {
-        match self {
-            Work::Read => "reads",
-            Work::Write => "writes",
-        }
-    }
-}
 
 /// A sample of the request counters for one kind of work.
 #[derive(Clone, Copy, Debug)]

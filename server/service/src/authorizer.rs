@@ -15,8 +15,8 @@ use state::{
 
 use crate::audit;
 use crate::authenticator::{Caller, not_known_yet, permissions_changed};
-use crate::native::Shared;
 use crate::queries::Query;
+use crate::service::Service;
 
 /// Checks one client's requests against a cached copy of the permissions.
 #[derive(Debug)]
@@ -64,19 +64,19 @@ impl Authorizer {
 
     /// Reloads the permissions if they have changed.
     #[inline]
-    pub(crate) fn refresh(&mut self, shared: &Shared) {
-        let newest = Some(shared.rights_changes.load(Ordering::Acquire));
+    pub(crate) fn refresh(&mut self, service: &Service) {
+        let newest = Some(service.replica.permissions_version.load(Ordering::Acquire));
         if self.seen != newest || self.is_behind {
             self.seen = newest;
-            let state = shared.state.read();
-            self.is_behind = !shared.knows_users(&state);
+            let state = service.replica.state.read();
+            self.is_behind = !service.knows_users(&state);
             self.refresh_from(&state);
         }
     }
 
     /// Records whether this node is the leader. Call this before checking a command.
-    pub(crate) fn note_leader(&mut self, shared: &Shared) {
-        self.leads = self.is_open() || shared.clients.is_led_by(shared.node);
+    pub(crate) fn note_leader(&mut self, service: &Service) {
+        self.leads = self.is_open() || service.clients.is_led_by(service.node);
     }
 
     /// Reloads the permissions from a state that the caller has already locked.
@@ -195,6 +195,11 @@ impl Authorizer {
         self.permits(&Permission::keys(Verb::Watch, &range.start, range.end.as_deref()))
     }
 
+    /// Fails unless the client may watch these keys.
+    pub(crate) fn check_watch(&self, range: &KeyRange) -> Result<(), Error> {
+        self.check(&Permission::keys(Verb::Watch, &range.start, range.end.as_deref()))
+    }
+
     /// Checks that the client may run `query`.
     pub(crate) fn check_query(&self, query: &Query) -> Result<(), Error> {
         let keys = |verb, range: &KeyRange| {
@@ -207,7 +212,7 @@ impl Authorizer {
             }
             Query::Scan(scan) => keys(Verb::Read, &scan.range),
             Query::Count(count) => keys(Verb::Read, &count.range),
-            Query::Watch(watch) => keys(Verb::Watch, &watch.range),
+            Query::Watch(watch) => self.check_watch(&watch.range),
             Query::Transaction(record) => self.check_reads(&record.operations),
             Query::Readers => self.check(&Permission { verb: Verb::Tail, target: Target::Nothing }),
             Query::Lock { name } => self.check(&Permission::lock(Verb::Read, name)),

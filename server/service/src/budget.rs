@@ -6,8 +6,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::admission::Work;
-
 /// Largest request or reply that counts as small and may use the reserved part of the budget.
 pub(crate) const SMALL_BYTES: usize = 64 << 10;
 
@@ -16,6 +14,28 @@ const CONNECTION_BYTES: u64 = 16 << 10;
 
 /// Smallest change that a connection publishes to the shared counter, to limit contention.
 const GRAIN_BYTES: u64 = 4 << 10;
+
+/// The kind of work that a request needs. Each kind has a separate limit, because read and write
+/// throughput can differ widely.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Work {
+    /// A query of the state.
+    Read,
+    /// A request that goes through the Raft log.
+    Write,
+}
+
+impl Work {
+    /// Every kind of work, in discriminant order.
+    pub(crate) const ALL: [Work; 2] = [Work::Read, Work::Write];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Work::Read => "reads",
+            Work::Write => "writes",
+        }
+    }
+}
 
 /// Accounts for the memory and the pending requests of all clients of a process.
 #[derive(Debug)]

@@ -1,59 +1,152 @@
-//! What leaves the replica's thread: queues that the network tasks empty.
+//! The table of a replica's client connections, and what the replica publishes to all of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock};
-use protocol::{LeaderHint, Response};
-use raft::{Lane, Link, LogIndex, NodeId};
-use replica::membership::MemberTable;
-use replica::peer_message::PeerMessage;
-use replica::{Answer, ClientId, Outbox, ReplyTo};
+use parking_lot::RwLock;
+use protocol::LeaderHint;
+use replica::{Answer, ClientId, Notice, ReplyTo};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::counters::ClientCounters;
+use crate::queue::{ClientQueue, Messages};
+use crate::watch::WatchHub;
 
-mod told;
+/// Whether the replica has ended, and what that means for requests that it has not answered.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Closing {
+    /// The replica is running.
+    #[default]
+    No,
+    /// The replica has answered every request that it received, so the others had no effect.
+    Stopped,
+    /// The replica has failed, so unanswered requests may have taken effect.
+    Failed,
+}
 
-use told::Told;
-
-/// Answers on their way to one connection.
+/// The client connections of one replica.
 #[derive(Debug, Default)]
-pub struct ClientQueue {
-    answers: Mutex<Vec<(ReplyTo, Answer)>>,
-    ready: Notify,
+pub struct Clients {
+    queues: RwLock<BTreeMap<ClientId, Arc<ClientQueue>>>,
+    last_id: AtomicU64,
+    leader: watch::Sender<Option<LeaderHint>>,
+    term: AtomicU64,
+    closing: watch::Sender<Closing>,
+    /// Notified whenever a connection ends.
+    unregistered: Notify,
+    pub(crate) watches: WatchHub,
+    pub(crate) counters: Arc<ClientCounters>,
 }
 
-impl ClientQueue {
-    /// Adds one. Whether there was none.
-    fn push(&self, to: ReplyTo, answer: Answer) -> bool {
-        let mut answers = self.answers.lock();
-        answers.push((to, answer));
-        answers.len() == 1
+impl Clients {
+    /// Creates an empty table whose connections update `counters`.
+    pub fn counted(counters: Arc<ClientCounters>) -> Clients {
+        Clients { counters, ..Clients::default() }
     }
 
-    /// Waits until there may be answers.
-    pub async fn ready(&self) {
-        self.ready.notified().await;
+    /// Registers a connection under a new ID.
+    pub fn register(self: &Arc<Self>) -> ClientRegistration {
+        let client = ClientId(self.last_id.fetch_add(1, Ordering::Relaxed) + 1);
+        let queue = Arc::new(ClientQueue::new(client));
+        self.queues.write().insert(client, Arc::clone(&queue));
+        ClientRegistration { clients: Arc::clone(self), client, queue }
     }
 
-    /// Takes all, into an empty vector.
-    pub fn take(&self, into: &mut Vec<(ReplyTo, Answer)>) {
-        assert!(into.is_empty());
-        std::mem::swap(&mut *self.answers.lock(), into);
+    /// The number of connections.
+    pub fn count(&self) -> usize {
+        self.queues.read().len()
+    }
+
+    /// The leader, if this node knows one.
+    pub fn leader(&self) -> Option<LeaderHint> {
+        self.leader.borrow().clone()
+    }
+
+    /// Whether `node` is the leader, as far as this node knows.
+    pub fn is_led_by(&self, node: u64) -> bool {
+        self.leader.borrow().as_ref().is_some_and(|leader| leader.node == node)
+    }
+
+    /// Publishes the current leader.
+    pub fn set_leader(&self, leader: Option<LeaderHint>) {
+        self.leader.send_if_modified(|known| std::mem::replace(known, leader) != *known);
+    }
+
+    /// Passes on a notice from the replica.
+    pub fn notify(&self, notice: Notice) {
+        if let Notice::Term(term) = notice {
+            self.term.store(term, Ordering::Relaxed);
+        } else {
+            self.watches.notify(notice);
+        }
+    }
+
+    /// The revision up to which waiting watches have been matched; `None` if no watch is waiting.
+    pub fn matched_revision(&self) -> Option<u64> {
+        self.watches.matched_revision()
+    }
+
+    /// Queues an answer without waking the connection. Returns whether it is the only one queued.
+    pub fn answer(&self, to: ReplyTo, answer: Answer) -> bool {
+        self.queue(to.client).is_some_and(|queue| queue.push_answer(to, answer))
+    }
+
+    /// Changes when connections must write their last replies and end.
+    pub fn closing(&self) -> watch::Receiver<Closing> {
+        self.closing.subscribe()
+    }
+
+    /// Tells all connections to end.
+    pub fn begin_close(&self, closing: Closing) {
+        self.closing.send_replace(closing);
+    }
+
+    /// Tells all connections to end, and waits up to `limit` for them to do so.
+    pub async fn close(&self, closing: Closing, limit: Duration) {
+        self.begin_close(closing);
+        let all_ended = async {
+            while self.count() > 0 {
+                self.unregistered.notified().await;
+            }
+        };
+        if timeout(limit, all_ended).await.is_err() {
+            tracing::warn!(
+                count = self.count(),
+                "timed out waiting for client connections to close"
+            );
+        }
+    }
+
+    pub(crate) fn leader_changes(&self) -> watch::Receiver<Option<LeaderHint>> {
+        self.leader.subscribe()
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn queue(&self, client: ClientId) -> Option<Arc<ClientQueue>> {
+        self.queues.read().get(&client).cloned()
     }
 }
 
-/// A connection that this node answers: until it is dropped, however its task ends.
+/// Waits until the replica has ended. This function is cancel safe.
+pub async fn closed(closing: &mut watch::Receiver<Closing>) -> Closing {
+    let closed = closing.wait_for(|closing| *closing != Closing::No).await;
+    // Without a sender, the fate of the replica is unknown.
+    closed.map_or(Closing::Failed, |closing| *closing)
+}
+
+/// A connection's entry in [`Clients`]. Dropping it unregisters the connection, and answers for it
+/// are discarded from then on.
 #[derive(Debug)]
 pub struct ClientRegistration {
     clients: Arc<Clients>,
-    /// Its number.
-    pub client: ClientId,
-    /// Where its answers come.
-    pub queue: Arc<ClientQueue>,
+    pub(crate) client: ClientId,
+    pub(crate) queue: Arc<ClientQueue>,
 }
 
 impl ClientRegistration {
@@ -61,10 +154,10 @@ impl ClientRegistration {
     pub(crate) async fn answer(&self) -> Answer {
         loop {
             self.queue.ready().await;
-            let mut answers = Vec::new();
-            self.queue.take(&mut answers);
+            let mut messages = Messages::default();
+            self.queue.take(&mut messages);
             // The timings of a slow request precede its answer.
-            if let Some((_, answer)) = answers.pop()
+            if let Some((_, answer)) = messages.answers.pop()
                 && !matches!(answer, Answer::Took(_))
             {
                 return answer;
@@ -75,174 +168,8 @@ impl ClientRegistration {
 
 impl Drop for ClientRegistration {
     fn drop(&mut self) {
-        self.clients.leave(self.client);
-    }
-}
-
-/// Whether connections go on, and if not, what is known of requests that have no answer when the replica's have come.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum Closing {
-    /// They go on.
-    #[default]
-    No,
-    /// The replica has answered everything that it took: the rest was certainly not done.
-    Stopped,
-    /// It has failed: what it had taken may be done.
-    Failed,
-}
-
-/// The connections of this node.
-#[derive(Debug, Default)]
-pub struct Clients {
-    queues: RwLock<BTreeMap<ClientId, Arc<ClientQueue>>>,
-    leader: RwLock<Option<LeaderHint>>,
-    closing: watch::Sender<Closing>,
-    left: Notify,
-    /// What those who watch were told last.
-    pub(crate) told: Told,
-    /// What they make this process count.
-    pub counters: Arc<ClientCounters>,
-}
-
-impl Clients {
-    /// No connections yet; what they make this process count goes there.
-    pub fn counted(counters: Arc<ClientCounters>) -> Clients {
-        Clients { counters, ..Clients::default() }
-    }
-
-    /// A new connection.
-    pub fn enter(self: &Arc<Self>, client: ClientId) -> ClientRegistration {
-        let queue = Arc::new(ClientQueue::default());
-        self.queues.write().insert(client, Arc::clone(&queue));
-        ClientRegistration { clients: Arc::clone(self), client, queue }
-    }
-
-    /// The connection is gone; answers for it are dropped from now on.
-    fn leave(&self, client: ClientId) {
-        self.queues.write().remove(&client);
-        self.left.notify_one();
-    }
-
-    /// Changes when connections must write their last answers and end.
-    pub fn closing(&self) -> watch::Receiver<Closing> {
-        self.closing.subscribe()
-    }
-
-    /// Ends all connections; waits for them, but no longer than `limit`.
-    pub async fn close(&self, closing: Closing, limit: Duration) {
-        self.closing.send_replace(closing);
-        let all_left = async {
-            while self.count() > 0 {
-                self.left.notified().await;
-            }
-        };
-        if timeout(limit, all_left).await.is_err() {
-            tracing::warn!(
-                count = self.count(),
-                "timed out waiting for client connections to close"
-            );
-        }
-    }
-
-    /// How many there are.
-    pub fn count(&self) -> usize {
-        self.queues.read().len()
-    }
-
-    /// The leader as far as this node knows.
-    pub fn leader(&self) -> Option<LeaderHint> {
-        self.leader.read().clone()
-    }
-
-    /// Whether it is this node.
-    pub fn is_led_by(&self, node: u64) -> bool {
-        self.leader.read().as_ref().is_some_and(|leader| leader.node == node)
-    }
-
-    /// Another node leads, or none.
-    pub fn follow(&self, leader: Option<LeaderHint>) {
-        *self.leader.write() = leader;
-    }
-
-    /// Queues an answer without waking the connection. Whether it is the first that waits there.
-    pub fn answer(&self, to: ReplyTo, answer: Answer) -> bool {
-        self.queue(to.client).is_some_and(|queue| queue.push(to, answer))
-    }
-
-    /// Wakes a connection whose answers a test has queued.
-    #[cfg(test)]
-    pub(crate) fn wake(&self, client: ClientId) {
-        self.queue(client).expect("the client is connected").ready.notify_one();
-    }
-
-    fn queue(&self, client: ClientId) -> Option<Arc<ClientQueue>> {
-        self.queues.read().get(&client).cloned()
-    }
-}
-
-/// The client half of the replica's outbox: queues answers, and wakes each connection once per flush.
-///
-/// As an [`Outbox`] of its own, it serves a node without peers.
-#[derive(Debug)]
-pub struct ClientOutbox {
-    clients: Arc<Clients>,
-    touched: Vec<Arc<ClientQueue>>,
-    /// The queue of the last answer, because answers come in runs per connection.
-    last: Option<(ClientId, Arc<ClientQueue>)>,
-}
-
-impl ClientOutbox {
-    /// Delivers to the connections in `clients`.
-    pub fn new(clients: Arc<Clients>) -> ClientOutbox {
-        ClientOutbox { clients, touched: Vec::new(), last: None }
-    }
-
-    fn queue_of(&mut self, client: ClientId) -> Option<&Arc<ClientQueue>> {
-        if self.last.as_ref().is_none_or(|(last, _)| *last != client) {
-            let queue = self.clients.queue(client)?;
-            self.touched.push(Arc::clone(&queue));
-            self.last = Some((client, queue));
-        }
-        self.last.as_ref().map(|(_, queue)| queue)
-    }
-}
-
-impl Outbox for ClientOutbox {
-    fn send(&mut self, _: NodeId, _: Link, _: Lane, _: PeerMessage) {}
-
-    fn close(&mut self, _: NodeId, _: Link) {}
-
-    fn answer(&mut self, to: ReplyTo, mut answer: Answer) {
-        if let Answer::Status(status) = &mut answer {
-            status.connections = self.clients.count() as u64;
-        } else if let Answer::Reply(reply) = &mut answer
-            && let Response::Figures(figures) = &mut **reply
-        {
-            figures.extend(self.clients.counters.figures());
-        }
-        if let Some(queue) = self.queue_of(to.client) {
-            queue.push(to, answer);
-        }
-    }
-
-    fn slow_us(&self) -> u64 {
-        self.clients.counters.slow.from_us
-    }
-
-    fn is_there(&self, client: ClientId) -> bool {
-        self.clients.queue(client).is_some()
-    }
-
-    fn leader(&mut self, leader: Option<LeaderHint>) {
-        self.clients.follow(leader);
-    }
-
-    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
-
-    fn flush(&mut self) {
-        for queue in self.touched.drain(..) {
-            queue.ready.notify_one();
-        }
-        self.last = None;
+        self.queue.close();
+        self.clients.queues.write().remove(&self.client);
+        self.clients.unregistered.notify_one();
     }
 }

@@ -1,88 +1,133 @@
-//! One question of somebody who speaks no protocol of ours: asked, and answered, as a client's is.
+//! The async API of one connection.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol::{Error, Header, IfNotLeader, Item, ItemRef, RangeItem, Request, Response};
-use replica::ClientId;
+use protocol::{Error, KeyRange, Request, Response};
+use tokio::sync::watch;
+use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 
-use crate::authenticator::Caller;
-use crate::native::{Authorizer, Budget, Dispatcher, Shared};
-use crate::sink::ReplySink;
+use crate::clients::{Closing, closed};
+use crate::dispatcher::Dispatcher;
+use crate::login::Credentials;
+use crate::op::{Busy, Op, Order};
+use crate::output::{Output, OutputQueue};
+use crate::service::Service;
 
-/// Replies as they are, with the numbers of their requests.
-#[derive(Debug, Default)]
-pub(crate) struct Recorded(pub(super) Vec<(u64, Response)>);
+/// One client connection. Dropping it ends its watch streams, but not its sessions.
+///
+/// Operations make progress only while [`Handle::next`] is being polled. A front end stops reading
+/// from its client while [`Handle::has_capacity`] is false, and stops calling `next` while its
+/// client does not read.
+pub struct Handle {
+    dispatcher: Dispatcher<OutputQueue>,
+    closing: watch::Receiver<Closing>,
+}
 
-impl ReplySink for Recorded {
-    fn reply(&mut self, request_id: u64, reply: &Response) {
-        self.0.push((request_id, reply.clone()));
+/// A session, as an administrator sees it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct SessionInfo {
+    /// The session's ID.
+    pub session: u64,
+    /// The label that the client chose.
+    pub label: Bytes,
+    /// The TTL in milliseconds.
+    pub ttl_ms: u64,
+    /// The user who opened the session, if that user still exists.
+    pub user: Option<String>,
+}
+
+impl Service {
+    /// Authenticates a client and opens a connection for it.
+    pub async fn connect(
+        self: &Arc<Self>,
+        credentials: Credentials,
+        order: Order,
+    ) -> Result<Handle, Error> {
+        let caller = self.authenticate(credentials).await?;
+        let dispatcher = self.open(caller, order, OutputQueue::default());
+        Ok(Handle { dispatcher, closing: self.closing() })
+    }
+}
+
+impl Handle {
+    /// Whether [`Handle::submit`] would accept an operation.
+    pub fn has_capacity(&self) -> bool {
+        self.dispatcher.has_capacity()
     }
 
-    fn got(&mut self, request_id: u64, revision: u64, item: Option<ItemRef<'_>>) {
-        self.0.push((request_id, Response::Get { revision, item: item.map(owned) }));
+    /// Submits an operation; see [`Dispatcher::submit`]. Operations that are submitted between two
+    /// calls of [`Handle::next`] reach the replica as one batch.
+    pub fn submit(&mut self, id: u64, op: impl Into<Op>) -> Result<(), Busy> {
+        self.dispatcher.submit(id, op)
     }
 
-    fn keys(
-        &mut self,
-        request_id: u64,
-        revision: u64,
-        list: impl FnOnce(&mut dyn FnMut(&[u8], ItemRef<'_>)) -> Option<bool>,
-    ) {
-        let mut items = Vec::new();
-        let more = list(&mut |key, item| {
-            items.push(RangeItem { key: Bytes::copy_from_slice(key), item: owned(item) });
+    /// Keeps a session alive; see [`Dispatcher::touch`].
+    pub fn touch(&mut self, session: u64) -> Result<(), Busy> {
+        self.dispatcher.touch(session)
+    }
+
+    /// Waits for the next output. This method is cancel safe.
+    pub async fn next(&mut self) -> Output {
+        // A stream that is catching up always has output, and must not starve other tasks.
+        consume_budget().await;
+        loop {
+            if let Some(output) = self.dispatcher.poll() {
+                return output;
+            }
+            if self.dispatcher.is_unfinished() {
+                yield_now().await;
+                continue;
+            }
+            let queue = self.dispatcher.queue();
+            tokio::select! {
+                () = queue.ready() => {}
+                closing = closed(&mut self.closing) => self.dispatcher.close(closing),
+            }
+        }
+    }
+
+    /// Submits one request and waits for its reply.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the connection has other operations in flight, watch streams or unread output.
+    pub async fn call(&mut self, request: Request) -> Result<Response, Error> {
+        self.submit(1, request).expect("the connection is idle");
+        match self.next().await {
+            Output::Reply { result, .. } => result,
+            Output::Events { page, .. } => {
+                let (upto, more) = (page.upto(), page.more());
+                Ok(Response::Events { upto, more, events: page.events().to_vec() })
+            }
+            Output::Closed(error) => Err(error),
+            output @ (Output::WatchFailed { .. }
+            | Output::WatchCanceled { .. }
+            | Output::Progress { .. }
+            | Output::KeptAlive { .. }) => panic!("the connection was not idle: {output:?}"),
+        }
+    }
+
+    /// Lists up to `limit` sessions with IDs above `after`, from this node's state. Requires
+    /// administrator permissions.
+    pub fn sessions(&mut self, after: u64, limit: usize) -> Result<Vec<SessionInfo>, Error> {
+        self.dispatcher.check_admin()?;
+        let state = self.dispatcher.service().replica.state.read();
+        let sessions = state.sessions_after(after).take(limit).map(|session| SessionInfo {
+            session: session.session,
+            label: Bytes::copy_from_slice(session.label),
+            ttl_ms: session.ttl_ms,
+            user: state.access_control().user_name(session.user).map(str::to_owned),
         });
-        self.0.extend(more.map(|more| (request_id, Response::Range { revision, items, more })));
+        Ok(sessions.collect())
     }
 
-    fn unwritten_bytes(&self) -> usize {
-        0
+    /// Lists the ranges that watches on this node wait for, each with its number of watches.
+    /// Requires administrator permissions.
+    pub fn watched_ranges(&mut self) -> Result<Vec<(KeyRange, usize)>, Error> {
+        self.dispatcher.check_admin()?;
+        Ok(self.dispatcher.service().clients.watches.ranges())
     }
-
-    fn held_bytes(&mut self) -> usize {
-        0
-    }
-}
-
-fn owned(item: ItemRef<'_>) -> Item {
-    let ItemRef { value, create_revision, mod_revision, version, session } = item;
-    let value = Bytes::copy_from_slice(value);
-    Item { value, create_revision, mod_revision, version, session }
-}
-
-/// What a node answers to one request of this caller. `id` is no connection's.
-pub async fn ask(
-    shared: &Arc<Shared>,
-    budget: &Arc<Budget>,
-    (id, caller): (ClientId, Caller),
-    request: Request,
-) -> Result<Response, Error> {
-    let dispatcher = Dispatcher::begin(shared, id, Recorded::default(), Arc::clone(budget));
-    let mut dispatcher = dispatcher.with_caller(caller);
-    let queue = Arc::clone(&dispatcher.registration.queue);
-    let (if_not_leader, request_id, body_bytes) = (IfNotLeader::Refuse, 1, 0);
-    let header = Header { kind: request.kind(), if_not_leader, request_id, body_bytes };
-    dispatcher.ask(header, request);
-    dispatcher.flush();
-    loop {
-        dispatcher.answer_reads();
-        if let Some((_, reply)) = dispatcher.sink.0.pop() {
-            return if let Response::Error(error) = reply { Err(error) } else { Ok(reply) };
-        }
-        if dispatcher.is_unfinished {
-            yield_now().await;
-        } else {
-            queue.ready().await;
-            dispatcher.take_answers();
-        }
-    }
-}
-
-/// Whether a caller may do and see what only administrators may.
-pub fn check_admin(shared: &Shared, caller: Caller) -> Result<(), Error> {
-    let mut authorizer = Authorizer::new(caller);
-    authorizer.refresh(shared);
-    authorizer.check_admin()
 }

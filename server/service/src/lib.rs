@@ -1,19 +1,57 @@
-//! The service layer between the replica and the client protocols.
+//! The service layer: the one interface through which every client protocol reaches a node.
+//!
+//! A front end translates its protocol to typed operations ([`Op`]), and translates one ordered
+//! stream of replies, events and progress ([`Output`]) back. The service authenticates and
+//! authorizes clients, sheds load, applies backpressure, forwards writes to the leader, serves
+//! reads from the local state, and runs watch streams. A front end knows nothing of Raft, the log
+//! or the state lock.
+//!
+//! There are two ways to use a connection, with the same logic behind both:
+//!
+//! - [`Service::connect`] returns a [`Handle`], an async API with owned outputs.
+//! - [`Service::open`] returns the [`Dispatcher`] inside that handle. It performs no I/O and reads
+//!   no clock, and it writes to a [`ReplySink`], which can encode values without copying them
+//!   first. The [`native`] protocol and the simulator use it directly.
+//!
+//! `tests/front_end.rs` is a complete small front end.
 
-mod admission;
+pub mod admission;
 mod audit;
 pub mod authenticator;
-mod authorizer;
-mod budget;
+pub mod authorizer;
+pub mod budget;
 pub mod clients;
-mod connection_slots;
+pub mod connection_slots;
 pub mod counters;
 mod dispatcher;
 mod handle;
 pub mod inbox;
+pub mod inline_slots;
 pub mod listener;
+mod login;
 pub mod native;
+mod op;
+pub mod outbox;
+mod output;
 pub mod queries;
+mod queue;
 pub mod requests;
-pub mod sink;
+mod service;
+#[cfg(feature = "simulated")]
+pub mod simulated;
+mod sink;
 pub mod socket;
+mod watch;
+
+/// The request and response types that operations carry.
+pub use protocol;
+
+pub use self::dispatcher::Dispatcher;
+pub use self::handle::{Handle, SessionInfo};
+pub use self::login::Credentials;
+pub use self::op::{Busy, Envelope, Op, Order};
+pub use self::output::{Output, OutputQueue};
+pub use self::queue::ClientQueue;
+pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
+pub use self::sink::ReplySink;
+pub use self::watch::{EventPage, MatchPass};

@@ -16,7 +16,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::audit;
 use crate::counters::{ClientCounters, Refused};
-use crate::native::{self, Budget, Shared};
+use crate::native;
+use crate::service::Service;
 
 use crate::connection_slots::ConnectionSlots;
 pub use crate::connection_slots::{ConnectionSlot, EvictionClass};
@@ -31,23 +32,23 @@ pub enum Phase {
     /// The node is bootstrapping or joining the cluster, or loading its state.
     Founding(Arc<Mutex<MembershipGate>>),
     /// The node is serving clients.
-    Serving(Arc<Shared>),
+    Serving(Arc<Service>),
 }
 
 impl Phase {
     /// Returns the context that connections share, or the reason why the node is not serving yet.
-    pub fn shared(&self) -> Result<Arc<Shared>, String> {
+    pub fn service(&self) -> Result<Arc<Service>, String> {
         match self {
             Phase::Opening => Err("this node is opening its log".to_owned()),
             Phase::Founding(founder) => Err(founding_reason(&founder.lock())),
-            Phase::Serving(shared) => Ok(Arc::clone(shared)),
+            Phase::Serving(service) => Ok(Arc::clone(service)),
         }
     }
 
     /// Returns the readiness checks for startup. Once running, the replica supplies the remaining
     /// checks.
     pub fn checks(&self) -> Vec<Check> {
-        let reason = || self.shared().err().unwrap_or_default();
+        let reason = || self.service().err().unwrap_or_default();
         let mut checks = vec![Check::new("log", !matches!(self, Phase::Opening), reason)];
         if let Phase::Founding(founder) = self {
             let is_member = founder.lock().view().is_some();
@@ -81,10 +82,9 @@ pub async fn accept(
     port: Port,
     phase: Arc<RwLock<Phase>>,
     connections_max: usize,
-    budget: Arc<Budget>,
     counters: Arc<ClientCounters>,
 ) {
-    let places = Arc::new(ConnectionSlots::new(connections_max, Arc::clone(&counters)));
+    let slots = Arc::new(ConnectionSlots::new(connections_max, Arc::clone(&counters)));
     let next = AtomicU64::new(1);
     loop {
         let stream = match accept_any(&mut listeners).await {
@@ -96,11 +96,11 @@ pub async fn accept(
             }
         };
         let id = ClientId(next.fetch_add(1, Ordering::Relaxed));
-        let (phase, port, budget) = (Arc::clone(&phase), port.clone(), Arc::clone(&budget));
+        let (phase, port) = (Arc::clone(&phase), port.clone());
         let counters = Arc::clone(&counters);
         let from = stream.peer_addr().ok();
-        places.serve(id, move |place| async move {
-            let served = serve(stream, (id, place), &port, (&phase, budget), &counters).await;
+        slots.serve(id, move |slot| async move {
+            let served = serve(stream, slot, &port, &phase, &counters).await;
             if let Err(error) = served {
                 if let Some((why, from)) = tls::refusal(&error).zip(from) {
                     audit::refused("nobody", format_args!("connection from {from}: {why}"));
@@ -124,20 +124,20 @@ async fn accept_any(listeners: &mut [TcpListener]) -> io::Result<TcpStream> {
 
 async fn serve(
     stream: TcpStream,
-    client: (ClientId, ConnectionSlot),
+    slot: ConnectionSlot,
     port: &Port,
-    (phase, budget): (&RwLock<Phase>, Arc<Budget>),
+    phase: &RwLock<Phase>,
     counters: &ClientCounters,
 ) -> io::Result<()> {
     // Boxed, so that the handshake's memory is freed when it completes.
-    let entered = Box::pin(native::enter(stream, port)).await?;
+    let entered = Box::pin(native::accept_tls(stream, port)).await?;
     let Some(stream) = entered else { return Ok(()) };
-    let shared = phase.read().shared();
-    match shared {
-        Ok(shared) => native::serve(stream, client, shared, budget).await,
+    let service = phase.read().service();
+    match service {
+        Ok(service) => native::serve(stream, slot, service).await,
         Err(reason) => {
             counters.connections.refuse(Refused::Starting);
-            native::refuse(stream, Error::not_done(ErrorCode::Unavailable, reason)).await
+            native::reject(stream, Error::not_done(ErrorCode::Unavailable, reason)).await
         }
     }
 }
@@ -166,7 +166,7 @@ mod tests {
         let others = founder;
         let founder = Arc::new(Mutex::new(founder(1)));
         let phase = Phase::Founding(Arc::clone(&founder));
-        let reason = || phase.shared().err().expect("the node is not serving");
+        let reason = || phase.service().err().expect("the node is not serving");
         assert!(reason().ends_with("waiting for nodes 2, 3"), "{}", reason());
         let mut founding = None;
         for (id, then) in [(2, "waiting for nodes 3"), (3, "is bootstrapping")] {

@@ -31,6 +31,8 @@ pub use transaction::TxnRecord;
 /// work.
 const LOOK_COST_MAX: usize = 8_192;
 
+const QUARANTINED: &str = "this node's in-memory state failed verification and is being reloaded";
+
 /// A read of the state. Revision 0 means the current revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query {
@@ -125,11 +127,10 @@ impl View<'_> {
     /// written directly to `sink`, to avoid a copy.
     pub fn answer(&self, request_id: u64, query: &Query, sink: &mut impl ReplySink) -> QueryStep {
         if self.state.is_quarantined() {
-            let message = "this node's in-memory state failed verification and is being reloaded";
             return QueryStep::Found(Response::Error(if let Query::Transaction(record) = query {
-                transaction::forgotten(record.revision, message)
+                transaction::forgotten(record.revision, QUARANTINED)
             } else {
-                Error::not_done(ErrorCode::Unavailable, message)
+                Error::not_done(ErrorCode::Unavailable, QUARANTINED)
             }));
         }
         let looked = match query {
@@ -140,13 +141,23 @@ impl View<'_> {
             Query::Scan(scan) => self.answer_scan(scan),
             Query::Count(count) => self.answer_count(count),
             Query::History { key, before, limit } => Ok(self.answer_history(key, *before, *limit)),
-            Query::Watch(watch) => self.answer_watch(watch),
+            Query::Watch(watch) => self.answer_watch(watch, u64::MAX),
             Query::Transaction(record) => Ok(self.answer_transaction(record)),
             Query::Readers => Ok(QueryStep::Found(self.answer_readers())),
             Query::Lock { name } => Ok(QueryStep::Found(self.answer_lock(name))),
             Query::Locks { range, limit } => Ok(QueryStep::Found(locks::page(self, range, *limit))),
         };
         looked.unwrap_or_else(|error| QueryStep::Found(Response::Error(refusal(&error))))
+    }
+
+    /// Reads the next page of a watch, which ends at revision `until` at the latest.
+    pub(crate) fn read_events(&self, watch: &Watch, until: u64) -> QueryStep {
+        let step = if self.state.is_quarantined() {
+            Err(Error::not_done(ErrorCode::Unavailable, QUARANTINED))
+        } else {
+            self.answer_watch(watch, until).map_err(|error| refusal(&error))
+        };
+        step.unwrap_or_else(|error| QueryStep::Found(Response::Error(error)))
     }
 
     /// Passes the value to `take` if it is in memory.
@@ -417,7 +428,7 @@ mod tests {
     use state::{Command, EntryBuilder, LoadedValues, Origin, encode_command};
 
     use super::*;
-    use crate::native::Frames;
+    use crate::output::OutputQueue;
 
     /// Runs `query` on numbered keys whose values have the given lengths, and returns the resulting
     /// fetch. Values too long to be inline are not in memory.
@@ -442,7 +453,7 @@ mod tests {
         let payload = entry.finish();
         state.apply(1, &payload, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
         let view = View { state: &state, reader: &reader, now_ms: 0 };
-        let looked = view.answer(9, query, &mut Frames::new(BytesMut::new()));
+        let looked = view.answer(9, query, &mut OutputQueue::default());
         let QueryStep::Lacks(fetch) = looked else {
             panic!("values are not in memory: {looked:?}")
         };

@@ -15,10 +15,11 @@ use state::{
 };
 
 use crate::queries::{Count, Query};
-use crate::{admission::Work, authorizer::Authorizer};
+use crate::{authorizer::Authorizer, budget::Work};
 
 mod reserved_keys;
 
+pub(crate) use reserved_keys::hide_reserved_keys;
 use reserved_keys::leave_out_own_keys;
 
 // A committed command that exceeds the state machine's limits would stop every replica, so the
@@ -103,6 +104,23 @@ pub fn work_that_can_wait(request: &Request) -> Option<Work> {
         | Request::LockRelease { .. } => false,
     };
     can_wait.then_some(Work::Write)
+}
+
+/// What a request does with the state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Access {
+    /// The request goes through the log.
+    Write,
+    /// The request is a linearizable read.
+    Read,
+}
+
+/// Classifies a request for a FIFO connection; `None` if it must run alone.
+pub(crate) fn access_of(request: &Request) -> Option<Access> {
+    if request.origin().is_some() {
+        return Some(Access::Write);
+    }
+    (work_that_can_wait(request) == Some(Work::Read)).then_some(Access::Read)
 }
 
 /// Decides how to execute `request`. For a write, checks permissions and encodes the command into

@@ -1,30 +1,116 @@
-//! How a client reads what it is told.
+//! The output side of the service interface, for front ends that encode replies themselves.
 
-use protocol::{ItemRef, Response};
+use std::sync::Arc;
 
-/// Writes typed replies as the protocol of one client has them, and holds them until they are taken.
+use bytes::Bytes;
+use protocol::{Error, Item, ItemRef, OperationResult, RangeItem, Response};
+
+use crate::watch::EventPage;
+
+/// The memory that is attributed to a buffered reply, and to each item in it, besides keys and
+/// values.
+pub(crate) const OVERHEAD_BYTES: usize = 128;
+
+/// Encodes the output of one connection, and buffers it until the client has read it.
 ///
-/// What is answered to whom, and when, is decided before: by [`Dispatcher`](crate::native::Conversation) and
-/// [`queries`](crate::queries).
+/// The [`Dispatcher`](crate::Dispatcher) decides what is sent and when. A sink must keep the order
+/// of the calls. It may be called with the state locked, so it must not block or call the service.
 pub trait ReplySink {
-    /// Writes a reply. That to request 0 is for the client as a whole.
+    /// Writes the reply to a request.
     fn reply(&mut self, request_id: u64, reply: &Response);
 
-    /// Writes a [`Response::Get`] of a value that stays where it is.
-    fn got(&mut self, request_id: u64, revision: u64, item: Option<ItemRef<'_>>);
+    /// Writes the reply to a request on a FIFO connection. All events up to `revision` have been
+    /// written before it.
+    fn ordered_reply(&mut self, request_id: u64, _revision: u64, reply: Response) {
+        self.reply(request_id, &reply);
+    }
 
-    /// Writes a [`Response::Range`] without values. `list` passes the keys on from where they are, and returns whether there are
-    /// more; or `None`, and nothing is written.
+    /// Writes a [`Response::Get`] whose value is borrowed from the state or the log.
+    fn got(&mut self, request_id: u64, revision: u64, item: Option<ItemRef<'_>>) {
+        self.reply(request_id, &Response::Get { revision, item: item.map(to_owned) });
+    }
+
+    /// Writes a [`Response::Range`] without values. `list` passes each key to its argument and
+    /// returns whether more keys follow. If it returns `None`, nothing must be written.
     fn keys(
         &mut self,
         request_id: u64,
         revision: u64,
         list: impl FnOnce(&mut dyn FnMut(&[u8], ItemRef<'_>)) -> Option<bool>,
-    );
+    ) {
+        let mut items = Vec::new();
+        let more = list(&mut |key, item| {
+            items.push(RangeItem { key: Bytes::copy_from_slice(key), item: to_owned(item) });
+        });
+        if let Some(more) = more {
+            self.reply(request_id, &Response::Range { revision, items, more });
+        }
+    }
 
-    /// How much the client has not taken.
+    /// Writes a page of events of a watch stream or a long poll.
+    fn events(&mut self, watch_id: u64, page: &Arc<EventPage>) {
+        let (upto, more) = (page.upto(), page.more());
+        self.reply(watch_id, &Response::Events { upto, more, events: page.events().to_vec() });
+    }
+
+    /// Writes the error that ends a watch stream.
+    fn watch_failed(&mut self, watch_id: u64, error: Error) {
+        self.reply(watch_id, &Response::Error(error));
+    }
+
+    /// Writes the reply to [`Op::CancelWatch`](crate::Op::CancelWatch). A sink whose front end
+    /// opens streams must implement this method.
+    fn watch_canceled(&mut self, _request_id: u64, _watch_id: u64) {}
+
+    /// Writes the reply to [`Op::Progress`](crate::Op::Progress). A sink whose front end opens
+    /// streams must implement this method.
+    fn progress(&mut self, _request_id: u64, _revision: u64) {}
+
+    /// Reports the result of [`Dispatcher::touch`](crate::Dispatcher::touch): the session's TTL in
+    /// milliseconds, or an error.
+    fn kept_alive(&mut self, _session: u64, _ttl_ms: Result<u64, Error>) {}
+
+    /// The bytes that the client has not read yet. The dispatcher pauses while there are too many.
     fn unwritten_bytes(&self) -> usize;
 
-    /// What is held in memory for the client here.
+    /// The memory that the sink holds, which counts against the node's client memory budget.
     fn held_bytes(&mut self) -> usize;
+}
+
+fn to_owned(item: ItemRef<'_>) -> Item {
+    let ItemRef { value, create_revision, mod_revision, version, session } = item;
+    Item { value: Bytes::copy_from_slice(value), create_revision, mod_revision, version, session }
+}
+
+/// Estimates the memory that a buffered reply holds.
+pub(crate) fn reply_bytes(reply: &Response) -> usize {
+    let value_bytes = |item: Option<&Item>| item.map_or(0, |item| item.value.len());
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other replies are small")]
+    let payload = match reply {
+        Response::Get { item, .. } => value_bytes(item.as_ref()),
+        Response::Range { items, .. } => items_bytes(items),
+        Response::History { changes, .. } => {
+            changes.iter().map(|change| OVERHEAD_BYTES + value_bytes(change.item.as_ref())).sum()
+        }
+        Response::Transaction { results, .. } => results_bytes(results),
+        Response::Locks { locks, .. } => {
+            locks.iter().map(|lock| lock.name.len() + OVERHEAD_BYTES * lock.claims.len()).sum()
+        }
+        _ => 0,
+    };
+    OVERHEAD_BYTES + payload
+}
+
+fn items_bytes(items: &[RangeItem]) -> usize {
+    items.iter().map(|it| OVERHEAD_BYTES + it.key.len() + it.item.value.len()).sum()
+}
+
+fn results_bytes(results: &[OperationResult]) -> usize {
+    let nested_bytes = |result: &OperationResult| match result {
+        OperationResult::If { results, .. } => results_bytes(results),
+        OperationResult::Read { items, .. } => items_bytes(items),
+        OperationResult::Created(key) => key.len(),
+        OperationResult::Done | OperationResult::Deleted(_) | OperationResult::Added(_) => 0,
+    };
+    size_of_val(results) + results.iter().map(nested_bytes).sum::<usize>()
 }

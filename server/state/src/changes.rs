@@ -10,6 +10,7 @@
 
 use std::collections::VecDeque;
 
+use protocol::ChangePosition;
 use triomphe::Arc;
 
 use crate::item::{Item, ItemRef};
@@ -80,7 +81,83 @@ pub(crate) struct Changes {
     end: u64,
 }
 
+/// An immutable part of the change list, which can be read without the state.
+///
+/// It shares the list's memory, and stays valid when its changes are compacted. The locations of
+/// values in it do not.
+#[derive(Clone, Debug, Default)]
+pub struct ChangeSlice {
+    chunks: Vec<Arc<Vec<Change>>>,
+    /// The number of changes in the first chunk that precede the slice.
+    offset: usize,
+    len: usize,
+    start: ChangePosition,
+    end: ChangePosition,
+    revision: u64,
+}
+
+impl ChangeSlice {
+    /// Creates a slice without changes, at the state's `revision`.
+    pub(crate) fn empty(revision: u64) -> ChangeSlice {
+        let position = revision.into();
+        ChangeSlice { start: position, end: position, revision, ..ChangeSlice::default() }
+    }
+
+    /// The position before the first change.
+    pub fn start(&self) -> ChangePosition {
+        self.start
+    }
+
+    /// The position after the last change.
+    pub fn end(&self) -> ChangePosition {
+        self.end
+    }
+
+    /// The revision of the state that the slice was taken from.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Iterates over the changes, in order.
+    pub fn iter(&self) -> impl Iterator<Item = ChangeRef<'_>> {
+        let changes = self.chunks.iter().flat_map(|chunk| chunk.iter());
+        changes.skip(self.offset).take(self.len).map(Change::to_ref)
+    }
+}
+
 impl Changes {
+    /// Returns the number of the first change after a position.
+    pub(crate) fn first_after(&self, after: ChangePosition) -> u64 {
+        let revision = after.revision.saturating_add(1);
+        let next_revision = self.first_of(revision.saturating_add(1));
+        self.first_of(revision).saturating_add(after.changes).min(next_revision)
+    }
+
+    /// Returns up to `len_max` changes after `start` and up to `revision`.
+    pub(crate) fn slice(
+        &self,
+        start: ChangePosition,
+        revision: u64,
+        len_max: usize,
+    ) -> ChangeSlice {
+        let first = self.first_after(start);
+        let available = self.first_of(revision + 1).saturating_sub(first);
+        let len = usize::try_from(available).unwrap_or(usize::MAX).min(len_max);
+        let number = first + len as u64;
+        let end = match self.get(number).filter(|_| (len as u64) < available) {
+            Some(next) => ChangePosition {
+                revision: next.revision() - 1,
+                changes: number - self.first_of(next.revision()),
+            },
+            None => revision.into(),
+        };
+        let (chunk, offset) = self.locate(first);
+        let count = if len == 0 { 0 } else { (offset + len).div_ceil(CHUNK_CHANGES) };
+        let chunks = self.chunks.iter().skip(chunk).take(count);
+        let chunks = chunks.map(|chunk| Arc::clone(&chunk.changes)).collect();
+        ChangeSlice { chunks, offset, len, start, end: end.max(start), revision }
+    }
+
     pub(crate) fn first(&self) -> u64 {
         self.first
     }

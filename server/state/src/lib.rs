@@ -47,7 +47,7 @@ mod transaction;
 mod value;
 
 pub use budget::{ApplyBudget, Progress};
-pub use changes::ChangeRef;
+pub use changes::{ChangeRef, ChangeSlice};
 pub use command::{
     COMMAND_ALIGN_BYTES, CONSUMER_NAME_BYTES_MAX, Command, CommandError, CommandRef, Expect,
     ExpectRef, KEY_BYTES_MAX, LockTerms, NUMBER_MAX, Origin, SESSION_TTL_MS_MAX,

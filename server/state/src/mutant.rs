@@ -113,12 +113,14 @@ pub enum Mutant {
     CredentialNotChecked,
     /// A lagging node denies a request based on its own, outdated permissions.
     DenialNotConfirmed,
+    /// A progress reply does not wait for the events of its connection's streams (P49).
+    ProgressOvertakesEvents,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Mutant; 49] = [
+    pub const ALL: [Mutant; 50] = [
         Mutant::AnswerForgotten,
         Mutant::SnapshotWithoutAnswers,
         Mutant::SnapshotWithoutLocks,
@@ -168,6 +170,7 @@ impl Mutant {
         Mutant::UptimeAddedToTime,
         Mutant::CredentialNotChecked,
         Mutant::DenialNotConfirmed,
+        Mutant::ProgressOvertakesEvents,
     ];
 
     /// Enables this mutant for the whole process.

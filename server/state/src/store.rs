@@ -5,6 +5,7 @@
 //!   increases it otherwise.
 //! - The first feature level keeps no history, so that its state matches that of the first release.
 
+use crate::changes::ChangeSlice;
 use std::sync::{Arc, OnceLock};
 use std::{iter, mem};
 
@@ -160,9 +161,20 @@ impl Store {
             return Err(RevisionError::Compacted { revision, oldest });
         }
         let changes = history.changes();
-        let (first, next) =
-            (changes.first_of(revision), changes.first_of(revision.saturating_add(1)));
-        Ok(changes.from(first.saturating_add(after.changes).min(next)))
+        Ok(changes.from(changes.first_after(after)))
+    }
+
+    /// Returns up to `len_max` retained changes after a position and up to `revision`.
+    pub(crate) fn change_slice(
+        &self,
+        after: ChangePosition,
+        revision: u64,
+        len_max: usize,
+    ) -> ChangeSlice {
+        let Some(history) = &self.history else { return ChangeSlice::empty(revision) };
+        let is_retained = self.changes_after(after).is_ok();
+        let start = if is_retained { after } else { (history.kept_from() - 1).into() };
+        history.changes().slice(start, revision, len_max)
     }
 
     /// Returns the oldest revision that can be read.

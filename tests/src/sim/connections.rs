@@ -8,20 +8,21 @@ use bytes::BytesMut;
 use protocol::{
     Error, ErrorCode, HANDSHAKE_BODY_BYTES_MAX, Limits, Login, Request, Response, frame, kind,
 };
+use raft::Micros;
 use replica::{Answer, ClientId, ReplyTo};
+use service::Service;
 use service::authenticator::{Caller, Proof};
-use service::native::{Budget, Dispatcher, Frames, Shared, answer_hello};
+use service::native::{Connection, answer_hello};
 use state::{Record, State};
 
 use super::network::{ConnId, Host, Network};
 use super::ttl_checker::SessionEvent;
 
 struct Conn {
-    client: ClientId,
     /// Bytes received before the handshake has completed.
     greeting: BytesMut,
-    /// The request dispatcher, present once the handshake has completed.
-    conversation: Option<Dispatcher>,
+    /// The production connection logic, present once the handshake has completed.
+    connection: Option<Connection>,
     observer: SessionObserver,
 }
 
@@ -30,10 +31,8 @@ pub struct Connections {
     host: Host,
     /// Whether clients are authenticated.
     has_users: bool,
-    budget: Arc<Budget>,
     conns: BTreeMap<ConnId, Conn>,
     by_client: BTreeMap<ClientId, ConnId>,
-    next_client: u64,
     /// Session events observed on the connections, for the TTL checker.
     pub session_events: Vec<SessionEvent>,
 }
@@ -44,34 +43,29 @@ impl Connections {
         Connections {
             host,
             has_users,
-            budget: Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)),
             conns: BTreeMap::new(),
             by_client: BTreeMap::new(),
-            next_client: 1,
             session_events: Vec::new(),
         }
     }
 
     /// Registers a new client connection.
     pub fn accepted(&mut self, id: ConnId) {
-        let client = ClientId(self.next_client);
-        self.next_client += 1;
         let (greeting, observer) = (BytesMut::new(), SessionObserver::default());
-        self.conns.insert(id, Conn { client, greeting, conversation: None, observer });
-        self.by_client.insert(client, id);
+        self.conns.insert(id, Conn { greeting, connection: None, observer });
     }
 
     /// Removes a closed connection.
     pub fn closed(&mut self, id: ConnId) {
-        if let Some(conn) = self.conns.remove(&id) {
-            self.by_client.remove(&conn.client);
+        if let Some(connection) = self.conns.remove(&id).and_then(|conn| conn.connection) {
+            self.by_client.remove(&connection.client());
         }
     }
 
     /// Number of outstanding requests on all connections.
     pub fn requests(&self) -> usize {
-        let conversations = self.conns.values().filter_map(|conn| conn.conversation.as_ref());
-        conversations.map(Dispatcher::requests).sum()
+        let connections = self.conns.values().filter_map(|conn| conn.connection.as_ref());
+        connections.map(Connection::requests).sum()
     }
 
     /// Handles bytes from a client. Without `serving`, the handshake fails because the node is
@@ -80,75 +74,82 @@ impl Connections {
         &mut self,
         id: ConnId,
         bytes: &[u8],
-        serving: Option<&Arc<Shared>>,
+        serving: Option<&Arc<Service>>,
         network: &mut Network,
     ) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
-        let Some(conversation) = &mut conn.conversation else {
+        let Some(connection) = &mut conn.connection else {
             conn.greeting.extend_from_slice(bytes);
             return self.greet(id, serving, network);
         };
         conn.observer.observe_requests(bytes, network.now_us(), &mut self.session_events);
-        conversation.receive(bytes);
+        connection.receive(bytes);
         self.work(id, network);
     }
 
     /// Responds to the client's hello once it is complete.
-    fn greet(&mut self, id: ConnId, serving: Option<&Arc<Shared>>, network: &mut Network) {
+    fn greet(&mut self, id: ConnId, serving: Option<&Arc<Service>>, network: &mut Network) {
         let conn = self.conns.get_mut(&id).expect("the caller checked that the connection exists");
         let first = frame::decode_request(&mut conn.greeting, HANDSHAKE_BODY_BYTES_MAX);
         let Some(first) = first.transpose() else { return };
         let starting = || Error::not_done(ErrorCode::Unavailable, "this node is starting");
         let mut output = BytesMut::new();
         let caller = match (&first, serving) {
-            (Ok(hello), Some(shared)) if self.has_users => {
+            (Ok(hello), Some(service)) if self.has_users => {
                 let login = Login::of_hello(hello.body.clone()).expect("clients send valid logins");
-                identify(login, &shared.state.read())
+                identify(login, &service.state().read())
             }
             _ => Ok(Caller::Nobody),
         };
         let welcome = |hello: &_| caller.clone().and(serving.ok_or_else(starting)?.welcome(hello));
         let is_welcome = answer_hello(first, welcome, &mut output);
         network.send(id, self.host, output.freeze());
-        let Some(shared) = serving.filter(|_| is_welcome) else {
+        let Some(service) = serving.filter(|_| is_welcome) else {
             network.close(id, self.host);
             return self.closed(id);
         };
         let rest = conn.greeting.split();
         conn.observer.observe_requests(&rest, network.now_us(), &mut self.session_events);
-        let budget = Arc::clone(&self.budget);
-        let conversation = Dispatcher::begin(shared, conn.client, Frames::new(rest), budget);
-        conn.conversation = Some(conversation.with_caller(caller.unwrap_or_default()));
+        let connection = Connection::new(service, caller.unwrap_or_default(), rest);
+        self.by_client.insert(connection.client(), id);
+        conn.connection = Some(connection);
         self.work(id, network);
     }
 
     /// Queues a reply from the replica. Returns the connection if it must be woken to send the
     /// reply.
-    pub fn answer(&mut self, to: ReplyTo, answer: Answer, serving: &Shared) -> Option<ConnId> {
-        let is_first = serving.clients.answer(to, answer);
+    pub fn answer(&mut self, to: ReplyTo, answer: Answer, serving: &Service) -> Option<ConnId> {
+        let is_first = serving.clients().answer(to, answer);
         self.by_client.get(&to.client).copied().filter(|_| is_first)
+    }
+
+    /// Runs a pass of the watch hub, and returns the connections that must be woken.
+    pub fn match_watches(&self, now: Micros, serving: &Service) -> Vec<ConnId> {
+        let woken = serving.match_watches(now).woken;
+        woken.iter().filter_map(|queue| self.by_client.get(&queue.client()).copied()).collect()
     }
 
     /// Wakes a connection so that it sends its queued replies.
     pub fn wake(&mut self, id: ConnId, network: &mut Network) {
         let conn = self.conns.get_mut(&id);
-        if let Some(conversation) = conn.and_then(|conn| conn.conversation.as_mut()) {
-            conversation.take_answers();
+        if let Some(connection) = conn.and_then(|conn| conn.connection.as_mut()) {
+            connection.take_answers();
             self.work(id, network);
         }
     }
 
     fn work(&mut self, id: ConnId, network: &mut Network) {
         let conn = self.conns.get_mut(&id).expect("the caller checked that the connection exists");
-        let conversation =
-            conn.conversation.as_mut().expect("the caller checked that the connection exists");
+        let connection =
+            conn.connection.as_mut().expect("the caller checked that the connection exists");
+        let mut output = BytesMut::new();
         let is_open = loop {
-            let is_open = conversation.work();
-            if !is_open || !conversation.is_unfinished() {
+            let is_open = connection.work();
+            output.unsplit(connection.take_output());
+            if !is_open || !connection.is_unfinished() {
                 break is_open;
             }
         };
-        let output = conversation.take_output();
         conn.observer.observe_responses(&output, &mut self.session_events);
         network.send(id, self.host, output.freeze());
         if !is_open {

@@ -295,7 +295,6 @@ impl Context {
             | Answer::ReadNow
             | Answer::ReadOn { .. }
             | Answer::Waited { .. }
-            | Answer::Progress { .. }
             | Answer::Took(_)
             | Answer::Alive { .. }
             | Answer::Status(_)

@@ -14,6 +14,7 @@ use engine::{Engine, Identity, OnDamage, Recovered};
 use parking_lot::Mutex;
 use protocol::{LeaderHint, Limits};
 use raft::{Lane, Link, LogIndex, Membership, Micros, NodeId, RoleKind};
+use replica::Notice;
 use replica::bootstrap::{LocalNode, MembershipGate};
 use replica::log_store::MEMBERSHIP_KIND;
 use replica::membership::{LocalMembership, Member, MemberTable};
@@ -22,10 +23,10 @@ use replica::{
     Answer, Finding, HistoryLimits, Input, Loader, Outbox, Replica, ReplicaError, ReplicaOptions,
     ReplyTo, StateReloads,
 };
-use service::authenticator::Authenticator;
+use service::budget::Budget;
 use service::clients::Clients;
-use service::inbox::Inbox;
-use service::native::{InlineSlots, Shared};
+use service::inline_slots::InlineSlots;
+use service::{ReplicaView, Service, ServiceOptions};
 use state::State;
 
 use self::memory::Bounds;
@@ -50,6 +51,9 @@ const PARTIAL_APPLY_US_MAX: u64 = 10_000;
 /// Maximum delay before a value read reaches the replica, in microseconds.
 const LATE_US_MAX: u64 = 1_000_000;
 
+/// The watch hub does not run after one in this many turns.
+const TURNS_PER_MISSED_PASS: u64 = 3;
+
 /// The replica's outbox: the output queued during one event-loop iteration.
 #[derive(Debug, Default)]
 pub struct SimOutbox {
@@ -60,6 +64,8 @@ pub struct SimOutbox {
     is_leader_changed: bool,
     members: Option<(LogIndex, MemberTable, MemberTable)>,
     closed: Vec<(NodeId, Link)>,
+    /// Receives notices at once, as in production.
+    clients: Arc<Clients>,
 }
 
 impl Outbox for SimOutbox {
@@ -82,6 +88,14 @@ impl Outbox for SimOutbox {
 
     fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable) {
         self.members = Some((index, roster.clone(), in_force));
+    }
+
+    fn notify(&mut self, notice: Notice) {
+        self.clients.notify(notice);
+    }
+
+    fn matched_revision(&self) -> Option<u64> {
+        self.clients.matched_revision()
     }
 
     fn flush(&mut self) {}
@@ -128,7 +142,7 @@ enum Phase {
     /// The log is open, but the node is not a member of a cluster yet.
     Founding { engine: Box<Engine<Power>>, recovered: Box<Recovered>, loader: Loader },
     /// The replica is running.
-    Serving { replica: Box<Replica<Power, SimOutbox>>, serving: Arc<Shared> },
+    Serving { replica: Box<Replica<Power, SimOutbox>>, serving: Arc<Service> },
     /// Placeholder during a transition between phases.
     Ended,
 }
@@ -159,7 +173,7 @@ impl Process {
     /// the links. `late_us` returns the time until which to delay a value read.
     fn take_requests(&mut self, mut late_us: impl FnMut() -> Option<u64>) {
         let Phase::Serving { serving, .. } = &self.phase else { return };
-        serving.inbox.take(&mut self.new_requests);
+        serving.inbox().take(&mut self.new_requests);
         for mut input in self.new_requests.drain(..) {
             if let Input::Members { nodes, .. } = &mut input {
                 *nodes = self.links.gate().nodes();
@@ -548,26 +562,21 @@ impl Node {
         let mut replica = replica.map_err(|error| exit_of(&fuse, &error))?;
         replica.resume(std::mem::take(&mut self.renewals));
         replica.remove_in_portions_of(self.plan.turn_keys);
-        let serving = Shared {
+        let options = ServiceOptions {
             // The inbox needs no waker, because the schedule wakes the process.
-            inbox: Arc::new(Inbox::default()),
-            clients: Arc::new(Clients::default()),
+            inbox: Arc::default(),
+            clients: Arc::clone(&replica.outbox().clients),
+            budget: Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)),
             // Only a snapshot: `take_requests` fills membership requests with the links' current
             // knowledge.
-            founder: Arc::new(Mutex::new(process.links.gate().clone())),
-            state: replica.state(),
-            reader: replica.reader(),
-            known_from: replica.known_from(),
+            gate: Arc::new(Mutex::new(process.links.gate().clone())),
             inline_slots: InlineSlots::default(),
-            is_alone: replica.is_alone(),
-            time_ms: replica.time_ms(),
-            rights_changes: replica.rights_changes(),
-            authenticator: Authenticator::default(),
             limits: Limits::default(),
             cluster_id: charter.founding.cluster_id(),
             node: self.id.0,
         };
-        process.phase = Phase::Serving { replica: Box::new(replica), serving: Arc::new(serving) };
+        let serving = Service::new(ReplicaView::of(&replica), options);
+        process.phase = Phase::Serving { replica: Box::new(replica), serving };
         process.busy_us = process.busy_us.max(self.disk.now_us());
         process.open_us = process.busy_us;
         ctx.oracle.record_running(self.id, process.busy_us);
@@ -822,7 +831,7 @@ impl Node {
         let Phase::Serving { replica, serving } = &mut process.phase else { return };
         let sent = replica.outbox();
         if std::mem::take(&mut sent.is_leader_changed) {
-            serving.clients.follow(sent.leader.clone());
+            serving.clients().set_leader(sent.leader.clone());
             process.links.set_leader(sent.leader.as_ref().map(|leader| NodeId(leader.node)));
         }
         if let Some((index, roster, in_force)) = sent.members.take() {
@@ -842,6 +851,14 @@ impl Node {
                 ctx.schedule.at(soon_us, Event::Replies { node, start, conn });
             }
         }
+        // The watch hub runs on another thread, so it misses some turns.
+        if !ctx.counters.turns.is_multiple_of(TURNS_PER_MISSED_PASS) {
+            let now = process.clock.now(ctx.now_us());
+            for conn in process.connections.match_watches(now, serving) {
+                let soon_us = ctx.now_us() + self.random.below(100);
+                ctx.schedule.at(soon_us, Event::Replies { node, start, conn });
+            }
+        }
         self.check_session_events(ctx);
     }
 
@@ -851,7 +868,7 @@ impl Node {
         let Some(process) = &mut self.process else { return };
         for event in process.connections.session_events.drain(..) {
             let applied_index = match &process.phase {
-                Phase::Serving { serving, .. } => serving.state.read().applied_index(),
+                Phase::Serving { serving, .. } => serving.state().read().applied_index(),
                 Phase::Founding { .. } | Phase::Ended => 0,
             };
             // A follower may relay its leader's response about a session that it has not applied

@@ -4,25 +4,20 @@
 //! certificate or an `Authorization` header. Sessions and watches require an administrator. All
 //! reads are local and may be stale, so that an operator can also inspect a partitioned node.
 
-use std::sync::Arc;
-
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
 use hyper::StatusCode;
 use protocol::{
     Consistency, Error, ErrorCode, Item, KeyRange, Login, RangeItem, Request, Response, Scan,
 };
-use replica::Input;
 use serde_json::{Map, Value, json};
-use service::authenticator::Caller;
-use service::native::{self as connection, Shared};
+use service::{Credentials, Handle, Order};
 use support::certificates::Certificate;
 use support::json::Values;
 use support::json::insert_bytes;
 use support::json::item_json;
 use support::json::lock_json;
 use tls::Stream;
-use tokio::sync::oneshot;
 
 use super::Admin;
 use super::page::Page;
@@ -141,11 +136,13 @@ impl Admin {
         http_client: &HttpClient,
     ) -> Result<Value, Error> {
         let starting = |why| Error::not_done(ErrorCode::Unavailable, why);
-        let shared = self.phase.read().shared().map_err(starting)?;
-        let (login, certificate) = (http_client.login()?, http_client.certificate.clone());
-        let caller =
-            shared.identify(login, certificate, http_client.transport == Transport::Tls).await;
-        let caller = caller.map_err(|error| {
+        let service = self.phase.read().service().map_err(starting)?;
+        let credentials = Credentials {
+            login: http_client.login()?,
+            certificate: http_client.certificate.clone(),
+            is_tls: http_client.transport == Transport::Tls,
+        };
+        let mut handle = service.connect(credentials, Order::Any).await.map_err(|error| {
             let needs_login = error.code == ErrorCode::Unauthenticated;
             if needs_login && http_client.transport == Transport::Open {
                 plaintext_login_error()
@@ -159,75 +156,49 @@ impl Admin {
             range.start = range.start.max([&after[..], b"\0"].concat().into());
         }
         match what {
-            "keys" => self.keys(&shared, caller, range).await,
-            "key" => self.key(&shared, caller, parameters.bytes("key").unwrap_or_default()).await,
-            "locks" => self.locks(&shared, caller, range).await,
-            _ => {
-                connection::check_admin(&shared, caller)?;
-                if what == "watches" {
-                    return watches(&shared).await;
-                }
-                Ok(sessions(&shared, parameters.number("after")?))
-            }
+            "keys" => keys(&mut handle, range).await,
+            "key" => key(&mut handle, parameters.bytes("key").unwrap_or_default()).await,
+            "locks" => locks(&mut handle, range).await,
+            "watches" => watches(&mut handle),
+            _ => sessions(&mut handle, parameters.number("after")?),
         }
     }
+}
 
-    /// Executes a request on this node on behalf of `caller`.
-    async fn ask(
-        &self,
-        shared: &Arc<Shared>,
-        caller: Caller,
-        request: Request,
-    ) -> Result<Response, Error> {
-        connection::ask(shared, &self.node.budget, (self.next_client_id(), caller), request).await
-    }
+async fn keys(handle: &mut Handle, range: KeyRange) -> Result<Value, Error> {
+    let limit = u32::try_from(ROWS_MAX).expect("ROWS_MAX fits in u32");
+    let scan = Scan { consistency: Consistency::Stale, keys_only: true, limit, ..Scan::new(range) };
+    let response = handle.call(Request::Scan(scan)).await?;
+    let Response::Range { revision, items, more } = response else {
+        return Err(unexpected_response());
+    };
+    let item = |RangeItem { key, item }: &RangeItem| item_json(key, item, Values::Left);
+    let items: Vec<Map<String, Value>> = items.iter().map(item).collect();
+    Ok(json!({ "items": items, "more": more, "revision": revision }))
+}
 
-    async fn keys(
-        &self,
-        shared: &Arc<Shared>,
-        caller: Caller,
-        range: KeyRange,
-    ) -> Result<Value, Error> {
-        let limit = u32::try_from(ROWS_MAX).expect("ROWS_MAX fits in u32");
-        let scan =
-            Scan { consistency: Consistency::Stale, keys_only: true, limit, ..Scan::new(range) };
-        let response = self.ask(shared, caller, Request::Scan(scan)).await?;
-        let Response::Range { revision, items, more } = response else {
-            return Err(unexpected_response());
-        };
-        let item = |RangeItem { key, item }: &RangeItem| item_json(key, item, Values::Left);
-        let items: Vec<Map<String, Value>> = items.iter().map(item).collect();
-        Ok(json!({ "items": items, "more": more, "revision": revision }))
-    }
+async fn key(handle: &mut Handle, key: Bytes) -> Result<Value, Error> {
+    let get = Request::Get { consistency: Consistency::Stale, key: key.clone() };
+    let Response::Get { item, .. } = handle.call(get).await? else {
+        return Err(unexpected_response());
+    };
+    let Some(item) = item else { return Ok(Value::Null) };
+    let value_bytes = item.value.len();
+    let item = Item { value: truncated(&item.value), ..item };
+    let mut object = item_json(&key, &item, Values::Shown);
+    object.insert("value_bytes".to_owned(), value_bytes.into());
+    object.insert("is_whole".to_owned(), (item.value.len() == value_bytes).into());
+    Ok(object.into())
+}
 
-    async fn key(&self, shared: &Arc<Shared>, caller: Caller, key: Bytes) -> Result<Value, Error> {
-        let get = Request::Get { consistency: Consistency::Stale, key: key.clone() };
-        let Response::Get { item, .. } = self.ask(shared, caller, get).await? else {
-            return Err(unexpected_response());
-        };
-        let Some(item) = item else { return Ok(Value::Null) };
-        let value_bytes = item.value.len();
-        let item = Item { value: truncated(&item.value), ..item };
-        let mut object = item_json(&key, &item, Values::Shown);
-        object.insert("value_bytes".to_owned(), value_bytes.into());
-        object.insert("is_whole".to_owned(), (item.value.len() == value_bytes).into());
-        Ok(object.into())
-    }
-
-    async fn locks(
-        &self,
-        shared: &Arc<Shared>,
-        caller: Caller,
-        range: KeyRange,
-    ) -> Result<Value, Error> {
-        let limit = u32::try_from(ROWS_MAX).expect("ROWS_MAX fits in u32");
-        let locks = Request::Locks { consistency: Consistency::Stale, range, limit };
-        let Response::Locks { now_ms, locks, more } = self.ask(shared, caller, locks).await? else {
-            return Err(unexpected_response());
-        };
-        let locks: Vec<Map<String, Value>> = locks.iter().map(lock_json).collect();
-        Ok(json!({ "locks": locks, "more": more, "now_ms": now_ms }))
-    }
+async fn locks(handle: &mut Handle, range: KeyRange) -> Result<Value, Error> {
+    let limit = u32::try_from(ROWS_MAX).expect("ROWS_MAX fits in u32");
+    let locks = Request::Locks { consistency: Consistency::Stale, range, limit };
+    let Response::Locks { now_ms, locks, more } = handle.call(locks).await? else {
+        return Err(unexpected_response());
+    };
+    let locks: Vec<Map<String, Value>> = locks.iter().map(lock_json).collect();
+    Ok(json!({ "locks": locks, "more": more, "now_ms": now_ms }))
 }
 
 /// Truncates a value for display. UTF-8 text is cut at a character boundary.
@@ -240,27 +211,23 @@ fn truncated(value: &Bytes) -> Bytes {
 }
 
 /// Lists the sessions whose ids are greater than `after`.
-fn sessions(shared: &Shared, after: u64) -> Value {
-    let state = shared.state.read();
-    let mut rest = state.sessions_after(after);
-    let sessions = rest.by_ref().take(ROWS_MAX).map(|session| {
+fn sessions(handle: &mut Handle, after: u64) -> Result<Value, Error> {
+    let sessions = handle.sessions(after, ROWS_MAX + 1)?;
+    let rows = sessions.iter().take(ROWS_MAX).map(|session| {
         let mut object = Map::new();
         object.insert("session".to_owned(), session.session.into());
-        insert_bytes(&mut object, "label", session.label);
+        insert_bytes(&mut object, "label", &session.label);
         object.insert("ttl_ms".to_owned(), session.ttl_ms.into());
-        object.insert("user".to_owned(), state.access_control().user_name(session.user).into());
+        object.insert("user".to_owned(), session.user.clone().into());
         object
     });
-    let sessions: Vec<Map<String, Value>> = sessions.collect();
-    json!({ "sessions": sessions, "more": rest.next().is_some() })
+    let rows: Vec<Map<String, Value>> = rows.collect();
+    Ok(json!({ "sessions": rows, "more": sessions.len() > ROWS_MAX }))
 }
 
 /// Lists the key ranges that this node's clients watch, with the number of watches on each.
-async fn watches(shared: &Shared) -> Result<Value, Error> {
-    let (to, watches) = oneshot::channel();
-    shared.inbox.push(Input::Watches(to));
-    let stops = |_| Error::not_done(ErrorCode::ShuttingDown, "this node is shutting down");
-    let mut watches = watches.await.map_err(stops)?;
+fn watches(handle: &mut Handle) -> Result<Value, Error> {
+    let mut watches = handle.watched_ranges()?;
     watches.sort_by(|(one, _), (other, _)| one.start.cmp(&other.start));
     let rows = watches.iter().take(ROWS_MAX).map(|(range, count)| {
         let mut object = Map::new();

@@ -133,9 +133,9 @@ impl Body for FullBody {
 #[cfg(test)]
 mod tests {
     use parking_lot::RwLock;
+    use service::budget::Budget;
     use service::counters::ClientCounters;
     use service::listener::Phase;
-    use service::native::Budget;
     use support::certificates::EarliestExpiry;
     use support::clock::Clock;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};

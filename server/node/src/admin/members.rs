@@ -7,8 +7,7 @@
 use std::time::Duration;
 
 use hyper::StatusCode;
-use protocol::{MemberRole, MemberStatus, Members, NodeStatus, PeerState, PeerStatus, Response};
-use replica::{Answer, Input, KnownNodes, MembersRequest, ReplyTo};
+use protocol::{MemberRole, MemberStatus, Members, NodeStatus, PeerState, PeerStatus};
 use serde_json::{Value, json};
 use support::json::role_name;
 use tokio::time::timeout;
@@ -32,22 +31,8 @@ impl Admin {
     }
 
     async fn members_from_leader(&self) -> Option<Box<Members>> {
-        let shared = self.phase.read().shared().ok()?;
-        let presence = shared.clients.enter(self.next_client_id());
-        let (reply_to, nodes) = (ReplyTo::new(presence.client, 0), KnownNodes::default());
-        shared.inbox.push(Input::Members { reply_to, ask: MembersRequest::ListViaLeader, nodes });
-        loop {
-            presence.queue.ready().await;
-            let mut answers = Vec::new();
-            presence.queue.take(&mut answers);
-            // The timings of a slow request precede its answer.
-            answers.retain(|(_, answer)| !matches!(answer, Answer::Took(_)));
-            if let Some((_, answer)) = answers.pop() {
-                let Answer::Reply(response) = answer else { return None };
-                let Response::Members(members) = *response else { return None };
-                return Some(members);
-            }
-        }
+        let service = self.phase.read().service().ok()?;
+        service.members().await
     }
 }
 

@@ -53,8 +53,8 @@ impl Admin {
 
     /// Whether this node could answer a linearizable read now. No key is read.
     async fn passes_read_barrier(&self) -> bool {
-        let Ok(shared) = self.phase.read().shared() else { return false };
-        shared.catches_up(self.next_client_id(), BARRIER_TIMEOUT).await
+        let Ok(service) = self.phase.read().service() else { return false };
+        service.catches_up(BARRIER_TIMEOUT).await
     }
 }
 

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use hyper::StatusCode;
-use replica::{Input, Report};
+use replica::Report;
 use support::json::node_json;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::console::HttpClient;
@@ -60,7 +59,7 @@ impl Admin {
     fn livez(&self) -> Page {
         let last = self.node.counters.requests.last_turn();
         let stalled_us = self.clock.now().0.saturating_sub(last.0);
-        if self.phase.read().shared().is_ok() && stalled_us > STALL_US_MAX {
+        if self.phase.read().service().is_ok() && stalled_us > STALL_US_MAX {
             let text = format!(
                 "the node's event loop has been stalled for {} s: the disk is unresponsive or the host is overloaded",
                 stalled_us / 1_000_000
@@ -83,15 +82,10 @@ impl Admin {
     }
 
     pub(super) async fn report(&self) -> Result<Box<Report>, String> {
-        let shared = self.phase.read().shared()?;
-        let (to, report) = oneshot::channel();
-        shared.inbox.push(Input::Report(to));
-        match timeout(REPORT_TIMEOUT, report).await {
-            Ok(Ok(mut report)) => {
-                report.status.connections = shared.clients.count() as u64;
-                Ok(report)
-            }
-            Ok(Err(_)) => Err("this node is shutting down".to_owned()),
+        let service = self.phase.read().service()?;
+        match timeout(REPORT_TIMEOUT, service.report()).await {
+            Ok(Some(report)) => Ok(report),
+            Ok(None) => Err("this node is shutting down".to_owned()),
             Err(_) => Err(format!(
                 "the node's event loop did not respond within {} s: the disk is unresponsive or the host is overloaded",
                 REPORT_TIMEOUT.as_secs()

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use engine::disk::offline::OfflineDisk;
 use replica::HistoryLimits;
-use service::native::Budget;
+use service::budget::Budget;
 use support::address::{check_address, is_local, is_name, wildcard_of};
 use support::units::{parse_bytes, parse_duration};
 

@@ -14,7 +14,8 @@ use engine::disk::open::AnyDisk;
 use engine::disk::signal::Signal;
 use raft::Micros;
 use replica::Replica;
-use service::native::Shared;
+use service::counters::ClientCounters;
+use service::inbox::Inbox;
 use support::clock::Clock;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -34,12 +35,12 @@ const WARNING_INTERVAL_US: u64 = 10_000_000;
 /// signals disk completions.
 pub(super) async fn drive(
     mut replica: Box<Replica<AnyDisk, NetworkOutbox>>,
-    shared: Arc<Shared>,
+    (inbox, counters): (Arc<Inbox>, Arc<ClientCounters>),
     completed: Signal,
     spin: Spin,
     clock: Clock,
 ) -> (Result<(), NodeError>, Engine<AnyDisk>) {
-    let result = run_loop(&mut replica, &shared, completed, spin, clock).await;
+    let result = run_loop(&mut replica, (&inbox, &counters), completed, spin, clock).await;
     // Let the links send the last messages first, because dropping a large state is slow.
     yield_now().await;
     (result, replica.into_engine())
@@ -47,7 +48,7 @@ pub(super) async fn drive(
 
 async fn run_loop(
     replica: &mut Replica<AnyDisk, NetworkOutbox>,
-    shared: &Shared,
+    (inbox, counters): (&Inbox, &ClientCounters),
     completed: Signal,
     mut spin: Spin,
     clock: Clock,
@@ -57,14 +58,14 @@ async fn run_loop(
         reason = "the replacement is unsafe; `Signal` owns its descriptor, so this call is sound"
     )]
     let completed = AsyncFd::with_interest(completed, Interest::READABLE)?;
-    let (inbox, mut alarm) = (&shared.inbox, Alarm::new());
+    let mut alarm = Alarm::new();
     let (mut inputs, mut next_warning) = (Vec::new(), Micros(0));
     loop {
         // Clear the disk's readiness: this iteration handles all completions signalled so far.
         completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
         inbox.take(&mut inputs);
         let began = clock.now();
-        shared.clients.counters.requests.turn(began);
+        counters.requests.turn(began);
         if !inputs.is_empty() {
             spin.record_input(began);
         }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use replica::{Input, ReplicaError, StateReloads};
 use service::clients::{Clients, Closing};
-use service::counters::ClientCounters;
 use service::inbox::Inbox;
 use service::listener::Phase;
 use support::clock::Clock;
@@ -19,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 
 use super::error::NodeError;
-use super::startup::{Directory, Startup};
+use super::startup::{ClientSide, Directory, Startup};
 use crate::config::NodeConfig;
 use crate::peer::PeerEvent;
 use crate::ports::Ports;
@@ -59,9 +58,9 @@ impl ReplicaRun {
         (ports, peers): (&Ports, Vec<StdListener>),
         phase: &Arc<RwLock<Phase>>,
         reloads: StateReloads,
-        (clock, counters): (Clock, &Arc<ClientCounters>),
+        (clock, client_side): (Clock, &ClientSide),
     ) -> Result<ReplicaRun, NodeError> {
-        let clients = Arc::new(Clients::counted(Arc::clone(counters)));
+        let clients = Arc::new(Clients::counted(Arc::clone(&client_side.counters)));
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (inbox, stop_requested) = (Arc::default(), Arc::default());
         let replica = Startup {
@@ -71,6 +70,7 @@ impl ReplicaRun {
             peers,
             phase: Arc::clone(phase),
             clients: Arc::clone(&clients),
+            client_side: client_side.clone(),
             inbox: Arc::clone(&inbox),
             events: events.clone(),
             event_receiver,

@@ -15,11 +15,13 @@ use raft::{LogIndex, NodeId};
 use replica::bootstrap::MembershipGate;
 use replica::membership::Member;
 use replica::{Loader, Replica, StateReloads};
-use service::authenticator::Authenticator;
+use service::budget::Budget;
 use service::clients::Clients;
+use service::counters::ClientCounters;
 use service::inbox::Inbox;
+use service::inline_slots::InlineSlots;
 use service::listener::Phase;
-use service::native::{InlineSlots, Shared};
+use service::{ReplicaView, Service, ServiceOptions};
 use support::clock::Clock;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -47,6 +49,15 @@ pub(super) struct Directory {
     lock: Option<DirLock>,
 }
 
+/// The parts of the service layer that outlive a run of the replica.
+#[derive(Clone)]
+pub(super) struct ClientSide {
+    /// The client threads.
+    pub(super) runtime: Handle,
+    pub(super) budget: Arc<Budget>,
+    pub(super) counters: Arc<ClientCounters>,
+}
+
 /// Everything that the replica thread needs to start.
 pub(super) struct Startup {
     /// Set when a shutdown is requested.
@@ -56,6 +67,7 @@ pub(super) struct Startup {
     pub(super) peers: Vec<StdListener>,
     pub(super) phase: Arc<RwLock<Phase>>,
     pub(super) clients: Arc<Clients>,
+    pub(super) client_side: ClientSide,
     pub(super) events: mpsc::UnboundedSender<PeerEvent>,
     pub(super) event_receiver: mpsc::UnboundedReceiver<PeerEvent>,
     pub(super) inbox: Arc<Inbox>,
@@ -149,7 +161,7 @@ impl Startup {
         if force_new_cluster::is_interrupted(&record, me, LogIndex(recovered.0.last.index)) {
             return Err(NodeError::CutOff { path: self.config.data.clone() });
         }
-        let counters = Arc::clone(&self.clients.counters);
+        let ClientSide { runtime, budget, counters } = self.client_side;
         let outbox = NetworkOutbox::new(Arc::clone(&self.clients), links);
         let options = replica_options(&self.config, &record, self.entry_bytes_max)?;
         let mut replica = Replica::new(options, engine, recovered, &record, outbox)?;
@@ -165,29 +177,30 @@ impl Startup {
         }
         // Record a first iteration, so that the liveness probe does not count startup as a stall.
         counters.requests.turn(self.clock.now());
-        let shared = Arc::new(Shared {
-            inbox: self.inbox,
-            inline_slots: InlineSlots::on(Handle::current()),
+        let options = ServiceOptions {
+            inbox: Arc::clone(&self.inbox),
             clients: self.clients,
-            founder: gate,
-            state: replica.state(),
-            reader: replica.reader(),
-            known_from: replica.known_from(),
-            is_alone: replica.is_alone(),
-            time_ms: replica.time_ms(),
-            rights_changes: replica.rights_changes(),
-            authenticator: Authenticator::default(),
+            budget,
+            gate,
+            inline_slots: InlineSlots::on(Handle::current()),
             limits: Limits::with_value_bytes_max(self.config.value_bytes_max),
             cluster_id: record.founding.cluster_id(),
             node: self.config.id,
-        });
-        *self.phase.write() = Phase::Serving(Arc::clone(&shared));
+        };
+        let service = Service::new(ReplicaView::of(&replica), options);
+        runtime.spawn(Arc::clone(&service).run_watch_hub(self.clock));
+        *self.phase.write() = Phase::Serving(service);
         notify::report(Stage::Ready, "serving; `holdfast status` shows the cluster");
         let spin = Spin::new(self.config.spin_us);
         // The event loop is a spawned task, so that it is scheduled after the links that have input
         // for it.
-        let event_loop =
-            tokio::spawn(event_loop::drive(Box::new(replica), shared, completed, spin, self.clock));
+        let event_loop = tokio::spawn(event_loop::drive(
+            Box::new(replica),
+            (self.inbox, counters),
+            completed,
+            spin,
+            self.clock,
+        ));
         let (result, engine) =
             event_loop.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         directory.engine = Some(engine);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use replica::Report;
 use rustix::fs::statvfs;
+use service::budget::Budget;
 use service::counters::ClientCounters;
-use service::native::Budget;
 use support::certificates::EarliestExpiry;
 use support::process::Process;
 

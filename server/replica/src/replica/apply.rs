@@ -1,5 +1,6 @@
 //! Changes the state, by a committed entry or an installed snapshot, and notifies the components.
 
+use crate::notifier::Notifier;
 use std::sync::Arc;
 
 use engine::disk::Disk;
@@ -77,7 +78,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             let loaded = self.values.loaded(&mut self.engine, state, index.0, payload);
             let loaded = loaded.map_err(|source| ReplicaError::Value { index: index.0, source })?;
             let Some(loaded) = loaded else { return Ok(false) };
-            self.prepare_watches(state, payload);
+            Notifier::before_apply(state, payload, &mut self.out);
             let source = EntrySource { payload, place, loaded: &loaded };
             if !self.applier.apply_commands(state, index, &source)? {
                 return Ok(false);

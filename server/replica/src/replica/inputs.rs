@@ -31,8 +31,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Input::Read(reply_to) => self.reads.open(reply_to.arrived(self.clock.arrived())),
             Input::Scan { revision } => self.compactor.pin(revision),
-            Input::Watch { reply_to, watch, after } => {
-                self.wait_for_change(reply_to, &watch, after);
+            Input::Watch { reply_to, after, .. } => {
+                self.out.answer(reply_to, Answer::ReadOn { after })
             }
             Input::Fetch { reply_to, wanted, pin } => {
                 let reply_to = reply_to.arrived(self.clock.arrived());
@@ -57,7 +57,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             // The requester may have stopped waiting.
             Input::Report(to) => drop(to.send(Box::new(self.report()))),
-            Input::Watches(to) => drop(to.send(self.watches.ranges())),
+            Input::Watches(to) => drop(to.send(Vec::new())),
             Input::Members { reply_to, ask, nodes } => self.handle_members(reply_to, ask, &nodes),
             Input::PeerUp { peer, incarnation, known, link, advertise } => {
                 self.peers.up(Member { id: peer, incarnation }, known, link, advertise);

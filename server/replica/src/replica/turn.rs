@@ -6,7 +6,7 @@ use raft::{LogIndex, Micros};
 use state::mutant::{self, Mutant};
 
 use super::Replica;
-use crate::answers::shutting_down;
+use crate::answers::{leadership_lost, not_leader, shutting_down};
 use crate::checkpointer::{Conditions, Streamed};
 use crate::cleanable::collect_garbage;
 use crate::error::{Finding, ReplicaError};
@@ -37,7 +37,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.reads.request(|token| self.raft.read(token));
         self.published.update_sole_voter(&self.raft, self.applier.applied());
         self.handle_ready()?;
-        self.tell_watches();
+        self.notifier.report(self.applier.index(), self.raft.term(), &mut self.out);
         self.maintain_storage();
         self.finish_drain();
         self.out.flush();
@@ -59,8 +59,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if self.has_work() {
             return self.now;
         }
-        let engine_due = self.engine.next_due_us().map(Micros);
-        let due = engine_due.into_iter().chain(self.watches.due()).min();
+        let due = self.engine.next_due_us().map(Micros);
         let next_tick = self.clock.next_tick();
         due.map_or(next_tick, |due| due.min(next_tick))
     }
@@ -97,13 +96,25 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if let Some(compaction) = self.compactor.due_compaction(&context!(self), timestamp_ms) {
             self.proposer.push_own(&self.clock, &compaction);
         }
-        self.mind_watches();
+        self.check_leader();
         self.forwarder.tick(&mut context!(self), applied, &mut self.waiters);
         if let Some(finding) = self.self_check.tick(&mut context!(self), applied) {
             self.quarantine(finding);
         }
         for expiry in self.deadlines.take_due(&context!(self), timestamp_ms) {
             self.proposer.push_own(&self.clock, &expiry);
+        }
+    }
+
+    /// Sends waiting clients to other nodes if this node has had no leader for a while.
+    fn check_leader(&mut self) {
+        let error = || not_leader(&self.raft, &self.peers);
+        let no_leader = (!self.raft.hears_a_leader()).then_some(error);
+        if self.notifier.check_leader(self.now, no_leader, &mut self.out) {
+            // A queued lock may be granted without this node learning of it.
+            for reply_to in self.waiters.lost_queued() {
+                self.out.answer(reply_to, Answer::Error(leadership_lost()));
+            }
         }
     }
 
@@ -211,7 +222,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         self.checkpointer.cancel_last();
         self.transfer_leadership();
-        self.refuse_watches();
+        self.notifier.shut_down(shutting_down(Certainty::NotDone), &mut self.out);
         self.reads.reject_all(&mut context!(self));
     }
 

@@ -14,7 +14,6 @@ mod self_check;
 mod space;
 mod transfers;
 mod value_repair;
-mod watches;
 
 use std::sync::atomic::Ordering;
 

@@ -10,7 +10,7 @@ use engine::Latencies;
 use protocol::{ErrorCode, kind};
 use raft::Micros;
 
-use crate::admission::Work;
+use crate::budget::Work;
 
 /// Number of counter shards; usually more than the number of I/O threads.
 const SETS: usize = 8;
@@ -47,7 +47,7 @@ impl Class {
 const UNKNOWN: &str = "unknown";
 
 /// Every request kind: its wire code, its name and its latency class.
-const KINDS: [(u8, &str, Option<Class>); 31] = [
+const KINDS: [(u8, &str, Option<Class>); 34] = [
     (kind::PING, "ping", None),
     (kind::STATUS, "status", None),
     (kind::MEMBERS, "members", None),
@@ -69,6 +69,9 @@ const KINDS: [(u8, &str, Option<Class>); 31] = [
     (kind::COUNT, "count", Some(Class::Read)),
     (kind::HISTORY, "history", Some(Class::Read)),
     (kind::WATCH, "watch", None),
+    (kind::WATCH_OPEN, "watch_open", None),
+    (kind::WATCH_CANCEL, "watch_cancel", None),
+    (kind::WATCH_PROGRESS, "watch_progress", None),
     (kind::READERS, "readers", None),
     (kind::SESSION_OPEN, "session_open", None),
     (kind::SESSION_KEEP_ALIVE, "session_keep_alive", None),
@@ -257,7 +260,8 @@ mod tests {
     fn every_request_of_the_protocol_has_a_name_and_nothing_else_has() {
         for number in 1..=127 {
             let decoded = Request::decode(number, Bytes::new());
-            let is_request = !matches!(decoded, Err(DecodeError::UnknownKind { .. }));
+            let is_request = !matches!(decoded, Err(DecodeError::UnknownKind { .. }))
+                || protocol::StreamRequest::has_kind(number);
             let is_named = KINDS.iter().any(|(known, ..)| *known == number);
             assert_eq!(is_request, is_named, "{number:#x}");
         }

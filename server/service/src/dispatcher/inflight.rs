@@ -1,104 +1,115 @@
-//! Requests that the replica has not answered, by the numbers under which it knows them.
+//! The requests of one connection that have no reply yet.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use engine::Reader;
-use protocol::{Error, Header, Operation, Watch};
+use protocol::{Error, Operation};
 use raft::Micros;
 use state::{State, ValueRef};
 
 use crate::clients::Closing;
 use crate::queries::{Fetch, Query};
+use crate::queue::WatchKey;
 
-/// What is remembered of a request until it is answered.
+/// Which method of the sink receives the result of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Route {
+    Reply,
+    /// The request opens a watch stream.
+    Stream,
+    /// The request is a batched keep-alive, and its ID is the session.
+    Touch,
+}
+
+/// What a connection remembers of a request until it is answered.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PendingRequest {
-    pub(crate) request_id: u64,
-    /// What it holds in memory.
-    pub(crate) bytes: u64,
-    /// Its type on the wire.
-    pub(crate) kind: u8,
-    /// When it had arrived at the replica, once that has answered; see [`ReplyTo::since`](replica::ReplyTo::since).
-    pub(crate) since: Micros,
+pub(super) struct PendingRequest {
+    pub(super) id: u64,
+    /// The memory that the request holds.
+    pub(super) bytes: u64,
+    /// The native frame type, for metrics and logs.
+    pub(super) kind: u8,
+    pub(super) route: Route,
+    /// When the request reached the replica; 0 until the replica has answered.
+    pub(super) since: Micros,
 }
 
 impl PendingRequest {
-    pub(crate) fn of(header: Header) -> PendingRequest {
-        let Header { request_id, body_bytes, kind, .. } = header;
-        PendingRequest { request_id, bytes: u64::from(body_bytes), kind, since: Micros(0) }
+    #[inline]
+    pub(super) fn new(id: u64, bytes: u64, kind: u8, route: Route) -> PendingRequest {
+        PendingRequest { id, bytes, kind, route, since: Micros(0) }
     }
 
-    /// The replica has answered, and says when it had arrived there.
-    pub(crate) fn since(self, since: Micros) -> PendingRequest {
+    /// Records when the request reached the replica.
+    #[inline]
+    pub(super) fn since(self, since: Micros) -> PendingRequest {
         PendingRequest { since, ..self }
     }
 }
 
 /// What an answer of the replica belongs to.
 #[derive(Debug)]
-pub(crate) enum Slot {
-    Free {
-        next: usize,
-    },
+pub(super) enum Slot {
+    /// An unused slot in the free list.
+    Free { next: usize },
+    /// A request whose answer is its reply.
     One(PendingRequest),
+    /// Linearizable reads that share one confirmation.
     Reads(Vec<Read>),
-    /// A transaction, and what its answer is made of.
-    Transaction {
-        pending: PendingRequest,
-        operations: Arc<[Operation]>,
-    },
+    /// A transaction, with the operations from which its reply is built.
+    Transaction { pending: PendingRequest, operations: Arc<[Operation]> },
     /// A request that this node's permissions deny. The denial is final only if they have not
     /// changed by the time the node has caught up with the leader.
     Denial {
         pending: PendingRequest,
         error: Box<Error>,
-        /// The generation of the permissions that denied it.
+        /// The generation of the permissions that denied the request.
         generation: Option<u64>,
     },
     /// An acquire that may wait for its lock.
     Acquire(PendingRequest),
-    /// A watch that waits for a change, and may do so for long.
-    Watch {
-        pending: PendingRequest,
-        watch: Box<Watch>,
-    },
-    /// A read whose values come from the disk.
-    Fetch {
-        pending: PendingRequest,
-        fetch: Box<Fetch>,
-    },
+    /// A read whose values come from disk.
+    Fetch { pending: PendingRequest, fetch: Box<Fetch> },
+    /// A progress request that awaits its confirmation.
+    Progress(PendingRequest),
+    /// Watches that share one confirmation.
+    Watches(Vec<WatchKey>),
+    /// A page of events whose values come from disk.
+    WatchFetch { key: WatchKey, fetch: Box<Fetch> },
 }
 
-/// A read that waits for its answer.
+/// A read that has no reply yet.
 #[derive(Debug)]
-pub(crate) struct Read {
-    pub(crate) pending: PendingRequest,
-    pub(crate) query: Query,
+pub(super) struct Read {
+    pub(super) pending: PendingRequest,
+    pub(super) query: Query,
 }
 
-/// Reads that may be answered, and what their requests hold.
+/// The reads that may be answered from the current state.
 #[derive(Debug, Default)]
-pub(crate) struct Confirmed {
+pub(super) struct Confirmed {
     reads: VecDeque<Read>,
-    pub(crate) bytes: u64,
+    /// The memory that their requests hold.
+    pub(super) bytes: u64,
 }
 
 impl Confirmed {
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.reads.len()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.reads.is_empty()
     }
 
-    pub(crate) fn front(&self) -> Option<&Read> {
-        self.reads.front()
+    pub(super) fn contains(&self, id: u64) -> bool {
+        self.reads.iter().any(|read| read.pending.id == id)
     }
 
-    /// Searches the keys of the gets among the next so many, all at once, and then their values.
-    pub(crate) fn warm(&mut self, state: &State, reader: &Reader, reads_max: usize) {
+    /// Searches the keys of the gets among the next `reads_max` reads together, and prefetches
+    /// their values into the CPU cache.
+    pub(super) fn prefetch(&mut self, state: &State, reader: &Reader, reads_max: usize) {
         let keys = self.reads.iter().take(reads_max).filter_map(|read| {
             let Query::Get { key, .. } = &read.query else { return None };
             Some(&key[..])
@@ -123,36 +134,48 @@ impl Confirmed {
         reader.prefetch(&values);
     }
 
-    pub(crate) fn push(&mut self, read: Read) {
+    pub(super) fn push(&mut self, read: Read) {
         self.bytes += read.pending.bytes;
         self.reads.push_back(read);
     }
 
-    pub(crate) fn pop(&mut self) -> Option<Read> {
+    pub(super) fn push_front(&mut self, read: Read) {
+        self.bytes += read.pending.bytes;
+        self.reads.push_front(read);
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Read> {
         let read = self.reads.pop_front()?;
         self.bytes -= read.pending.bytes;
         Some(read)
     }
 }
 
-/// Requests in flight, by the number under which the replica knows them.
+/// The requests that the replica has not answered, by slot number, and the totals that the
+/// connection's limits apply to.
 #[derive(Debug, Default)]
-pub(crate) struct Inflight {
+pub(super) struct Inflight {
     slots: Vec<Slot>,
+    /// The first slot of the free list; `slots.len()` if the list is empty.
     free: usize,
-    pub(crate) requests: usize,
-    /// The reads among them.
-    pub(crate) reads: usize,
-    pub(crate) bytes: u64,
-    /// Acquires that may wait for their locks, and watches that wait for a change: they count apart, or a client that fills its
-    /// window with them could not send the release that they wait for.
-    pub(crate) waiting: usize,
-    pub(crate) waiting_bytes: u64,
+    /// The requests in flight, which are answered in bounded time.
+    pub(super) requests: usize,
+    /// The reads among `requests`.
+    pub(super) reads: usize,
+    /// The size of `requests`.
+    pub(super) bytes: u64,
+    /// Blocking acquires, streams and waiting long polls, which have a limit of their own.
+    pub(super) waiting: usize,
+    /// The streams and long polls among `waiting`.
+    pub(super) waiting_watches: usize,
+    /// The size of `waiting`.
+    pub(super) waiting_bytes: u64,
 }
 
 impl Inflight {
-    pub(crate) fn enter(&mut self, slot: Slot) -> u64 {
-        if let Slot::Acquire(pending) | Slot::Watch { pending, .. } = slot {
+    /// Returns the number of the new slot.
+    pub(super) fn insert(&mut self, slot: Slot) -> u64 {
+        if let Slot::Acquire(pending) = slot {
             self.waiting += 1;
             self.waiting_bytes += pending.bytes;
         }
@@ -162,7 +185,7 @@ impl Inflight {
         self.bytes += bytes;
         let at = self.free;
         if let Some(free) = self.slots.get_mut(at) {
-            let Slot::Free { next } = *free else { unreachable!("the free list is sound") };
+            let Slot::Free { next } = *free else { unreachable!("the free list has free slots") };
             self.free = next;
             *free = slot;
         } else {
@@ -172,49 +195,12 @@ impl Inflight {
         at as u64
     }
 
-    /// What was asked under this number; of reads that were asked for together the first.
-    pub(crate) fn pending(&self, number: u64) -> Option<PendingRequest> {
-        match self.slots.get(usize::try_from(number).ok()?)? {
-            Slot::Free { .. } => None,
-            Slot::Reads(reads) => reads.first().map(|read| read.pending),
-            Slot::One(pending)
-            | Slot::Acquire(pending)
-            | Slot::Transaction { pending, .. }
-            | Slot::Denial { pending, .. }
-            | Slot::Watch { pending, .. }
-            | Slot::Fetch { pending, .. } => Some(*pending),
-        }
-    }
-
-    /// What all of it holds, in bytes.
-    pub(crate) fn held_bytes(&self) -> u64 {
-        self.bytes + self.waiting_bytes
-    }
-
-    /// How many watches wait for a change.
-    pub(crate) fn watches(&self) -> usize {
-        self.slots.iter().filter(|slot| matches!(slot, Slot::Watch { .. })).count()
-    }
-
-    /// The numbers of those that were certainly not done if they are not answered now.
-    pub(crate) fn unanswered(&self, closing: Closing) -> Vec<u64> {
-        let is_certain = |slot: &Slot| match slot {
-            Slot::Free { .. } => false,
-            Slot::One(_) | Slot::Transaction { .. } | Slot::Acquire(_) => {
-                closing == Closing::Stopped
-            }
-            Slot::Reads(_) | Slot::Denial { .. } | Slot::Watch { .. } | Slot::Fetch { .. } => true,
-        };
-        let certain = (0..).zip(&self.slots).filter(|(_, slot)| is_certain(slot));
-        certain.map(|(number, _)| number).collect()
-    }
-
-    pub(crate) fn leave(&mut self, number: u64) -> Option<Slot> {
+    pub(super) fn remove(&mut self, number: u64) -> Option<Slot> {
         let at = usize::try_from(number).ok()?;
         let slot = self.slots.get_mut(at).filter(|slot| !matches!(slot, Slot::Free { .. }))?;
         let slot = std::mem::replace(slot, Slot::Free { next: self.free });
         self.free = at;
-        if let Slot::Acquire(pending) | Slot::Watch { pending, .. } = slot {
+        if let Slot::Acquire(pending) = slot {
             self.waiting -= 1;
             self.waiting_bytes -= pending.bytes;
         }
@@ -224,25 +210,94 @@ impl Inflight {
         self.bytes -= bytes;
         Some(slot)
     }
+
+    /// Counts a watch or a progress request, which is not tracked in a slot, as a waiting request
+    /// or as a read in flight.
+    pub(super) fn add_untracked(&mut self, bytes: u64, is_waiting: bool) {
+        if is_waiting {
+            self.waiting += 1;
+            self.waiting_watches += 1;
+            self.waiting_bytes += bytes;
+        } else {
+            self.requests += 1;
+            self.reads += 1;
+            self.bytes += bytes;
+        }
+    }
+
+    /// Reverses [`Inflight::add_untracked`].
+    pub(super) fn remove_untracked(&mut self, bytes: u64, is_waiting: bool) {
+        if is_waiting {
+            self.waiting -= 1;
+            self.waiting_watches -= 1;
+            self.waiting_bytes -= bytes;
+        } else {
+            self.requests -= 1;
+            self.reads -= 1;
+            self.bytes -= bytes;
+        }
+    }
+
+    /// The request in a slot, or the first of the reads in it.
+    pub(super) fn pending(&self, number: u64) -> Option<PendingRequest> {
+        match self.slots.get(usize::try_from(number).ok()?)? {
+            Slot::Free { .. } | Slot::Watches(_) | Slot::WatchFetch { .. } => None,
+            Slot::Reads(reads) => reads.first().map(|read| read.pending),
+            Slot::One(pending)
+            | Slot::Acquire(pending)
+            | Slot::Progress(pending)
+            | Slot::Transaction { pending, .. }
+            | Slot::Denial { pending, .. }
+            | Slot::Fetch { pending, .. } => Some(*pending),
+        }
+    }
+
+    /// The memory that all these requests hold.
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.bytes + self.waiting_bytes
+    }
+
+    /// The slots whose requests certainly had no effect, given that the replica has ended.
+    pub(super) fn without_effect(&self, closing: Closing) -> Vec<u64> {
+        let is_certain = |slot: &Slot| match slot {
+            Slot::Free { .. } => false,
+            Slot::One(_) | Slot::Transaction { .. } | Slot::Acquire(_) => {
+                closing == Closing::Stopped
+            }
+            Slot::Reads(_)
+            | Slot::Denial { .. }
+            | Slot::Fetch { .. }
+            | Slot::Progress(_)
+            | Slot::Watches(_)
+            | Slot::WatchFetch { .. } => true,
+        };
+        let certain = (0..).zip(&self.slots).filter(|(_, slot)| is_certain(slot));
+        certain.map(|(number, _)| number).collect()
+    }
 }
 
 impl Slot {
     fn reads(&self) -> usize {
         match self {
             Slot::Reads(reads) => reads.len(),
-            Slot::Denial { .. } | Slot::Fetch { .. } => 1,
-            Slot::Free { .. }
-            | Slot::One(_)
-            | Slot::Transaction { .. }
-            | Slot::Acquire(_)
-            | Slot::Watch { .. } => 0,
+            Slot::Denial { .. }
+            | Slot::Fetch { .. }
+            | Slot::Progress(_)
+            | Slot::Watches(_)
+            | Slot::WatchFetch { .. } => 1,
+            Slot::Free { .. } | Slot::One(_) | Slot::Transaction { .. } | Slot::Acquire(_) => 0,
         }
     }
 
+    /// The number and the size of the requests in flight that the slot stands for.
     fn cost(&self) -> (usize, u64) {
         match self {
-            Slot::Free { .. } | Slot::Acquire(_) | Slot::Watch { .. } => (0, 0),
+            Slot::Free { .. } | Slot::Acquire(_) => (0, 0),
+            // The slot outlives a canceled watch, so it counts in addition to the watch.
+            Slot::Watches(keys) => (1, size_of_val(&keys[..]) as u64),
+            Slot::WatchFetch { .. } => (1, 0),
             Slot::One(pending)
+            | Slot::Progress(pending)
             | Slot::Transaction { pending, .. }
             | Slot::Denial { pending, .. }
             | Slot::Fetch { pending, .. } => (1, pending.bytes),
@@ -259,24 +314,23 @@ mod tests {
 
     #[test]
     fn slots_are_reused_and_their_cost_is_returned() {
-        let pending =
-            |request_id, bytes| PendingRequest { request_id, bytes, kind: 0, since: Micros(0) };
+        let pending = |request_id, bytes| PendingRequest::new(request_id, bytes, 0, Route::Reply);
         let mut inflight = Inflight::default();
-        let first = inflight.enter(Slot::One(pending(7, 10)));
+        let first = inflight.insert(Slot::One(pending(7, 10)));
         let query = Query::get(Bytes::from_static(b"k"), 0);
         let read =
             |request_id, bytes| Read { pending: pending(request_id, bytes), query: query.clone() };
-        let second = inflight.enter(Slot::Reads(vec![read(8, 2), read(9, 3)]));
+        let second = inflight.insert(Slot::Reads(vec![read(8, 2), read(9, 3)]));
         assert_eq!((inflight.requests, inflight.reads, inflight.bytes), (3, 2, 15));
-        assert!(inflight.leave(first).is_some());
-        assert!(inflight.leave(first).is_none());
-        assert_eq!(inflight.enter(Slot::One(pending(1, 1))), first);
-        assert!(inflight.leave(second).is_some());
+        assert!(inflight.remove(first).is_some());
+        assert!(inflight.remove(first).is_none());
+        assert_eq!(inflight.insert(Slot::One(pending(1, 1))), first);
+        assert!(inflight.remove(second).is_some());
         assert_eq!((inflight.requests, inflight.reads, inflight.bytes), (1, 0, 1));
-        assert!(inflight.leave(99).is_none());
-        let acquire = inflight.enter(Slot::Acquire(pending(5, 40)));
+        assert!(inflight.remove(99).is_none());
+        let acquire = inflight.insert(Slot::Acquire(pending(5, 40)));
         assert_eq!((inflight.requests, inflight.waiting, inflight.held_bytes()), (1, 1, 41));
-        assert!(inflight.leave(acquire).is_some());
+        assert!(inflight.remove(acquire).is_some());
         assert_eq!((inflight.waiting, inflight.held_bytes()), (0, 1));
     }
 }

@@ -1,24 +1,22 @@
 //! The `client_frames` fuzz target. It sends arbitrary bytes, split at arbitrary points, to the
 //! leader of a single-node cluster, and reads the replies at arbitrary times.
 
+use protocol::StreamResponse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
-use parking_lot::Mutex;
 use protocol::{
     HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Operation, Origin, Request, Response, Welcome, frame,
     kind,
 };
-use replica::bootstrap::{LocalNode, MembershipGate};
-use replica::simulated::{Node, charter, member};
-use replica::{ClientId, Input};
 use state::{Grant, Record, ResourceKind, Verb, Verbs, prefix_end};
 
-use super::{Budget, Dispatcher, Frames, InlineSlots, Shared, answer_hello};
-use crate::authenticator::{Authenticator, Caller, Proof};
-use crate::clients::{ClientOutbox, Clients, Closing};
-use crate::inbox::Inbox;
+use super::{Connection, answer_hello};
+use crate::authenticator::{Caller, Proof};
+use crate::clients::Closing;
+use crate::service::Service;
+use crate::simulated::Cluster;
 
 /// Input length limit. Longer inputs add no coverage.
 const BYTES_MAX: usize = 4_096;
@@ -50,7 +48,7 @@ pub fn client_frames(data: &[u8]) {
             close(&mut connection, &mut client);
         }
         drop(connection);
-        assert_eq!(server.budget.held(), 0, "a closed connection releases its budget");
+        assert_eq!(server.service.budget.held(), 0, "a closed connection releases its budget");
         server.turn();
     }
 }
@@ -130,14 +128,20 @@ impl Client {
             assert!(!self.is_over, "no frame follows a connection error");
             let reply = frame::decode(answers, Limits::default().reply_body_bytes_max());
             let reply = reply.expect("the reply is a valid frame").expect("the frame is complete");
-            let response = Response::decode(reply.header.kind, reply.body);
-            let response = response.expect("the frame is a valid response");
-            if reply.header.request_id == 0 {
-                assert!(matches!(response, Response::Error(_)));
+            let (kind, id) = (reply.header.kind, reply.header.request_id);
+            if StreamResponse::has_kind(kind) {
+                StreamResponse::decode(kind, reply.body).expect("the reply is valid");
+            } else {
+                Response::decode(kind, reply.body).expect("the reply is valid");
+            }
+            if id == 0 {
+                assert_eq!(kind, kind::ERROR);
                 self.is_over = true;
             } else if let Some(unanswered) = &mut self.unanswered {
-                let answered = unanswered.remove(&reply.header.request_id);
-                assert!(answered.is_some(), "{response:?} matches no unanswered request");
+                let request = *unanswered.get(&id).expect("a reply answers an open request");
+                if request != kind::WATCH_OPEN || kind == kind::ERROR {
+                    unanswered.remove(&id);
+                }
             }
         }
     }
@@ -146,65 +150,30 @@ impl Client {
     fn assert_answered(&self) {
         let unanswered = self.unanswered.iter().flat_map(|unanswered| unanswered.values());
         assert!(
-            unanswered.copied().all(|kind| kind == kind::LOCK_ACQUIRE),
+            unanswered.copied().all(|kind| matches!(
+                kind,
+                kind::LOCK_ACQUIRE | kind::LOCK_CLAIM | kind::WATCH | kind::WATCH_OPEN
+            )),
             "{:?}",
             self.unanswered
         );
     }
 }
 
+/// A single-node cluster that is ready to serve.
 struct Server {
-    node: Node<ClientOutbox>,
-    shared: Arc<Shared>,
-    budget: Arc<Budget>,
-    inputs: Vec<Input>,
+    cluster: Cluster,
+    service: Arc<Service>,
 }
 
 impl Server {
-    /// Starts a single-node cluster and runs it until the leader is ready.
     fn start(limits: Limits) -> Server {
-        let inbox = Arc::new(Inbox::default());
-        let clients = Arc::new(Clients::default());
-        let charter = charter(1);
-        let part = LocalNode {
-            me: member(1),
-            address: String::new(),
-            listed: BTreeMap::new(),
-            joins: false,
-        };
-        let founder = Arc::new(Mutex::new(MembershipGate::new(part, Some(&charter))));
-        let node = Node::start(1, ClientOutbox::new(Arc::clone(&clients)));
-        let shared = Arc::new(Shared {
-            inbox,
-            clients,
-            founder,
-            state: node.replica.state(),
-            reader: node.replica.reader(),
-            known_from: node.replica.known_from(),
-            inline_slots: InlineSlots::default(),
-            is_alone: node.replica.is_alone(),
-            time_ms: node.replica.time_ms(),
-            rights_changes: node.replica.rights_changes(),
-            authenticator: Authenticator::default(),
-            limits,
-            cluster_id: charter.founding.cluster_id(),
-            node: 1,
-        });
-        let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
-        let mut server = Server { node, shared, budget, inputs: Vec::new() };
-        while !server.node.replica.raft().is_leader_ready() {
-            server.turn();
-        }
-        server
+        let cluster = Cluster::with_limits(1, limits);
+        Server { service: Arc::clone(cluster.service(1)), cluster }
     }
 
     fn turn(&mut self) {
-        self.turn_for(TURN_US);
-    }
-
-    fn turn_for(&mut self, us: u64) {
-        self.shared.inbox.take(&mut self.inputs);
-        self.node.turn(us, &mut self.inputs).expect("client input cannot stop the node");
+        self.cluster.step_by(TURN_US);
     }
 
     /// Reads the hello and replies to it. Returns `None` if the connection ends during the
@@ -213,7 +182,7 @@ impl Server {
         &mut self,
         client: &mut Client,
         next_cut: &mut impl FnMut() -> Cut,
-    ) -> Option<Dispatcher> {
+    ) -> Option<Connection> {
         let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
         let first = loop {
             match frame::decode_request(&mut input, HANDSHAKE_BODY_BYTES_MAX).transpose() {
@@ -222,7 +191,7 @@ impl Server {
                 None => input.unsplit(client.send(next_cut())),
             }
         };
-        let welcome = |hello: &Hello| self.shared.welcome(hello);
+        let welcome = |hello: &Hello| self.service.welcome(hello);
         let is_welcome = answer_hello(first, welcome, &mut output);
         let cap = HANDSHAKE_BODY_BYTES_MAX;
         let reply =
@@ -233,25 +202,22 @@ impl Server {
         if let Some(unanswered) = &mut client.unanswered {
             unanswered.remove(&reply.header.request_id);
         }
-        is_welcome.then(|| {
-            let sink = Frames::new(input);
-            Dispatcher::begin(&self.shared, ClientId(1), sink, Arc::clone(&self.budget))
-        })
+        is_welcome.then(|| Connection::new(&self.service, Caller::Nobody, input))
     }
 
     /// Sends the client's stream until it is exhausted, the connection closes or the server stops
     /// reading.
     fn converse(
         &mut self,
-        connection: &mut Dispatcher,
+        connection: &mut Connection,
         client: &mut Client,
         next_cut: &mut impl FnMut() -> Cut,
     ) {
         let mut idle = 0;
         while idle < TURNS_MAX && !client.is_over && !client.stream.is_empty() {
             let mut cut = next_cut();
-            if connection.may_read() {
-                connection.sink.intake.buffer.extend_from_slice(&client.send(cut));
+            if connection.dispatcher.has_capacity() {
+                connection.receive(&client.send(cut));
             } else {
                 (cut.is_turn, cut.is_heard) = (true, true);
                 idle += 1;
@@ -260,9 +226,9 @@ impl Server {
         }
     }
 
-    fn step(&mut self, connection: &mut Dispatcher, client: &mut Client, cut: Cut) {
+    fn step(&mut self, connection: &mut Connection, client: &mut Client, cut: Cut) {
         if !connection.work() {
-            client.hear(&mut connection.sink.output);
+            client.hear(connection.output());
             assert!(client.is_over);
             return;
         }
@@ -271,18 +237,18 @@ impl Server {
             connection.take_answers();
         }
         if cut.is_heard {
-            client.hear(&mut connection.sink.output);
+            client.hear(connection.output());
         }
     }
 
     /// Runs the server until the remaining requests are answered, and asserts that they are.
-    fn settle(&mut self, connection: &mut Dispatcher, client: &mut Client) {
+    fn settle(&mut self, connection: &mut Connection, client: &mut Client) {
         for _ in 0..TURNS_MAX {
             if !client.is_over {
                 self.step(connection, client, Cut::EVERYTHING.into());
             }
         }
-        if !client.is_over && client.stream.is_empty() && connection.may_read() {
+        if !client.is_over && client.stream.is_empty() && connection.dispatcher.has_capacity() {
             client.assert_answered();
         }
     }
@@ -292,15 +258,14 @@ impl Server {
 /// request.
 pub struct Requester {
     server: Server,
-    connection: Dispatcher,
+    connection: Connection,
 }
 
 impl Requester {
     /// Starts a node and connects an anonymous client, skipping the handshake.
     pub fn start() -> Requester {
         let server = Server::start(Limits::default());
-        let (sink, budget) = (Frames::new(BytesMut::new()), Arc::clone(&server.budget));
-        let connection = Dispatcher::begin(&server.shared, ClientId(1), sink, budget);
+        let connection = Connection::new(&server.service, Caller::Nobody, BytesMut::new());
         Requester { server, connection }
     }
 
@@ -321,15 +286,14 @@ impl Requester {
         let operations = records.map(|record| Operation::put(record.to_key(), "")).into();
         let mut requests = BytesMut::new();
         Request::Transaction { origin: Origin::NONE, operations }.encode_into(1, &mut requests);
-        while !founder.server.shared.state.read().access_control().is_enforced() {
+        while !founder.server.service.state().read().access_control().is_enforced() {
             founder.ask(&requests);
         }
         let Requester { server, .. } = founder;
         let names = vec![user.to_owned()];
         let caller = Caller::User { name: user.to_owned(), proof: Proof::Certificate { names } };
-        let (sink, budget) = (Frames::new(BytesMut::new()), Arc::clone(&server.budget));
-        let connection = Dispatcher::begin(&server.shared, ClientId(2), sink, budget);
-        Requester { server, connection: connection.with_caller(caller) }
+        let connection = Connection::new(&server.service, caller, BytesMut::new());
+        Requester { server, connection }
     }
 
     /// Sends the encoded `requests` as one chunk, waits for all replies and returns them encoded.
@@ -337,7 +301,7 @@ impl Requester {
         self.connection.receive(requests);
         assert!(self.connection.work(), "the requests are valid frames");
         while self.connection.requests() > 0 {
-            self.server.turn_for(BUSY_TURN_US);
+            self.server.cluster.step_by(BUSY_TURN_US);
             self.connection.take_answers();
             assert!(self.connection.work(), "the connection stays open");
         }
@@ -346,16 +310,14 @@ impl Requester {
 }
 
 /// Shuts the connection down as a stopping node does, answering or rejecting the pending requests.
-fn close(connection: &mut Dispatcher, client: &mut Client) {
+fn close(connection: &mut Connection, client: &mut Client) {
     if client.is_over {
         return;
     }
-    connection.take_answers();
-    connection.refuse_rest(Closing::Stopped);
-    while connection.sink.output.has_remaining() || !connection.confirmed.is_empty() {
-        connection.answer_reads();
-        connection.refuse_rest(Closing::Stopped);
-        client.hear(&mut connection.sink.output);
+    connection.dispatcher.close(Closing::Stopped);
+    while connection.output().has_remaining() || !connection.dispatcher.is_drained() {
+        connection.dispatcher.process();
+        client.hear(connection.output());
     }
 }
 

@@ -7,7 +7,6 @@
 use bytes::BytesMut;
 use protocol::{Error, ErrorCode, Frame, FrameError, Header, Limits, PASSED_BODY_BYTES_MAX, frame};
 
-use crate::budget::BudgetShare;
 use crate::dispatcher::RETRY_AFTER_MS;
 
 /// Read size for a client that sends a lot of data.
@@ -90,13 +89,13 @@ impl Intake {
     pub(crate) fn next(
         &mut self,
         limits: &Limits,
-        share: &BudgetShare,
+        has_memory_for: impl Fn(usize) -> bool,
     ) -> Result<Option<Arrived>, FrameError> {
         if self.passing.is_none() {
             let cap = limits.request_body_bytes_max();
             let header = frame::peek(&self.buffer, cap.max(PASSED_BODY_BYTES_MAX))?;
             let Some(header) = header else { return Ok(None) };
-            let Some(error) = self.refusal(header, limits, share) else {
+            let Some(error) = self.refusal(header, limits, has_memory_for) else {
                 return self.take(header, cap);
             };
             let begun = frame::SkippedFrame::begin(&mut self.buffer, u32::MAX)?;
@@ -106,7 +105,12 @@ impl Intake {
     }
 
     /// Returns the error for a request that exceeds the size limit or the memory budget.
-    fn refusal(&self, header: Header, limits: &Limits, share: &BudgetShare) -> Option<Error> {
+    fn refusal(
+        &self,
+        header: Header,
+        limits: &Limits,
+        has_memory_for: impl Fn(usize) -> bool,
+    ) -> Option<Error> {
         let (bytes, cap) = (header.body_bytes, limits.request_body_bytes_max());
         if bytes > cap {
             let value = limits.value_bytes_max;
@@ -116,7 +120,7 @@ impl Intake {
             );
             return Some(Error::not_done(ErrorCode::TooLarge, message));
         }
-        if self.awaited_bytes > 0 || share.has_room(bytes as usize) {
+        if self.awaited_bytes > 0 || has_memory_for(bytes as usize) {
             return None;
         }
         let message = "this node has no memory for more client requests; retry later";
@@ -153,7 +157,7 @@ mod tests {
     use protocol::{Origin, Request};
 
     use super::*;
-    use crate::budget::Budget;
+    use crate::budget::{Budget, BudgetShare};
 
     fn put(id: u64, value_bytes: usize) -> BytesMut {
         let (key, value) = (Bytes::from_static(b"k"), vec![7; value_bytes].into());
@@ -171,7 +175,9 @@ mod tests {
         let mut arrived = Vec::new();
         for bytes in wire.chunks(READ_BYTES) {
             intake.buffer.extend_from_slice(bytes);
-            while let Some(next) = intake.next(&Limits::default(), share).unwrap() {
+            while let Some(next) =
+                intake.next(&Limits::default(), |bytes| share.has_room(bytes)).unwrap()
+            {
                 arrived.push(match next {
                     Arrived::Frame(frame) => (frame.header.request_id, None),
                     Arrived::Refused { header, error } => (header.request_id, Some(error.code)),

@@ -10,16 +10,18 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use protocol::{Error, ErrorCode, Frame, Hello, IfNotLeader, Login, Request, Response, Welcome};
-use replica::{Answer, ClientId, Input, Proposal, ReplyTo};
+use replica::{Answer, Input, Proposal};
 use support::certificates::{Certificate, USER_SCHEME};
 use support::readiness_probe::{CLIENT_NAME, request};
 use tls::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
-use super::{Authorizer, First, Shared, greet, read_hello};
+use super::handshake::{FirstFrame, greet, read_small_frame};
+use crate::authorizer::Authorizer;
 use crate::connection_slots::{ConnectionSlot, EvictionClass};
 use crate::requests::{Plan, plan};
+use crate::service::Service;
 
 /// A probe connection is closed after this time.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -29,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns whether the client identifies itself as a probe and qualifies as one: it is on this
 /// machine, and the TLS handshake has verified a certificate that was not issued to a user.
-pub(crate) fn is_probe(stream: &Stream, first: &First) -> bool {
+pub(crate) fn is_probe(stream: &Stream, first: &FirstFrame) -> bool {
     let Ok(Frame { header, body }) = first else { return false };
     let is_local = || match (stream.socket().peer_addr(), stream.socket().local_addr()) {
         (Ok(from), Ok(to)) => from.ip() == to.ip() || from.ip().to_canonical().is_loopback(),
@@ -47,29 +49,27 @@ pub(crate) fn is_probe(stream: &Stream, first: &First) -> bool {
 /// Serves a probe connection until either side closes it.
 pub(crate) async fn serve(
     (mut stream, mut input): (Stream, BytesMut),
-    first: First,
-    (id, mut place): (ClientId, ConnectionSlot),
-    shared: &Shared,
+    first: FirstFrame,
+    mut slot: ConnectionSlot,
+    service: &Service,
 ) -> io::Result<()> {
-    let admitted = place.settle(EvictionClass::Nobody);
+    let admitted = slot.settle(EvictionClass::Nobody);
     // Omit the leader's address, so that the client stays on this node, which forwards the write.
     let welcome = |hello: &Hello| {
         admitted.clone()?;
-        Ok(Welcome { leader: None, ..shared.welcome(hello)? })
+        Ok(Welcome { leader: None, ..service.welcome(hello)? })
     };
     if !greet(&mut stream, first, welcome).await? {
         return Ok(());
     }
     let requests = async {
-        let mut number = 0;
         // A probe's requests are no larger than a hello.
-        while let Ok(Some(Frame { header, body })) = read_hello(&mut stream, &mut input).await? {
-            number += 1;
+        while let Some(Ok(Frame { header, body })) =
+            read_small_frame(&mut stream, &mut input).await?
+        {
             let response = match Request::decode(header.kind, body) {
                 Ok(Request::Ping) => Response::Pong,
-                Ok(pending) if pending == request() => {
-                    write(shared, ReplyTo::new(id, number)).await
-                }
+                Ok(pending) if pending == request() => write(service).await,
                 Ok(_) | Err(_) => {
                     let message = "a readiness probe can send no other request";
                     Response::Error(Error::not_done(ErrorCode::Unauthenticated, message))
@@ -86,22 +86,16 @@ pub(crate) async fn serve(
     timeout(LIFETIME, requests).await.unwrap_or(Ok(()))
 }
 
-async fn write(shared: &Shared, reply_to: ReplyTo) -> Response {
+async fn write(service: &Service) -> Response {
     let mut command = BytesMut::new();
     let Ok(Plan::Write { room, wait, level, .. }) =
         plan(request(), &Authorizer::default(), &mut command)
     else {
         unreachable!("the test write is a valid write")
     };
-    let (registration, command) = (shared.clients.enter(reply_to.client), command.freeze());
-    let if_not_leader = IfNotLeader::Relay;
-    let proposal = Proposal { reply_to, if_not_leader, command, room, wait, level };
-    shared.inbox.push(Input::Propose(proposal));
-    let mut closing = shared.clients.closing();
-    let answer = tokio::select! {
-        answer = registration.answer() => answer,
-        _ = super::closed(&mut closing) => Answer::Error(super::shutting_down()),
-    };
+    let (command, if_not_leader) = (command.freeze(), IfNotLeader::Relay);
+    let proposal = |reply_to| Proposal { reply_to, if_not_leader, command, room, wait, level };
+    let answer = service.call(|reply_to| Input::Propose(proposal(reply_to))).await;
     if let Answer::Error(error) = answer {
         return Response::Error(error);
     }

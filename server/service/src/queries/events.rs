@@ -20,12 +20,13 @@ struct Gathered {
     stopped_at: Option<ChangePosition>,
 }
 
-/// Returns the changes after the position `after`, up to the current revision.
+/// Iterates over the changes after a position, up to revision `until` or the newest one.
 fn changes_after(
     state: &State,
     after: ChangePosition,
+    until: u64,
 ) -> Result<impl Iterator<Item = ChangeRef<'_>>, RevisionError> {
-    let newest = state.revision();
+    let newest = state.revision().min(until);
     Ok(state.changes_after(after)?.take_while(move |change| change.revision <= newest))
 }
 
@@ -59,7 +60,7 @@ fn event_bytes(state: &State, watch: &Watch, change: &ChangeRef<'_>) -> usize {
 
 /// Returns the encoded size of each pending event of `watch`, within the cost limit of one step.
 pub(super) fn lengths(state: &State, watch: &Watch) -> impl Iterator<Item = usize> {
-    let changes = watch.after.and_then(|after| changes_after(state, after).ok());
+    let changes = watch.after.and_then(|after| changes_after(state, after, u64::MAX).ok());
     let changes = changes.into_iter().flatten().take(LOOK_COST_MAX);
     changes
         .filter(|change| is_wanted(watch, change))
@@ -67,10 +68,14 @@ pub(super) fn lengths(state: &State, watch: &Watch) -> impl Iterator<Item = usiz
 }
 
 impl View<'_> {
-    pub(super) fn answer_watch(&self, watch: &Watch) -> Result<QueryStep, RevisionError> {
-        let newest = ChangePosition::from(self.state.revision());
+    pub(super) fn answer_watch(
+        &self,
+        watch: &Watch,
+        until: u64,
+    ) -> Result<QueryStep, RevisionError> {
+        let newest = ChangePosition::from(self.state.revision().min(until));
         let after = watch.after.unwrap_or(newest);
-        let Gathered { events, page, stopped_at } = self.gather(watch, after)?;
+        let Gathered { events, page, stopped_at } = self.gather(watch, after, until)?;
         let (upto, more) = match stopped_at {
             Some(moment) if mutant::is(Mutant::RestOfRevisionSkipped) => {
                 (ChangePosition::from(moment.revision + u64::from(moment.changes > 0)), true)
@@ -94,11 +99,16 @@ impl View<'_> {
 
     /// Collects the events after the position `after`. Stops at a revision boundary, unless a
     /// single revision exceeds the page size or the cost limit.
-    fn gather(&self, watch: &Watch, after: ChangePosition) -> Result<Gathered, RevisionError> {
+    fn gather(
+        &self,
+        watch: &Watch,
+        after: ChangePosition,
+        until: u64,
+    ) -> Result<Gathered, RevisionError> {
         let (mut events, mut page, mut at) = (Vec::new(), Page::of(0), after);
         // The event count, item count and position at the start of the revision being collected.
         let (mut whole, mut whole_items, mut begin) = (0, 0, after);
-        for (looked_at, change) in (0..).zip(changes_after(self.state, after)?) {
+        for (looked_at, change) in (0..).zip(changes_after(self.state, after, until)?) {
             if change.revision > at.revision + 1 {
                 at = ChangePosition::from(change.revision - 1);
                 (whole, whole_items, begin) = (events.len(), page.items(), at);

@@ -11,9 +11,9 @@ pub(super) fn leave_out_own_keys(request: &mut Request) {
     match request {
         Request::Range { range, .. }
         | Request::Count { range, .. }
-        | Request::DeleteRange { range, .. } => shorten(range),
-        Request::Scan(scan) => shorten(&mut scan.range),
-        Request::Watch(watch) => shorten(&mut watch.range),
+        | Request::DeleteRange { range, .. } => hide_reserved_keys(range),
+        Request::Scan(scan) => hide_reserved_keys(&mut scan.range),
+        Request::Watch(watch) => hide_reserved_keys(&mut watch.range),
         Request::Transaction { operations, .. } => of_operations(operations),
         Request::Ping
         | Request::Status
@@ -51,8 +51,8 @@ fn of_operations(operations: &mut [Operation]) {
                 of_operations(otherwise);
             }
             Operation::Require(condition) => of_condition(condition),
-            Operation::Delete(range) => shorten(range),
-            Operation::Read(scan) => shorten(&mut scan.range),
+            Operation::Delete(range) => hide_reserved_keys(range),
+            Operation::Read(scan) => hide_reserved_keys(&mut scan.range),
             Operation::Put { .. }
             | Operation::Add { .. }
             | Operation::PutSequential { .. }
@@ -72,7 +72,8 @@ fn of_condition(condition: &mut Condition) {
     }
 }
 
-fn shorten(range: &mut KeyRange) {
+/// Ends a range before the reserved keys, unless it starts among them.
+pub(crate) fn hide_reserved_keys(range: &mut KeyRange) {
     if let Some(own) = shortened(&range.start, range.end.as_ref()) {
         range.end = Some(own);
     }

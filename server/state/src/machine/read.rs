@@ -1,6 +1,7 @@
 //! Reads of the state: keys at any retained revision, changes, consumers, sessions, locks and
 //! access control. No method here modifies the state.
 
+use crate::changes::ChangeSlice;
 use std::sync::Arc;
 
 use engine::tree::Hint;
@@ -132,6 +133,12 @@ impl State {
         after: ChangePosition,
     ) -> Result<impl Iterator<Item = ChangeRef<'_>>, RevisionError> {
         Ok(self.store.changes_after(after)?.map(Change::to_ref))
+    }
+
+    /// Returns up to `len_max` changes after a position, as a slice that outlives the borrow of the
+    /// state. If some changes after the position are compacted, the slice starts behind them.
+    pub fn change_slice(&self, after: ChangePosition, len_max: usize) -> ChangeSlice {
+        self.store.change_slice(after, self.revision(), len_max)
     }
 
     /// Returns the time and the user of a revision, or zeros if they are no longer known.

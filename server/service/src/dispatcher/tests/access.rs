@@ -5,6 +5,9 @@ use state::{Denial, Grant, RESERVED_KEYS, Record, ResourceKind, Verb, Verbs};
 
 use super::*;
 use crate::authenticator::Proof;
+use protocol::Operation;
+use replica::ClientId;
+use state::Outcome;
 
 fn grant_key() -> Vec<u8> {
     let verbs = Verbs::of([Verb::Read, Verb::Write]);
@@ -13,42 +16,44 @@ fn grant_key() -> Vec<u8> {
 }
 
 /// Returns a connection to a node that holds the key `k` and `keys`.
-fn connection_with(keys: &[Vec<u8>], caller: Caller) -> Dispatcher<Recorded> {
+fn connection_with(keys: &[Vec<u8>], caller: Caller) -> Dispatcher<OutputQueue> {
     let keys = keys.iter().cloned().chain([b"k".to_vec()]);
     let node = node_after(keys.map(|key| (key, Vec::new())));
-    let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
-    Dispatcher::begin(&node, ClientId(1), Recorded::default(), budget).with_caller(caller)
+    node.open(caller, Order::Any, OutputQueue::default())
 }
 
 /// Returns a connection to a follower as the user `u`, whose role has no permissions yet.
-fn connection_of_user() -> Dispatcher<Recorded> {
+fn connection_of_user() -> Dispatcher<OutputQueue> {
     let records = [Record::User("u"), Record::Member { user: "u", role: "r" }];
     let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 2 } };
     connection_with(&records.map(Record::to_key), caller)
 }
 
-fn send(connection: &mut Dispatcher<Recorded>, request: Request) {
-    let if_not_leader = protocol::IfNotLeader::Relay;
-    let header = Header { kind: request.kind(), if_not_leader, request_id: 1, body_bytes: 10 };
-    connection.ask(header, request);
+fn send(connection: &mut Dispatcher<OutputQueue>, request: Request) {
+    connection.submit(1, request).unwrap();
     connection.flush();
 }
 
 /// Applies a put of a reserved key and publishes the permission change, as the replica would.
-fn apply(connection: &Dispatcher<Recorded>, key: &[u8]) {
+fn apply(connection: &Dispatcher<OutputQueue>, key: &[u8]) {
     change(connection, key, 1);
-    connection.shared.rights_changes.fetch_add(1, Ordering::Release);
+    connection.service.replica.permissions_version.fetch_add(1, Ordering::Release);
 }
 
-fn error_code(connection: &mut Dispatcher<Recorded>) -> ErrorCode {
-    let Some((_, Response::Error(error))) = connection.sink.0.pop() else { panic!("no error") };
+fn error_code(connection: &mut Dispatcher<OutputQueue>) -> ErrorCode {
+    let Some(Output::Reply { result: Err(error), .. }) = connection.poll() else {
+        panic!("no error")
+    };
     error.code
 }
 
 fn count(keys: &[Vec<u8>], range: KeyRange) -> u64 {
     let mut connection = connection_with(keys, Caller::Nobody);
     send(&mut connection, Request::Count { consistency: Consistency::Stale, revision: 0, range });
-    let Some((_, Response::Counted { count, .. })) = connection.sink.0.pop() else { panic!() };
+    let Some(Output::Reply { result: Ok(Response::Counted { count, .. }), .. }) = connection.poll()
+    else {
+        panic!()
+    };
     count
 }
 
@@ -82,7 +87,7 @@ fn denial_is_final_only_if_the_permissions_were_current() {
         let mut connection = connection_of_user();
         let operations = vec![Operation::get("k")];
         send(&mut connection, Request::Transaction { origin: protocol::Origin::NONE, operations });
-        assert!(connection.sink.0.is_empty());
+        assert!(connection.poll().is_none());
         if is_granted {
             apply(&connection, &grant_key());
         }
@@ -98,14 +103,14 @@ fn command_rejected_for_its_credential_is_retried_only_if_the_login_is_still_val
         let mut connection = connection_of_user();
         send(&mut connection, Request::Delete { origin: protocol::Origin::NONE, key: "k".into() });
         let mut inputs = Vec::new();
-        connection.shared.inbox.take(&mut inputs);
+        connection.service.inbox.take(&mut inputs);
         let [Input::Propose(proposal)] = &inputs[..] else { panic!("{inputs:?}") };
         if is_revoked {
             apply(&connection, &Record::User("u").to_key());
         }
         let rejected = Answer::Outcome(Outcome::Forbidden(Denial::Credential));
-        connection.shared.clients.answer(proposal.reply_to, rejected);
-        connection.take_answers();
+        connection.service.clients.answer(proposal.reply_to, rejected);
+        connection.receive();
         assert_eq!((error_code(&mut connection), connection.is_logged_out), (code, is_revoked));
     }
 }
@@ -120,7 +125,7 @@ async fn login_is_rejected_finally_only_by_a_node_that_is_current() {
     ];
     for (has_changed, code) in cases {
         let connection = connection_of_user();
-        let shared = &connection.shared;
+        let shared = &connection.service;
         let rejection = Error::not_done(ErrorCode::Unauthenticated, "unknown token");
         let replica = async {
             let Some(has_changed) = has_changed else { return };
@@ -128,10 +133,9 @@ async fn login_is_rejected_finally_only_by_a_node_that_is_current() {
                 apply(&connection, &grant_key());
             }
             shared.clients.answer(ReplyTo::new(ClientId(2), 0), Answer::ReadNow);
-            shared.clients.wake(ClientId(2));
+            shared.clients.queue(ClientId(2)).unwrap().wake();
         };
-        let (error, ()) =
-            tokio::join!(biased; shared.confirm_rejection(ClientId(2), rejection), replica);
+        let (error, ()) = tokio::join!(biased; shared.confirm_rejection(rejection), replica);
         assert_eq!(error.code, code, "{has_changed:?}");
     }
 }
@@ -143,8 +147,50 @@ fn watch_is_denied_only_after_the_node_has_caught_up() {
     let mut connection = connection_of_user();
     begin_history(&connection);
     send(&mut connection, Request::Watch(Watch::after(KeyRange::key("k"), 2)));
-    assert!(connection.sink.0.is_empty());
+    assert!(connection.poll().is_none());
     confirm(&mut connection);
-    connection.answer_reads();
     assert_eq!(error_code(&mut connection), ErrorCode::PermissionDenied);
+}
+
+/// The range of a stream was limited only when it was opened, so it later showed password hashes.
+#[test]
+fn stream_that_was_opened_before_the_first_user_does_not_show_users() {
+    let mut connection = connection_with(&[], Caller::Nobody);
+    begin_history(&connection);
+    connection.submit(1, Op::Watch(Watch::after(KeyRange::all(), 2))).unwrap();
+    assert!(connection.poll().is_none());
+    for key in [Record::Preparation.to_key(), Record::User("u").to_key(), b"k".to_vec()] {
+        apply(&connection, &key);
+    }
+    connection.service.match_watches(raft::Micros(1));
+    let Some(Output::Events { page, .. }) = connection.poll() else { panic!("no events") };
+    assert_eq!(page.events().iter().map(|event| &event.key).collect::<Vec<_>>(), ["k"]);
+}
+
+#[test]
+fn stream_ends_with_the_credential_and_delivers_no_cached_page() {
+    let verbs = Verbs::of([Verb::Watch]);
+    let grant = Grant { verbs, over: ResourceKind::Keys, start: b"", end: None };
+    let records = [
+        Record::User("u"),
+        Record::Member { user: "u", role: "r" },
+        Record::Role("r"),
+        Record::Grant { role: "r", grant },
+    ];
+    let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 2 } };
+    let mut user = connection_with(&records.map(Record::to_key), caller);
+    let mut admin = user.service.open(Caller::Administrator, Order::Any, OutputQueue::default());
+    begin_history(&user);
+    let revision = user.service.revision();
+    for connection in [&mut user, &mut admin] {
+        connection.submit(1, Op::Watch(Watch::after(KeyRange::key("k"), revision))).unwrap();
+        assert!(connection.poll().is_none());
+    }
+    apply(&user, &Record::User("u").to_key());
+    apply(&user, b"k");
+    assert_eq!(user.service.match_watches(raft::Micros(1)).woken.len(), 2);
+    assert!(matches!(admin.poll(), Some(Output::Events { .. })));
+    let Some(Output::WatchFailed { error, .. }) = user.poll() else { panic!("the stream goes on") };
+    assert_eq!(error.code, ErrorCode::Unauthenticated);
+    assert!(matches!(user.poll(), Some(Output::Closed(_))));
 }

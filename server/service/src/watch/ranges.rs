@@ -50,11 +50,7 @@ impl<T> Ranges<T> {
 
     pub(super) fn insert(&mut self, range: &KeyRange, value: T) {
         self.count += 1;
-        let entry = match self.row.binary_search_by(|entry| compare(&entry.range, range)) {
-            Ok(at) => self.row.get_mut(at),
-            Err(_) => self.new.iter_mut().find(|entry| entry.range == *range),
-        };
-        if let Some(entry) = entry {
+        if let Some(entry) = self.entry(range) {
             return entry.values.push(value);
         }
         // A slice of what was read would keep all of that in memory.
@@ -84,8 +80,23 @@ impl<T> Ranges<T> {
         self.count -= taken.len() - before;
     }
 
-    /// Takes the values out that `is_taken` says.
-    pub(super) fn take(&mut self, mut is_taken: impl FnMut(&T) -> bool, taken: &mut Vec<T>) {
+    /// Removes one value that `is_it` selects from exactly this range.
+    pub(super) fn remove(&mut self, range: &KeyRange, is_it: impl Fn(&T) -> bool) -> Option<T> {
+        let values = &mut self.entry(range)?.values;
+        let value = values.remove(values.iter().position(is_it)?);
+        self.count -= 1;
+        Some(value)
+    }
+
+    fn entry(&mut self, range: &KeyRange) -> Option<&mut Entry<T>> {
+        match self.row.binary_search_by(|entry| compare(&entry.range, range)) {
+            Ok(at) => self.row.get_mut(at),
+            Err(_) => self.new.iter_mut().find(|entry| entry.range == *range),
+        }
+    }
+
+    /// Moves the values that `is_taken` selects to `taken`.
+    pub(super) fn take(&mut self, mut is_taken: impl FnMut(&mut T) -> bool, taken: &mut Vec<T>) {
         let before = taken.len();
         for entry in self.row.iter_mut().chain(&mut self.new) {
             taken.extend(entry.values.extract_if(.., |value| is_taken(value)));

@@ -1,0 +1,168 @@
+//! Turns the replica's answers into replies.
+
+use std::sync::Arc;
+
+use protocol::{Error, ErrorCode, Operation, Response};
+use raft::Micros;
+use replica::{Answer, LatencyBreakdown, ReplyTo};
+use state::Outcome;
+
+use super::Dispatcher;
+use super::inflight::{PendingRequest, Read, Slot};
+use crate::authenticator::permissions_changed;
+use crate::counters::Requests;
+use crate::queries::{Query, TxnRecord};
+use crate::requests::reply_of;
+use crate::service::shutting_down;
+use crate::sink::ReplySink;
+
+impl<S: ReplySink> Dispatcher<S> {
+    /// Takes the answers of the replica and the wakeups of the watch hub from the queue.
+    pub fn receive(&mut self) {
+        let mut messages = std::mem::take(&mut self.messages);
+        self.registration.queue.take(&mut messages);
+        // Wakeups come first: an answer may begin a progress barrier, which must see all of them.
+        for wakeup in messages.wakeups.drain(..) {
+            self.handle_wakeup(wakeup);
+        }
+        for (to, answer) in messages.answers.drain(..) {
+            self.handle_answer(to, answer);
+        }
+        self.messages = messages;
+    }
+
+    /// Fails the requests that certainly had no effect, after the replica has ended.
+    pub(super) fn fail_outstanding(&mut self) {
+        self.inputs.clear();
+        for read in std::mem::take(&mut self.unconfirmed) {
+            self.fail(read.pending, shutting_down());
+        }
+        for number in self.inflight.without_effect(self.closing) {
+            let to = ReplyTo::new(self.registration.client, number);
+            self.handle_answer(to, Answer::Error(shutting_down()));
+        }
+    }
+
+    #[inline]
+    fn handle_answer(&mut self, to: ReplyTo, answer: Answer) {
+        if let Answer::Took(breakdown) = answer {
+            return self.log_slow(self.inflight.pending(to.request), to.since, breakdown);
+        }
+        match self.inflight.remove(to.request) {
+            None | Some(Slot::Free { .. }) => {}
+            Some(Slot::One(pending) | Slot::Acquire(pending)) => {
+                self.complete(pending.since(to.since), answer);
+            }
+            Some(Slot::Transaction { pending, operations }) => {
+                self.complete_transaction(pending.since(to.since), operations, answer);
+            }
+            Some(Slot::Denial { pending, error, generation }) => {
+                self.complete_denial(pending, *error, generation, answer);
+            }
+            Some(Slot::Reads(reads)) => self.confirm_reads(reads, to.since, &answer),
+            Some(Slot::Fetch { pending, fetch }) => {
+                // If the read needed no confirmation, the fetch was its first visit to the replica.
+                let pending = if pending.since.0 == 0 { pending.since(to.since) } else { pending };
+                self.log_slow_fetch(pending, to.since);
+                let reply = self.finish_fetch(*fetch, answer);
+                self.reply(pending, &reply);
+            }
+            Some(Slot::Progress(pending)) => {
+                if let Answer::Error(error) = answer {
+                    return self.fail(pending, error);
+                }
+                self.begin_barrier(self.service.revision(), Some(pending));
+            }
+            Some(Slot::Watches(keys)) => self.confirm_watches(&keys, &answer),
+            Some(Slot::WatchFetch { key, fetch }) => {
+                let reply = self.finish_fetch(*fetch, answer);
+                self.finish_watch_read(key, reply);
+            }
+        }
+    }
+
+    fn complete(&mut self, pending: PendingRequest, answer: Answer) {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the other answers belong to reads")]
+        let response = match answer {
+            Answer::Error(error) => Response::Error(error),
+            Answer::Outcome(Outcome::Forbidden(denial)) => {
+                self.authorizer.refresh(&self.service);
+                let error = self.authorizer.explain(denial);
+                self.is_logged_out |= error.code == ErrorCode::Unauthenticated;
+                Response::Error(error)
+            }
+            Answer::Outcome(outcome) => reply_of(outcome),
+            Answer::Alive { ttl_ms } => Response::SessionAlive { ttl_ms },
+            Answer::Status(status) => Response::Status(status),
+            Answer::Reply(reply) => *reply,
+            other => unreachable!("{other:?} answers a request that is not a read"),
+        };
+        self.reply(pending, &response);
+    }
+
+    /// The results of an applied transaction are read from the history, like a confirmed read.
+    fn complete_transaction(
+        &mut self,
+        pending: PendingRequest,
+        operations: Arc<[Operation]>,
+        answer: Answer,
+    ) {
+        let Answer::Outcome(Outcome::Transaction { revision, changed, branches }) = answer else {
+            return self.complete(pending, answer);
+        };
+        let record = TxnRecord { operations, revision, changed, branches };
+        self.confirmed.push(Read { pending, query: Query::Transaction(record) });
+    }
+
+    /// A denial is final only if the permissions did not change while the node caught up.
+    fn complete_denial(
+        &mut self,
+        pending: PendingRequest,
+        denial: Error,
+        generation: Option<u64>,
+        answer: Answer,
+    ) {
+        self.authorizer.refresh(&self.service);
+        let error = if let Answer::Error(error) = answer {
+            error
+        } else if self.authorizer.generation() == generation {
+            denial
+        } else {
+            permissions_changed()
+        };
+        self.fail(pending, error);
+    }
+
+    /// Logs a slow request, without its key or value. `since` is when it reached the replica.
+    fn log_slow(&self, pending: Option<PendingRequest>, since: Micros, took: LatencyBreakdown) {
+        let counters = &self.service.clients.counters;
+        let now = counters.requests.last_turn();
+        let Some(pending) = pending else { return };
+        let Some(left_out) = counters.slow.limiter.try_acquire(now) else { return };
+        let ms = |us: u64| us / 1_000;
+        tracing::warn!(
+            request = Requests::name_of(pending.kind),
+            bytes = pending.bytes,
+            client = self.peer.map(tracing::field::display),
+            took_ms = ms(now.0.saturating_sub(since.0)),
+            turn_ms = ms(took.turn),
+            disk_ms = ms(took.disk),
+            peers_ms = ms(took.peers),
+            applying_ms = ms(took.applying),
+            left_out,
+            "slow request"
+        );
+    }
+
+    /// Logs a read that was slow because of its values, which were requested at `fetched`.
+    fn log_slow_fetch(&self, pending: PendingRequest, fetched: Micros) {
+        let counters = &self.service.clients.counters;
+        let now = counters.requests.last_turn();
+        if pending.since.0 > 0 && now.0.saturating_sub(pending.since.0) >= counters.slow.from_us {
+            let disk = now.0.saturating_sub(fetched.0);
+            let peers = fetched.0.saturating_sub(pending.since.0);
+            let took = LatencyBreakdown { disk, peers, ..LatencyBreakdown::default() };
+            self.log_slow(Some(pending), pending.since, took);
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! The watches of one connection: their positions, their queues, and their progress barriers.
+//!
+//! A stream and a long poll are the same kind of cursor; a long poll ends with its first page.
+//!
+//! Invariant: a cursor is in exactly one place. It awaits a confirmation, is ready to be read,
+//! awaits values from disk, or is parked in the hub. The queues may also hold keys of cursors that
+//! have been removed.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use protocol::{ChangePosition, Watch};
+use state::mutant::{self, Mutant};
+
+use super::inflight::{PendingRequest, Route};
+use crate::queue::WatchKey;
+use crate::watch::Parked;
+
+/// One watch.
+#[derive(Debug)]
+pub(super) struct Cursor {
+    pub(super) pending: PendingRequest,
+    /// The next read. `after` is the position that the client knows, and `wait` is false if the
+    /// read must deliver a page even without events.
+    pub(super) watch: Watch,
+    /// The watch has no events between `watch.after` and this position.
+    pub(super) matched: Option<ChangePosition>,
+    /// The next read stops after this revision.
+    pub(super) until: u64,
+    /// Whether the watch counts as a waiting request rather than one in flight.
+    pub(super) is_waiting: bool,
+    /// Whether the client accepts a page that is not linearizable.
+    pub(super) accepts_progress: bool,
+    /// Whether the client has received a page.
+    pub(super) is_answered: bool,
+    is_parked: bool,
+}
+
+impl Cursor {
+    pub(super) fn new(pending: PendingRequest, watch: Watch) -> Cursor {
+        let accepts_progress = watch.wait && watch.after.is_some();
+        Cursor {
+            pending,
+            watch,
+            matched: None,
+            until: u64::MAX,
+            is_waiting: accepts_progress || pending.route == Route::Stream,
+            accepts_progress,
+            is_answered: false,
+            is_parked: false,
+        }
+    }
+
+    pub(super) fn is_stream(&self) -> bool {
+        self.pending.route == Route::Stream
+    }
+
+    pub(super) fn is_parked(&self) -> bool {
+        self.is_parked
+    }
+
+    /// Where the next read starts; `None` until a watch from the current revision is first read.
+    pub(super) fn position(&self) -> Option<ChangePosition> {
+        self.matched.max(self.watch.after)
+    }
+
+    /// The next read, from the cursor's position.
+    pub(super) fn next_read(&self) -> Watch {
+        Watch { after: self.position(), ..self.watch.clone() }
+    }
+
+    /// The position to report as progress, if it is newer than the one that the client knows.
+    pub(super) fn unreported_progress(&self) -> Option<ChangePosition> {
+        self.matched.filter(|matched| self.accepts_progress && Some(*matched) > self.watch.after)
+    }
+}
+
+/// A revision, and the streams that it applies to.
+#[derive(Clone, Copy, Debug, Default)]
+struct Mark {
+    revision: u64,
+    /// The mark applies to the streams with a lower key, which were open when it was set.
+    next_key: WatchKey,
+}
+
+impl Mark {
+    fn revision_for(self, key: WatchKey) -> u64 {
+        if key < self.next_key { self.revision } else { 0 }
+    }
+}
+
+/// Completes when the streams have delivered all their events up to a revision.
+#[derive(Debug)]
+struct Barrier {
+    mark: Mark,
+    /// The progress request to answer; `None` if a reply of a FIFO connection waits instead.
+    request: Option<PendingRequest>,
+}
+
+/// The watches of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Cursors {
+    cursors: BTreeMap<WatchKey, Cursor>,
+    /// The keys of the streams, by the IDs that the client chose.
+    streams: BTreeMap<u64, WatchKey>,
+    next_key: WatchKey,
+    /// The highest key that any stream has had.
+    newest_stream: WatchKey,
+    /// The number of parked cursors, including those in `to_park`.
+    parked: usize,
+    unconfirmed: Vec<WatchKey>,
+    ready: VecDeque<WatchKey>,
+    /// Cursors that go to the hub together, once the state is unlocked.
+    to_park: Vec<Parked>,
+    /// In the order of their revisions.
+    barriers: VecDeque<Barrier>,
+    /// The mark of the last barrier that has completed.
+    reached: Mark,
+}
+
+impl Cursors {
+    /// Whether there is nothing to read, park or complete.
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.ready.is_empty() && self.to_park.is_empty() && self.barriers.is_empty()
+    }
+
+    /// The number of cursors that are ready to be read.
+    #[inline]
+    pub(super) fn ready(&self) -> usize {
+        self.ready.len()
+    }
+
+    #[inline]
+    pub(super) fn has_unconfirmed(&self) -> bool {
+        !self.unconfirmed.is_empty()
+    }
+
+    pub(super) fn keys(&self) -> Vec<WatchKey> {
+        self.cursors.keys().copied().collect()
+    }
+
+    pub(super) fn stream(&self, id: u64) -> Option<WatchKey> {
+        self.streams.get(&id).copied()
+    }
+
+    pub(super) fn get_mut(&mut self, key: WatchKey) -> Option<&mut Cursor> {
+        self.cursors.get_mut(&key)
+    }
+
+    /// Adds a cursor, which the caller must then queue.
+    pub(super) fn insert(&mut self, cursor: Cursor) -> WatchKey {
+        let key = self.next_key;
+        self.next_key.0 += 1;
+        if cursor.is_stream() {
+            let earlier = self.streams.insert(cursor.pending.id, key);
+            assert!(earlier.is_none(), "a stream's ID is free before it is opened");
+            self.newest_stream = key;
+        }
+        self.cursors.insert(key, cursor);
+        key
+    }
+
+    pub(super) fn remove(&mut self, key: WatchKey) -> Option<Cursor> {
+        let cursor = self.cursors.remove(&key)?;
+        if cursor.is_stream() {
+            self.streams.remove(&cursor.pending.id);
+        }
+        self.parked -= usize::from(cursor.is_parked);
+        // A client that opens and cancels streams without reading must not grow the queue.
+        if self.ready.len() > 2 * self.cursors.len() {
+            self.ready.retain(|key| self.cursors.contains_key(key));
+        }
+        Some(cursor)
+    }
+
+    pub(super) fn push_unconfirmed(&mut self, key: WatchKey) {
+        self.unconfirmed.push(key);
+    }
+
+    pub(super) fn take_unconfirmed(&mut self) -> Vec<WatchKey> {
+        std::mem::take(&mut self.unconfirmed)
+    }
+
+    pub(super) fn push_ready(&mut self, key: WatchKey) {
+        self.ready.push_back(key);
+    }
+
+    pub(super) fn pop_ready(&mut self) -> Option<WatchKey> {
+        self.ready.pop_front()
+    }
+
+    /// Parks a cursor that has finished its read, unless a barrier needs it to read further.
+    pub(super) fn park(&mut self, key: WatchKey) {
+        let goal = self.barriers.back().map_or(0, |barrier| barrier.mark.revision_for(key));
+        let cursor = self.cursors.get_mut(&key).expect("the cursor has just been read");
+        let (Some(delivered), Some(matched)) = (cursor.watch.after, cursor.position()) else {
+            unreachable!("a watch without a position gets a page before it waits")
+        };
+        if cursor.is_stream() && matched.revision < goal {
+            cursor.until = goal;
+            return self.ready.push_back(key);
+        }
+        cursor.is_parked = true;
+        self.parked += 1;
+        let (range, kind) = (cursor.watch.range.clone(), cursor.watch.kind);
+        self.to_park.push(Parked { key, range, kind, delivered, matched });
+    }
+
+    /// The cursors that must be handed to the hub.
+    pub(super) fn to_park(&mut self) -> &mut Vec<Parked> {
+        &mut self.to_park
+    }
+
+    /// Takes a cursor back from the hub, which has matched it up to `matched`. The caller must then
+    /// queue it.
+    pub(super) fn unpark(&mut self, key: WatchKey, matched: ChangePosition) -> Option<&mut Cursor> {
+        let cursor = self.cursors.get_mut(&key)?;
+        assert!(std::mem::take(&mut cursor.is_parked), "only a parked cursor is woken");
+        self.parked -= 1;
+        // The client may have advanced to a barrier's revision, and its position must not go back.
+        let reached = if cursor.is_stream() { self.reached.revision_for(key) } else { 0 };
+        cursor.matched = cursor.matched.max(Some(matched.max(reached.into())));
+        Some(cursor)
+    }
+
+    pub(super) fn has_streams(&self) -> bool {
+        !self.streams.is_empty()
+    }
+
+    /// Adds a barrier at `revision`.
+    ///
+    /// Requires: no parked stream has an undelivered event up to `revision`.
+    pub(super) fn add_barrier(&mut self, revision: u64, request: Option<PendingRequest>) {
+        let earlier = self.barriers.back().map_or(self.reached, |barrier| barrier.mark);
+        let mark = Mark { revision: revision.max(earlier.revision), next_key: self.next_key };
+        self.barriers.push_back(Barrier { mark, request });
+    }
+
+    /// Removes the oldest barrier if it is complete, and returns its revision and its request.
+    pub(super) fn pop_barrier(&mut self) -> Option<(u64, Option<PendingRequest>)> {
+        let mark = self.barriers.front()?.mark;
+        let has_passed = |(_, cursor): (_, &Cursor)| {
+            !cursor.is_stream()
+                || cursor.is_parked
+                || cursor.position().is_some_and(|position| position.revision >= mark.revision)
+        };
+        let is_complete = self.parked == self.cursors.len()
+            || self.cursors.range(..mark.next_key).all(has_passed)
+            || mutant::is(Mutant::ProgressOvertakesEvents);
+        let barrier = self.barriers.pop_front_if(|_| is_complete)?;
+        self.reached = mark;
+        Some((mark.revision, barrier.request))
+    }
+
+    /// Whether all streams are known to have delivered their events up to `revision`.
+    pub(super) fn have_reached(&self, revision: u64) -> bool {
+        !self.has_streams() || self.reached.revision_for(self.newest_stream) >= revision
+    }
+
+    /// Whether a pending barrier will make [`Cursors::have_reached`] true for `revision`.
+    pub(super) fn will_reach(&self, revision: u64) -> bool {
+        let last = self.barriers.back();
+        last.is_some_and(|barrier| barrier.mark.revision_for(self.newest_stream) >= revision)
+    }
+}

@@ -1,0 +1,164 @@
+//! Admits, validates and authorizes an operation, and sends it on its way.
+
+use protocol::{
+    Consistency, Error, ErrorCode, IfNotLeader, Operation, Request, Response, Scan, Tally,
+};
+use replica::{Input, Proposal};
+use state::mutant::{self, Mutant};
+use state::{HISTORY_LEVEL, set_principal};
+
+use super::inflight::{PendingRequest, Read, Route, Slot};
+use super::{Dispatcher, RETRY_AFTER_MS};
+use crate::budget::Work;
+use crate::clients::Closing;
+use crate::op::{Envelope, Op};
+use crate::queries::Query;
+use crate::requests::{Plan, plan, work_that_can_wait};
+use crate::service::shutting_down;
+use crate::sink::ReplySink;
+
+impl<S: ReplySink> Dispatcher<S> {
+    #[inline]
+    pub(super) fn start(&mut self, envelope: Envelope, op: Op) {
+        let Envelope { id, bytes, if_not_leader } = envelope;
+        let pending = PendingRequest::new(id, bytes, op.kind(), Route::Reply);
+        match op {
+            Op::Request(request) => self.start_request(pending, if_not_leader, request),
+            Op::Watch(watch) => {
+                let pending = PendingRequest { route: Route::Stream, ..pending };
+                if self.remove_stream(id) {
+                    let message = format!("watch stream {id} was already open, and is now closed");
+                    return self.fail(pending, Error::not_done(ErrorCode::BadRequest, message));
+                }
+                self.start_request(pending, if_not_leader, Request::Watch(watch));
+            }
+            Op::CancelWatch { stream } => {
+                self.remove_stream(stream);
+                self.out.watch_canceled(id, stream);
+                self.count_done(pending);
+                self.finish_barriers();
+            }
+            Op::Progress => {
+                self.authorizer.refresh(&self.service);
+                if let Err(error) = self.authorizer.check_user() {
+                    self.is_logged_out = true;
+                    return self.fail(pending, error);
+                }
+                let reply_to = self.register(Slot::Progress(pending));
+                self.inputs.push(Input::Read(reply_to));
+            }
+        }
+    }
+
+    pub(super) fn start_request(
+        &mut self,
+        pending: PendingRequest,
+        if_not_leader: IfNotLeader,
+        request: Request,
+    ) {
+        if self.closing != Closing::No {
+            return self.fail(pending, shutting_down());
+        }
+        self.authorizer.refresh(&self.service);
+        let user = self.authorizer.check_user();
+        self.is_logged_out = user.is_err();
+        let work = work_that_can_wait(&request);
+        if work.is_some_and(|work| self.is_overloaded(work)) {
+            return self.fail(pending, overloaded());
+        }
+        if work != Some(Work::Read) {
+            self.authorizer.note_leader(&self.service);
+        }
+        let valid = request.validate(&self.service.limits).and(user);
+        match valid.and_then(|()| plan(request, &self.authorizer, &mut self.commands)) {
+            Ok(plan) => self.execute(pending, if_not_leader, plan),
+            Err(error) => self.reject(pending, error),
+        }
+    }
+
+    /// Rejects a request that was checked against this node's state. That state may lag, so a
+    /// denial waits for the same confirmation as a linearizable read.
+    fn reject(&mut self, pending: PendingRequest, error: Error) {
+        if error.code != ErrorCode::PermissionDenied || mutant::is(Mutant::DenialNotConfirmed) {
+            return self.fail(pending, error);
+        }
+        let generation = self.authorizer.generation();
+        let reply_to = self.register(Slot::Denial { pending, error: Box::new(error), generation });
+        self.inputs.push(Input::Read(reply_to));
+    }
+
+    fn execute(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, plan: Plan) {
+        match plan {
+            Plan::Write { room, wait, mut level, operations } => {
+                let user = self.authorizer.user();
+                if user != 0 {
+                    set_principal(user, self.authorizer.credential(), &mut self.commands);
+                    level = level.max(HISTORY_LEVEL);
+                }
+                let command = self.commands.split().freeze();
+                let slot = if wait.as_ref().is_some_and(|wait| wait.wait_ms != Some(0)) {
+                    if let Err(error) = self.check_waiting(pending.bytes) {
+                        return self.fail(pending, error);
+                    }
+                    Slot::Acquire(pending)
+                } else if let Some(operations) = operations {
+                    let decoded = Tally::of(&operations).operations * size_of::<Operation>();
+                    let bytes = pending.bytes + decoded as u64;
+                    Slot::Transaction { pending: PendingRequest { bytes, ..pending }, operations }
+                } else {
+                    Slot::One(pending)
+                };
+                let reply_to = self.register(slot);
+                let proposal = Proposal { reply_to, if_not_leader, command, room, wait, level };
+                self.inputs.push(Input::Propose(proposal));
+            }
+            Plan::Read(Query::Watch(watch), consistency) => {
+                self.open_watch(pending, watch, consistency);
+            }
+            Plan::Read(query, consistency) => {
+                if let Query::Scan(Scan { revision: revision @ 1.., .. }) = query {
+                    self.inputs.push(Input::Scan { revision });
+                }
+                match consistency {
+                    Consistency::Linearizable => self.unconfirmed.push(Read { pending, query }),
+                    Consistency::Stale => self.answer_stale(&Read { pending, query }),
+                }
+            }
+            Plan::KeepAlive { session } => {
+                if let Err(error) = self.check_session(session) {
+                    return self.reject(pending, error);
+                }
+                let reply_to = self.register(Slot::One(pending));
+                self.inputs.push(Input::KeepAlive { reply_to, if_not_leader, session });
+            }
+            Plan::Status => {
+                let reply_to = self.register(Slot::One(pending));
+                self.inputs.push(Input::Status(reply_to));
+            }
+            Plan::Figures => {
+                let reply_to = self.register(Slot::One(pending));
+                self.inputs.push(Input::Figures(reply_to));
+            }
+            Plan::Members(ask) => {
+                let reply_to = self.register(Slot::One(pending));
+                let nodes = self.service.gate.lock().nodes();
+                self.inputs.push(Input::Members { reply_to, ask, nodes });
+            }
+            Plan::Ping => self.reply(pending, &Response::Pong),
+        }
+    }
+
+    /// Fails unless the client may keep this session alive.
+    fn check_session(&self, session: u64) -> Result<(), Error> {
+        if self.authorizer.is_open() {
+            return Ok(());
+        }
+        let owner = self.service.replica.state.read().session(session).map_or(0, |it| it.user);
+        self.authorizer.check_session(owner)
+    }
+}
+
+fn overloaded() -> Error {
+    let message = "node is overloaded; retry later";
+    Error::not_done(ErrorCode::TooManyRequests, message).with_retry_after_ms(RETRY_AFTER_MS)
+}

@@ -1,0 +1,164 @@
+//! Confirms reads with the replica, and answers them from the state.
+
+use crate::clients::Closing;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use protocol::{Certainty, Error, ErrorCode, Response};
+use raft::Micros;
+use replica::{Answer, Input};
+use state::State;
+
+use super::inflight::{Read, Slot};
+use super::{Dispatcher, no_memory};
+use crate::budget::SMALL_BYTES;
+use crate::queries::{Fetch, Query, QueryStep, View, answer_exceeds};
+use crate::service::Service;
+use crate::sink::ReplySink;
+
+/// The state stays locked for about this many bytes of replies, so that applying never waits long.
+pub(super) const LOCKED_BYTES: usize = 64 << 10;
+/// The number of gets whose keys are searched in the index together.
+const PREFETCHED_GETS: usize = 64;
+
+impl<S: ReplySink> Dispatcher<S> {
+    /// Requests one confirmation for all linearizable reads since the last call, and one for all
+    /// watches that need it.
+    #[inline]
+    pub(super) fn request_confirmation(&mut self) {
+        if self.cursors.has_unconfirmed() {
+            self.request_watch_confirmation();
+        }
+        if self.unconfirmed.is_empty() {
+            return;
+        }
+        // On a FIFO connection, a read must not overtake one that still waits for its confirmation.
+        let may_overtake = self.out.sequencer.is_none() || self.inflight.reads == 0;
+        if self.is_sole_voter() && may_overtake {
+            return self.unconfirmed.drain(..).for_each(|read| self.confirmed.push(read));
+        }
+        let reads = std::mem::take(&mut self.unconfirmed);
+        let reply_to = self.register(Slot::Reads(reads));
+        self.inputs.push(Input::Read(reply_to));
+    }
+
+    /// The state of a sole voter is always current, so its reads need no confirmation.
+    pub(super) fn is_sole_voter(&self) -> bool {
+        self.service.replica.is_sole_voter.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn confirm_reads(&mut self, reads: Vec<Read>, since: Micros, answer: &Answer) {
+        if let Answer::Error(error) = answer {
+            let reply = Response::Error(error.clone());
+            return reads.iter().for_each(|read| self.reply(read.pending, &reply));
+        }
+        for Read { pending, query } in reads {
+            self.confirmed.push(Read { pending: pending.since(since), query });
+        }
+    }
+
+    /// Whether a confirmed read is queued and there is room for its reply.
+    #[inline]
+    pub(super) fn may_answer_read(&self) -> bool {
+        if self.confirmed.is_empty() {
+            return false;
+        }
+        // Replies that a FIFO connection holds back must not block the read that they wait for.
+        let is_awaited = || {
+            let is_needed = |id| self.confirmed.contains(id) || self.closing != Closing::No;
+            self.out.awaited_id().is_some_and(is_needed)
+        };
+        self.unwritten_bytes() < self.unwritten_bytes_max() || is_awaited()
+    }
+
+    /// Answers confirmed reads while there is room. Any later state is as good for them as the
+    /// confirmed one, so the state is unlocked between batches.
+    #[inline]
+    pub(super) fn answer_reads(&mut self) {
+        while !self.is_unfinished && self.may_answer_read() {
+            self.answer_batch();
+            self.account(self.input_bytes);
+        }
+    }
+
+    /// Answers at least one confirmed read, under one lock of the state.
+    pub(super) fn answer_batch(&mut self) {
+        let end = self.unwritten_bytes_max().min(self.unwritten_bytes() + LOCKED_BYTES);
+        let service = Arc::clone(&self.service);
+        let state = service.replica.state.read();
+        self.confirmed.prefetch(&state, &service.replica.reader, PREFETCHED_GETS);
+        while let Some(read) = self.confirmed.pop() {
+            self.answer_from(&service, &state, &read);
+            if self.is_unfinished || self.unwritten_bytes() >= end {
+                break;
+            }
+        }
+    }
+
+    /// Answers a read from whatever this node has applied. After a start without a quorum, that may
+    /// be less than the node had before. A key that exists is then returned, but nothing is
+    /// reported as absent.
+    pub(super) fn answer_stale(&mut self, read: &Read) {
+        let service = Arc::clone(&self.service);
+        let state = service.replica.state.read();
+        let is_known = state.applied_index() >= service.replica.known_from.load(Ordering::Relaxed);
+        let exists =
+            matches!(&read.query, Query::Get { key, revision: 0, .. } if state.get(key).is_some());
+        if is_known || exists {
+            return self.answer_from(&service, &state, read);
+        }
+        let message = "this node does not know the commit index yet: it has not heard from a \
+            leader since it started";
+        self.fail(read.pending, Error::not_done(ErrorCode::Unavailable, message));
+    }
+
+    /// Answers a read, or requests the values that it needs from disk.
+    fn answer_from(&mut self, service: &Service, state: &State, read: &Read) {
+        let pending = read.pending;
+        self.authorizer.refresh_from(state);
+        if let Err(error) = self.authorizer.check_query(&read.query) {
+            self.is_logged_out |= error.code == ErrorCode::Unauthenticated;
+            // A transaction has been applied, even if the permission for its reads is gone now.
+            let is_done = matches!(read.query, Query::Transaction(_));
+            let certainty = if is_done { Certainty::Done } else { error.certainty };
+            return self.fail(pending, Error { certainty, ..error });
+        }
+        if self.share.is_tight() && answer_exceeds(state, &read.query, SMALL_BYTES) {
+            return self.fail(pending, no_memory());
+        }
+        let view = View { state, reader: &service.replica.reader, now_ms: self.cluster_time_ms() };
+        match view.answer(pending.id, &read.query, &mut self.out) {
+            QueryStep::Answered => self.count_done(pending),
+            QueryStep::Found(reply) => self.reply(pending, &reply),
+            QueryStep::Unfinished(query) => {
+                // Other reads go first, unless the connection is FIFO.
+                if self.out.sequencer.is_some() {
+                    self.confirmed.push_front(Read { pending, query });
+                } else {
+                    self.confirmed.push(Read { pending, query });
+                }
+                self.is_unfinished = true;
+            }
+            QueryStep::Lacks(fetch) => self.fetch(fetch, |fetch| Slot::Fetch { pending, fetch }),
+            QueryStep::Waits(_) => unreachable!("watches are served as cursors"),
+        }
+    }
+
+    /// Asks the replica to read the values that a reply lacks.
+    pub(super) fn fetch(&mut self, mut fetch: Fetch, slot: impl FnOnce(Box<Fetch>) -> Slot) {
+        self.fetching_bytes += fetch.bytes();
+        let (wanted, pin) = fetch.take_wanted();
+        let reply_to = self.register(slot(Box::new(fetch)));
+        self.inputs.push(Input::Fetch { reply_to, wanted, pin });
+    }
+
+    /// Completes a reply with the values from disk.
+    pub(super) fn finish_fetch(&mut self, fetch: Fetch, answer: Answer) -> Response {
+        self.fetching_bytes -= fetch.bytes();
+        if let Answer::Error(error) = answer {
+            return fetch.refuse(error);
+        }
+        let Answer::Values(values) = answer else { unreachable!("a fetch returns values") };
+        fetch.finish(values)
+    }
+}

@@ -1,0 +1,208 @@
+//! The order of a FIFO connection: which operation may start, and which reply may leave.
+//!
+//! Operations start in runs. Consecutive writes form a run, because the log keeps their order, and
+//! so do consecutive linearizable reads, because they see states that never go back. A run starts
+//! when all replies of the previous run have left. So a read sees all earlier writes of its
+//! connection and no later one.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use protocol::{Error, ItemRef, Response};
+
+use crate::op::{Envelope, Op, Order};
+use crate::requests::{Access, access_of};
+use crate::sink::{ReplySink, reply_bytes};
+use crate::watch::EventPage;
+
+/// An operation that has started and whose reply has not left.
+#[derive(Debug)]
+struct Started {
+    id: u64,
+    reply: Option<Response>,
+}
+
+/// Holds back the operations and the replies of a FIFO connection.
+#[derive(Debug, Default)]
+pub(super) struct Sequencer {
+    held: VecDeque<(Envelope, Op)>,
+    held_bytes: u64,
+    /// The current run, in order.
+    run: VecDeque<Started>,
+    /// What the operations of the run do; `None` for an operation that runs alone.
+    access: Option<Access>,
+    /// The revisions of the first replies of the run. A reply gets its revision when it and all
+    /// earlier ones are complete, so revisions never decrease.
+    revisions: VecDeque<u64>,
+    reply_bytes: usize,
+}
+
+impl Sequencer {
+    pub(super) fn hold(&mut self, envelope: Envelope, op: Op) {
+        self.held_bytes += envelope.bytes;
+        self.held.push_back((envelope, op));
+    }
+}
+
+/// Buffers replies until it is their turn.
+impl ReplySink for Sequencer {
+    fn reply(&mut self, request_id: u64, reply: &Response) {
+        let mut unstamped = self.run.range_mut(self.revisions.len()..);
+        match unstamped.find(|it| it.id == request_id && it.reply.is_none()) {
+            Some(started) => started.reply = Some(reply.clone()),
+            // The front end has used one ID for a stream and for a request.
+            None => self.run.push_back(Started { id: request_id, reply: Some(reply.clone()) }),
+        }
+        self.reply_bytes += reply_bytes(reply);
+    }
+
+    fn unwritten_bytes(&self) -> usize {
+        self.reply_bytes
+    }
+
+    fn held_bytes(&mut self) -> usize {
+        self.reply_bytes
+    }
+}
+
+/// A connection's sink, behind a [`Sequencer`] if the connection is FIFO. Events, progress and
+/// keep-alive results are never held back.
+#[derive(Debug)]
+pub(super) struct Outlet<S> {
+    pub(super) sink: S,
+    pub(super) sequencer: Option<Box<Sequencer>>,
+}
+
+impl<S: ReplySink> Outlet<S> {
+    pub(super) fn new(sink: S, order: Order) -> Outlet<S> {
+        Outlet { sink, sequencer: (order == Order::Fifo).then(Box::default) }
+    }
+
+    /// The number of operations that wait to start or to be released, and the size of the former.
+    #[inline]
+    pub(super) fn held_ops(&self) -> (usize, u64) {
+        let sequencer = self.sequencer.as_ref();
+        sequencer.map_or((0, 0), |it| (it.held.len() + it.revisions.len(), it.held_bytes))
+    }
+
+    /// Returns the next operation if it may start now.
+    pub(super) fn start_next(&mut self) -> Option<(Envelope, Op)> {
+        let sequencer = self.sequencer.as_mut()?;
+        let (_, next) = sequencer.held.front()?;
+        let access = if let Op::Request(request) = next { access_of(request) } else { None };
+        if !sequencer.run.is_empty() && (access.is_none() || access != sequencer.access) {
+            return None;
+        }
+        let (envelope, op) = sequencer.held.pop_front()?;
+        sequencer.held_bytes -= envelope.bytes;
+        sequencer.access = access;
+        sequencer.run.push_back(Started { id: envelope.id, reply: None });
+        Some((envelope, op))
+    }
+
+    /// Gives the complete replies at the front of the run a revision. Returns the revisions of the
+    /// first and the last reply that may leave, if there is one.
+    pub(super) fn stamp_replies(&mut self, revision: impl FnOnce() -> u64) -> Option<(u64, u64)> {
+        let sequencer = self.sequencer.as_mut()?;
+        let stamped = sequencer.revisions.len();
+        let complete = sequencer.run.range(stamped..).take_while(|it| it.reply.is_some()).count();
+        if complete > 0 {
+            sequencer.revisions.resize(stamped + complete, revision());
+        }
+        Some((*sequencer.revisions.front()?, *sequencer.revisions.back()?))
+    }
+
+    /// Passes the first reply to the sink.
+    ///
+    /// Requires: [`Outlet::stamp_replies`] has returned its revision.
+    pub(super) fn release_reply(&mut self) {
+        let sequencer = self.sequencer.as_mut().expect("only a FIFO connection holds replies");
+        let (Some(revision), Some(Started { id, reply: Some(reply) })) =
+            (sequencer.revisions.pop_front(), sequencer.run.pop_front())
+        else {
+            unreachable!("a stamped reply is complete")
+        };
+        sequencer.reply_bytes -= reply_bytes(&reply);
+        self.sink.ordered_reply(id, revision, reply);
+    }
+
+    /// The operation that all output waits for, if the client has read everything else.
+    pub(super) fn awaited_id(&self) -> Option<u64> {
+        let first = self.sequencer.as_ref()?.run.front()?;
+        (first.reply.is_none() && self.sink.unwritten_bytes() == 0).then_some(first.id)
+    }
+
+    /// Ends the run of a watch operation, which runs alone and writes to the sink directly. Does
+    /// nothing if another operation is running.
+    pub(super) fn finish_unbuffered(&mut self, id: u64) {
+        if let Some(sequencer) = &mut self.sequencer
+            && sequencer.access.is_none()
+        {
+            sequencer.run.pop_front_if(|first| first.id == id && first.reply.is_none());
+        }
+    }
+}
+
+impl<S: ReplySink> ReplySink for Outlet<S> {
+    #[inline]
+    fn reply(&mut self, request_id: u64, reply: &Response) {
+        match &mut self.sequencer {
+            Some(sequencer) => sequencer.reply(request_id, reply),
+            None => self.sink.reply(request_id, reply),
+        }
+    }
+
+    #[inline]
+    fn got(&mut self, request_id: u64, revision: u64, item: Option<ItemRef<'_>>) {
+        match &mut self.sequencer {
+            Some(sequencer) => sequencer.got(request_id, revision, item),
+            None => self.sink.got(request_id, revision, item),
+        }
+    }
+
+    fn keys(
+        &mut self,
+        request_id: u64,
+        revision: u64,
+        list: impl FnOnce(&mut dyn FnMut(&[u8], ItemRef<'_>)) -> Option<bool>,
+    ) {
+        match &mut self.sequencer {
+            Some(sequencer) => sequencer.keys(request_id, revision, list),
+            None => self.sink.keys(request_id, revision, list),
+        }
+    }
+
+    fn events(&mut self, watch_id: u64, page: &Arc<EventPage>) {
+        self.sink.events(watch_id, page);
+        self.finish_unbuffered(watch_id);
+    }
+
+    fn watch_failed(&mut self, watch_id: u64, error: Error) {
+        self.sink.watch_failed(watch_id, error);
+        self.finish_unbuffered(watch_id);
+    }
+
+    fn watch_canceled(&mut self, request_id: u64, watch_id: u64) {
+        self.sink.watch_canceled(request_id, watch_id);
+        self.finish_unbuffered(request_id);
+    }
+
+    fn progress(&mut self, request_id: u64, revision: u64) {
+        self.sink.progress(request_id, revision);
+        self.finish_unbuffered(request_id);
+    }
+
+    fn kept_alive(&mut self, session: u64, ttl_ms: Result<u64, Error>) {
+        self.sink.kept_alive(session, ttl_ms);
+    }
+
+    #[inline]
+    fn unwritten_bytes(&self) -> usize {
+        self.sink.unwritten_bytes() + self.sequencer.as_ref().map_or(0, |it| it.reply_bytes)
+    }
+
+    #[inline]
+    fn held_bytes(&mut self) -> usize {
+        self.sink.held_bytes() + self.sequencer.as_ref().map_or(0, |it| it.reply_bytes)
+    }
+}

@@ -1,0 +1,310 @@
+//! Serves watch streams and long polls: reads their events, delivers them, and parks them.
+//!
+//! Events and progress replies go to the same sink in order, and a progress reply waits until the
+//! streams have passed its revision. So progress never overtakes an event.
+
+use std::sync::Arc;
+
+use protocol::{Consistency, Error, ErrorCode, Response, Watch};
+use replica::{Answer, Input};
+use state::State;
+
+use super::cursors::Cursor;
+use super::inflight::{PendingRequest, Slot};
+use super::{Dispatcher, no_memory};
+use crate::budget::SMALL_BYTES;
+use crate::queries::{Query, QueryStep, View, answer_exceeds};
+use crate::queue::{WakeReason, Wakeup, WatchKey};
+use crate::requests::hide_reserved_keys;
+use crate::sink::ReplySink;
+use crate::watch::EventPage;
+
+/// Watches fill at most this fraction of the output limit, plus one page. The rest leaves room to
+/// accept and answer requests, such as the cancellation of a stream that is catching up.
+const OUTPUT_DIVISOR: usize = 4;
+
+impl<S: ReplySink> Dispatcher<S> {
+    /// Starts a stream or a long poll.
+    pub(super) fn open_watch(
+        &mut self,
+        pending: PendingRequest,
+        watch: Watch,
+        consistency: Consistency,
+    ) {
+        let cursor = Cursor::new(pending, watch);
+        if cursor.is_waiting
+            && let Err(error) = self.check_waiting(pending.bytes)
+        {
+            return self.fail(pending, error);
+        }
+        // A node that has just started may not know yet that history is kept. Nor may a lagging
+        // node reject a watch for a permission that it has not applied yet.
+        let needs_confirmation = consistency == Consistency::Linearizable
+            || self.service.replica.state.read().retained().is_none()
+            || !self.authorizer.may_watch(&cursor.watch.range);
+        if cursor.is_stream() && cursor.accepts_progress {
+            // The position is fixed and the first page may be far off, so nothing waits for it.
+            self.out.finish_unbuffered(pending.id);
+        }
+        self.inflight.add_untracked(pending.bytes, cursor.is_waiting);
+        let key = self.cursors.insert(cursor);
+        if needs_confirmation {
+            self.cursors.push_unconfirmed(key);
+        } else {
+            self.cursors.push_ready(key);
+        }
+    }
+
+    /// Ends a stream without output. Returns whether it was open.
+    pub(super) fn remove_stream(&mut self, id: u64) -> bool {
+        let Some(key) = self.cursors.stream(id) else { return false };
+        self.recall(key);
+        self.remove_watch(key).is_some()
+    }
+
+    pub(super) fn request_watch_confirmation(&mut self) {
+        let keys = self.cursors.take_unconfirmed();
+        if self.is_sole_voter() {
+            return self.confirm_watches(&keys, &Answer::ReadNow);
+        }
+        let reply_to = self.register(Slot::Watches(keys));
+        self.inputs.push(Input::Read(reply_to));
+    }
+
+    pub(super) fn confirm_watches(&mut self, keys: &[WatchKey], answer: &Answer) {
+        for key in keys {
+            if let Answer::Error(error) = answer {
+                self.interrupt_watch(*key, error.clone());
+            } else {
+                self.cursors.push_ready(*key);
+            }
+        }
+    }
+
+    pub(super) fn handle_wakeup(&mut self, Wakeup { key, matched, reason }: Wakeup) {
+        let Some(cursor) = self.cursors.unpark(key, matched) else { return };
+        match reason {
+            WakeReason::Changed { until } => {
+                cursor.until = until;
+                self.cursors.push_ready(key);
+            }
+            // A node that cannot keep up with its leader fails the confirmation, which sends the
+            // client to another node.
+            WakeReason::Idle => {
+                (cursor.watch.wait, cursor.until) = (false, u64::MAX);
+                self.cursors.push_unconfirmed(key);
+            }
+            // This read finds nothing, and delivers the cursor's position once there is room.
+            WakeReason::Compaction => {
+                cursor.watch.wait = false;
+                cursor.until = cursor.position().unwrap_or_default().revision;
+                self.cursors.push_ready(key);
+            }
+            WakeReason::Unavailable(error) => self.interrupt_watch(key, *error),
+        }
+    }
+
+    /// Whether a watch is ready and there is room for its page.
+    #[inline]
+    pub(super) fn may_serve_watch(&self) -> bool {
+        // Replies that a FIFO connection holds back do not count, because they wait for events.
+        self.cursors.ready() > 0
+            && self.out.sink.unwritten_bytes() + self.fetching_bytes
+                < self.unwritten_bytes_max() / OUTPUT_DIVISOR
+    }
+
+    /// Reads the ready watches in turn while there is room, and parks those that have caught up.
+    pub(super) fn serve_watches(&mut self) {
+        // A long read on this connection does not hold up its watches.
+        let was_unfinished = std::mem::take(&mut self.is_unfinished);
+        while !self.is_unfinished
+            && self.may_serve_watch()
+            && let Some(key) = self.cursors.pop_ready()
+        {
+            self.read_watch(key);
+            self.account(self.input_bytes);
+        }
+        self.is_unfinished |= was_unfinished;
+        self.hand_to_hub();
+        self.finish_barriers();
+    }
+
+    /// Starts to bring all streams up to `revision`, which this node has applied.
+    pub(super) fn begin_barrier(&mut self, revision: u64, request: Option<PendingRequest>) {
+        if self.cursors.has_streams() {
+            self.match_parked();
+        }
+        if let Some(request) = request {
+            self.inflight.add_untracked(request.bytes, false);
+        }
+        self.cursors.add_barrier(revision, request);
+        self.finish_barriers();
+    }
+
+    /// Answers the progress requests whose streams have caught up.
+    pub(super) fn finish_barriers(&mut self) {
+        while let Some((revision, request)) = self.cursors.pop_barrier() {
+            if let Some(request) = request {
+                self.inflight.remove_untracked(request.bytes, false);
+                self.out.progress(request.id, revision);
+                self.count_done(request);
+            }
+        }
+    }
+
+    /// Ends all watches with `error`, after reporting their progress.
+    pub(super) fn interrupt_watches(&mut self, error: &Error) {
+        for key in self.cursors.keys() {
+            self.recall(key);
+            self.interrupt_watch(key, error.clone());
+        }
+        self.finish_barriers();
+    }
+
+    /// Delivers the result of a watch's read.
+    pub(super) fn finish_watch_read(&mut self, key: WatchKey, reply: Response) {
+        let Some(cursor) = self.cursors.get_mut(key) else { return };
+        if let Response::Events { upto, events, more } = reply {
+            let page = EventPage::new(events, upto, more);
+            let page = self.service.clients.watches.pages.share(&cursor.next_read(), page);
+            self.deliver(key, &page);
+        } else if let Response::Error(error) = reply {
+            self.fail_watch(key, error);
+        } else {
+            unreachable!("a watch reads events or fails");
+        }
+    }
+
+    fn read_watch(&mut self, key: WatchKey) {
+        let service = Arc::clone(&self.service);
+        let state = service.replica.state.read();
+        let Some(cursor) = self.authorize_watch(key, &state) else { return };
+        let (watch, until) = (cursor.next_read(), cursor.until);
+        let bytes_max = if self.share.is_tight() { SMALL_BYTES } else { usize::MAX };
+        if let Some(page) = service.clients.watches.pages.get(&watch)
+            && page.bytes() <= bytes_max
+            && !state.is_quarantined()
+        {
+            drop(state);
+            return self.deliver(key, &page);
+        }
+        if bytes_max < usize::MAX && answer_exceeds(&state, &Query::Watch(watch.clone()), bytes_max)
+        {
+            return self.fail_watch(key, no_memory());
+        }
+        let (reader, now_ms) = (&service.replica.reader, self.cluster_time_ms());
+        let step = View { state: &state, reader, now_ms }.read_events(&watch, until);
+        drop(state);
+        let cursor = self.cursors.get_mut(key).expect("the cursor has just been authorized");
+        match step {
+            QueryStep::Found(reply) => self.finish_watch_read(key, reply),
+            QueryStep::Lacks(fetch) => self.fetch(fetch, |fetch| Slot::WatchFetch { key, fetch }),
+            QueryStep::Waits(rest) => {
+                cursor.matched = rest.after;
+                self.cursors.park(key);
+            }
+            QueryStep::Unfinished(Query::Watch(rest)) => {
+                cursor.matched = rest.after;
+                self.cursors.push_ready(key);
+                self.is_unfinished = true;
+            }
+            QueryStep::Answered | QueryStep::Unfinished(_) => unreachable!("this is no watch step"),
+        }
+    }
+
+    /// Returns the cursor if it exists and the permissions in `state` allow it; otherwise ends it.
+    /// A stream outlives changes of the permissions, so every read checks them again.
+    fn authorize_watch(&mut self, key: WatchKey, state: &State) -> Option<&mut Cursor> {
+        self.authorizer.refresh_from(state);
+        let range = &mut self.cursors.get_mut(key)?.watch.range;
+        if self.authorizer.hides_reserved_keys() {
+            hide_reserved_keys(range);
+        }
+        if let Err(error) = self.authorizer.check_watch(range) {
+            self.is_logged_out |= error.code == ErrorCode::Unauthenticated;
+            self.fail_watch(key, error);
+        }
+        self.cursors.get_mut(key)
+    }
+
+    fn deliver(&mut self, key: WatchKey, page: &Arc<EventPage>) {
+        if let Some(cursor) = self.send_page(key, page) {
+            // A page that another watch has read may end before this cursor's own limit.
+            let until = cursor.until;
+            if page.more() || until != u64::MAX && page.upto().revision < until {
+                self.cursors.push_ready(key);
+            } else {
+                self.cursors.park(key);
+            }
+        }
+    }
+
+    /// Writes a page and advances the cursor. Returns the cursor unless it was a long poll.
+    fn send_page(&mut self, key: WatchKey, page: &Arc<EventPage>) -> Option<&mut Cursor> {
+        let cursor = self.cursors.get_mut(key).expect("the caller has checked the cursor");
+        assert!(Some(page.upto()) >= cursor.position(), "a watch never moves back");
+        let (pending, is_stream) = (cursor.pending, cursor.is_stream());
+        (cursor.watch.after, cursor.matched) = (Some(page.upto()), None);
+        (cursor.watch.wait, cursor.accepts_progress) = (true, true);
+        if !std::mem::replace(&mut cursor.is_answered, true) {
+            self.count_done(pending);
+        }
+        self.out.events(pending.id, page);
+        if !is_stream {
+            self.remove_watch(key);
+        }
+        self.cursors.get_mut(key)
+    }
+
+    /// Ends a watch that the client should resume elsewhere, and first reports its progress. A long
+    /// poll that has progress gets only that; its next request gets the error.
+    fn interrupt_watch(&mut self, key: WatchKey, error: Error) {
+        let service = Arc::clone(&self.service);
+        let Some(cursor) = self.cursors.get_mut(key) else { return };
+        if let Some(upto) = cursor.unreported_progress()
+            && self.authorize_watch(key, &service.replica.state.read()).is_some()
+        {
+            self.send_page(key, &EventPage::new(Vec::new(), upto, false));
+        }
+        self.fail_watch(key, error);
+    }
+
+    fn fail_watch(&mut self, key: WatchKey, error: Error) {
+        if let Some(cursor) = self.remove_watch(key) {
+            self.fail(cursor.pending, error);
+        }
+    }
+
+    fn remove_watch(&mut self, key: WatchKey) -> Option<Cursor> {
+        let cursor = self.cursors.remove(key)?;
+        self.inflight.remove_untracked(cursor.pending.bytes, cursor.is_waiting);
+        Some(cursor)
+    }
+
+    fn hand_to_hub(&mut self) {
+        let watches = self.cursors.to_park();
+        if !watches.is_empty() {
+            self.service.clients.watches.park(&self.registration.queue, watches);
+        }
+    }
+
+    /// Wakes every parked watch of this connection that has events up to the current revision.
+    fn match_parked(&mut self) {
+        self.hand_to_hub();
+        let hub = &self.service.clients.watches;
+        hub.match_client(self.registration.client, &self.service.replica.state);
+        for wakeup in self.registration.queue.take_wakeups() {
+            self.handle_wakeup(wakeup);
+        }
+    }
+
+    /// Takes a watch out of the hub, if it is parked, before it is removed.
+    fn recall(&mut self, key: WatchKey) {
+        self.hand_to_hub();
+        let Some(cursor) = self.cursors.get_mut(key).filter(|it| it.is_parked()) else { return };
+        let hub = &self.service.clients.watches;
+        if let Some(matched) = hub.unpark(&cursor.watch.range, (self.registration.client, key)) {
+            self.cursors.unpark(key, matched);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Decides whether a client may connect, and as which user.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use protocol::{Error, ErrorCode, Login};
+use support::certificates::Certificate;
+use tokio::time::sleep;
+
+use crate::authenticator::{Caller, REFUSAL, not_known_yet, permissions_changed};
+use crate::service::Service;
+
+/// How long a rejected login waits for this node to catch up with the leader.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
+
+const NAMELESS: &str = "the client certificate contains no user name: the name must be a subject \
+    alternative name (DNS, email or URI); the common name is ignored";
+
+/// What a client has presented. The default is an anonymous client without TLS.
+#[derive(Debug, Default)]
+pub struct Credentials {
+    /// A password or a token, which takes precedence over the certificate.
+    pub login: Option<Login>,
+    /// The client certificate, which the TLS handshake must have verified.
+    pub certificate: Option<Certificate>,
+    /// Whether the client came over TLS. A TLS port never admits anonymous clients.
+    pub is_tls: bool,
+}
+
+impl Service {
+    /// Checks a client's credentials. Anonymous clients are admitted only without TLS, and only
+    /// while the cluster does not enforce permissions.
+    pub async fn authenticate(&self, credentials: Credentials) -> Result<Caller, Error> {
+        let has_name = |certificate: &Certificate| !certificate.names.is_empty();
+        let has_credential =
+            credentials.login.is_some() || credentials.certificate.as_ref().is_some_and(has_name);
+        match self.identify(credentials).await {
+            Err(error) if has_credential && error.code == ErrorCode::Unauthenticated => {
+                Err(self.confirm_rejection(error).await)
+            }
+            identified => identified,
+        }
+    }
+
+    /// Checks credentials against this node's state, which may lag.
+    async fn identify(&self, credentials: Credentials) -> Result<Caller, Error> {
+        let Credentials { login, certificate, is_tls } = credentials;
+        let state = &self.replica.state;
+        let knows_users = self.knows_users(&state.read());
+        let mut caller = match (login, certificate) {
+            (Some(login), _) => self.authenticator.admit(login, state, knows_users).await?,
+            (None, Some(certificate)) if certificate.names.is_empty() => {
+                return Err(Error::not_done(ErrorCode::Unauthenticated, NAMELESS));
+            }
+            (None, Some(certificate)) => Caller::of_certificate(certificate),
+            (None, None) => Caller::Nobody,
+        };
+        if self.rejection(&mut caller, is_tls).is_none() {
+            return Ok(caller);
+        }
+        // The user may have just been created, and reach this node in the meantime.
+        sleep(REFUSAL).await;
+        match self.rejection(&mut caller, is_tls) {
+            None => Ok(caller),
+            Some(_) if !knows_users && caller != Caller::Nobody => Err(not_known_yet()),
+            Some(reason) => Err(Error::not_done(ErrorCode::Unauthenticated, reason)),
+        }
+    }
+
+    /// Returns the error for a credential that this node does not know. Clients do not retry
+    /// `rejection`, so it is returned only if the node is current: a lagging node may lack a user
+    /// or a token that the leader has already acknowledged.
+    pub(crate) async fn confirm_rejection(&self, rejection: Error) -> Error {
+        let version = || self.replica.permissions_version.load(Ordering::Acquire);
+        let before = version();
+        if !self.catches_up(CONFIRMATION_TIMEOUT).await {
+            let message = format!(
+                "{}; this node is not in sync with a leader, so it may not know recently added \
+                 users and tokens",
+                rejection.message
+            );
+            return Error::not_done(ErrorCode::Unavailable, message);
+        }
+        if version() == before { rejection } else { permissions_changed() }
+    }
+
+    /// The reason why the caller may not connect, if there is one.
+    fn rejection(&self, caller: &mut Caller, is_tls: bool) -> Option<String> {
+        let state = self.replica.state.read();
+        let is_enforced = state.access_control().is_enforced();
+        let is_user = caller.number(&state) != 0;
+        match caller {
+            Caller::Nobody if is_tls || is_enforced => Some(
+                "authentication required: present a client certificate (--cert and --key) or log \
+                 in as a user"
+                    .to_owned(),
+            ),
+            Caller::User { .. } if is_enforced && !is_user => {
+                let name = caller.name();
+                Some(format!(
+                    "user {name} does not exist; an administrator can add it with `holdfast user \
+                     add {name}`"
+                ))
+            }
+            Caller::Nobody | Caller::User { .. } | Caller::Administrator => None,
+        }
+    }
+}

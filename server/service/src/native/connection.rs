@@ -1,0 +1,198 @@
+//! A native connection after its handshake, without the socket: bytes in and bytes out.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use protocol::{Error, ErrorCode, Frame, FrameError, Header, Request, Response, StreamRequest};
+use replica::ClientId;
+
+use super::frames::Frames;
+use super::intake::{Arrived, Intake};
+use crate::authenticator::Caller;
+use crate::budget::SMALL_BYTES;
+use crate::dispatcher::{Dispatcher, Load};
+use crate::op::{Envelope, Op, Order};
+use crate::service::Service;
+use crate::sink::ReplySink;
+
+/// A client is disconnected after this many consecutive checks without progress.
+pub(crate) const STALLS_MAX: u32 = 4;
+/// Fewer bytes between two checks are no progress. Otherwise a client that sends an occasional byte
+/// could hold the memory of a large request for days.
+const PROGRESS_BYTES: usize = 10 << 10;
+
+/// Decodes a client's frames into operations, and encodes the replies.
+pub struct Connection {
+    pub(crate) dispatcher: Dispatcher<Frames>,
+    pub(crate) intake: Intake,
+    /// The client's progress in sending its current request.
+    pub(crate) sending: Transfer,
+    /// The client's progress in reading its replies.
+    pub(super) reading: Transfer,
+    /// Whether the TLS layer may still hold bytes that were written to it.
+    pub(super) is_unflushed: bool,
+}
+
+/// The progress of a transfer that depends on the client.
+#[derive(Debug, Default)]
+pub(crate) struct Transfer {
+    /// The bytes transferred since the last check.
+    pub(crate) bytes: usize,
+    /// The number of consecutive checks that found too little progress.
+    stalls: u32,
+}
+
+impl Transfer {
+    /// Returns whether the client may continue.
+    fn check(&mut self) -> bool {
+        let bytes = std::mem::take(&mut self.bytes);
+        self.stalls = if bytes < PROGRESS_BYTES { self.stalls + 1 } else { 0 };
+        self.stalls < STALLS_MAX
+    }
+}
+
+impl Connection {
+    /// Opens a connection for an authenticated client. `input` is what followed its hello.
+    pub fn new(service: &Arc<Service>, caller: Caller, input: BytesMut) -> Connection {
+        Connection {
+            dispatcher: service.open(caller, Order::Any, Frames::default()),
+            intake: Intake::new(input),
+            sending: Transfer::default(),
+            reading: Transfer::default(),
+            is_unflushed: false,
+        }
+    }
+
+    /// The ID under which the replica answers this connection.
+    pub fn client(&self) -> ClientId {
+        self.dispatcher.queue().client()
+    }
+
+    /// Buffers bytes from the client.
+    pub fn receive(&mut self, bytes: &[u8]) {
+        self.intake.buffer.extend_from_slice(bytes);
+    }
+
+    /// Takes the messages of the replica and the watch hub; see [`Dispatcher::receive`].
+    pub fn take_answers(&mut self) {
+        self.dispatcher.receive();
+    }
+
+    /// Takes the bytes for the client. [`Connection::work`] may then have room for more.
+    pub fn take_output(&mut self) -> BytesMut {
+        self.output().split()
+    }
+
+    /// The number of unanswered requests; see [`Dispatcher::requests`].
+    pub fn requests(&self) -> usize {
+        self.dispatcher.requests()
+    }
+
+    /// Whether [`Connection::work`] has more to do, without new input.
+    pub fn is_unfinished(&self) -> bool {
+        self.dispatcher.is_unfinished() || self.dispatcher.has_ready_work()
+    }
+
+    /// Answers and parses as much as there is room for. Returns false if the connection must be
+    /// closed after its output: the client has sent an invalid frame, or must log in again.
+    pub fn work(&mut self) -> bool {
+        let parsed = loop {
+            // Replies come first, so that a full output stops the parsing of more reads.
+            self.dispatcher.process();
+            let parsed = if self.dispatcher.has_capacity() { self.parse() } else { Ok(()) };
+            // Reads that need no confirmation can be answered at once.
+            let is_done = self.dispatcher.is_unfinished() || !self.dispatcher.has_ready_work();
+            if parsed.is_err() || is_done {
+                break parsed;
+            }
+        };
+        if let Err(error) = &parsed {
+            self.write_error(error.clone().into());
+        }
+        self.dispatcher.account(self.intake.held_bytes());
+        parsed.is_ok() && !self.dispatcher.is_logged_out()
+    }
+
+    /// Submits the complete frames in the input, while there is capacity.
+    pub(crate) fn parse(&mut self) -> Result<(), FrameError> {
+        let (limits, mut result) = (self.dispatcher.service().limits(), Ok(()));
+        self.dispatcher.expect_batch(self.intake.buffer.len());
+        while self.dispatcher.has_capacity() {
+            match self.intake.next(&limits, |bytes| self.dispatcher.has_memory_for(bytes)) {
+                Ok(Some(Arrived::Frame(frame))) => self.submit(frame),
+                Ok(Some(Arrived::Refused { header, error })) => {
+                    self.dispatcher.reject_frame(header.request_id, header.kind, error);
+                }
+                Ok(None) => break,
+                Err(error) => {
+                    result = Err(error);
+                    break;
+                }
+            }
+            self.sending = Transfer::default();
+        }
+        self.intake.make_room();
+        self.dispatcher.flush();
+        result
+    }
+
+    fn submit(&mut self, Frame { header, body }: Frame) {
+        let Header { kind, request_id: id, body_bytes, if_not_leader } = header;
+        let op = if StreamRequest::has_kind(kind) {
+            StreamRequest::decode(kind, body).map(Op::from)
+        } else {
+            Request::decode(kind, body).map(Op::Request)
+        };
+        let envelope = Envelope { id, bytes: u64::from(body_bytes), if_not_leader };
+        match op {
+            Ok(op) => self.dispatcher.submit_in(envelope, op),
+            Err(error) => self.dispatcher.reject_frame(id, kind, error.into()),
+        }
+        if body_bytes as usize > SMALL_BYTES {
+            self.dispatcher.account(self.intake.held_bytes());
+        }
+    }
+
+    /// The frames that have not been written to the socket.
+    pub(crate) fn output(&mut self) -> &mut BytesMut {
+        &mut self.dispatcher.sink_mut().output
+    }
+
+    /// Writes an error about the whole connection, which is then closed.
+    pub(super) fn write_error(&mut self, error: Error) {
+        self.dispatcher.sink_mut().reply(0, &Response::Error(error));
+    }
+
+    /// The connection's load, including the input that is not parsed yet.
+    pub(super) fn load(&self) -> Load {
+        let (load, next_bytes) = (self.dispatcher.load(), self.intake.next_bytes());
+        let has_more = load.has_more || self.intake.buffer.len() > next_bytes;
+        Load { bytes: load.bytes.saturating_add(next_bytes), has_more, ..load }
+    }
+
+    pub(super) fn has_unsent_output(&self) -> bool {
+        self.dispatcher.sink().unwritten_bytes() > 0 || self.is_unflushed
+    }
+
+    /// Whether the node waits for the client to read its replies or to finish a request.
+    pub(crate) fn is_client_awaited(&self) -> bool {
+        self.has_unsent_output() || self.is_request_awaited()
+    }
+
+    /// Fails if the client has kept the node waiting for too many checks.
+    pub(crate) fn check_stall(&mut self) -> Result<(), Error> {
+        let activity = if self.is_request_awaited() && !self.sending.check() {
+            "sending its request"
+        } else if self.has_unsent_output() && !self.reading.check() {
+            "reading its responses"
+        } else {
+            return Ok(());
+        };
+        let message = format!("the client stalled or was too slow while {activity}");
+        Err(Error::unknown(ErrorCode::Timeout, message))
+    }
+
+    fn is_request_awaited(&self) -> bool {
+        self.intake.is_within_request() && self.dispatcher.has_capacity()
+    }
+}

@@ -1,0 +1,200 @@
+//! The socket loop of a native connection.
+//!
+//! The loop stops reading while the connection has no capacity. It closes the connection if the
+//! client stalls for about half a minute in the middle of a request or with unread replies.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use tls::Stream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use super::connection::{Connection, Transfer};
+use super::handshake::{LINGER_TIMEOUT, shut_down};
+use super::inline::{INLINE_TERM, Move, Placement};
+use crate::clients::{Closing, closed};
+use crate::service::shutting_down;
+
+/// How often a client that the node waits for is checked for progress.
+const STALL_CHECK: Duration = Duration::from_secs(10);
+/// How long a client may take to read the last replies of a connection.
+const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(30);
+/// After a read of this size, the task yields to others.
+const LARGE_READ_BYTES: usize = 32 << 10;
+
+/// A connection with its socket.
+pub(super) struct Task {
+    pub(super) connection: Connection,
+    pub(super) stream: Stream,
+}
+
+impl Task {
+    /// Serves the connection to its end, on a client thread or on the replica's thread.
+    pub(super) async fn run(mut self: Box<Self>) -> io::Result<()> {
+        while let Move::Inline(slot) = self.serve(Placement::ClientThread { waits: 0 }).await? {
+            // A set aborts its task when this one is aborted, as happens on eviction.
+            let mut inline = JoinSet::new();
+            inline.spawn_on(self.run_inline(), &slot.runtime);
+            let Some(back) = inline.join_next().await.expect("the task was just spawned")?? else {
+                break;
+            };
+            self = back;
+            self.adopt_socket();
+        }
+        Ok(())
+    }
+
+    /// Serves the connection on the replica's thread, and returns it unless it has ended.
+    async fn run_inline(mut self: Box<Self>) -> io::Result<Option<Box<Task>>> {
+        tracing::trace!(client = self.connection.client().0, "client moved to the replica thread");
+        self.adopt_socket();
+        let next = self.serve(Placement::Inline).await?;
+        Ok(matches!(next, Move::ToClientThread).then_some(self))
+    }
+
+    /// Registers the socket with the current runtime.
+    fn adopt_socket(&mut self) {
+        if let Err(error) = self.stream.move_here() {
+            tracing::debug!(
+                %error,
+                "cannot move the client socket; its previous thread continues to poll it"
+            );
+        }
+    }
+
+    async fn serve(&mut self, placement: Placement) -> io::Result<Move> {
+        let connection = &mut self.connection;
+        match &mut self.stream {
+            Stream::Plain(stream) => serve(connection, stream.split(), placement).await,
+            Stream::Tls(stream) => serve(connection, tokio::io::split(stream), placement).await,
+        }
+    }
+}
+
+/// Serves a connection until it ends or belongs on another thread.
+async fn serve(
+    connection: &mut Connection,
+    (mut read, mut write): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    mut placement: Placement,
+) -> io::Result<Move> {
+    let service = Arc::clone(connection.dispatcher.service());
+    let (queue, mut closing) = (connection.dispatcher.queue(), service.closing());
+    let (mut closed, mut term) = (pin!(closed(&mut closing)), pin!(sleep(INLINE_TERM)));
+    let mut stall_check = interval(STALL_CHECK);
+    stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        // The check before the work keeps a burst off the replica's thread. The check after it
+        // sees whether a request waits for the replica.
+        if let Some(next) = placement.review(connection.load(), &service.inline_slots) {
+            return Ok(next);
+        }
+        if !connection.work() {
+            timeout(LAST_REPLIES_TIMEOUT, write.write_all_buf(connection.output())).await??;
+            return shut_down(&mut write).await.map(|()| Move::End);
+        }
+        if let Some(next) = placement.review(connection.load(), &service.inline_slots) {
+            return Ok(next);
+        }
+        let has_capacity = connection.dispatcher.has_capacity();
+        let is_unfinished = connection.dispatcher.is_unfinished();
+        let (has_output, is_awaited) =
+            (connection.has_unsent_output(), connection.is_client_awaited());
+        let Connection { dispatcher, intake, reading, is_unflushed, .. } = &mut *connection;
+        let output = &mut dispatcher.sink_mut().output;
+        tokio::select! {
+            read = read.read_buf(&mut intake.buffer), if has_capacity => {
+                let bytes = read?;
+                if bytes == 0 {
+                    return Ok(Move::End);
+                }
+                connection.sending.bytes += bytes;
+                connection.intake.note_read(bytes);
+                if bytes >= LARGE_READ_BYTES {
+                    // Otherwise other connections, and their keep-alives, would wait until this
+                    // client stops sending.
+                    yield_now().await;
+                }
+            }
+            () = queue.ready() => connection.take_answers(),
+            () = yield_now(), if is_unfinished => {}
+            written = write_some(&mut write, output, reading, is_unflushed), if has_output => written?,
+            _ = stall_check.tick(), if is_awaited => {
+                if let Err(error) = connection.check_stall() {
+                    connection.write_error(error);
+                    write_without_waiting(&mut write, connection.output()).await;
+                    return shut_down(&mut write).await.map(|()| Move::End);
+                }
+            }
+            () = &mut term, if placement == Placement::Inline => return Ok(Move::ToClientThread),
+            closing = &mut closed => {
+                let last = write_last_replies(connection, &mut write, closing);
+                timeout(LAST_REPLIES_TIMEOUT, last).await??;
+                return linger(&mut read).await.map(|()| Move::End);
+            }
+        }
+    }
+}
+
+/// Writes every reply that is still possible after the replica has ended, and closes the output.
+async fn write_last_replies(
+    connection: &mut Connection,
+    write: &mut (impl AsyncWrite + Unpin),
+    closing: Closing,
+) -> io::Result<()> {
+    connection.dispatcher.close(closing);
+    while connection.output().has_remaining() || !connection.dispatcher.is_drained() {
+        connection.dispatcher.process();
+        write.write_all_buf(connection.output()).await?;
+        if connection.dispatcher.is_unfinished() {
+            yield_now().await;
+        }
+    }
+    if closing == Closing::Stopped {
+        // This tells the client that the requests which the node has not read had no effect.
+        connection.write_error(shutting_down());
+        write.write_all_buf(connection.output()).await?;
+    }
+    shut_down(write).await
+}
+
+/// Writes some of the output, and flushes the TLS layer.
+async fn write_some(
+    write: &mut (impl AsyncWrite + Unpin),
+    output: &mut BytesMut,
+    reading: &mut Transfer,
+    is_unflushed: &mut bool,
+) -> io::Result<()> {
+    if output.has_remaining() {
+        *is_unflushed = true;
+        reading.bytes += write.write_buf(output).await?;
+    }
+    write.flush().await?;
+    *is_unflushed = false;
+    if output.is_empty() {
+        *reading = Transfer::default();
+    }
+    Ok(())
+}
+
+async fn write_without_waiting(write: &mut (impl AsyncWrite + Unpin), output: &[u8]) {
+    poll_fn(|cx| Poll::Ready(Pin::new(&mut *write).poll_write(cx, output).is_ready())).await;
+}
+
+/// Waits for the client to close its side. Closing a socket with unread input resets the
+/// connection, which can discard replies that the client has not read yet.
+async fn linger(read: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+    // On the heap, because an array would enlarge the task of every connection.
+    let mut discarded = vec![0; 4096];
+    let until_closed = async {
+        while read.read(&mut discarded).await? > 0 {}
+        Ok(())
+    };
+    timeout(LINGER_TIMEOUT, until_closed).await.unwrap_or(Ok(()))
+}

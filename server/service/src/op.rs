@@ -1,0 +1,107 @@
+//! The input of the service interface.
+
+use protocol::{Expect, IfNotLeader, Request, StreamRequest, Tally, Watch, kind};
+
+/// The memory that is attributed to an operation besides its value.
+const OP_BYTES: u64 = 256;
+
+/// An operation that a front end submits under an ID of its choice.
+///
+/// The ID must differ from those of the connection's unanswered operations and open watch streams.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Op {
+    /// A read, a write, or a session, lock or cluster request. It gets exactly one reply.
+    ///
+    /// [`Request::Watch`] is a long poll, whose reply is one page of events.
+    Request(Request),
+    /// Opens a watch stream, whose ID is the ID of this operation.
+    ///
+    /// The first page is the one that a long poll would return. Further pages follow until the
+    /// stream is canceled or fails.
+    Watch(Watch),
+    /// Ends a watch stream, if it is open.
+    CancelWatch {
+        /// The ID of the stream.
+        stream: u64,
+    },
+    /// Requests a linearizable revision up to which all earlier streams of this connection have
+    /// delivered their events.
+    Progress,
+}
+
+/// The order in which a connection executes and answers its operations.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Order {
+    /// Operations run concurrently and are answered as they complete.
+    #[default]
+    Any,
+    /// Operations take effect and are answered in the order of submission, and a reply follows the
+    /// connection's events up to the reply's revision.
+    ///
+    /// Consecutive writes are pipelined, and so are consecutive linearizable reads. A write that
+    /// fails with an unknown outcome may still take effect after later operations. A blocking
+    /// acquire or a long poll holds up everything behind it.
+    Fifo,
+}
+
+/// The connection has reached a limit on operations in flight or on unread output. The operation
+/// was not submitted; consume output first.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the connection has too many operations in flight or too much unread output")]
+pub struct Busy;
+
+/// What a front end knows about an operation from its own framing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Envelope {
+    /// The ID under which the operation is answered.
+    pub id: u64,
+    /// The size of the request, which counts against the connection's limits until the reply.
+    pub bytes: u64,
+    /// Whether a follower forwards the operation to the leader or rejects it.
+    pub if_not_leader: IfNotLeader,
+}
+
+impl Op {
+    /// The native frame type, by which metrics and logs classify the operation.
+    pub(crate) fn kind(&self) -> u8 {
+        match self {
+            Op::Request(request) => request.kind(),
+            Op::Watch(_) => kind::WATCH_OPEN,
+            Op::CancelWatch { .. } => kind::WATCH_CANCEL,
+            Op::Progress => kind::WATCH_PROGRESS,
+        }
+    }
+
+    /// Estimates the memory that the operation holds while it is in flight.
+    pub(crate) fn estimated_bytes(&self) -> u64 {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "other requests carry no value")]
+        let payload = match self {
+            Op::Request(Request::Put { key, value, .. }) => key.len() + value.len(),
+            Op::Request(Request::CompareAndSet { key, expect, value, .. }) => {
+                let expected = if let Expect::Value(value) = expect { value.len() } else { 0 };
+                key.len() + expected + value.as_ref().map_or(0, bytes::Bytes::len)
+            }
+            Op::Request(Request::Transaction { operations, .. }) => Tally::of(operations).bytes,
+            _ => 0,
+        };
+        OP_BYTES + payload as u64
+    }
+}
+
+impl From<Request> for Op {
+    fn from(request: Request) -> Op {
+        Op::Request(request)
+    }
+}
+
+impl From<StreamRequest> for Op {
+    fn from(request: StreamRequest) -> Op {
+        match request {
+            StreamRequest::Open(watch) => Op::Watch(watch),
+            StreamRequest::Cancel { stream } => Op::CancelWatch { stream },
+            StreamRequest::Progress => Op::Progress,
+            _ => unreachable!("the protocol crate of this release has no other stream request"),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The output side of the service interface, as owned values.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use protocol::{Error, Response};
+
+use crate::sink::{OVERHEAD_BYTES, ReplySink, reply_bytes};
+use crate::watch::EventPage;
+
+/// One element of a connection's ordered output.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Output {
+    /// The reply to an operation, or the error with which it failed.
+    Reply {
+        /// The ID of the operation.
+        id: u64,
+        /// A revision of this node that includes everything that the reply shows. It never
+        /// decreases on a connection.
+        revision: u64,
+        /// The result.
+        result: Result<Response, Error>,
+    },
+    /// Events of a watch stream, or the reply to a long poll. An empty page reports progress.
+    Events {
+        /// The ID of the stream or the long poll.
+        id: u64,
+        /// The events. Equal watches share one page.
+        page: Arc<EventPage>,
+    },
+    /// A watch stream has ended with an error. It can be reopened from its last position.
+    WatchFailed {
+        /// The ID of the stream.
+        id: u64,
+        /// The cause.
+        error: Error,
+    },
+    /// The reply to [`Op::CancelWatch`](crate::Op::CancelWatch). No output of the stream follows.
+    WatchCanceled {
+        /// The ID of the operation.
+        id: u64,
+        /// The ID of the stream.
+        stream: u64,
+    },
+    /// The reply to [`Op::Progress`](crate::Op::Progress).
+    Progress {
+        /// The ID of the operation.
+        id: u64,
+        /// All events up to this revision precede this output.
+        revision: u64,
+    },
+    /// The result of one batch of [`Handle::touch`](crate::Handle::touch) calls for a session.
+    KeptAlive {
+        /// The session.
+        session: u64,
+        /// The TTL in milliseconds, counted from the first call of the batch, or an error.
+        ttl_ms: Result<u64, Error>,
+    },
+    /// The connection has ended, and no other output follows. The error's certainty applies to
+    /// all operations that have no reply.
+    Closed(Error),
+}
+
+/// A [`ReplySink`] that queues [`Output`] values.
+#[derive(Debug, Default)]
+pub struct OutputQueue {
+    /// Each output with its estimated size. A reply has revision 0 until it is popped, unless the
+    /// connection is FIFO.
+    outputs: VecDeque<(Output, usize)>,
+    bytes: usize,
+}
+
+impl OutputQueue {
+    /// Removes the oldest output. `revision` supplies the revision of a reply that has none yet.
+    pub(crate) fn pop(&mut self, revision: impl FnOnce() -> u64) -> Option<Output> {
+        let (mut output, bytes) = self.outputs.pop_front()?;
+        self.bytes -= bytes;
+        if let Output::Reply { revision: unset @ 0, .. } = &mut output {
+            *unset = revision();
+        }
+        Some(output)
+    }
+
+    fn push(&mut self, output: Output, bytes: usize) {
+        self.bytes += bytes;
+        self.outputs.push_back((output, bytes));
+    }
+}
+
+impl ReplySink for OutputQueue {
+    fn reply(&mut self, id: u64, reply: &Response) {
+        self.ordered_reply(id, 0, reply.clone());
+    }
+
+    fn ordered_reply(&mut self, id: u64, revision: u64, reply: Response) {
+        let bytes = reply_bytes(&reply);
+        let result = if let Response::Error(error) = reply { Err(error) } else { Ok(reply) };
+        self.push(Output::Reply { id, revision, result }, bytes);
+    }
+
+    fn events(&mut self, id: u64, page: &Arc<EventPage>) {
+        self.push(Output::Events { id, page: Arc::clone(page) }, OVERHEAD_BYTES + page.bytes());
+    }
+
+    fn watch_failed(&mut self, id: u64, error: Error) {
+        self.push(Output::WatchFailed { id, error }, OVERHEAD_BYTES);
+    }
+
+    fn watch_canceled(&mut self, id: u64, stream: u64) {
+        self.push(Output::WatchCanceled { id, stream }, OVERHEAD_BYTES);
+    }
+
+    fn progress(&mut self, id: u64, revision: u64) {
+        self.push(Output::Progress { id, revision }, OVERHEAD_BYTES);
+    }
+
+    fn kept_alive(&mut self, session: u64, ttl_ms: Result<u64, Error>) {
+        self.push(Output::KeptAlive { session, ttl_ms }, OVERHEAD_BYTES);
+    }
+
+    fn unwritten_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn held_bytes(&mut self) -> usize {
+        self.bytes
+    }
+}

@@ -1,0 +1,108 @@
+//! The queue through which the replica and the watch hub reach one connection.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use protocol::{ChangePosition, Error};
+use replica::{Answer, ClientId, ReplyTo};
+use tokio::sync::Notify;
+
+/// Identifies a watch within its connection. Keys increase and are never reused, so a wakeup for a
+/// canceled watch cannot reach another one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct WatchKey(pub(crate) u64);
+
+/// Returns a parked watch to its connection.
+#[derive(Debug)]
+pub(crate) struct Wakeup {
+    pub(crate) key: WatchKey,
+    /// The watch has no undelivered events up to this position.
+    pub(crate) matched: ChangePosition,
+    pub(crate) reason: WakeReason,
+}
+
+/// Why the hub returned a watch.
+#[derive(Debug)]
+pub(crate) enum WakeReason {
+    /// The watch may have events. Watches that are woken together read up to the same revision, so
+    /// that equal watches reach equal positions and share their next page.
+    Changed { until: u64 },
+    /// The watch has had no events for a long time, and must report linearizable progress.
+    Idle,
+    /// Compaction is approaching the position that the client knows.
+    Compaction,
+    /// This node no longer serves watches.
+    Unavailable(Box<Error>),
+}
+
+/// Messages for one connection.
+#[derive(Debug, Default)]
+pub(crate) struct Messages {
+    pub(crate) answers: Vec<(ReplyTo, Answer)>,
+    pub(crate) wakeups: Vec<Wakeup>,
+}
+
+/// The incoming messages of one connection. Its size is bounded by the connection's limits on
+/// requests in flight and on watches.
+#[derive(Debug)]
+pub struct ClientQueue {
+    client: ClientId,
+    messages: Mutex<Messages>,
+    ready: Notify,
+    is_closed: AtomicBool,
+}
+
+impl ClientQueue {
+    pub(crate) fn new(client: ClientId) -> ClientQueue {
+        let (messages, ready, is_closed) = Default::default();
+        ClientQueue { client, messages, ready, is_closed }
+    }
+
+    /// Waits until there may be messages for [`Dispatcher::receive`](crate::Dispatcher::receive).
+    /// This method is cancel safe.
+    pub async fn ready(&self) {
+        self.ready.notified().await;
+    }
+
+    /// The connection that this queue belongs to.
+    pub fn client(&self) -> ClientId {
+        self.client
+    }
+
+    /// Queues an answer without waking the connection. Returns whether it is the only one queued.
+    pub(crate) fn push_answer(&self, to: ReplyTo, answer: Answer) -> bool {
+        let answers = &mut self.messages.lock().answers;
+        answers.push((to, answer));
+        answers.len() == 1
+    }
+
+    /// Queues a wakeup without waking the connection. Returns whether it is the only one queued.
+    pub(crate) fn push_wakeup(&self, wakeup: Wakeup) -> bool {
+        let wakeups = &mut self.messages.lock().wakeups;
+        wakeups.push(wakeup);
+        wakeups.len() == 1
+    }
+
+    pub(crate) fn wake(&self) {
+        self.ready.notify_one();
+    }
+
+    /// Moves all messages into `into`, which must be empty.
+    pub(crate) fn take(&self, into: &mut Messages) {
+        assert!(into.answers.is_empty() && into.wakeups.is_empty());
+        std::mem::swap(&mut *self.messages.lock(), into);
+    }
+
+    pub(crate) fn take_wakeups(&self) -> Vec<Wakeup> {
+        std::mem::take(&mut self.messages.lock().wakeups)
+    }
+
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the connection has ended.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+}

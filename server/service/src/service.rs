@@ -1,0 +1,249 @@
+//! What all connections of a serving node share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use engine::Reader;
+use engine::disk::Disk;
+use parking_lot::{Mutex, RwLock};
+use protocol::{Error, ErrorCode, LeaderHint, Limits, Members, Response};
+use raft::Micros;
+use replica::bootstrap::MembershipGate;
+use replica::membership::ClusterId;
+use replica::{Answer, Input, KnownNodes, MembersRequest, Outbox, Replica, ReplyTo, Report};
+use state::State;
+use support::clock::Clock;
+use tokio::sync::{oneshot, watch};
+use tokio::task::yield_now;
+use tokio::time::{sleep, timeout};
+
+use crate::authenticator::Authenticator;
+use crate::budget::Budget;
+use crate::clients::{Clients, Closing, closed};
+use crate::inbox::Inbox;
+use crate::inline_slots::InlineSlots;
+use crate::watch::MatchPass;
+
+/// What a replica shares with other threads.
+pub struct ReplicaView {
+    /// The replicated state.
+    pub state: Arc<RwLock<State>>,
+    /// Reads the values that are in memory.
+    pub reader: Reader,
+    /// Until the state has applied this index, it may lack committed data.
+    pub known_from: Arc<AtomicU64>,
+    /// Whether this node is the sole voter, so that reads need no confirmation.
+    pub is_sole_voter: Arc<AtomicBool>,
+    /// The cluster time, in milliseconds since the Unix epoch.
+    pub time_ms: Arc<AtomicU64>,
+    /// Incremented when permissions may have changed, so that connections reauthorize.
+    pub permissions_version: Arc<AtomicU64>,
+}
+
+impl ReplicaView {
+    /// Returns the view of `replica`.
+    pub fn of(replica: &Replica<impl Disk, impl Outbox>) -> ReplicaView {
+        ReplicaView {
+            state: replica.state(),
+            reader: replica.reader(),
+            known_from: replica.known_from(),
+            is_sole_voter: replica.is_alone(),
+            time_ms: replica.time_ms(),
+            permissions_version: replica.rights_changes(),
+        }
+    }
+}
+
+/// What the process that hosts a replica supplies to its [`Service`].
+pub struct ServiceOptions {
+    /// The queue that the replica's event loop empties.
+    pub inbox: Arc<Inbox>,
+    /// The connection table that the replica's outbox delivers to.
+    pub clients: Arc<Clients>,
+    /// The memory budget of all client connections of the process.
+    pub budget: Arc<Budget>,
+    /// Knows the peers' addresses and the nodes that wait to join.
+    pub gate: Arc<Mutex<MembershipGate>>,
+    /// Lets a few native connections run on the replica's thread.
+    pub inline_slots: InlineSlots,
+    /// The limits on requests.
+    pub limits: Limits,
+    /// The ID of the cluster.
+    pub cluster_id: ClusterId,
+    /// The ID of this node.
+    pub node: u64,
+}
+
+/// The identity and the progress of a node, as front ends report them to their clients.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct NodeView {
+    /// The ID of the cluster.
+    pub cluster_id: u128,
+    /// The ID of this node.
+    pub node: u64,
+    /// The leader, if this node knows one.
+    pub leader: Option<LeaderHint>,
+    /// This node's Raft term.
+    pub term: u64,
+    /// The newest revision that this node has applied.
+    pub revision: u64,
+}
+
+/// The entry point for front ends: see [`Service::connect`] and [`Service::open`].
+///
+/// A service lives as long as one run of the replica. Its host must also drive the watch hub, with
+/// [`Service::run_watch_hub`] or [`Service::match_watches`].
+pub struct Service {
+    pub(crate) replica: ReplicaView,
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) gate: Arc<Mutex<MembershipGate>>,
+    pub(crate) inline_slots: InlineSlots,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) limits: Limits,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) node: u64,
+}
+
+impl Service {
+    /// Creates the service of a replica.
+    pub fn new(replica: ReplicaView, options: ServiceOptions) -> Arc<Service> {
+        let ServiceOptions { inbox, clients, budget, gate, inline_slots, limits, cluster_id, node } =
+            options;
+        Arc::new(Service {
+            replica,
+            inbox,
+            clients,
+            budget,
+            gate,
+            inline_slots,
+            authenticator: Authenticator::default(),
+            limits,
+            cluster_id,
+            node,
+        })
+    }
+
+    /// The limits on keys, values and requests in flight.
+    pub fn limits(&self) -> Limits {
+        self.limits
+    }
+
+    /// The node's current identity, leader, term and revision.
+    pub fn view(&self) -> NodeView {
+        NodeView {
+            cluster_id: self.cluster_id.0,
+            node: self.node,
+            leader: self.clients.leader(),
+            term: self.clients.term(),
+            revision: self.revision(),
+        }
+    }
+
+    /// Changes when this node learns of another leader, or loses its leader.
+    pub fn leader_changes(&self) -> watch::Receiver<Option<LeaderHint>> {
+        self.clients.leader_changes()
+    }
+
+    /// Changes when the replica has ended; see [`closed`].
+    pub fn closing(&self) -> watch::Receiver<Closing> {
+        self.clients.closing()
+    }
+
+    /// Whether this node applies everything that the leader has committed within `limit`.
+    pub async fn catches_up(&self, limit: Duration) -> bool {
+        matches!(timeout(limit, self.call(Input::Read)).await, Ok(Answer::ReadNow))
+    }
+
+    /// The replica's status, health checks and statistics; `None` if the replica has ended.
+    pub async fn report(&self) -> Option<Box<Report>> {
+        let (sender, report) = oneshot::channel();
+        self.inbox.push(Input::Report(sender));
+        let mut report = report.await.ok()?;
+        report.status.connections = self.clients.count() as u64;
+        report.figures.push(self.clients.watches.stat());
+        Some(report)
+    }
+
+    /// The members and their replication lag as the leader sees them; `None` without a leader.
+    pub async fn members(&self) -> Option<Box<Members>> {
+        let (ask, nodes) = (MembersRequest::ListViaLeader, KnownNodes::default());
+        let answer = self.call(|reply_to| Input::Members { reply_to, ask, nodes }).await;
+        let Answer::Reply(response) = answer else { return None };
+        let Response::Members(members) = *response else { return None };
+        Some(members)
+    }
+
+    /// Runs one pass of the watch hub at monotonic time `now`, without I/O.
+    pub fn match_watches(&self, now: Micros) -> MatchPass {
+        self.clients.watches.run_pass(now, &self.replica.state)
+    }
+
+    /// Drives the watch hub until the replica has ended. Must not run on the replica's thread.
+    pub async fn run_watch_hub(self: Arc<Self>, clock: Clock) {
+        let mut closing = self.closing();
+        loop {
+            let now = clock.now();
+            let wait = Duration::from_micros(self.match_watches(now).due.0.saturating_sub(now.0));
+            if wait.is_zero() {
+                yield_now().await;
+                continue;
+            }
+            tokio::select! {
+                () = self.clients.watches.notified() => {}
+                () = sleep(wait) => {}
+                _ = closed(&mut closing) => return,
+            }
+        }
+    }
+
+    /// The newest revision that this node has applied.
+    pub(crate) fn revision(&self) -> u64 {
+        self.replica.state.read().revision()
+    }
+
+    /// Whether the state has applied everything that the log held at startup, and so has all users
+    /// that this node can know of.
+    pub(crate) fn knows_users(&self, state: &State) -> bool {
+        state.applied_index() >= self.replica.known_from.load(Ordering::Relaxed)
+    }
+
+    /// Sends the node's own request to the replica, without authorization, and awaits the answer.
+    pub(crate) async fn call(&self, input: impl FnOnce(ReplyTo) -> Input) -> Answer {
+        let (registration, mut closing) = (self.clients.register(), self.closing());
+        self.inbox.push(input(ReplyTo::new(registration.client, 0)));
+        tokio::select! {
+            biased;
+            answer = registration.answer() => answer,
+            _ = closed(&mut closing) => Answer::Error(shutting_down()),
+        }
+    }
+}
+
+/// Gives the simulator and tests access to the parts that front ends must not touch.
+#[cfg(feature = "simulated")]
+impl Service {
+    /// The replicated state.
+    pub fn state(&self) -> &Arc<RwLock<State>> {
+        &self.replica.state
+    }
+
+    /// The queue to the replica.
+    pub fn inbox(&self) -> &Inbox {
+        &self.inbox
+    }
+
+    /// The connection table.
+    pub fn clients(&self) -> &Arc<Clients> {
+        &self.clients
+    }
+}
+
+/// The error for requests that a stopped replica never received.
+pub(crate) fn shutting_down() -> Error {
+    let message = "this node is shutting down; unanswered requests were not applied";
+    Error::not_done(ErrorCode::ShuttingDown, message)
+}

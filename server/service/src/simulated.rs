@@ -1,0 +1,230 @@
+//! A cluster of replicas and their services on simulated disks, for tests of front ends.
+//!
+//! Time advances only in [`Cluster::step`]. Peer messages arrive in the next step.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use protocol::{LeaderHint, Limits};
+use raft::{Lane, Link, LogIndex, Message, Micros, NodeId};
+use replica::bootstrap::{LocalNode, MembershipGate};
+use replica::membership::MemberTable;
+use replica::peer_message::PeerMessage;
+use replica::simulated::{Node, charter, member};
+use replica::{Answer, Input, Notice, Outbox, ReplyTo};
+
+use crate::budget::Budget;
+use crate::clients::{Clients, Closing};
+use crate::inline_slots::InlineSlots;
+use crate::outbox::ClientOutbox;
+use crate::service::{ReplicaView, Service, ServiceOptions};
+
+/// The duration of a step.
+pub const STEP_US: u64 = 1_000;
+
+/// The nodes 1 to n of a cluster.
+pub struct Cluster {
+    nodes: BTreeMap<u64, (Node<Network>, Arc<Service>)>,
+    now_us: u64,
+    /// The nodes that can exchange no messages with others.
+    isolated: BTreeSet<u64>,
+    /// The number of the current links. A reconnect replaces the links of all nodes.
+    link: Link,
+    is_hub_paused: bool,
+    snapshots_sent: u64,
+}
+
+/// An outbox that delivers to clients, and collects peer messages.
+struct Network {
+    clients: ClientOutbox,
+    messages: Vec<(NodeId, PeerMessage)>,
+}
+
+impl Cluster {
+    /// Starts `count` nodes with the default limits; see [`Cluster::with_limits`].
+    pub fn start(count: u64) -> Cluster {
+        Cluster::with_limits(count, Limits::default())
+    }
+
+    /// Starts `count` nodes, and runs them until all follow a leader and keep history.
+    pub fn with_limits(count: u64, limits: Limits) -> Cluster {
+        let nodes = (1..=count).map(|id| (id, start_node(id, count, limits))).collect();
+        let (isolated, link) = (BTreeSet::new(), Link(0));
+        let mut cluster =
+            Cluster { nodes, now_us: 0, isolated, link, is_hub_paused: false, snapshots_sent: 0 };
+        cluster.reconnect();
+        cluster.run_until(|cluster| {
+            let has_history = |id| cluster.service(id).state().read().retained().is_some();
+            (1..=count).all(has_history).then_some(())
+        });
+        cluster
+    }
+
+    /// The service of a node.
+    pub fn service(&self, id: u64) -> &Arc<Service> {
+        &self.nodes[&id].1
+    }
+
+    /// The ID of a leader that is ready and not isolated.
+    pub fn leader(&self) -> u64 {
+        let mut nodes = self.nodes.iter().filter(|(id, _)| !self.isolated.contains(id));
+        let leader = nodes.find(|(_, (node, _))| node.replica.raft().is_leader_ready());
+        *leader.expect("the cluster has a leader").0
+    }
+
+    /// The ID of a node that is not the leader.
+    pub fn follower(&self) -> u64 {
+        self.leader() % self.nodes.len() as u64 + 1
+    }
+
+    /// Drops all messages to and from a node, until [`Cluster::reconnect`].
+    pub fn isolate(&mut self, id: u64) {
+        self.isolated.insert(id);
+    }
+
+    /// Replaces the links between all nodes, and ends all isolation.
+    pub fn reconnect(&mut self) {
+        self.isolated.clear();
+        let (lost, link) = (self.link, Link(self.link.0 + 1));
+        self.link = link;
+        for (id, (_, service)) in &self.nodes {
+            for peer in self.nodes.keys().filter(|peer| *peer != id).map(|peer| member(*peer)) {
+                let (incarnation, peer) = (peer.incarnation, peer.id);
+                if lost.0 > 0 {
+                    service.inbox.push(Input::PeerLost { peer, link: lost });
+                }
+                let advertise = format!("node-{peer}:7400");
+                service.inbox.push(Input::PeerUp {
+                    peer,
+                    incarnation,
+                    known: None,
+                    link,
+                    advertise,
+                });
+            }
+        }
+    }
+
+    /// Stops or resumes the passes of the watch hubs, as a busy thread would.
+    pub fn pause_hubs(&mut self, is_paused: bool) {
+        self.is_hub_paused = is_paused;
+    }
+
+    /// The number of snapshots that leaders have offered.
+    pub fn snapshots_sent(&self) -> u64 {
+        self.snapshots_sent
+    }
+
+    /// Asks a node to shut down.
+    pub fn stop(&mut self, id: u64) {
+        self.service(id).inbox.push(Input::Stop);
+    }
+
+    /// Advances the time by [`STEP_US`].
+    pub fn step(&mut self) {
+        self.step_by(STEP_US);
+    }
+
+    /// Advances the time, runs one turn and one hub pass on every node, and sends their messages.
+    pub fn step_by(&mut self, us: u64) {
+        self.now_us += us;
+        let (mut inputs, mut sent) = (Vec::new(), Vec::new());
+        for (id, (node, service)) in &mut self.nodes {
+            if node.replica.is_stopped() {
+                service.clients.begin_close(Closing::Stopped);
+                continue;
+            }
+            service.inbox.take(&mut inputs);
+            node.turn(us, &mut inputs).expect("no client can stop a node");
+            if !self.is_hub_paused {
+                service.match_watches(Micros(self.now_us));
+            }
+            sent.extend(node.replica.outbox().messages.drain(..).map(|message| (*id, message)));
+        }
+        for (from, (to, message)) in sent {
+            if !self.isolated.contains(&from) && !self.isolated.contains(&to.0) {
+                let is_snapshot = matches!(message, PeerMessage::Raft(Message::Snapshot { .. }));
+                self.snapshots_sent += u64::from(is_snapshot);
+                let (from, link) = (NodeId(from), self.link);
+                self.service(to.0).inbox.push(Input::Peer { from, link, message });
+            }
+        }
+    }
+
+    /// Steps until `check` returns a value. Panics after a simulated minute.
+    pub fn run_until<T>(&mut self, mut check: impl FnMut(&mut Cluster) -> Option<T>) -> T {
+        for _ in 0..60_000_000 / STEP_US {
+            if let Some(found) = check(self) {
+                return found;
+            }
+            self.step();
+        }
+        panic!("the condition did not hold within a minute");
+    }
+
+    /// Runs the cluster for as long as `future` needs it.
+    pub async fn drive<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let steps = async {
+            for _ in 0..60_000_000 / STEP_US {
+                self.step();
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            output = future => output,
+            () = steps => panic!("the future did not complete within a minute"),
+        }
+    }
+}
+
+fn start_node(id: u64, count: u64, limits: Limits) -> (Node<Network>, Arc<Service>) {
+    let clients = Arc::new(Clients::default());
+    let network =
+        Network { clients: ClientOutbox::new(Arc::clone(&clients)), messages: Vec::new() };
+    let (node, record) = (Node::start_as(id, count, network), charter(count));
+    let (me, address, listed) = (member(id), String::new(), BTreeMap::new());
+    let gate = MembershipGate::new(LocalNode { me, address, listed, joins: false }, Some(&record));
+    let options = ServiceOptions {
+        inbox: Arc::default(),
+        clients,
+        budget: Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)),
+        gate: Arc::new(Mutex::new(gate)),
+        inline_slots: InlineSlots::default(),
+        limits,
+        cluster_id: record.founding.cluster_id(),
+        node: id,
+    };
+    let service = Service::new(ReplicaView::of(&node.replica), options);
+    (node, service)
+}
+
+impl Outbox for Network {
+    fn send(&mut self, to: NodeId, _: Link, _: Lane, message: PeerMessage) {
+        self.messages.push((to, message));
+    }
+
+    fn close(&mut self, _: NodeId, _: Link) {}
+
+    fn answer(&mut self, to: ReplyTo, answer: Answer) {
+        self.clients.answer(to, answer);
+    }
+
+    fn leader(&mut self, leader: Option<LeaderHint>) {
+        self.clients.leader(leader);
+    }
+
+    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
+
+    fn notify(&mut self, notice: Notice) {
+        self.clients.notify(notice);
+    }
+
+    fn matched_revision(&self) -> Option<u64> {
+        self.clients.matched_revision()
+    }
+
+    fn flush(&mut self) {
+        self.clients.flush();
+    }
+}

@@ -1,0 +1,171 @@
+//! Pages of events, and the cache through which equal watches share them.
+//!
+//! The events between two positions never change. So when many clients watch the same keys, one
+//! connection reads the page and encodes it, and the others only copy the encoding.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use protocol::{ChangePosition, Event, EventRef, Watch};
+
+const CACHED_PAGES_MAX: usize = 256;
+/// Encodings are not counted, and add about as much again for each protocol in use.
+const CACHED_BYTES_MAX: usize = 16 << 20;
+
+/// The events of a watch between two positions, in order.
+#[derive(Debug)]
+pub struct EventPage {
+    events: Vec<Event>,
+    upto: ChangePosition,
+    more: bool,
+    bytes: usize,
+    /// The encodings that front ends have made, by protocol name.
+    encodings: Mutex<Vec<(&'static str, Bytes)>>,
+}
+
+impl EventPage {
+    pub(crate) fn new(events: Vec<Event>, upto: ChangePosition, more: bool) -> Arc<EventPage> {
+        let bytes = events.iter().map(|event| EventRef::from(event).bytes()).sum();
+        Arc::new(EventPage { events, upto, more, bytes, encodings: Mutex::default() })
+    }
+
+    /// The events. The events of one revision are in one page unless they exceed its size.
+    pub fn events(&self) -> &[Event] {
+        &self.events
+    }
+
+    /// The position from which the watch continues, on any node.
+    pub fn upto(&self) -> ChangePosition {
+        self.upto
+    }
+
+    /// Whether the page was cut short by its size limit.
+    pub fn more(&self) -> bool {
+        self.more
+    }
+
+    /// The size of the events in the native encoding.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the page's encoding in `protocol`. `encode` runs only for the first caller, so its
+    /// result must not depend on the connection or the watch ID.
+    pub fn encoded(&self, protocol: &'static str, encode: impl FnOnce(&Self) -> Bytes) -> Bytes {
+        let mut encodings = self.encodings.lock();
+        if let Some((_, bytes)) = encodings.iter().find(|(name, _)| *name == protocol) {
+            return bytes.clone();
+        }
+        let bytes = encode(self);
+        encodings.push((protocol, bytes.clone()));
+        bytes
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.bytes + size_of_val(&self.events[..])
+    }
+}
+
+/// The most recent pages, by the watch and the position that they were read for.
+#[derive(Debug, Default)]
+pub(crate) struct PageCache(Mutex<Pages>);
+
+#[derive(Debug, Default)]
+struct Pages {
+    /// Newest first.
+    pages: VecDeque<(Watch, Arc<EventPage>)>,
+    bytes: usize,
+}
+
+impl Pages {
+    fn find(&self, watch: &Watch) -> Option<Arc<EventPage>> {
+        // Positions are much cheaper to compare than ranges.
+        let found = self.pages.iter().find(|(key, _)| key.after == watch.after && key == watch);
+        found.map(|(_, page)| Arc::clone(page))
+    }
+}
+
+impl PageCache {
+    pub(crate) fn get(&self, watch: &Watch) -> Option<Arc<EventPage>> {
+        is_shareable(watch).then(|| self.0.lock().find(watch))?
+    }
+
+    /// Stores the page that was read for `watch`, and returns the page to deliver. If another
+    /// connection was faster, its page wins, so that both watches reach the same position.
+    pub(crate) fn share(&self, watch: &Watch, page: Arc<EventPage>) -> Arc<EventPage> {
+        if !is_shareable(watch) {
+            return page;
+        }
+        let mut cache = self.0.lock();
+        if let Some(earlier) = cache.find(watch) {
+            return earlier;
+        }
+        cache.bytes += page.memory_bytes();
+        cache.pages.push_front((watch.clone(), Arc::clone(&page)));
+        while cache.pages.len() > CACHED_PAGES_MAX || cache.bytes > CACHED_BYTES_MAX {
+            let (_, oldest) = cache.pages.pop_back().expect("an empty cache is within its limits");
+            cache.bytes -= oldest.memory_bytes();
+        }
+        page
+    }
+
+    pub(crate) fn clear(&self) {
+        // The pages are freed after the lock is released.
+        let _pages = std::mem::take(&mut *self.0.lock());
+    }
+}
+
+/// A watch that does not wait, or has no position, needs a page that is current.
+fn is_shareable(watch: &Watch) -> bool {
+    watch.wait && watch.after.is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::KeyRange;
+
+    use super::*;
+
+    fn watch(revision: u64) -> Watch {
+        Watch::after(KeyRange::key("a"), revision)
+    }
+
+    fn page(key_bytes: usize) -> Arc<EventPage> {
+        let (user, key) = (String::new(), vec![7; key_bytes].into());
+        let event = Event { revision: 7, time_ms: 0, user, key, item: None, previous: None };
+        EventPage::new(vec![event], 7.into(), false)
+    }
+
+    #[test]
+    fn page_is_shared_only_by_equal_waiting_watches() {
+        let cache = PageCache::default();
+        let first = cache.share(&watch(5), page(1));
+        assert!(Arc::ptr_eq(&cache.share(&watch(5), page(2)), &first));
+        assert!(Arc::ptr_eq(&cache.get(&watch(5)).unwrap(), &first));
+        assert!(cache.get(&watch(6)).is_none());
+        assert!(cache.get(&Watch { previous: true, ..watch(5) }).is_none());
+        for current in [Watch { wait: false, ..watch(5) }, Watch { after: None, ..watch(5) }] {
+            cache.share(&current, page(1));
+            assert!(cache.get(&current).is_none());
+        }
+    }
+
+    #[test]
+    fn oldest_pages_are_evicted_by_size() {
+        let cache = PageCache::default();
+        for revision in 0..20 {
+            cache.share(&watch(revision), page(1 << 20));
+        }
+        assert!(cache.get(&watch(4)).is_none() && cache.get(&watch(5)).is_some());
+    }
+
+    #[test]
+    fn page_is_encoded_once_per_protocol() {
+        let page = page(1);
+        assert_eq!(page.encoded("one", |_| "1".into()), "1");
+        assert_eq!(page.encoded("one", |_| unreachable!()), "1");
+        assert_eq!(page.encoded("two", |_| "2".into()), "2");
+    }
+}

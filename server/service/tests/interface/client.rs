@@ -1,0 +1,107 @@
+//! A test client that drives one connection by hand.
+
+use std::sync::Arc;
+
+use protocol::{Consistency, Error, KeyRange, Origin, Request, Response, Watch};
+use service::authenticator::Caller;
+use service::simulated::Cluster;
+use service::{Dispatcher, EventPage, Op, Order, Output, OutputQueue};
+
+pub(crate) struct Client {
+    pub(crate) dispatcher: Dispatcher<OutputQueue>,
+    last_id: u64,
+}
+
+impl Client {
+    pub(crate) fn of(cluster: &Cluster, node: u64) -> Client {
+        Client::with_order(cluster, node, Order::Any)
+    }
+
+    pub(crate) fn with_order(cluster: &Cluster, node: u64, order: Order) -> Client {
+        let dispatcher = cluster.service(node).open(Caller::Nobody, order, OutputQueue::default());
+        Client { dispatcher, last_id: 0 }
+    }
+
+    /// Submits an operation, and returns its ID.
+    pub(crate) fn submit(&mut self, op: impl Into<Op>) -> u64 {
+        self.last_id += 1;
+        self.dispatcher.submit(self.last_id, op).unwrap();
+        self.last_id
+    }
+
+    /// Opens a stream on a prefix after `revision`, and lets it park if it has no events.
+    pub(crate) fn watch(&mut self, prefix: &'static str, revision: u64) -> u64 {
+        let id = self.submit(Op::Watch(Watch::after(KeyRange::prefix(prefix), revision)));
+        self.dispatcher.process();
+        id
+    }
+
+    /// Runs the cluster until there is output.
+    pub(crate) fn next(&mut self, cluster: &mut Cluster) -> Output {
+        cluster.run_until(|_| self.dispatcher.poll())
+    }
+
+    /// Returns the next output, which must be a reply.
+    pub(crate) fn reply(&mut self, cluster: &mut Cluster) -> Result<Response, Error> {
+        let output = self.next(cluster);
+        let Output::Reply { result, .. } = output else { panic!("{output:?}") };
+        result
+    }
+
+    /// Returns the next output, which must be a page of events.
+    pub(crate) fn page(&mut self, cluster: &mut Cluster) -> Arc<EventPage> {
+        let output = self.next(cluster);
+        let Output::Events { page, .. } = output else { panic!("{output:?}") };
+        page
+    }
+
+    /// Returns the next output, which must end a stream.
+    pub(crate) fn failure(&mut self, cluster: &mut Cluster) -> Error {
+        let output = self.next(cluster);
+        let Output::WatchFailed { error, .. } = output else { panic!("{output:?}") };
+        error
+    }
+
+    /// Asserts that there is no output for `ms` milliseconds.
+    pub(crate) fn assert_silent(&mut self, cluster: &mut Cluster, ms: u64) {
+        for _ in 0..ms {
+            cluster.step();
+            let output = self.dispatcher.poll();
+            assert!(output.is_none(), "{output:?}");
+        }
+    }
+}
+
+pub(crate) fn put(key: impl Into<String>, value_bytes: usize) -> Request {
+    let (key, value) = (key.into().into(), vec![7; value_bytes].into());
+    Request::Put { origin: Origin::NONE, key, value }
+}
+
+pub(crate) fn get(key: &'static str) -> Request {
+    Request::Get { consistency: Consistency::Linearizable, key: key.into() }
+}
+
+/// Executes requests at the leader, and returns its revision afterwards.
+pub(crate) fn execute(cluster: &mut Cluster, requests: impl IntoIterator<Item = Request>) -> u64 {
+    let leader = cluster.leader();
+    let mut client = Client::of(cluster, leader);
+    let mut requests = requests.into_iter().peekable();
+    // Small requests go in batches. Large ones go alone, and slowly enough for the small disks.
+    let is_small = |it: &Request| !matches!(it, Request::Put { value, .. } if value.len() > 1_000);
+    while let Some(first) = requests.next() {
+        if !is_small(&first) {
+            (0..50).for_each(|_| cluster.step());
+        }
+        let rest = std::iter::from_fn(|| requests.next_if(is_small)).take(1_000);
+        let ids: Vec<u64> = [first].into_iter().chain(rest).map(|it| client.submit(it)).collect();
+        for _ in ids {
+            client.reply(cluster).unwrap();
+        }
+    }
+    cluster.service(leader).view().revision
+}
+
+/// Runs the cluster until a node has applied `revision`.
+pub(crate) fn catch_up(cluster: &mut Cluster, node: u64, revision: u64) {
+    cluster.run_until(|it| (it.service(node).view().revision >= revision).then_some(()));
+}

@@ -1,0 +1,8 @@
+//! Tests of the service interface on a simulated cluster, without sockets or threads.
+
+#![cfg(test)]
+
+mod client;
+mod order;
+mod sessions;
+mod watches;
