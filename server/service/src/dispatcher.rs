@@ -3,9 +3,9 @@
 //!
 //! It performs no I/O and reads no clock, so the simulator runs it unchanged.
 //!
-//! Its memory is bounded. Requests in flight are limited by the node's [`Limits`](protocol::Limits),
-//! and unread output by `UNWRITTEN_BYTES_MAX` plus one reply. The [`Budget`](crate::budget::Budget)
-//! bounds the sum over all connections.
+//! Its memory is bounded. Requests in flight are limited by the node's
+//! [`Limits`](protocol::Limits), and unread output by `UNWRITTEN_BYTES_MAX` plus one reply. The
+//! [`Budget`](crate::budget::Budget) bounds the sum over all connections.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -223,8 +223,8 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Keeps a session alive, without waiting for earlier operations.
     ///
-    /// Calls are batched: a session has at most one keep-alive in flight, and one more follows it if
-    /// the session was touched in the meantime. Each of them is reported to
+    /// Calls are batched: a session has at most one keep-alive in flight, and one more follows it
+    /// if the session was touched in the meantime. Each of them is reported to
     /// [`ReplySink::kept_alive`].
     pub fn touch(&mut self, session: u64) -> Result<(), Busy> {
         if let Some(is_touched_again) = self.touched.get_mut(&session) {

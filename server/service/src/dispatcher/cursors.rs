@@ -111,7 +111,7 @@ pub(super) struct Cursors {
     ready: VecDeque<WatchKey>,
     /// Cursors that go to the hub together, once the state is unlocked.
     to_park: Vec<Parked>,
-    /// In the order of their revisions.
+    /// The pending barriers, in revision order.
     barriers: VecDeque<Barrier>,
     /// The mark of the last barrier that has completed.
     reached: Mark,

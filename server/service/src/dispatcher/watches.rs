@@ -208,7 +208,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.cursors.push_ready(key);
                 self.is_unfinished = true;
             }
-            QueryStep::Answered | QueryStep::Unfinished(_) => unreachable!("this is no watch step"),
+            QueryStep::Answered | QueryStep::Unfinished(_) => unreachable!("a watch query never returns this step"),
         }
     }
 

@@ -24,7 +24,8 @@ const BYTES_MAX: usize = 4_096;
 const TURN_US: u64 = 10_000;
 /// Simulated duration of a turn on a busy node, which runs many turns per clock tick.
 const BUSY_TURN_US: u64 = 50;
-/// Number of turns within which every request must be answered, unless it waits for a lock.
+/// Number of turns within which every request must be answered, unless it waits for a lock
+/// or a change.
 const TURNS_MAX: usize = 50;
 
 /// Runs one connection from its first byte until it closes.
@@ -146,7 +147,7 @@ impl Client {
         }
     }
 
-    /// Asserts that only lock acquires remain unanswered.
+    /// Asserts that only lock acquires and watches remain unanswered.
     fn assert_answered(&self) {
         let unanswered = self.unanswered.iter().flat_map(|unanswered| unanswered.values());
         assert!(

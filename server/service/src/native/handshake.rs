@@ -118,7 +118,8 @@ pub(super) async fn greet(
     Ok(is_welcome)
 }
 
-/// Closes the sending side. With TLS this is a write, which a client that does not read could block.
+/// Closes the sending side. With TLS this is a write, which a client that does not read could
+/// block.
 pub(super) async fn shut_down(write: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     timeout(LINGER_TIMEOUT, write.shutdown()).await?
 }

@@ -76,7 +76,7 @@ mod tests {
         assert_eq!(inline.len(), usize::from(INLINE_SLOTS));
         inline.pop();
         let never_waits = Load { waits: false, ..LIGHT };
-        assert!(first_move(&[never_waits], &slots).is_none(), "it would gain nothing");
+        assert!(first_move(&[never_waits], &slots).is_none(), "no wake-up would be saved");
         assert!(matches!(first_move(&[LIGHT], &slots), Some(Move::Inline(_))));
     }
 

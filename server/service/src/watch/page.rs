@@ -74,7 +74,7 @@ pub(crate) struct PageCache(Mutex<Pages>);
 
 #[derive(Debug, Default)]
 struct Pages {
-    /// Newest first.
+    /// The cached pages, newest first.
     pages: VecDeque<(Watch, Arc<EventPage>)>,
     bytes: usize,
 }

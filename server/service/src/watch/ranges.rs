@@ -1,23 +1,25 @@
-//! Values by ranges of keys: which of them does a key concern?
+//! An interval index that finds the values whose key ranges contain a given key.
 //!
-//! The ranges lie in one row, in order. For each stretch of that row that a search by halves comes to, it is known which of
-//! its ranges ends last: where even that one ends before the key, nothing has to be looked at. To put a range into the row
-//! takes as long as the row is, so some wait beside it until there are enough of them, or until the next [`Ranges::tidy`].
+//! The ranges are stored in a sorted vector, which is searched as an implicit binary tree. Each
+//! subtree records its range with the highest end, so a search skips the subtrees that end before
+//! the key. Inserting into the vector takes linear time, so new ranges stay in an unsorted buffer
+//! until it is full or [`Ranges::tidy`] runs.
 
 use bytes::Bytes;
 use protocol::KeyRange;
 
-/// So many ranges wait at most to be put into the row: each change looks through them one by one.
+/// Capacity of the unsorted buffer, which every lookup scans linearly.
 const NEW_MAX: usize = 64;
 
-/// Values by the ranges that they are about.
+/// A multimap from key ranges to values.
 #[derive(Debug)]
 pub(super) struct Ranges<T> {
-    /// In order of their ranges, none twice.
+    /// The entries sorted by range, without duplicates.
     row: Vec<Entry<T>>,
-    /// For the middle of each stretch of the row, which entry of it ends last.
+    /// For the root of each implicit subtree, the index of the subtree's entry with the highest
+    /// end.
     last_ends: Vec<usize>,
-    /// In no order; none of them is in the row.
+    /// Recent entries in arbitrary order. None of their ranges is in `row`.
     new: Vec<Entry<T>>,
     count: usize,
 }
@@ -26,7 +28,8 @@ pub(super) struct Ranges<T> {
 struct Entry<T> {
     range: KeyRange,
     values: Vec<T>,
-    /// It had no values at the last [`Ranges::tidy`]. Who was told something mostly comes back soon, and finds it.
+    /// Whether the entry was empty at the last [`Ranges::tidy`]. An empty entry is kept for one
+    /// more interval, because a woken watch usually parks again soon.
     is_left: bool,
 }
 
@@ -37,12 +40,12 @@ impl<T> Default for Ranges<T> {
 }
 
 impl<T> Ranges<T> {
-    /// How many values there are.
+    /// Returns the number of values.
     pub(super) fn len(&self) -> usize {
         self.count
     }
 
-    /// The ranges that have values, and how many.
+    /// Returns each range that has values, with the number of its values.
     pub(super) fn ranges(&self) -> impl Iterator<Item = (&KeyRange, usize)> {
         let entries = self.row.iter().chain(&self.new);
         entries.map(|entry| (&entry.range, entry.values.len())).filter(|(_, count)| *count > 0)
@@ -53,7 +56,7 @@ impl<T> Ranges<T> {
         if let Some(entry) = self.entry(range) {
             return entry.values.push(value);
         }
-        // A slice of what was read would keep all of that in memory.
+        // Copy the keys: a slice would keep the whole receive buffer alive.
         let copy = |key: &Bytes| Bytes::copy_from_slice(key);
         let range = KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) };
         self.new.push(Entry { range, values: vec![value], is_left: false });
@@ -62,7 +65,7 @@ impl<T> Ranges<T> {
         }
     }
 
-    /// Takes the values out that `is_taken` says, of those whose range has the key.
+    /// Moves to `taken` the values whose range contains `key` and that `is_taken` selects.
     pub(super) fn take_of(
         &mut self,
         key: &[u8],
@@ -104,8 +107,8 @@ impl<T> Ranges<T> {
         self.count -= taken.len() - before;
     }
 
-    /// Makes looking quick again, and forgets the ranges that have had no values since the last time. To be called now and
-    /// then.
+    /// Merges the unsorted buffer, and drops the entries that were empty at both this call and the
+    /// previous one. Call this periodically.
     pub(super) fn tidy(&mut self) {
         let known = self.row.len();
         self.row.retain_mut(|entry| {
@@ -119,7 +122,7 @@ impl<T> Ranges<T> {
 
     fn join_row(&mut self) {
         self.row.append(&mut self.new);
-        // Quick, since all but the last few are in order.
+        // The sort is fast, because only the appended entries are out of order.
         self.row.sort_by(|a, b| compare(&a.range, &b.range));
         self.last_ends.clear();
         self.last_ends.resize(self.row.len(), 0);
@@ -144,7 +147,8 @@ impl<T> Ranges<T> {
         }
     }
 
-    /// Which entry of the stretch ends last.
+    /// Fills `last_ends` for the subtree `from..to`, and returns the index of its entry with the
+    /// highest end.
     fn index_stretch(&mut self, from: usize, to: usize) -> Option<usize> {
         if from == to {
             return None;
@@ -166,7 +170,7 @@ fn compare(a: &KeyRange, b: &KeyRange) -> std::cmp::Ordering {
     a.start.cmp(&b.start).then_with(|| a.end.cmp(&b.end))
 }
 
-/// Whether the range ends before the key.
+/// Returns whether `range` ends at or before `key`.
 fn is_behind(key: &[u8], range: &KeyRange) -> bool {
     range.end.as_ref().is_some_and(|end| **end <= *key)
 }
@@ -195,7 +199,8 @@ mod tests {
             let mut numbered: Vec<(usize, &KeyRange)> = ranges.iter().enumerate().collect();
             let first = first.min(numbered.len());
             for later in [numbered.split_off(first), numbered] {
-                // Those of the first part are in the row then, most others are not.
+                // After this call, the ranges of the first round are sorted, and most others stay
+                // buffered.
                 all.tidy();
                 for (number, range) in &later {
                     all.insert(range, *number);
@@ -217,7 +222,8 @@ mod tests {
         }
     }
 
-    /// Each change sorted the row anew while clients came and went, for all that they had watched a moment before.
+    /// Regression test: woken watches removed and reinserted their ranges, so every change sorted
+    /// the index again.
     #[test]
     fn range_is_kept_for_a_while_for_who_comes_back() {
         let (range, mut all, mut taken) = (KeyRange::key("a"), Ranges::default(), Vec::new());

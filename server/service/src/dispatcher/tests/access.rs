@@ -152,7 +152,8 @@ fn watch_is_denied_only_after_the_node_has_caught_up() {
     assert_eq!(error_code(&mut connection), ErrorCode::PermissionDenied);
 }
 
-/// The range of a stream was limited only when it was opened, so it later showed password hashes.
+/// Regression test: the range of a stream was limited only when it was opened, so the stream later
+/// showed password hashes.
 #[test]
 fn stream_that_was_opened_before_the_first_user_does_not_show_users() {
     let mut connection = connection_with(&[], Caller::Nobody);
@@ -190,7 +191,7 @@ fn stream_ends_with_the_credential_and_delivers_no_cached_page() {
     apply(&user, b"k");
     assert_eq!(user.service.match_watches(raft::Micros(1)).woken.len(), 2);
     assert!(matches!(admin.poll(), Some(Output::Events { .. })));
-    let Some(Output::WatchFailed { error, .. }) = user.poll() else { panic!("the stream goes on") };
+    let Some(Output::WatchFailed { error, .. }) = user.poll() else { panic!("the stream is open") };
     assert_eq!(error.code, ErrorCode::Unauthenticated);
     assert!(matches!(user.poll(), Some(Output::Closed(_))));
 }
