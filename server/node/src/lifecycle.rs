@@ -79,7 +79,7 @@ fn run_on(
         certificate_expiry.clone(),
         clock,
     ));
-    runtime.spawn(admission::admit(Arc::clone(&budget), Arc::clone(&counters), clock));
+    runtime.spawn(admission::adjust_limits(Arc::clone(&budget), Arc::clone(&counters), clock));
     let node = metrics::Node {
         counters: Arc::clone(&counters),
         budget: Arc::clone(&budget),

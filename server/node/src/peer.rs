@@ -294,7 +294,7 @@ impl Links {
         peer: NodeId,
         established: Established,
     ) -> Result<Infallible, LinkError> {
-        socket::keep_unsent_low(stream.socket());
+        socket::limit_unsent_bytes(stream.socket());
         let link = established.link;
         tracing::info!(%peer, link = link.0, "peer connected");
         if let Some(lasted) = self.outages.lock().linked(peer) {

@@ -4,7 +4,7 @@
 //!
 //! ```sh
 //! cargo build --release -p holdfast-service --features simulated --example request_costs
-//! valgrind --tool=callgrind --toggle-collect='*Asker*ask*' target/release/examples/request_costs put 16 20000
+//! valgrind --tool=callgrind --toggle-collect='*Requester*request*' target/release/examples/request_costs put 16 20000
 //! ```
 //!
 //! With `user` as the last argument, the client authenticates and the node checks its permissions
@@ -46,13 +46,13 @@ fn get(number: u64) -> Request {
     Request::Get { consistency: Consistency::Linearizable, key: key(number) }
 }
 
-/// Sends `count` requests in batches of `at_once`.
-fn run(asker: &mut Requester, request: fn(u64) -> Request, at_once: u64, count: u64) {
+/// Sends `count` requests in batches of `batch_size`.
+fn run(requester: &mut Requester, request: fn(u64) -> Request, batch_size: u64, count: u64) {
     let mut requests = BytesMut::new();
     for number in 1..=count {
         request(number).encode_into(number, &mut requests);
-        if number.is_multiple_of(at_once) {
-            asker.ask(&requests.split());
+        if number.is_multiple_of(batch_size) {
+            requester.request(&requests.split());
         }
     }
 }
@@ -66,8 +66,8 @@ fn main() -> ExitCode {
         _ => return ExitCode::from(2),
     };
     let number = |at: usize| arguments.get(at).and_then(|text| text.parse().ok());
-    let (Some(at_once), Some(count)) = (number(1), number(2)) else { return ExitCode::from(2) };
-    let mut asker = match arguments.get(3).map(String::as_str) {
+    let (Some(batch_size), Some(count)) = (number(1), number(2)) else { return ExitCode::from(2) };
+    let mut requester = match arguments.get(3).map(String::as_str) {
         None => Requester::start(),
         Some("user") => Requester::start_as_user(PREFIX),
         Some(_) => return ExitCode::from(2),
@@ -75,7 +75,7 @@ fn main() -> ExitCode {
     let (nonce, ttl_ms, label) = (1, 60_000, Bytes::new());
     let mut open = BytesMut::new();
     Request::SessionOpen { nonce, ttl_ms, label }.encode_into(1, &mut open);
-    asker.ask(&open);
-    run(&mut asker, request, at_once, count);
+    requester.request(&open);
+    run(&mut requester, request, batch_size, count);
     ExitCode::SUCCESS
 }

@@ -16,20 +16,20 @@ use crate::budget::{Budget, Work};
 use crate::counters::ClientCounters;
 
 /// Target for the longest queueing delay of an admitted request.
-const WAIT_US: u64 = 500_000;
+const QUEUE_DELAY_US_MAX: u64 = 500_000;
 /// Interval between throughput samples.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum queue length for a valid sample. With a shorter queue the node may have been idle for
 /// part of the interval, so its throughput would understate its capacity.
-const BUSY: u64 = 512;
+const BUSY_REQUESTS_MIN: u64 = 512;
 /// Lower bound of the queue limit, because the measured throughput is near zero after a disk stall.
 const REQUESTS_MIN: u64 = 1_024;
 /// Minimum interval between overload warnings in the log.
-const TELL_EVERY_US: u64 = 60_000_000;
+const WARNING_INTERVAL_US: u64 = 60_000_000;
 
 /// A sample of the request counters for one kind of work.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct Sample {
     at: Micros,
     /// Requests waiting for the replica.
     waiting: u64,
@@ -39,18 +39,19 @@ struct Look {
 
 /// Estimates the throughput of a busy node for one kind of work.
 #[derive(Debug, Default)]
-struct Capacity {
-    last: Option<Look>,
+struct Throughput {
+    last: Option<Sample>,
     busy_since: Micros,
     per_second: u64,
 }
 
-impl Capacity {
+impl Throughput {
     /// Records a sample and returns how many requests may wait; `u64::MAX` means no limit.
-    fn requests_max(&mut self, now: Look) -> u64 {
+    fn requests_max(&mut self, now: Sample) -> u64 {
         let last = self.last.replace(now);
-        let Some(last) = last.filter(|last| last.waiting.min(now.waiting) >= BUSY) else {
-            *self = Capacity { last: Some(now), busy_since: now.at, per_second: 0 };
+        let Some(last) = last.filter(|last| last.waiting.min(now.waiting) >= BUSY_REQUESTS_MIN)
+        else {
+            *self = Throughput { last: Some(now), busy_since: now.at, per_second: 0 };
             return u64::MAX;
         };
         let us = now.at.0.saturating_sub(last.at.0).max(1);
@@ -58,28 +59,29 @@ impl Capacity {
         // Decay the estimate slowly, so that a brief disk stall does not collapse it.
         self.per_second = measured.max(self.per_second - self.per_second / 16);
         // Set no limit early in a burst: its first requests may not have completed yet.
-        if now.at.0 < self.busy_since.0 + WAIT_US {
+        if now.at.0 < self.busy_since.0 + QUEUE_DELAY_US_MAX {
             return u64::MAX;
         }
-        (self.per_second * WAIT_US / 1_000_000).max(REQUESTS_MIN)
+        (self.per_second * QUEUE_DELAY_US_MAX / 1_000_000).max(REQUESTS_MIN)
     }
 }
 
 /// Samples the node's throughput and updates the queue limits in `budget`. Never returns.
-pub async fn admit(budget: Arc<Budget>, counters: Arc<ClientCounters>, clock: Clock) {
-    let mut capacities = [Capacity::default(), Capacity::default()];
-    let mut tells_at = Micros(0);
-    let mut looks = interval(LOOK_EVERY);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub async fn adjust_limits(budget: Arc<Budget>, counters: Arc<ClientCounters>, clock: Clock) {
+    let mut throughputs = [Throughput::default(), Throughput::default()];
+    let mut next_warning_at = Micros(0);
+    let mut ticks = interval(SAMPLE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
-        for (work, capacity) in Work::ALL.into_iter().zip(&mut capacities) {
+        ticks.tick().await;
+        for (work, throughput) in Work::ALL.into_iter().zip(&mut throughputs) {
             let (at, waiting) = (clock.now(), budget.waiting(work));
-            let answered = if waiting < BUSY { 0 } else { counters.requests.answered(work) };
-            let requests_max = capacity.requests_max(Look { at, waiting, answered });
-            budget.admit(work, requests_max);
-            if waiting > requests_max && at >= tells_at {
-                tells_at = Micros(at.0 + TELL_EVERY_US);
+            let answered =
+                if waiting < BUSY_REQUESTS_MIN { 0 } else { counters.requests.answered(work) };
+            let requests_max = throughput.requests_max(Sample { at, waiting, answered });
+            budget.set_waiting_max(work, requests_max);
+            if waiting > requests_max && at >= next_warning_at {
+                next_warning_at = Micros(at.0 + WARNING_INTERVAL_US);
                 tracing::warn!(
                     waiting,
                     requests_max,
@@ -97,40 +99,40 @@ mod tests {
 
     /// Feeds one sample per 100 ms and returns the limit after each. A sample is the queue length
     /// and the number of requests answered since the previous sample.
-    fn run(capacity: &mut Capacity, looks: &[(u64, u64)]) -> Vec<u64> {
-        let looks = looks.iter().map(|&(waiting, answered)| {
-            let last = capacity.last.map_or((0, 0), |last| (last.at.0, last.answered));
+    fn run(throughput: &mut Throughput, samples: &[(u64, u64)]) -> Vec<u64> {
+        let samples = samples.iter().map(|&(waiting, answered)| {
+            let last = throughput.last.map_or((0, 0), |last| (last.at.0, last.answered));
             let at = Micros(last.0 + 100_000);
-            capacity.requests_max(Look { at, waiting, answered: last.1 + answered })
+            throughput.requests_max(Sample { at, waiting, answered: last.1 + answered })
         });
-        looks.collect()
+        samples.collect()
     }
 
     #[test]
-    fn busy_node_takes_what_it_gets_done_in_half_a_second_and_an_idle_one_takes_everything() {
-        let mut capacity = Capacity::default();
+    fn busy_node_admits_half_a_second_of_work_and_idle_node_has_no_limit() {
+        let mut throughput = Throughput::default();
         let all = u64::MAX;
-        let looks = run(&mut capacity, &[(9_000, 5_000); 7]);
-        assert_eq!(looks, [all, all, all, all, all, 25_000, 25_000]);
-        assert_eq!(run(&mut capacity, &[(100, 1_000), (20_000, 9), (9, 9)]), [all, all, all]);
+        let limits = run(&mut throughput, &[(9_000, 5_000); 7]);
+        assert_eq!(limits, [all, all, all, all, all, 25_000, 25_000]);
+        assert_eq!(run(&mut throughput, &[(100, 1_000), (20_000, 9), (9, 9)]), [all, all, all]);
     }
 
     /// Regression test: two samples fell within one slow disk write, so the node measured no
     /// throughput and rejected the clients' next requests.
     #[test]
-    fn programs_that_all_wait_for_one_slow_write_are_not_turned_away() {
-        let looks: Vec<(u64, u64)> =
-            (0..40).map(|look| (3_000, if look % 3 == 2 { 3_000 } else { 0 })).collect();
-        let most = run(&mut Capacity::default(), &looks);
-        assert!(most.iter().all(|most| *most > 10_000), "{most:?}");
+    fn clients_waiting_for_one_slow_write_are_not_rejected() {
+        let samples: Vec<(u64, u64)> =
+            (0..40).map(|sample| (3_000, if sample % 3 == 2 { 3_000 } else { 0 })).collect();
+        let limits = run(&mut Throughput::default(), &samples);
+        assert!(limits.iter().all(|limit| *limit > 10_000), "{limits:?}");
     }
 
     #[test]
-    fn disk_that_stands_still_for_a_moment_changes_little_and_for_long_much() {
-        let mut capacity = Capacity::default();
-        run(&mut capacity, &[(9_000, 5_000); 7]);
-        let stalled = run(&mut capacity, &[(9_000, 0); 100]);
+    fn limit_survives_a_brief_disk_stall_and_drops_in_a_long_one() {
+        let mut throughput = Throughput::default();
+        run(&mut throughput, &[(9_000, 5_000); 7]);
+        let stalled = run(&mut throughput, &[(9_000, 0); 100]);
         assert!(stalled[4] > 15_000 && stalled[99] == REQUESTS_MIN, "{stalled:?}");
-        assert_eq!(run(&mut capacity, &[(9_000, 4_000)]), [20_000]);
+        assert_eq!(run(&mut throughput, &[(9_000, 4_000)]), [20_000]);
     }
 }

@@ -11,15 +11,15 @@ use support::clock::Clock;
 use crate::counters::RateLimiter;
 
 /// Minimum interval between audit lines: at most 50 lines/s across all clients.
-const PAUSE_US: u64 = 20_000;
+const INTERVAL_US: u64 = 20_000;
 
-static LINES: LazyLock<(Clock, RateLimiter)> =
-    LazyLock::new(|| (Clock::start(), RateLimiter::new(PAUSE_US)));
+static LIMITER: LazyLock<(Clock, RateLimiter)> =
+    LazyLock::new(|| (Clock::start(), RateLimiter::new(INTERVAL_US)));
 
-/// Logs that the user `who` was denied `what`, subject to the rate limit.
-pub(crate) fn refused(who: &str, what: impl Display) {
-    let (clock, limiter) = &*LINES;
-    if let Some(left_out) = limiter.try_acquire(clock.now()) {
-        tracing::warn!(target: "audit", user = who, left_out, "refused: {what}");
+/// Logs that `user` was denied `what`, subject to the rate limit.
+pub(crate) fn rejected(user: &str, what: impl Display) {
+    let (clock, limiter) = &*LIMITER;
+    if let Some(suppressed) = limiter.try_acquire(clock.now()) {
+        tracing::warn!(target: "audit", user, left_out = suppressed, "refused: {what}");
     }
 }

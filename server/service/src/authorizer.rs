@@ -14,7 +14,7 @@ use state::{
 };
 
 use crate::audit;
-use crate::authenticator::{Caller, not_known_yet, permissions_changed};
+use crate::authenticator::{Caller, permissions_changed, users_not_loaded};
 use crate::queries::Query;
 use crate::service::Service;
 
@@ -22,22 +22,22 @@ use crate::service::Service;
 #[derive(Debug)]
 pub struct Authorizer {
     caller: Caller,
-    rights: Arc<AccessControl>,
+    access_control: Arc<AccessControl>,
     /// Whether access control is disabled, so that every request is allowed.
     is_open: bool,
     /// The permissions of the client's user.
-    granted: Option<Arc<UserPermissions>>,
+    permissions: Option<Arc<UserPermissions>>,
     /// The permissions version at the last refresh.
-    seen: Option<u64>,
+    version: Option<u64>,
     /// The client's user ID; 0 if the client is anonymous or its login is no longer valid.
     user: u64,
     credential: Credential,
     /// Whether this node believes that it is the leader. A follower may not have applied a recent
     /// grant yet.
-    leads: bool,
+    is_leader: bool,
     /// Whether the node is still replaying the log that it had at startup, so that users may be
     /// missing.
-    is_behind: bool,
+    is_replaying: bool,
 }
 
 /// Creates the authorizer of an anonymous client.
@@ -52,13 +52,13 @@ impl Authorizer {
         Authorizer {
             credential: caller.credential(),
             caller,
-            rights: Arc::default(),
+            access_control: Arc::default(),
             is_open: true,
-            granted: None,
-            seen: None,
+            permissions: None,
+            version: None,
             user: 0,
-            leads: true,
-            is_behind: false,
+            is_leader: true,
+            is_replaying: false,
         }
     }
 
@@ -66,27 +66,27 @@ impl Authorizer {
     #[inline]
     pub(crate) fn refresh(&mut self, service: &Service) {
         let newest = Some(service.replica.permissions_version.load(Ordering::Acquire));
-        if self.seen != newest || self.is_behind {
-            self.seen = newest;
+        if self.version != newest || self.is_replaying {
+            self.version = newest;
             let state = service.replica.state.read();
-            self.is_behind = !service.knows_users(&state);
+            self.is_replaying = !service.has_loaded_users(&state);
             self.refresh_from(&state);
         }
     }
 
     /// Records whether this node is the leader. Call this before checking a command.
-    pub(crate) fn note_leader(&mut self, service: &Service) {
-        self.leads = self.is_open() || service.clients.is_led_by(service.node);
+    pub(crate) fn refresh_leader(&mut self, service: &Service) {
+        self.is_leader = self.is_open() || service.clients.is_led_by(service.node);
     }
 
     /// Reloads the permissions from a state that the caller has already locked.
     pub(crate) fn refresh_from(&mut self, state: &State) {
         let newest = state.access_control();
-        if !Arc::ptr_eq(newest, &self.rights) {
-            self.rights = Arc::clone(newest);
+        if !Arc::ptr_eq(newest, &self.access_control) {
+            self.access_control = Arc::clone(newest);
             self.is_open = !newest.is_enforced();
-            self.user = self.caller.number(state);
-            self.granted = newest.permissions_of(self.user).cloned();
+            self.user = self.caller.user_id(state);
+            self.permissions = newest.permissions_of(self.user).cloned();
         }
     }
 
@@ -108,28 +108,28 @@ impl Authorizer {
     /// See [`AccessControl::hides_reserved_keys`].
     #[inline]
     pub fn hides_reserved_keys(&self) -> bool {
-        self.rights.hides_reserved_keys()
+        self.access_control.hides_reserved_keys()
     }
 
     /// Identifies the permissions in use. The value changes whenever they may have changed.
     pub(crate) fn generation(&self) -> Option<u64> {
-        self.seen
+        self.version
     }
 
     /// Returns the error for a command that the state machine denied.
     ///
     /// Requires: the authorizer was refreshed after the command was applied.
     #[cold]
-    pub(crate) fn explain(&self, refused: Denial) -> Error {
-        match (refused, self.check_user()) {
+    pub(crate) fn explain(&self, denial: Denial) -> Error {
+        match (denial, self.check_user()) {
             // The command's principal was set before authentication was enabled, or before the
             // feature level rose. A retry carries the full principal.
             (Denial::Everything | Denial::Credential, Ok(())) => permissions_changed(),
             (Denial::Credential, Err(error)) => {
-                audit::refused(self.caller.name(), format_args!("no permission to {refused}"));
+                audit::rejected(self.caller.name(), format_args!("no permission to {denial}"));
                 error
             }
-            _ => self.refusal(refused),
+            _ => self.deny(denial),
         }
     }
 
@@ -156,9 +156,9 @@ impl Authorizer {
 
     /// Checks that the client has a permission.
     #[inline]
-    pub fn check(&self, demand: &Permission<'_>) -> Result<(), Error> {
+    pub fn check(&self, permission: &Permission<'_>) -> Result<(), Error> {
         self.check_user()?;
-        if self.permits(demand) { Ok(()) } else { Err(self.refusal(Denial::of(demand))) }
+        if self.permits(permission) { Ok(()) } else { Err(self.deny(Denial::of(permission))) }
     }
 
     /// Checks that the client may propose `command`. A follower checks only authentication, because
@@ -166,27 +166,27 @@ impl Authorizer {
     pub fn check_command(&self, command: &CommandRef<'_>) -> Result<(), Error> {
         self.check_user()?;
         // Users that are not loaded yet make no difference to an anonymous client.
-        if self.is_behind && self.caller != Caller::Nobody {
-            return Err(not_known_yet());
+        if self.is_replaying && self.caller != Caller::Nobody {
+            return Err(users_not_loaded());
         }
-        if self.is_open() || !self.leads {
+        if self.is_open() || !self.is_leader {
             return Ok(());
         }
-        let refused = command.first_denial(|demand| self.permits(demand));
-        refused.map_or(Ok(()), |refused| Err(self.refusal(refused)))
+        let denial = command.first_denial(|permission| self.permits(permission));
+        denial.map_or(Ok(()), |denial| Err(self.deny(denial)))
     }
 
     /// Checks for the administrator permission, for requests that the state machine does not check
     /// again.
     pub fn check_admin(&self) -> Result<(), Error> {
-        if self.is_behind { Err(not_known_yet()) } else { self.check(&Permission::ADMIN) }
+        if self.is_replaying { Err(users_not_loaded()) } else { self.check(&Permission::ADMIN) }
     }
 
     /// Checks that the client may renew a session of the user `owner`.
     pub(crate) fn check_session(&self, owner: u64) -> Result<(), Error> {
         self.check_user()?;
-        let is_own = self.is_open() || self.rights.may_use(self.user, owner);
-        if is_own { Ok(()) } else { Err(self.refusal(Denial::Session)) }
+        let is_allowed = self.is_open() || self.access_control.may_use(self.user, owner);
+        if is_allowed { Ok(()) } else { Err(self.deny(Denial::Session)) }
     }
 
     /// Returns whether the client may watch `range`. Unlike the `check` methods, writes no audit
@@ -249,17 +249,17 @@ impl Authorizer {
     }
 
     #[inline]
-    fn permits(&self, demand: &Permission<'_>) -> bool {
-        let may = |granted: &Arc<UserPermissions>| granted.permits(demand);
-        self.is_open || self.user == ADMINISTRATOR || self.granted.as_ref().is_some_and(may)
+    fn permits(&self, permission: &Permission<'_>) -> bool {
+        let allows = |permissions: &Arc<UserPermissions>| permissions.permits(permission);
+        self.is_open || self.user == ADMINISTRATOR || self.permissions.as_ref().is_some_and(allows)
     }
 
     /// Writes an audit line for a denial and returns the error for the client.
     #[cold]
-    pub(crate) fn refusal(&self, refused: Denial) -> Error {
+    pub(crate) fn deny(&self, denial: Denial) -> Error {
         let name = self.caller.name();
-        audit::refused(name, format_args!("no permission to {refused}"));
-        let message = format!("permission denied: user {name} may not {refused}");
+        audit::rejected(name, format_args!("no permission to {denial}"));
+        let message = format!("permission denied: user {name} may not {denial}");
         Error::not_done(ErrorCode::PermissionDenied, message)
     }
 }

@@ -13,7 +13,7 @@ pub(crate) const SMALL_BYTES: usize = 64 << 10;
 const CONNECTION_BYTES: u64 = 16 << 10;
 
 /// Smallest change that a connection publishes to the shared counter, to limit contention.
-const GRAIN_BYTES: u64 = 4 << 10;
+const GRANULARITY_BYTES: u64 = 4 << 10;
 
 /// The kind of work that a request needs. Each kind has a separate limit, because read and write
 /// throughput can differ widely.
@@ -46,7 +46,7 @@ pub struct Budget {
     /// Requests waiting for the replica, indexed by [`Work`].
     waiting: [AtomicU64; 2],
     /// Requests whose replies are deferred until their clients read earlier replies.
-    untaken: AtomicU64,
+    deferred: AtomicU64,
     /// Limits for `waiting`, set by [`admission`](super::admission).
     waiting_max: [AtomicU64; 2],
 }
@@ -57,15 +57,15 @@ impl Budget {
 
     /// Creates a budget of `bytes_max` bytes.
     pub fn new(bytes_max: u64) -> Budget {
-        let [held, connections, untaken] = [0; 3].map(AtomicU64::new);
+        let [held, connections, deferred] = [0; 3].map(AtomicU64::new);
         let (waiting, waiting_max) =
             ([0; 2].map(AtomicU64::new), [u64::MAX; 2].map(AtomicU64::new));
-        Budget { bytes_max, held, connections, waiting, untaken, waiting_max }
+        Budget { bytes_max, held, connections, waiting, deferred, waiting_max }
     }
 
     /// Returns the bytes in use. The fixed cost of connections is capped at half of the budget, so
     /// that memory remains for their requests.
-    pub fn held(&self) -> u64 {
+    pub fn held_bytes(&self) -> u64 {
         let connections = self.connections.load(Ordering::Relaxed) * CONNECTION_BYTES;
         self.held.load(Ordering::Relaxed) + connections.min(self.bytes_max / 2)
     }
@@ -76,15 +76,15 @@ impl Budget {
     }
 
     /// Counts one connection until the returned guard is dropped.
-    pub(crate) fn connection(&self) -> Connected<'_> {
+    pub(crate) fn connection(&self) -> ConnectionGuard<'_> {
         self.connections.fetch_add(1, Ordering::Relaxed);
-        Connected(self)
+        ConnectionGuard(self)
     }
 
     /// Returns the number of unanswered requests.
     pub fn requests(&self) -> u64 {
         let waiting: u64 = Work::ALL.into_iter().map(|work| self.waiting(work)).sum();
-        waiting + self.untaken.load(Ordering::Relaxed)
+        waiting + self.deferred.load(Ordering::Relaxed)
     }
 
     /// Returns the number of requests of one kind that wait for the replica. Requests blocked by a
@@ -94,16 +94,16 @@ impl Budget {
     }
 
     /// Sets the limit on waiting requests of one kind.
-    pub(crate) fn admit(&self, work: Work, waiting_max: u64) {
+    pub(crate) fn set_waiting_max(&self, work: Work, waiting_max: u64) {
         self.waiting_max[work as usize].store(waiting_max, Ordering::Relaxed);
     }
 }
 
 /// Guard that charges the fixed cost of one connection to the budget.
 #[derive(Debug)]
-pub(crate) struct Connected<'a>(&'a Budget);
+pub(crate) struct ConnectionGuard<'a>(&'a Budget);
 
-impl Drop for Connected<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }
@@ -115,18 +115,18 @@ pub(crate) struct BudgetShare {
     budget: Arc<Budget>,
     held: u64,
     waiting: [u64; 2],
-    untaken: u64,
+    deferred: u64,
 }
 
 impl BudgetShare {
     pub(crate) fn new(budget: Arc<Budget>) -> BudgetShare {
-        BudgetShare { budget, held: 0, waiting: [0; 2], untaken: 0 }
+        BudgetShare { budget, held: 0, waiting: [0; 2], deferred: 0 }
     }
 
     /// Sets the number of bytes that the connection holds.
     pub(crate) fn hold(&mut self, bytes: usize) {
         let bytes = bytes as u64;
-        if bytes.abs_diff(self.held) < GRAIN_BYTES && bytes > 0 {
+        if bytes.abs_diff(self.held) < GRANULARITY_BYTES && bytes > 0 {
             return;
         }
         if bytes > self.held {
@@ -138,25 +138,25 @@ impl BudgetShare {
     }
 
     /// Sets the connection's request counts: `waiting` for the replica, by kind of work, and
-    /// `untaken` for the client to read earlier replies.
-    pub(crate) fn count(&mut self, waiting: [usize; 2], untaken: usize) {
+    /// `deferred` for the client to read earlier replies.
+    pub(crate) fn count(&mut self, waiting: [usize; 2], deferred: usize) {
         for (work, waiting) in waiting.into_iter().enumerate() {
             count(&self.budget.waiting[work], &mut self.waiting[work], waiting as u64);
         }
-        count(&self.budget.untaken, &mut self.untaken, untaken as u64);
+        count(&self.budget.deferred, &mut self.deferred, deferred as u64);
     }
 
     /// See [`Budget::requests`].
-    pub(crate) fn requests_of_all(&self) -> u64 {
+    pub(crate) fn node_requests(&self) -> u64 {
         self.budget.requests()
     }
 
     /// Returns whether the node's queue for `work` is full, given that `waiting` requests of this
     /// connection are in it.
-    pub(crate) fn is_crowded(&self, work: Work, waiting: usize) -> bool {
+    pub(crate) fn is_queue_full(&self, work: Work, waiting: usize) -> bool {
         let others = self.budget.waiting(work).saturating_sub(self.waiting[work as usize]);
-        let most = self.budget.waiting_max[work as usize].load(Ordering::Relaxed);
-        others + waiting as u64 >= most
+        let limit = self.budget.waiting_max[work as usize].load(Ordering::Relaxed);
+        others + waiting as u64 >= limit
     }
 
     /// Returns whether the connection holds any bytes.
@@ -170,11 +170,11 @@ impl BudgetShare {
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let bytes_max = self.budget.bytes_max;
         let reserve = if bytes > SMALL_BYTES { bytes_max / 8 } else { 0 };
-        self.budget.held().saturating_add(bytes as u64) <= bytes_max - reserve
+        self.budget.held_bytes().saturating_add(bytes as u64) <= bytes_max - reserve
     }
 
     /// Returns whether memory is so short that only small requests and replies fit.
-    pub(crate) fn is_tight(&self) -> bool {
+    pub(crate) fn is_nearly_full(&self) -> bool {
         !self.has_room(SMALL_BYTES + 1)
     }
 }
@@ -209,30 +209,30 @@ mod tests {
         large.count([2, 3], 0);
         large.count([2, 1], 1);
         assert_eq!((budget.requests(), budget.waiting(Work::Read)), (4, 2));
-        assert!(small.is_tight() && small.has_room(SMALL_BYTES));
+        assert!(small.is_nearly_full() && small.has_room(SMALL_BYTES));
         large.hold(8 << 20);
         assert!(!small.has_room(1));
         drop(large);
-        assert_eq!((budget.held(), budget.requests()), (0, 0));
+        assert_eq!((budget.held_bytes(), budget.requests()), (0, 0));
         let mut connections: Vec<_> = (0..10).map(|_| budget.connection()).collect();
-        assert_eq!(budget.held(), 10 * CONNECTION_BYTES);
+        assert_eq!(budget.held_bytes(), 10 * CONNECTION_BYTES);
         connections.extend((0..10_000).map(|_| budget.connection()));
-        assert_eq!(budget.held(), 4 << 20);
+        assert_eq!(budget.held_bytes(), 4 << 20);
         drop(connections);
-        assert_eq!(budget.held(), 0);
-        assert!(!small.is_tight());
+        assert_eq!(budget.held_bytes(), 0);
+        assert!(!small.is_nearly_full());
     }
 
     #[test]
-    fn connection_that_waits_for_its_client_crowds_nobody_out() {
+    fn requests_blocked_by_their_client_do_not_fill_the_queue() {
         let budget = Arc::new(Budget::new(8 << 20));
         let mut first = BudgetShare::new(Arc::clone(&budget));
         let second = BudgetShare::new(Arc::clone(&budget));
         first.count([7, 9], 1_000);
-        assert!(!second.is_crowded(Work::Write, 1_000_000));
-        budget.admit(Work::Write, 10);
-        assert!(!second.is_crowded(Work::Write, 0) && second.is_crowded(Work::Write, 1));
-        assert!(!first.is_crowded(Work::Write, 9) && first.is_crowded(Work::Write, 10));
-        assert!(!second.is_crowded(Work::Read, 1_000_000));
+        assert!(!second.is_queue_full(Work::Write, 1_000_000));
+        budget.set_waiting_max(Work::Write, 10);
+        assert!(!second.is_queue_full(Work::Write, 0) && second.is_queue_full(Work::Write, 1));
+        assert!(!first.is_queue_full(Work::Write, 9) && first.is_queue_full(Work::Write, 10));
+        assert!(!second.is_queue_full(Work::Read, 1_000_000));
     }
 }

@@ -43,7 +43,7 @@ pub struct Clients {
 
 impl Clients {
     /// Creates an empty table whose connections update `counters`.
-    pub fn counted(counters: Arc<ClientCounters>) -> Clients {
+    pub fn with_counters(counters: Arc<ClientCounters>) -> Clients {
         Clients { counters, ..Clients::default() }
     }
 

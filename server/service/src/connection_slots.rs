@@ -13,11 +13,11 @@ use replica::ClientId;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use crate::counters::{ClientCounters, Refused};
+use crate::counters::{ClientCounters, Rejection};
 
 /// Connections accepted over the limit, so that they can authenticate or receive an error. When
 /// this limit is reached too, the oldest of them is evicted.
-const GUESTS_MAX: usize = 64;
+const OVERFLOW_MAX: usize = 64;
 
 /// How far a connection has authenticated. Lower classes are evicted first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -44,37 +44,37 @@ pub(crate) struct ConnectionSlots {
 #[derive(Debug, Default)]
 struct Table {
     tasks: BTreeMap<(EvictionClass, ClientId), AbortHandle>,
-    guests: usize,
+    overflow: usize,
 }
 
 impl Table {
     /// Returns whether a slot is available for a connection of `class`, evicting a connection of a
     /// lower class if necessary.
     fn make_room(&mut self, max: usize, class: EvictionClass, counters: &ClientCounters) -> bool {
-        if self.tasks.len() - self.guests < max {
+        if self.tasks.len() - self.overflow < max {
             return true;
         }
-        let places = (EvictionClass::Unknown, ClientId(0))..;
-        let first = self.tasks.range(places).next().map(|(key, _)| *key);
+        let with_slot = (EvictionClass::Unknown, ClientId(0))..;
+        let first = self.tasks.range(with_slot).next().map(|(key, _)| *key);
         let Some(first) = first.filter(|(other, _)| *other < class) else { return false };
-        self.give_up(first, counters);
+        self.evict(first, counters);
         true
     }
 
-    fn make_room_for_guest(&mut self, counters: &ClientCounters) {
-        if self.guests == GUESTS_MAX
+    fn make_overflow_room(&mut self, counters: &ClientCounters) {
+        if self.overflow == OVERFLOW_MAX
             && let Some((first, _)) = self.tasks.first_key_value()
         {
-            self.give_up(*first, counters);
-            self.guests -= 1;
+            self.evict(*first, counters);
+            self.overflow -= 1;
         }
-        self.guests += 1;
+        self.overflow += 1;
     }
 
-    fn give_up(&mut self, client: (EvictionClass, ClientId), counters: &ClientCounters) {
+    fn evict(&mut self, client: (EvictionClass, ClientId), counters: &ClientCounters) {
         if let Some(task) = self.tasks.remove(&client) {
             task.abort();
-            counters.connections.refuse(Refused::Full);
+            counters.connections.reject(Rejection::Full);
         }
     }
 }
@@ -95,10 +95,10 @@ impl ConnectionSlots {
     {
         // The task gets its slot only after the table is unlocked. A runtime that is shutting down
         // drops the task immediately, and dropping the slot locks the table.
-        let (place, its_place) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let task = tokio::spawn(async move {
-            if let Ok(place) = its_place.await {
-                serve(place).await;
+            if let Ok(slot) = receiver.await {
+                serve(slot).await;
             }
         });
         let mut table = self.table.lock();
@@ -106,19 +106,19 @@ impl ConnectionSlots {
         let class = if table.make_room(self.max, EvictionClass::Nobody, &self.counters) {
             EvictionClass::Unknown
         } else {
-            table.make_room_for_guest(&self.counters);
+            table.make_overflow_room(&self.counters);
             EvictionClass::Guest
         };
         table.tasks.insert((class, id), task.abort_handle());
         drop(table);
-        drop(place.send(ConnectionSlot { places: Arc::clone(self), id, class }));
+        drop(sender.send(ConnectionSlot { slots: Arc::clone(self), id, class }));
     }
 }
 
 /// A connection's slot, released on drop.
 #[derive(Debug)]
 pub struct ConnectionSlot {
-    places: Arc<ConnectionSlots>,
+    slots: Arc<ConnectionSlots>,
     id: ClientId,
     class: EvictionClass,
 }
@@ -126,34 +126,34 @@ pub struct ConnectionSlot {
 impl ConnectionSlot {
     /// Records that the handshake has arrived. The connection counts as authenticated until the
     /// login is decided, because verifying a password takes time.
-    pub fn heard(&mut self) {
+    pub fn handshake_received(&mut self) {
         if self.class == EvictionClass::Unknown {
-            let places = Arc::clone(&self.places);
-            self.stand(&mut places.table.lock(), EvictionClass::Known);
+            let slots = Arc::clone(&self.slots);
+            self.reclassify(&mut slots.table.lock(), EvictionClass::Known);
         }
     }
 
     /// Sets the connection's class after the handshake. Fails if the connection was accepted over
     /// the limit and still cannot get a slot.
-    pub fn settle(&mut self, class: EvictionClass) -> Result<(), Error> {
-        let places = Arc::clone(&self.places);
-        let ConnectionSlots { max, counters, table } = &*places;
+    pub fn admit(&mut self, class: EvictionClass) -> Result<(), Error> {
+        let slots = Arc::clone(&self.slots);
+        let ConnectionSlots { max, counters, table } = &*slots;
         let mut table = table.lock();
-        let is_guest = self.class == EvictionClass::Guest;
-        if is_guest && !table.make_room(*max, class, counters) {
-            counters.connections.refuse(Refused::Full);
+        let is_overflow = self.class == EvictionClass::Guest;
+        if is_overflow && !table.make_room(*max, class, counters) {
+            counters.connections.reject(Rejection::Full);
             let message =
                 format!("this node has reached its limit of {max} connections; retry later");
             return Err(Error::not_done(ErrorCode::TooManyRequests, message));
         }
-        self.stand(&mut table, class);
+        self.reclassify(&mut table, class);
         Ok(())
     }
 
-    fn stand(&mut self, table: &mut Table, class: EvictionClass) {
+    fn reclassify(&mut self, table: &mut Table, class: EvictionClass) {
         // If the entry is missing, the connection was evicted and its task is being aborted.
         if let Some(task) = table.tasks.remove(&(self.class, self.id)) {
-            table.guests -= usize::from(self.class == EvictionClass::Guest);
+            table.overflow -= usize::from(self.class == EvictionClass::Guest);
             self.class = class;
             table.tasks.insert((class, self.id), task);
         }
@@ -162,9 +162,9 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut table = self.places.table.lock();
+        let mut table = self.slots.table.lock();
         if table.tasks.remove(&(self.class, self.id)).is_some() {
-            table.guests -= usize::from(self.class == EvictionClass::Guest);
+            table.overflow -= usize::from(self.class == EvictionClass::Guest);
         }
     }
 }
@@ -177,25 +177,25 @@ mod tests {
 
     use super::*;
 
-    /// A client that completes the handshake as `says`, if set, and stays connected. It reports
-    /// `(id, true)` once it is served and `(id, false)` when it is dropped.
+    /// A client that completes the handshake as `class_after_handshake`, if set, and stays
+    /// connected. It reports `(id, true)` once it is served and `(id, false)` when it is dropped.
     struct Client {
         id: u64,
-        says: Option<EvictionClass>,
-        ended: UnboundedSender<(u64, bool)>,
+        class_after_handshake: Option<EvictionClass>,
+        events_sender: UnboundedSender<(u64, bool)>,
     }
 
     impl Drop for Client {
         fn drop(&mut self) {
-            self.ended.send((self.id, false)).ok();
+            self.events_sender.send((self.id, false)).ok();
         }
     }
 
     impl Client {
-        async fn stay(self, mut place: ConnectionSlot) {
-            let settled = self.says.map(|class| place.settle(class).is_ok());
-            self.ended.send((self.id, true)).unwrap();
-            if settled != Some(false) {
+        async fn run(self, mut slot: ConnectionSlot) {
+            let admitted = self.class_after_handshake.map(|class| slot.admit(class).is_ok());
+            self.events_sender.send((self.id, true)).unwrap();
+            if admitted != Some(false) {
                 pending::<()>().await;
             }
         }
@@ -203,62 +203,65 @@ mod tests {
 
     /// Connects `clients` in order to a node with two slots, and returns the IDs of the clients
     /// that remain.
-    async fn come(clients: &[Option<EvictionClass>]) -> Vec<u64> {
-        let places = Arc::new(ConnectionSlots::new(2, Arc::default()));
-        let (ended, mut events) = unbounded_channel();
-        let mut left = Vec::new();
-        for (id, &says) in (1..).zip(clients) {
-            let client = Client { id, says, ended: ended.clone() };
-            places.serve(ClientId(id), |place| client.stay(place));
-            left.push(id);
-            let mut has_spoken = false;
-            while !has_spoken || left.len() > 2 {
-                let (id, spoke) = events.recv().await.unwrap();
-                has_spoken |= spoke;
-                left.retain(|other| spoke || *other != id);
+    async fn connect_all(clients: &[Option<EvictionClass>]) -> Vec<u64> {
+        let slots = Arc::new(ConnectionSlots::new(2, Arc::default()));
+        let (events_sender, mut events) = unbounded_channel();
+        let mut remaining = Vec::new();
+        for (id, &class_after_handshake) in (1..).zip(clients) {
+            let client = Client { id, class_after_handshake, events_sender: events_sender.clone() };
+            slots.serve(ClientId(id), |slot| client.run(slot));
+            remaining.push(id);
+            let mut is_served = false;
+            while !is_served || remaining.len() > 2 {
+                let (id, is_alive) = events.recv().await.unwrap();
+                is_served |= is_alive;
+                remaining.retain(|other| is_alive || *other != id);
             }
         }
-        left
+        remaining
     }
 
     /// Regression test: 10,000 connections that sent nothing locked all clients out.
     #[tokio::test]
-    async fn who_has_said_nothing_gives_way_to_whoever_comes() {
-        assert_eq!(come(&[None, None, Some(EvictionClass::Nobody)]).await, [2, 3]);
+    async fn connection_without_a_handshake_is_evicted_first() {
+        assert_eq!(connect_all(&[None, None, Some(EvictionClass::Nobody)]).await, [2, 3]);
         assert_eq!(
-            come(&[Some(EvictionClass::Nobody), None, Some(EvictionClass::Nobody)]).await,
+            connect_all(&[Some(EvictionClass::Nobody), None, Some(EvictionClass::Nobody)]).await,
             [1, 3]
         );
     }
 
     #[tokio::test]
-    async fn who_has_logged_in_comes_before_who_has_not() {
-        let (nobody, known) = (Some(EvictionClass::Nobody), Some(EvictionClass::Known));
-        assert_eq!(come(&[nobody, nobody, known]).await, [2, 3]);
-        assert_eq!(come(&[nobody, nobody, nobody]).await, [1, 2]);
-        assert_eq!(come(&[known, known, known]).await, [1, 2]);
-        assert_eq!(come(&[nobody, known, known, known]).await, [2, 3]);
+    async fn authenticated_client_evicts_an_anonymous_one() {
+        let (anonymous, authenticated) = (Some(EvictionClass::Nobody), Some(EvictionClass::Known));
+        assert_eq!(connect_all(&[anonymous, anonymous, authenticated]).await, [2, 3]);
+        assert_eq!(connect_all(&[anonymous, anonymous, anonymous]).await, [1, 2]);
+        assert_eq!(connect_all(&[authenticated, authenticated, authenticated]).await, [1, 2]);
+        assert_eq!(
+            connect_all(&[anonymous, authenticated, authenticated, authenticated]).await,
+            [2, 3]
+        );
     }
 
     #[tokio::test]
-    async fn guests_are_few_and_the_newest_stay() {
-        let places = Arc::new(ConnectionSlots::new(0, Arc::default()));
+    async fn overflow_connections_are_limited_and_the_oldest_are_evicted() {
+        let slots = Arc::new(ConnectionSlots::new(0, Arc::default()));
         for id in 0..100 {
-            places.serve(ClientId(id), |place| async move {
-                let _place = place;
+            slots.serve(ClientId(id), |slot| async move {
+                let _slot = slot;
                 pending::<()>().await;
             });
         }
         {
-            let table = places.table.lock();
+            let table = slots.table.lock();
             let first = table.tasks.first_key_value().map(|(key, _)| *key);
-            assert_eq!((table.guests, table.tasks.len()), (GUESTS_MAX, GUESTS_MAX));
-            assert_eq!(first, Some((EvictionClass::Guest, ClientId(100 - GUESTS_MAX as u64))));
+            assert_eq!((table.overflow, table.tasks.len()), (OVERFLOW_MAX, OVERFLOW_MAX));
+            assert_eq!(first, Some((EvictionClass::Guest, ClientId(100 - OVERFLOW_MAX as u64))));
             table.tasks.values().for_each(AbortHandle::abort);
         }
-        while places.table.lock().guests > 0 {
+        while slots.table.lock().overflow > 0 {
             tokio::task::yield_now().await;
         }
-        assert!(places.table.lock().tasks.is_empty());
+        assert!(slots.table.lock().tasks.is_empty());
     }
 }

@@ -11,8 +11,8 @@ mod requests;
 mod slow;
 
 pub(crate) use rate_limiter::RateLimiter;
-pub use requests::{Class, Ended, Requests};
-pub(crate) use slow::Slow;
+pub use requests::{LatencyClass, RequestCount, Requests};
+pub(crate) use slow::SlowLog;
 
 /// Counters for all clients of a process. They persist when the replica restarts.
 #[derive(Debug, Default)]
@@ -21,24 +21,24 @@ pub struct ClientCounters {
     pub requests: Requests,
     /// Counts of accepted and rejected connections.
     pub connections: Connections,
-    pub(crate) slow: Slow,
+    pub(crate) slow: SlowLog,
 }
 
 impl ClientCounters {
     /// Creates counters that log requests taking at least `slow_us` microseconds; 0 disables the
     /// slow-request log.
     pub fn with_slow_threshold(slow_us: u64) -> ClientCounters {
-        ClientCounters { slow: Slow::new(slow_us), ..ClientCounters::default() }
+        ClientCounters { slow: SlowLog::new(slow_us), ..ClientCounters::default() }
     }
 
     /// Returns the memory and latency statistics that clients can request.
-    pub fn figures(&self) -> Vec<Stat> {
+    pub fn stats(&self) -> Vec<Stat> {
         let memory = Stat { name: "memory_bytes".to_owned(), value: resident_bytes() };
-        let mut figures = vec![memory];
-        for class in Class::ALL {
-            figures.extend(latency_stats(class.name(), &self.requests.latencies(class)));
+        let mut stats = vec![memory];
+        for class in LatencyClass::ALL {
+            stats.extend(latency_stats(class.name(), &self.requests.latencies(class)));
         }
-        figures
+        stats
     }
 }
 
@@ -46,25 +46,25 @@ impl ClientCounters {
 #[derive(Debug, Default)]
 pub struct Connections {
     accepted: AtomicU64,
-    refused: [AtomicU64; Refused::ALL.len()],
+    rejected: [AtomicU64; Rejection::ALL.len()],
 }
 
 /// Why a connection was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Refused {
+pub(crate) enum Rejection {
     /// The connection limit was reached.
     Full,
     /// The node is still starting.
     Starting,
 }
 
-impl Refused {
-    pub(crate) const ALL: [Refused; 2] = [Refused::Full, Refused::Starting];
+impl Rejection {
+    pub(crate) const ALL: [Rejection; 2] = [Rejection::Full, Rejection::Starting];
 
     fn name(self) -> &'static str {
         match self {
-            Refused::Full => "full",
-            Refused::Starting => "starting",
+            Rejection::Full => "full",
+            Rejection::Starting => "starting",
         }
     }
 }
@@ -74,8 +74,8 @@ impl Connections {
         self.accepted.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn refuse(&self, why: Refused) {
-        self.refused[why as usize].fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn reject(&self, reason: Rejection) {
+        self.rejected[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the number of accepted connections.
@@ -84,8 +84,8 @@ impl Connections {
     }
 
     /// Returns the number of rejected connections for each reason.
-    pub fn refused(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let count = |why: Refused| self.refused[why as usize].load(Ordering::Relaxed);
-        Refused::ALL.into_iter().map(move |why| (why.name(), count(why)))
+    pub fn rejected(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let count = |reason: Rejection| self.rejected[reason as usize].load(Ordering::Relaxed);
+        Rejection::ALL.into_iter().map(move |reason| (reason.name(), count(reason)))
     }
 }

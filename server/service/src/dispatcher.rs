@@ -331,7 +331,7 @@ impl<S: ReplySink> Dispatcher<S> {
             waits: self.inflight.requests > 0,
             bytes: requests_bytes.saturating_add(self.unwritten_bytes()),
             has_more: self.is_unfinished || self.confirmed.len() + self.cursors.ready() > 1,
-            requests: self.share.requests_of_all(),
+            requests: self.share.node_requests(),
         }
     }
 
@@ -416,7 +416,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn unwritten_bytes_max(&self) -> usize {
-        if self.share.is_tight() { SMALL_BYTES } else { UNWRITTEN_BYTES_MAX }
+        if self.share.is_nearly_full() { SMALL_BYTES } else { UNWRITTEN_BYTES_MAX }
     }
 
     /// Whether the node has so much of this work queued that another request would wait too long.
@@ -425,7 +425,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Work::Read => self.inflight.reads + self.unconfirmed.len(),
             Work::Write => self.inflight.requests - self.inflight.reads,
         };
-        self.share.is_crowded(work, waiting)
+        self.share.is_queue_full(work, waiting)
     }
 
     /// Fails if the connection has no room for another request that may wait indefinitely.

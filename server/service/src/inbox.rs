@@ -125,7 +125,7 @@ mod tests {
     /// Regression test: a burst of 200 MiB of values went into one turn. The leader sent no
     /// heartbeats during that turn, and the followers elected a new leader.
     #[test]
-    fn burst_of_large_commands_takes_several_turns_and_peers_are_heard_in_the_first() {
+    fn command_burst_spans_several_turns_and_does_not_delay_peer_messages() {
         let inbox = Inbox::default();
         let command = Bytes::from(vec![7; TURN_BYTES / 2]);
         for request in 0..5 {

@@ -15,7 +15,7 @@ use tls::Port;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::audit;
-use crate::counters::{ClientCounters, Refused};
+use crate::counters::{ClientCounters, Rejection};
 use crate::native;
 use crate::service::Service;
 
@@ -23,7 +23,7 @@ use crate::connection_slots::ConnectionSlots;
 pub use crate::connection_slots::{ConnectionSlot, EvictionClass};
 
 /// Backoff after a failed accept. A shortage of file descriptors lasts until connections close.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The startup phase of a node, which determines whether it serves clients.
 pub enum Phase {
@@ -40,7 +40,7 @@ impl Phase {
     pub fn service(&self) -> Result<Arc<Service>, String> {
         match self {
             Phase::Opening => Err("this node is opening its log".to_owned()),
-            Phase::Founding(founder) => Err(founding_reason(&founder.lock())),
+            Phase::Founding(gate) => Err(bootstrap_reason(&gate.lock())),
             Phase::Serving(service) => Ok(Arc::clone(service)),
         }
     }
@@ -50,26 +50,26 @@ impl Phase {
     pub fn checks(&self) -> Vec<Check> {
         let reason = || self.service().err().unwrap_or_default();
         let mut checks = vec![Check::new("log", !matches!(self, Phase::Opening), reason)];
-        if let Phase::Founding(founder) = self {
-            let is_member = founder.lock().view().is_some();
+        if let Phase::Founding(gate) = self {
+            let is_member = gate.lock().view().is_some();
             checks.push(Check::new(if is_member { "state" } else { "member" }, false, reason));
         }
         checks
     }
 }
 
-fn founding_reason(founder: &MembershipGate) -> String {
-    if founder.view().is_some() {
+fn bootstrap_reason(gate: &MembershipGate) -> String {
+    if gate.view().is_some() {
         return "this node is loading its state".to_owned();
     }
-    if founder.is_joining() {
-        let id = founder.me().id;
+    if gate.is_joining() {
+        let id = gate.me().id;
         return format!(
             "this node is waiting to join the cluster: run `holdfast member add {id}`, or `member \
              replace {id}` if it replaces a member with that ID"
         );
     }
-    let missing: Vec<String> = founder.missing_peers().iter().map(ToString::to_string).collect();
+    let missing: Vec<String> = gate.missing_peers().iter().map(ToString::to_string).collect();
     if missing.is_empty() {
         return "the cluster is bootstrapping".to_owned();
     }
@@ -91,7 +91,7 @@ pub async fn accept(
             Ok(stream) => stream,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a client connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
@@ -102,8 +102,8 @@ pub async fn accept(
         slots.serve(id, move |slot| async move {
             let served = serve(stream, slot, &port, &phase, &counters).await;
             if let Err(error) = served {
-                if let Some((why, from)) = tls::refusal(&error).zip(from) {
-                    audit::refused("nobody", format_args!("connection from {from}: {why}"));
+                if let Some((reason, from)) = tls::refusal(&error).zip(from) {
+                    audit::rejected("nobody", format_args!("connection from {from}: {reason}"));
                 }
                 tracing::debug!(%error, client = id.0, "client connection closed");
             }
@@ -130,13 +130,13 @@ async fn serve(
     counters: &ClientCounters,
 ) -> io::Result<()> {
     // Boxed, so that the handshake's memory is freed when it completes.
-    let entered = Box::pin(native::accept_tls(stream, port)).await?;
-    let Some(stream) = entered else { return Ok(()) };
+    let accepted = Box::pin(native::accept_tls(stream, port)).await?;
+    let Some(stream) = accepted else { return Ok(()) };
     let service = phase.read().service();
     match service {
         Ok(service) => native::serve(stream, slot, service).await,
         Err(reason) => {
-            counters.connections.refuse(Refused::Starting);
+            counters.connections.reject(Rejection::Starting);
             native::reject(stream, Error::not_done(ErrorCode::Unavailable, reason)).await
         }
     }
@@ -157,25 +157,25 @@ mod tests {
     /// Regression test: a bootstrapped node that was loading its state reported that it was waiting
     /// for peers, and a waiting node listed the peers that had been missing at startup.
     #[test]
-    fn node_that_cannot_serve_yet_says_what_it_waits_for_now() {
-        let founder = |id| {
+    fn starting_node_reports_what_it_currently_waits_for() {
+        let gate = |id| {
             let listed = (1..=3).map(|id| (NodeId(id), String::new())).collect();
-            let part = LocalNode { me: member(id), address: String::new(), listed, joins: false };
-            MembershipGate::new(part, None)
+            let local = LocalNode { me: member(id), address: String::new(), listed, joins: false };
+            MembershipGate::new(local, None)
         };
-        let others = founder;
-        let founder = Arc::new(Mutex::new(founder(1)));
-        let phase = Phase::Founding(Arc::clone(&founder));
+        let new_gate = gate;
+        let gate = Arc::new(Mutex::new(gate(1)));
+        let phase = Phase::Founding(Arc::clone(&gate));
         let reason = || phase.service().err().expect("the node is not serving");
         assert!(reason().ends_with("waiting for nodes 2, 3"), "{}", reason());
-        let mut founding = None;
-        for (id, then) in [(2, "waiting for nodes 3"), (3, "is bootstrapping")] {
-            let hello = others(id).hello(NodeId(1), "");
-            founding = Some(founder.lock().handle_hello(&hello).unwrap());
-            assert!(reason().ends_with(then), "{}", reason());
+        let mut outcome = None;
+        for (id, expected) in [(2, "waiting for nodes 3"), (3, "is bootstrapping")] {
+            let hello = new_gate(id).hello(NodeId(1), "");
+            outcome = Some(gate.lock().handle_hello(&hello).unwrap());
+            assert!(reason().ends_with(expected), "{}", reason());
         }
-        let Some(HelloOutcome::Found(charter)) = founding else { panic!("{founding:?}") };
-        founder.lock().become_member(&charter);
+        let Some(HelloOutcome::Found(membership)) = outcome else { panic!("{outcome:?}") };
+        gate.lock().become_member(&membership);
         assert_eq!(reason(), "this node is loading its state");
     }
 }

@@ -7,13 +7,13 @@ use protocol::{Error, ErrorCode, Login};
 use support::certificates::Certificate;
 use tokio::time::sleep;
 
-use crate::authenticator::{Caller, REFUSAL, not_known_yet, permissions_changed};
+use crate::authenticator::{Caller, REJECTION_DELAY, permissions_changed, users_not_loaded};
 use crate::service::Service;
 
 /// How long a rejected login waits for this node to catch up with the leader.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
-const NAMELESS: &str = "the client certificate contains no user name: the name must be a subject \
+const NO_USER_NAME: &str = "the client certificate contains no user name: the name must be a subject \
     alternative name (DNS, email or URI); the common name is ignored";
 
 /// What a client has presented. The default is an anonymous client without TLS.
@@ -46,23 +46,25 @@ impl Service {
     async fn identify(&self, credentials: Credentials) -> Result<Caller, Error> {
         let Credentials { login, certificate, is_tls } = credentials;
         let state = &self.replica.state;
-        let knows_users = self.knows_users(&state.read());
+        let has_loaded_users = self.has_loaded_users(&state.read());
         let mut caller = match (login, certificate) {
-            (Some(login), _) => self.authenticator.admit(login, state, knows_users).await?,
-            (None, Some(certificate)) if certificate.names.is_empty() => {
-                return Err(Error::not_done(ErrorCode::Unauthenticated, NAMELESS));
+            (Some(login), _) => {
+                self.authenticator.authenticate(login, state, has_loaded_users).await?
             }
-            (None, Some(certificate)) => Caller::of_certificate(certificate),
+            (None, Some(certificate)) if certificate.names.is_empty() => {
+                return Err(Error::not_done(ErrorCode::Unauthenticated, NO_USER_NAME));
+            }
+            (None, Some(certificate)) => Caller::from_certificate(certificate),
             (None, None) => Caller::Nobody,
         };
         if self.rejection(&mut caller, is_tls).is_none() {
             return Ok(caller);
         }
         // The user may have just been created, and reach this node in the meantime.
-        sleep(REFUSAL).await;
+        sleep(REJECTION_DELAY).await;
         match self.rejection(&mut caller, is_tls) {
             None => Ok(caller),
-            Some(_) if !knows_users && caller != Caller::Nobody => Err(not_known_yet()),
+            Some(_) if !has_loaded_users && caller != Caller::Nobody => Err(users_not_loaded()),
             Some(reason) => Err(Error::not_done(ErrorCode::Unauthenticated, reason)),
         }
     }
@@ -88,7 +90,7 @@ impl Service {
     fn rejection(&self, caller: &mut Caller, is_tls: bool) -> Option<String> {
         let state = self.replica.state.read();
         let is_enforced = state.access_control().is_enforced();
-        let is_user = caller.number(&state) != 0;
+        let is_user = caller.user_id(&state) != 0;
         match caller {
             Caller::Nobody if is_tls || is_enforced => Some(
                 "authentication required: present a client certificate (--cert and --key) or log \

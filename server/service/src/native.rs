@@ -45,7 +45,7 @@ pub async fn serve(
     let _connected = service.budget.connection();
     let mut input = BytesMut::with_capacity(FIRST_READ_BYTES);
     let Some(first) = first_frame(&mut stream, &mut input).await? else { return Ok(()) };
-    slot.heard();
+    slot.handshake_received();
     if probe::is_probe(&stream, &first) {
         return Box::pin(probe::serve((stream, input), first, slot, &service)).await;
     }
@@ -80,7 +80,7 @@ async fn log_in(
     };
     let caller = service.authenticate(credentials).await?;
     let is_anonymous = caller == Caller::Nobody;
-    slot.settle(if is_anonymous { EvictionClass::Nobody } else { EvictionClass::Known })?;
+    slot.admit(if is_anonymous { EvictionClass::Nobody } else { EvictionClass::Known })?;
     service.clients.counters.connections.accept();
     Ok(caller)
 }

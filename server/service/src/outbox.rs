@@ -48,7 +48,7 @@ impl Outbox for ClientOutbox {
             && let Response::Figures(stats) = &mut **reply
         {
             stats.push(self.clients.watches.stat());
-            stats.extend(self.clients.counters.figures());
+            stats.extend(self.clients.counters.stats());
         }
         if let Some(queue) = self.queue_of(to.client) {
             queue.push_answer(to, answer);
@@ -56,7 +56,7 @@ impl Outbox for ClientOutbox {
     }
 
     fn slow_us(&self) -> u64 {
-        self.clients.counters.slow.from_us
+        self.clients.counters.slow.threshold_us
     }
 
     fn leader(&mut self, leader: Option<LeaderHint>) {

@@ -29,7 +29,7 @@ pub use transaction::TxnRecord;
 
 /// Limit on the versions, changes and skipped keys that one step visits: a few milliseconds of
 /// work.
-const LOOK_COST_MAX: usize = 8_192;
+const STEP_COST_MAX: usize = 8_192;
 
 const QUARANTINED: &str = "this node's in-memory state failed verification and is being reloaded";
 
@@ -128,12 +128,12 @@ impl View<'_> {
     pub fn answer(&self, request_id: u64, query: &Query, sink: &mut impl ReplySink) -> QueryStep {
         if self.state.is_quarantined() {
             return QueryStep::Found(Response::Error(if let Query::Transaction(record) = query {
-                transaction::forgotten(record.revision, QUARANTINED)
+                transaction::results_unavailable(record.revision, QUARANTINED)
             } else {
                 Error::not_done(ErrorCode::Unavailable, QUARANTINED)
             }));
         }
-        let looked = match query {
+        let step = match query {
             Query::Get { key, revision, hint } => {
                 self.answer_get(request_id, (key, *hint), *revision, sink)
             }
@@ -147,7 +147,7 @@ impl View<'_> {
             Query::Lock { name } => Ok(QueryStep::Found(self.answer_lock(name))),
             Query::Locks { range, limit } => Ok(QueryStep::Found(locks::page(self, range, *limit))),
         };
-        looked.unwrap_or_else(|error| QueryStep::Found(Response::Error(refusal(&error))))
+        step.unwrap_or_else(|error| QueryStep::Found(Response::Error(revision_error(&error))))
     }
 
     /// Reads the next page of a watch, which ends at revision `until` at the latest.
@@ -155,7 +155,7 @@ impl View<'_> {
         let step = if self.state.is_quarantined() {
             Err(Error::not_done(ErrorCode::Unavailable, QUARANTINED))
         } else {
-            self.answer_watch(watch, until).map_err(|error| refusal(&error))
+            self.answer_watch(watch, until).map_err(|error| revision_error(&error))
         };
         step.unwrap_or_else(|error| QueryStep::Found(Response::Error(error)))
     }
@@ -178,15 +178,15 @@ impl View<'_> {
 
     /// Adds an item to `page`. If its value is not in memory, records that the value must be
     /// fetched.
-    fn see(&self, key: &[u8], item: &StoredItem<'_>, page: &mut Page) -> Item {
+    fn add_item(&self, key: &[u8], item: &StoredItem<'_>, page: &mut Page) -> Item {
         let value = self.value(key, item, Bytes::copy_from_slice);
-        page.note_item(if value.is_none() { item.value_request(key) } else { None });
+        page.record_item(if value.is_none() { item.value_request(key) } else { None });
         to_item(item, value.unwrap_or_default())
     }
 
     /// Adds an item to `page` without its value.
-    fn see_key(item: &StoredItem<'_>, page: &mut Page) -> Item {
-        page.note_item(None);
+    fn add_item_without_value(item: &StoredItem<'_>, page: &mut Page) -> Item {
+        page.record_item(None);
         to_item(item, Bytes::new())
     }
 
@@ -208,9 +208,9 @@ impl View<'_> {
         if self.value(key, &item, answer).is_some() {
             return Ok(QueryStep::Answered);
         }
-        let mut page = Page::of(1);
-        page.take(RangeReply::item_bytes(key, item.value_bytes as usize));
-        let item = Some(self.see(key, &item, &mut page));
+        let mut page = Page::new(1);
+        page.try_add(RangeReply::item_bytes(key, item.value_bytes as usize));
+        let item = Some(self.add_item(key, &item, &mut page));
         Ok(page.finish(Response::Get { revision, item }, self.reader))
     }
 
@@ -221,43 +221,43 @@ impl View<'_> {
         sink: &mut impl ReplySink,
     ) -> Result<QueryStep, RevisionError> {
         let revision = self.state.readable(scan.revision)?;
-        let (mut page, mut looked) = (Page::of(scan.limit), QueryStep::Answered);
-        sink.keys(request_id, revision, |tell| {
-            let ended = walk(self.state, (scan, revision.into()), &mut 0, |key, item| {
-                if !page.take(RangeReply::item_bytes(key, 0)) {
+        let (mut page, mut step) = (Page::new(scan.limit), QueryStep::Answered);
+        sink.keys(request_id, revision, |emit| {
+            let scan_end = scan_step(self.state, (scan, revision.into()), &mut 0, |key, item| {
+                if !page.try_add(RangeReply::item_bytes(key, 0)) {
                     return false;
                 }
-                tell(key, item_ref(&item, &[]));
+                emit(key, item_ref(&item, &[]));
                 true
             });
-            if let Walked::Passed(key) = &ended
+            if let ScanEnd::CostLimit(key) = &scan_end
                 && page.is_empty()
             {
-                looked = QueryStep::Unfinished(Query::Scan(scan.after_page(revision, key)));
+                step = QueryStep::Unfinished(Query::Scan(scan.after_page(revision, key)));
                 return None;
             }
-            Some(!matches!(ended, Walked::All))
+            Some(!matches!(scan_end, ScanEnd::Exhausted))
         });
-        Ok(looked)
+        Ok(step)
     }
 
     fn answer_scan(&self, scan: &Scan) -> Result<QueryStep, RevisionError> {
         let revision = self.state.readable(scan.revision)?;
-        let (mut page, mut items) = (Page::of(scan.limit), Vec::new());
-        let ended = walk(self.state, (scan, revision.into()), &mut 0, |key, item| {
-            if !page.take(RangeReply::item_bytes(key, item.value_bytes as usize)) {
+        let (mut page, mut items) = (Page::new(scan.limit), Vec::new());
+        let scan_end = scan_step(self.state, (scan, revision.into()), &mut 0, |key, item| {
+            if !page.try_add(RangeReply::item_bytes(key, item.value_bytes as usize)) {
                 return false;
             }
-            let item = self.see(key, &item, &mut page);
+            let item = self.add_item(key, &item, &mut page);
             items.push(RangeItem { key: Bytes::copy_from_slice(key), item });
             true
         });
-        if let Walked::Passed(key) = &ended
+        if let ScanEnd::CostLimit(key) = &scan_end
             && items.is_empty()
         {
             return Ok(QueryStep::Unfinished(Query::Scan(scan.after_page(revision, key))));
         }
-        let more = !matches!(ended, Walked::All);
+        let more = !matches!(scan_end, ScanEnd::Exhausted);
         Ok(page.finish(Response::Range { revision, items, more }, self.reader))
     }
 
@@ -269,31 +269,31 @@ impl View<'_> {
             counted += self.state.count(start, end);
         } else {
             let mut cost = 0;
-            for seen in self.state.scan_at((start, end), Order::Ascending, revision.into()) {
-                if cost > LOOK_COST_MAX {
-                    let range = KeyRange { start: Bytes::copy_from_slice(seen.key), ..range };
+            for scanned in self.state.scan_at((start, end), Order::Ascending, revision.into()) {
+                if cost > STEP_COST_MAX {
+                    let range = KeyRange { start: Bytes::copy_from_slice(scanned.key), ..range };
                     return Ok(QueryStep::Unfinished(Query::Count(Count {
                         range,
                         revision,
                         counted,
                     })));
                 }
-                cost += seen.cost;
-                counted += u64::from(seen.item.is_some());
+                cost += scanned.cost;
+                counted += u64::from(scanned.item.is_some());
             }
         }
         Ok(QueryStep::Found(Response::Counted { revision, count: counted }))
     }
 
     fn answer_history(&self, key: &[u8], before: u64, limit: u32) -> QueryStep {
-        let (mut page, mut changes, mut more) = (Page::of(limit), Vec::new(), false);
+        let (mut page, mut changes, mut more) = (Page::new(limit), Vec::new(), false);
         for (revision, item) in self.state.versions(key, before) {
             let value_bytes = item.map(|item| item.value_bytes as usize);
-            if !page.take(HistoryReply::change_bytes(value_bytes)) {
+            if !page.try_add(HistoryReply::change_bytes(value_bytes)) {
                 more = true;
                 break;
             }
-            let item = item.map(|item| self.see(key, &item, &mut page));
+            let item = item.map(|item| self.add_item(key, &item, &mut page));
             changes.push(KeyChange { revision, item });
         }
         let (revision, compacted) = (self.state.revision(), self.state.oldest_revision());
@@ -301,9 +301,9 @@ impl View<'_> {
     }
 
     fn answer_readers(&self) -> Response {
-        let place =
+        let offset =
             |(name, revision)| ConsumerOffset { name: Bytes::copy_from_slice(name), revision };
-        let readers = self.state.consumers().map(place).collect();
+        let readers = self.state.consumers().map(offset).collect();
         Response::Readers { revision: self.state.revision(), readers }
     }
 
@@ -319,45 +319,45 @@ impl View<'_> {
 }
 
 /// Why a scan step stopped.
-enum Walked {
+enum ScanEnd {
     /// The scan reached the end of the range.
-    All,
+    Exhausted,
     /// The callback declined a key because the page is full.
     Full,
     /// The scan reached the cost limit after this key.
-    Passed(Vec<u8>),
+    CostLimit(Vec<u8>),
 }
 
 /// Passes each key that matches `scan` to `take`, until `take` returns false or the cost limit is
 /// reached. `cost` accumulates across the scans that share the limit.
-fn walk(
+fn scan_step(
     state: &State,
     (scan, at): (&Scan, ChangePosition),
     cost: &mut usize,
     mut take: impl FnMut(&[u8], StoredItem<'_>) -> bool,
-) -> Walked {
+) -> ScanEnd {
     let order = match scan.order {
         protocol::Order::Ascending => Order::Ascending,
         protocol::Order::Descending => Order::Descending,
     };
     let range = (&scan.range.start[..], scan.range.end.as_deref());
     let mut last = None;
-    for ScannedKey { key, item, cost: own } in state.scan_at(range, order, at) {
-        if *cost > LOOK_COST_MAX
+    for ScannedKey { key, item, cost: key_cost } in state.scan_at(range, order, at) {
+        if *cost > STEP_COST_MAX
             && let Some(last) = last
         {
-            return Walked::Passed(<[u8]>::to_vec(last));
+            return ScanEnd::CostLimit(<[u8]>::to_vec(last));
         }
-        let is_asked =
+        let matches_filter =
             |item: &StoredItem<'_>| scan.filter.contains(item.create_revision, item.mod_revision);
-        match item.filter(is_asked) {
-            Some(item) if !take(key, item) => return Walked::Full,
-            Some(_) => *cost += own,
-            None => *cost += own.max(1),
+        match item.filter(matches_filter) {
+            Some(item) if !take(key, item) => return ScanEnd::Full,
+            Some(_) => *cost += key_cost,
+            None => *cost += key_cost.max(1),
         }
         last = Some(key);
     }
-    Walked::All
+    ScanEnd::Exhausted
 }
 
 /// Returns whether the reply to `query` would hold more than `bytes_max` bytes of keys and values.
@@ -375,7 +375,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         Query::Scan(scan) => {
             let mut limit = if scan.limit == 0 { u32::MAX } else { scan.limit };
             if let Ok(revision) = state.readable(scan.revision) {
-                walk(state, (scan, revision.into()), &mut 0, |key, item| {
+                scan_step(state, (scan, revision.into()), &mut 0, |key, item| {
                     limit -= 1;
                     let value_bytes = if scan.keys_only { 0 } else { item.value_bytes as usize };
                     take(RangeReply::item_bytes(key, value_bytes)) && limit > 0
@@ -389,7 +389,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
             bytes.map(HistoryReply::change_bytes).all(&mut take);
         }
         Query::Watch(watch) => {
-            events::lengths(state, watch).all(&mut take);
+            events::event_sizes(state, watch).all(&mut take);
         }
         // These replies are bounded, and an applied transaction must always get its reply.
         Query::Count(_)
@@ -401,7 +401,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
     left.is_none()
 }
 
-fn refusal(error: &RevisionError) -> Error {
+fn revision_error(error: &RevisionError) -> Error {
     let code = match error {
         RevisionError::Future { .. } => ErrorCode::FutureRevision,
         RevisionError::Compacted { .. } => ErrorCode::Compacted,
@@ -432,7 +432,7 @@ mod tests {
 
     /// Runs `query` on numbered keys whose values have the given lengths, and returns the resulting
     /// fetch. Values too long to be inline are not in memory.
-    fn look(values: impl IntoIterator<Item = usize>, query: &Query) -> Fetch {
+    fn fetch_for(values: impl IntoIterator<Item = usize>, query: &Query) -> Fetch {
         let identity = engine::Identity { node: 1, incarnation: 1, log_id: 1 };
         let options = engine::Options { slot_bytes: 1 << 20, ..engine::Options::default() };
         let dir = std::path::Path::new("simulated");
@@ -449,26 +449,24 @@ mod tests {
             encode_command(origin, &Command::Put { key, value }, &mut command);
             entry.push(&command);
         }
-        let place = engine::Location::new(0, 1 << 16);
+        let location = engine::Location::new(0, 1 << 16);
         let payload = entry.finish();
-        state.apply(1, &payload, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
+        state.apply(1, &payload, location, &LoadedValues::new(), &mut Vec::new()).unwrap();
         let view = View { state: &state, reader: &reader, now_ms: 0 };
-        let looked = view.answer(9, query, &mut OutputQueue::default());
-        let QueryStep::Lacks(fetch) = looked else {
-            panic!("values are not in memory: {looked:?}")
-        };
+        let step = view.answer(9, query, &mut OutputQueue::default());
+        let QueryStep::Lacks(fetch) = step else { panic!("values are not in memory: {step:?}") };
         fetch
     }
 
     /// Regression test: a page of a million short values read all of them from disk, one block
     /// each.
     #[test]
-    fn a_page_ends_before_it_needs_too_many_values_from_the_disk() {
-        let mut fetch = look([65; 1_500], &Query::Scan(Scan::new(KeyRange::all())));
+    fn page_limits_the_number_of_disk_reads() {
+        let mut fetch = fetch_for([65; 1_500], &Query::Scan(Scan::new(KeyRange::all())));
         // The estimate includes the blocks around the values, which limits how many such reads run
         // concurrently.
         assert_eq!(fetch.bytes(), 1_024 * (RangeReply::item_bytes(b"0000", 65) + (8 << 10)));
-        assert_eq!(fetch.take_wanted().0.len(), 1_024);
+        assert_eq!(fetch.take_requests().0.len(), 1_024);
         let reply = fetch.finish(vec![Ok(Bytes::new()); 1_024]);
         assert!(
             matches!(&reply, Response::Range { items, more: true, .. } if items.len() == 1_024)
@@ -476,13 +474,13 @@ mod tests {
     }
 
     #[test]
-    fn values_from_the_disk_come_to_the_items_that_lack_them() {
+    fn fetched_values_fill_the_right_items() {
         let read = |keys_only| Operation::Read(Scan { keys_only, ..Scan::new(KeyRange::all()) });
         let operations = [read(true), read(false), read(false)].into();
         let record = TxnRecord { operations, revision: 5, changed: false, branches: 0 };
-        let mut fetch = look([1, 100, 0, 200], &Query::Transaction(record));
-        let (wanted, _) = fetch.take_wanted();
-        let lengths: Vec<u32> = wanted.iter().map(|wanted| wanted.value_bytes).collect();
+        let mut fetch = fetch_for([1, 100, 0, 200], &Query::Transaction(record));
+        let (requests, _) = fetch.take_requests();
+        let lengths: Vec<u32> = requests.iter().map(|request| request.value_bytes).collect();
         assert_eq!(lengths, [100, 200, 100, 200]);
         let values = lengths.iter().map(|length| Ok(vec![8; *length as usize].into()));
         let reply = fetch.finish(values.collect());

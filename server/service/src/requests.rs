@@ -19,8 +19,8 @@ use crate::{authorizer::Authorizer, budget::Work};
 
 mod reserved_keys;
 
+use reserved_keys::hide_in_request;
 pub(crate) use reserved_keys::hide_reserved_keys;
-use reserved_keys::leave_out_own_keys;
 
 // A committed command that exceeds the state machine's limits would stop every replica, so the
 // protocol's limits must not be larger.
@@ -65,8 +65,8 @@ pub enum Plan {
 ///
 /// Keep-alives, deletes, releases and cluster administration are exempt, because rejecting them
 /// would make an overload worse. Stale reads are exempt because they do not wait for the replica.
-pub fn work_that_can_wait(request: &Request) -> Option<Work> {
-    let can_wait = match request {
+pub fn sheddable_work(request: &Request) -> Option<Work> {
+    let is_sheddable = match request {
         Request::Get { consistency, .. }
         | Request::GetAt { consistency, .. }
         | Request::Range { consistency, .. }
@@ -103,7 +103,7 @@ pub fn work_that_can_wait(request: &Request) -> Option<Work> {
         | Request::SessionClose { .. }
         | Request::LockRelease { .. } => false,
     };
-    can_wait.then_some(Work::Write)
+    is_sheddable.then_some(Work::Write)
 }
 
 /// What a request does with the state.
@@ -120,7 +120,7 @@ pub(crate) fn access_of(request: &Request) -> Option<Access> {
     if request.origin().is_some() {
         return Some(Access::Write);
     }
-    (work_that_can_wait(request) == Some(Work::Read)).then_some(Access::Read)
+    (sheddable_work(request) == Some(Work::Read)).then_some(Access::Read)
 }
 
 /// Decides how to execute `request`. For a write, checks permissions and encodes the command into
@@ -134,12 +134,12 @@ pub fn plan(
     command: &mut BytesMut,
 ) -> Result<Plan, Error> {
     if authorizer.hides_reserved_keys() {
-        leave_out_own_keys(&mut request);
+        hide_in_request(&mut request);
     }
-    plan_into(request, &mut Draft { authorizer, bytes: command })
+    plan_into(request, &mut CommandWriter { authorizer, bytes: command })
 }
 
-fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
+fn plan_into(request: Request, command: &mut CommandWriter<'_>) -> Result<Plan, Error> {
     Ok(match request {
         Request::Ping => Plan::Ping,
         Request::Status => Plan::Status,
@@ -249,20 +249,20 @@ fn plan_into(request: Request, command: &mut Draft<'_>) -> Result<Plan, Error> {
 }
 
 /// The buffer for an encoded command, and the authorizer that must allow the command.
-struct Draft<'a> {
+struct CommandWriter<'a> {
     authorizer: &'a Authorizer,
     bytes: &'a mut BytesMut,
 }
 
-fn plan_members(authorizer: &Authorizer, ask: MembersRequest) -> Result<Plan, Error> {
-    authorizer.check_admin().map(|()| Plan::Members(ask))
+fn plan_members(authorizer: &Authorizer, request: MembersRequest) -> Result<Plan, Error> {
+    authorizer.check_admin().map(|()| Plan::Members(request))
 }
 
 fn plan_write(
     origin: protocol::Origin,
     room: SpaceNeed,
     command: &CommandRef<'_>,
-    out: &mut Draft<'_>,
+    out: &mut CommandWriter<'_>,
 ) -> Result<Plan, Error> {
     out.authorizer.check_command(command)?;
     let origin = origin_of(origin);
@@ -275,7 +275,7 @@ fn plan_write(
 fn plan_transaction(
     origin: protocol::Origin,
     operations: Vec<Operation>,
-    command: &mut Draft<'_>,
+    command: &mut CommandWriter<'_>,
 ) -> Result<Plan, Error> {
     command.authorizer.check_reads(&operations)?;
     let room =
@@ -292,7 +292,7 @@ fn plan_acquire(
     names: &[Bytes],
     terms: LockTerms,
     wait: protocol::Wait,
-    command: &mut Draft<'_>,
+    command: &mut CommandWriter<'_>,
 ) -> Result<Plan, Error> {
     // A retried acquire uses the timeout of its latest attempt.
     let (in_queue, wait_ms) = match wait {
@@ -331,7 +331,7 @@ fn expect_of(expect: &protocol::Expect) -> ExpectRef<'_> {
 }
 
 /// Converts the outcome of a command into its reply.
-pub fn reply_of(outcome: Outcome) -> Response {
+pub fn reply_for(outcome: Outcome) -> Response {
     match outcome {
         Outcome::Put { revision } => Response::Put { revision },
         Outcome::Deleted { revision, deleted } => Response::Deleted { revision, deleted },
@@ -340,19 +340,19 @@ pub fn reply_of(outcome: Outcome) -> Response {
         }
         // A transaction's reply is built by a query. This outcome arrives here only if another kind
         // of request reused the transaction's sequence number.
-        Outcome::Transaction { .. } => reply_of(Outcome::SequenceReused),
-        Outcome::TransactionUndone { operation, why, .. } => undone(operation, why),
+        Outcome::Transaction { .. } => reply_for(Outcome::SequenceReused),
+        Outcome::TransactionUndone { operation, why, .. } => abort_reply(operation, why),
         Outcome::Compacted { revision } => Response::Compacted { revision },
         Outcome::RevisionAhead { revision } => {
             let message = format!(
                 "the requested revision is in the future; the current revision is {revision}"
             );
-            refused(ErrorCode::FutureRevision, Certainty::NotDone, &message)
+            error_reply(ErrorCode::FutureRevision, Certainty::NotDone, &message)
         }
         Outcome::JumpedAhead { revision } => Response::JumpedAhead { revision },
         Outcome::NotEmpty { keys, locks } => {
             let message = format!("the cluster holds {keys} keys and {locks} locks");
-            refused(ErrorCode::NotEmpty, Certainty::NotDone, &message)
+            error_reply(ErrorCode::NotEmpty, Certainty::NotDone, &message)
         }
         Outcome::PlaceKept => Response::PlaceKept,
         Outcome::TooManyReaders => {
@@ -361,14 +361,14 @@ pub fn reply_of(outcome: Outcome) -> Response {
                  --forget`",
                 state::CONSUMERS_MAX
             );
-            refused(ErrorCode::TooLarge, Certainty::NotDone, &message)
+            error_reply(ErrorCode::TooLarge, Certainty::NotDone, &message)
         }
-        Outcome::Forbidden(forbidden) => refused(
+        Outcome::Forbidden(forbidden) => error_reply(
             ErrorCode::PermissionDenied,
             Certainty::NotDone,
             &format!("permission denied: the user may not {forbidden}"),
         ),
-        Outcome::SequenceReused => refused(
+        Outcome::SequenceReused => error_reply(
             ErrorCode::SequenceReused,
             Certainty::NotDone,
             "the session has already used this sequence number for a different request",
@@ -380,34 +380,34 @@ pub fn reply_of(outcome: Outcome) -> Response {
         Outcome::Granted { token } => Response::LockGranted { token },
         Outcome::NotAcquired | Outcome::Cancelled { .. } => Response::LockNotAcquired,
         Outcome::Released | Outcome::Revoked { .. } => Response::LockReleased,
-        Outcome::NotHolder => refused(
+        Outcome::NotHolder => error_reply(
             ErrorCode::NotHolder,
             Certainty::NotDone,
             "the session does not hold the lock with this token",
         ),
-        Outcome::LimitDiffers => refused(
+        Outcome::LimitDiffers => error_reply(
             ErrorCode::LimitDiffers,
             Certainty::NotDone,
             "other holders or waiters use another limit for this semaphore; all clients must \
              specify the same limit",
         ),
-        Outcome::SessionUnknown => refused(
+        Outcome::SessionUnknown => error_reply(
             ErrorCode::SessionUnknown,
             Certainty::NotDone,
             "no such session; open a new session",
         ),
-        Outcome::SessionEnded => refused(
+        Outcome::SessionEnded => error_reply(
             ErrorCode::SessionExpired,
             Certainty::NotDone,
             "the session ended while the acquire was queued",
         ),
-        Outcome::SequenceStale => refused(
+        Outcome::SequenceStale => error_reply(
             ErrorCode::SequenceStale,
             Certainty::Unknown,
             "the client has already acknowledged this sequence number, so its response was \
              discarded",
         ),
-        Outcome::SequenceTooFar => refused(
+        Outcome::SequenceTooFar => error_reply(
             ErrorCode::SequenceTooFar,
             Certainty::NotDone,
             "the sequence number is too far ahead of the session's oldest pending request",
@@ -416,7 +416,7 @@ pub fn reply_of(outcome: Outcome) -> Response {
     }
 }
 
-fn undone(operation: u32, why: AbortReason) -> Response {
+fn abort_reply(operation: u32, why: AbortReason) -> Response {
     let (code, why) = match why {
         AbortReason::ConditionFailed => (ErrorCode::ConditionFailed, "its condition is false"),
         AbortReason::NotHolder => (ErrorCode::NotHolder, "the lock is not held with this token"),
@@ -439,7 +439,7 @@ fn undone(operation: u32, why: AbortReason) -> Response {
                  {TRANSACTION_KEYS_MAX} keys; use smaller ranges, or delete the range outside a \
                  transaction, where there is no limit"
             );
-            return refused(ErrorCode::TooLarge, Certainty::NotDone, &message);
+            return error_reply(ErrorCode::TooLarge, Certainty::NotDone, &message);
         }
         AbortReason::TooManyValues => {
             let message = format!(
@@ -447,14 +447,14 @@ fn undone(operation: u32, why: AbortReason) -> Response {
                  than {TRANSACTION_RANGE_VALUES_MAX} keys or {TRANSACTION_RANGE_VALUES_BYTES_MAX} \
                  bytes of values; use smaller ranges, or compare their revisions"
             );
-            return refused(ErrorCode::TooLarge, Certainty::NotDone, &message);
+            return error_reply(ErrorCode::TooLarge, Certainty::NotDone, &message);
         }
     };
     let message = format!("operation {operation} (counted from 0) aborted the transaction: {why}");
-    refused(code, Certainty::NotDone, &message)
+    error_reply(code, Certainty::NotDone, &message)
 }
 
-fn refused(code: ErrorCode, certainty: Certainty, message: &str) -> Response {
+fn error_reply(code: ErrorCode, certainty: Certainty, message: &str) -> Response {
     Response::Error(Error::new(code, certainty, message))
 }
 
@@ -462,7 +462,7 @@ fn refused(code: ErrorCode, certainty: Certainty, message: &str) -> Response {
 mod tests {
     use super::*;
 
-    fn room_of(request: Request) -> SpaceNeed {
+    fn space_need(request: Request) -> SpaceNeed {
         match plan(request, &Authorizer::default(), &mut BytesMut::new()) {
             Ok(Plan::Write { room, .. }) => room,
             other => panic!("{other:?}"),
@@ -473,7 +473,7 @@ mod tests {
     /// disk. After that was fixed, withdrawals were rejected too, so locks were granted to clients
     /// that had stopped waiting.
     #[test]
-    fn what_stores_needs_room_and_what_releases_deletes_or_ends_does_not() {
+    fn only_commands_that_store_data_need_space() {
         let origin = protocol::Origin { session: 1, sequence: 1, lowest_unanswered: 1 };
         let bytes = || Bytes::from_static(b"b");
         let compare = |value| Request::CompareAndSet {
@@ -499,7 +499,7 @@ mod tests {
             acquire(protocol::Wait::Millis(1)),
             Request::LockRelease { origin, name: bytes(), token: 1 },
         ];
-        assert!(stores.into_iter().all(|request| room_of(request) == SpaceNeed::Needs));
-        assert!(frees.into_iter().all(|request| room_of(request) == SpaceNeed::Frees));
+        assert!(stores.into_iter().all(|request| space_need(request) == SpaceNeed::Needs));
+        assert!(frees.into_iter().all(|request| space_need(request) == SpaceNeed::Frees));
     }
 }

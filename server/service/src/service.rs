@@ -207,7 +207,7 @@ impl Service {
 
     /// Whether the state has applied everything that the log held at startup, and so has all users
     /// that this node can know of.
-    pub(crate) fn knows_users(&self, state: &State) -> bool {
+    pub(crate) fn has_loaded_users(&self, state: &State) -> bool {
         state.applied_index() >= self.replica.known_from.load(Ordering::Relaxed)
     }
 

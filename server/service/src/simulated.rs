@@ -182,9 +182,10 @@ fn start_node(id: u64, count: u64, limits: Limits) -> (Node<Network>, Arc<Servic
     let clients = Arc::new(Clients::default());
     let network =
         Network { clients: ClientOutbox::new(Arc::clone(&clients)), messages: Vec::new() };
-    let (node, record) = (Node::start_as(id, count, network), charter(count));
+    let (node, membership) = (Node::start_as(id, count, network), charter(count));
     let (me, address, listed) = (member(id), String::new(), BTreeMap::new());
-    let gate = MembershipGate::new(LocalNode { me, address, listed, joins: false }, Some(&record));
+    let gate =
+        MembershipGate::new(LocalNode { me, address, listed, joins: false }, Some(&membership));
     let options = ServiceOptions {
         inbox: Arc::default(),
         clients,
@@ -192,7 +193,7 @@ fn start_node(id: u64, count: u64, limits: Limits) -> (Node<Network>, Arc<Servic
         gate: Arc::new(Mutex::new(gate)),
         inline_slots: InlineSlots::default(),
         limits,
-        cluster_id: record.founding.cluster_id(),
+        cluster_id: membership.founding.cluster_id(),
         node: id,
     };
     let service = Service::new(ReplicaView::of(&node.replica), options);

@@ -23,13 +23,13 @@ pub fn prepare(stream: &TcpStream) -> io::Result<()> {
 /// Limit on unsent bytes in the kernel's socket buffer. Urgent messages cannot overtake these
 /// bytes, and the kernel sends them even after the process dies, so on a slow link a dead node
 /// would appear alive for seconds.
-const UNSENT_BYTES: u32 = 128 << 10;
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Limits the kernel's unsent data, so that the backlog stays in this process, without reducing
 /// throughput.
-pub fn keep_unsent_low(stream: &TcpStream) {
+pub fn limit_unsent_bytes(stream: &TcpStream) {
     // Some sandboxes do not support the option, and the connection works without it.
-    SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES).ok();
+    SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX).ok();
 }
 
 #[cfg(test)]
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn prepared_socket_asks_whether_the_other_end_is_there() {
+    async fn prepared_socket_has_keep_alive_and_no_delay() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         prepare(&stream).unwrap();

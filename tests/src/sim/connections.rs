@@ -223,7 +223,7 @@ impl SessionObserver {
 fn identify(login: Option<Login>, state: &State) -> Result<Caller, Error> {
     let caller = match login {
         None => Some(Caller::Administrator),
-        Some(Login::Token(token)) => Caller::of_token(&token, state),
+        Some(Login::Token(token)) => Caller::from_token(&token, state),
         Some(Login::Password { user, password }) => {
             let stored = state.get(&Record::User(&user).to_key());
             let stored = stored.filter(|it| it.checksum == crc32fast::hash(password.as_bytes()));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use engine::Latencies;
 use serde_json::{Value, json};
-use service::counters::Class;
+use service::counters::LatencyClass;
 
 use super::Admin;
 
@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Four minutes of samples.
 const SAMPLES_MAX: usize = 240;
 
-/// The request classes in the order of [`Class::ALL`], then durable log writes.
+/// The request classes in the order of [`LatencyClass::ALL`], then durable log writes.
 const SERIES: [&str; 4] = ["read", "write", "lock", "disk"];
 
 /// The cumulative histogram of each series. `None` while the replica does not report.
@@ -97,7 +97,7 @@ pub(super) async fn sample(admin: Arc<Admin>) {
     loop {
         let disk = admin.report().await.ok().map(|report| report.engine.writes);
         let [read, write, lock] =
-            Class::ALL.map(|class| Some(admin.node.counters.requests.latencies(class)));
+            LatencyClass::ALL.map(|class| Some(admin.node.counters.requests.latencies(class)));
         admin.history.lock().record(admin.clock.now().0, &[read, write, lock, disk]);
         tokio::time::sleep(INTERVAL).await;
     }

@@ -65,7 +65,7 @@ async fn run_loop(
         completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
         inbox.take(&mut inputs);
         let began = clock.now();
-        counters.requests.turn(began);
+        counters.requests.begin_turn(began);
         if !inputs.is_empty() {
             spin.record_input(began);
         }

@@ -60,7 +60,7 @@ impl ReplicaRun {
         reloads: StateReloads,
         (clock, client_side): (Clock, &ClientSide),
     ) -> Result<ReplicaRun, NodeError> {
-        let clients = Arc::new(Clients::counted(Arc::clone(&client_side.counters)));
+        let clients = Arc::new(Clients::with_counters(Arc::clone(&client_side.counters)));
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (inbox, stop_requested) = (Arc::default(), Arc::default());
         let replica = Startup {

@@ -176,7 +176,7 @@ impl Startup {
             );
         }
         // Record a first iteration, so that the liveness probe does not count startup as a stall.
-        counters.requests.turn(self.clock.now());
+        counters.requests.begin_turn(self.clock.now());
         let options = ServiceOptions {
             inbox: Arc::clone(&self.inbox),
             clients: self.clients,

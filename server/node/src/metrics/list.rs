@@ -3,7 +3,7 @@
 use engine::Latencies;
 use protocol::Role;
 use replica::{Counters, Report};
-use service::counters::Class;
+use service::counters::LatencyClass;
 use support::json::role_name;
 
 use super::Snapshot;
@@ -97,7 +97,7 @@ fn from_stat(snapshot: &Snapshot, name: &str, value: fn(u64) -> Value) -> Vec<Sa
 }
 
 fn requests(snapshot: &Snapshot) -> Vec<Sample> {
-    samples(snapshot.node.counters.requests.ended(), |ended| {
+    samples(snapshot.node.counters.requests.counts(), |ended| {
         Sample::labelled([&ended.kind, &ended.result], ended.count)
     })
 }
@@ -141,7 +141,7 @@ pub(crate) const METRICS: &[Metric] = &[
         help: "Latency of successful requests inside the node, excluding the client's network time. The `lock` class covers releases and acquires, including the time spent waiting for the lock",
         read: |snapshot| {
             let latencies = |class| snapshot.node.counters.requests.latencies(class);
-            samples(Class::ALL, |class| Sample::labelled([&class.name()], latencies(class)))
+            samples(LatencyClass::ALL, |class| Sample::labelled([&class.name()], latencies(class)))
         },
     },
     Metric {
@@ -156,7 +156,7 @@ pub(crate) const METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         labels: &[],
         help: "Memory used for clients: connections, in-flight requests and unread responses",
-        read: |snapshot| one(snapshot.node.budget.held()),
+        read: |snapshot| one(snapshot.node.budget.held_bytes()),
     },
     Metric {
         name: "holdfast_client_bytes_max",
@@ -192,7 +192,7 @@ pub(crate) const METRICS: &[Metric] = &[
         labels: &["reason"],
         help: "Client connections rejected or evicted, by reason: `full` (connection limit reached) or `starting` (the node is not serving yet)",
         read: |snapshot| {
-            let refused = snapshot.node.counters.connections.refused();
+            let refused = snapshot.node.counters.connections.rejected();
             samples(refused, |(reason, count)| Sample::labelled([&reason], count))
         },
     },

@@ -10,13 +10,13 @@ use crate::authenticator::Proof;
 use crate::queries::{Count, TxnRecord};
 
 /// A grant. If its verb is scoped, it covers the names in `b..d`.
-type Need = (Verb, ResourceKind);
+type Scope = (Verb, ResourceKind);
 
-const READ_KEYS: Need = (Verb::Read, ResourceKind::Keys);
-const WATCH_KEYS: Need = (Verb::Watch, ResourceKind::Keys);
-const READ_LOCKS: Need = (Verb::Read, ResourceKind::Locks);
-const TAIL: Need = (Verb::Tail, ResourceKind::Keys);
-const RIGHTS: [Need; 6] = [
+const READ_KEYS: Scope = (Verb::Read, ResourceKind::Keys);
+const WATCH_KEYS: Scope = (Verb::Watch, ResourceKind::Keys);
+const READ_LOCKS: Scope = (Verb::Read, ResourceKind::Locks);
+const TAIL: Scope = (Verb::Tail, ResourceKind::Keys);
+const GRANTS: [Scope; 6] = [
     READ_KEYS,
     WATCH_KEYS,
     READ_LOCKS,
@@ -42,7 +42,7 @@ fn ranges() -> [(KeyRange, bool); 7] {
 }
 
 /// Returns the authorizer of the user `u`, who has only the given grant.
-fn guard_with((verb, over): Need) -> Authorizer {
+fn authorizer_with((verb, over): Scope) -> Authorizer {
     let (start, end) = if verb.is_scoped() {
         (b"b".as_slice(), Some(b"d".as_slice()))
     } else {
@@ -55,14 +55,14 @@ fn guard_with((verb, over): Need) -> Authorizer {
         Record::Grant { role: "r", grant },
     ];
     let keys = records.map(Record::to_key);
-    let rights = AccessControl::of(keys.iter().map(|key| (key.as_slice(), 7)));
-    let user = rights.user_id("u").unwrap();
-    let granted = rights.permissions_of(user).cloned();
+    let access_control = AccessControl::of(keys.iter().map(|key| (key.as_slice(), 7)));
+    let user = access_control.user_id("u").unwrap();
+    let permissions = access_control.permissions_of(user).cloned();
     let caller = Caller::User { name: "u".to_owned(), proof: Proof::Password { revision: 7 } };
     Authorizer {
-        rights: Arc::new(rights),
+        access_control: Arc::new(access_control),
         is_open: false,
-        granted,
+        permissions,
         user,
         ..Authorizer::new(caller)
     }
@@ -70,15 +70,15 @@ fn guard_with((verb, over): Need) -> Authorizer {
 
 /// Returns transactions that contain `operation` at the top level and in each branch of one and of
 /// two nested `if`s, always after a put.
-fn placed(operation: Operation) -> Vec<Vec<Operation>> {
-    let behind = |operation: Operation| vec![Operation::put("x", ""), operation];
+fn transactions_with(operation: Operation) -> Vec<Vec<Operation>> {
+    let after_put = |operation: Operation| vec![Operation::put("x", ""), operation];
     let branches = |inner: &Operation| {
-        [(behind(inner.clone()), vec![]), (vec![], behind(inner.clone()))]
+        [(after_put(inner.clone()), vec![]), (vec![], after_put(inner.clone()))]
             .map(|(then, otherwise)| Operation::If { conditions: vec![], then, otherwise })
     };
     let once = branches(&operation);
     let twice: Vec<Operation> = once.iter().flat_map(branches).collect();
-    [operation].into_iter().chain(once).chain(twice).map(behind).collect()
+    [operation].into_iter().chain(once).chain(twice).map(after_put).collect()
 }
 
 /// Asserts that every listed variant has a row. Fails to compile if a variant is not listed.
@@ -92,7 +92,7 @@ macro_rules! assert_rows {
 }
 
 /// Returns every kind of query, the grant that it needs, and whether it lies in the granted range.
-fn queries() -> Vec<(Query, Need, bool)> {
+fn queries() -> Vec<(Query, Scope, bool)> {
     let mut queries = vec![(Query::Readers, TAIL, true)];
     for (name, is_within) in NAMES {
         let name = Bytes::from(name);
@@ -112,7 +112,7 @@ fn queries() -> Vec<(Query, Need, bool)> {
             (Query::Watch(Watch::new(range.clone())), WATCH_KEYS, is_within),
             (Query::Locks { range, limit: 0 }, READ_LOCKS, is_within),
         ]);
-        for operations in placed(Operation::Read(scan)) {
+        for operations in transactions_with(Operation::Read(scan)) {
             let record = TxnRecord {
                 operations: operations.into(),
                 revision: 1,
@@ -129,37 +129,38 @@ fn queries() -> Vec<(Query, Need, bool)> {
     queries
 }
 
-fn refusal_of((verb, over): Need) -> Error {
-    let refused = if over == ResourceKind::Locks { Denial::Lock(verb) } else { Denial::Keys(verb) };
+fn denial_error((verb, over): Scope) -> Error {
+    let denial = if over == ResourceKind::Locks { Denial::Lock(verb) } else { Denial::Keys(verb) };
     Error::not_done(
         ErrorCode::PermissionDenied,
-        format!("permission denied: user u may not {refused}"),
+        format!("permission denied: user u may not {denial}"),
     )
 }
 
 #[test]
-fn query_is_answered_only_with_its_right_over_all_that_it_names() {
-    for right in RIGHTS {
-        let authorizer = guard_with(right);
-        for (query, need, is_within) in queries() {
-            let expected = if right == need && is_within { Ok(()) } else { Err(refusal_of(need)) };
-            assert_eq!(authorizer.check_query(&query), expected, "{query:?} with {right:?}");
+fn query_needs_a_grant_that_covers_its_whole_range() {
+    for granted in GRANTS {
+        let authorizer = authorizer_with(granted);
+        for (query, needed, is_within) in queries() {
+            let expected =
+                if granted == needed && is_within { Ok(()) } else { Err(denial_error(needed)) };
+            assert_eq!(authorizer.check_query(&query), expected, "{query:?} with {granted:?}");
             if let Query::Transaction(record) = &query {
                 let before = authorizer.check_reads(&record.operations);
-                assert_eq!(before, expected, "{query:?} with {right:?}");
+                assert_eq!(before, expected, "{query:?} with {granted:?}");
             }
         }
     }
 }
 
 #[test]
-fn every_query_is_answered_without_users_and_to_administrators_but_none_without_a_login() {
-    let (open, admin) = (Authorizer::default(), guard_with((Verb::Admin, ResourceKind::Keys)));
-    let nobody = Authorizer { is_open: false, ..Authorizer::default() };
+fn open_cluster_and_administrators_allow_every_query_and_anonymous_clients_none() {
+    let (open, admin) = (Authorizer::default(), authorizer_with((Verb::Admin, ResourceKind::Keys)));
+    let anonymous = Authorizer { is_open: false, ..Authorizer::default() };
     for (query, ..) in queries() {
         assert_eq!(open.check_query(&query), Ok(()), "{query:?}");
         assert_eq!(admin.check_query(&query), Ok(()), "{query:?}");
-        let refused = nobody.check_query(&query).map_err(|error| error.code);
-        assert_eq!(refused, Err(ErrorCode::Unauthenticated), "{query:?}");
+        let denial = anonymous.check_query(&query).map_err(|error| error.code);
+        assert_eq!(denial, Err(ErrorCode::Unauthenticated), "{query:?}");
     }
 }

@@ -8,30 +8,30 @@ use raft::Micros;
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
     /// Minimum interval between allowed events.
-    pause_us: u64,
+    interval_us: u64,
     next_us: AtomicU64,
-    left_out: AtomicU64,
+    suppressed: AtomicU64,
 }
 
 impl RateLimiter {
-    pub(crate) fn new(pause_us: u64) -> RateLimiter {
-        RateLimiter { pause_us, next_us: AtomicU64::new(0), left_out: AtomicU64::new(0) }
+    pub(crate) fn new(interval_us: u64) -> RateLimiter {
+        RateLimiter { interval_us, next_us: AtomicU64::new(0), suppressed: AtomicU64::new(0) }
     }
 
     /// If an event is allowed at `now`, returns how many were suppressed since the last allowed
     /// event.
     pub(crate) fn try_acquire(&self, now: Micros) -> Option<u64> {
         let next_us = self.next_us.load(Ordering::Relaxed);
-        let then_us = now.0 + self.pause_us;
-        let may = now.0 >= next_us
+        let new_next_us = now.0 + self.interval_us;
+        let is_allowed = now.0 >= next_us
             && self
                 .next_us
-                .compare_exchange(next_us, then_us, Ordering::Relaxed, Ordering::Relaxed)
+                .compare_exchange(next_us, new_next_us, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok();
-        if may {
-            return Some(self.left_out.swap(0, Ordering::Relaxed));
+        if is_allowed {
+            return Some(self.suppressed.swap(0, Ordering::Relaxed));
         }
-        self.left_out.fetch_add(1, Ordering::Relaxed);
+        self.suppressed.fetch_add(1, Ordering::Relaxed);
         None
     }
 }
@@ -41,9 +41,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn burst_is_one_line_and_the_next_one_counts_the_others() {
+    fn burst_yields_one_event_and_the_next_reports_the_suppressed_count() {
         let limiter = RateLimiter::new(100);
-        let told = [0, 1, 2, 100, 101, 900].map(|us| limiter.try_acquire(Micros(us)));
-        assert_eq!(told, [Some(0), None, None, Some(2), None, Some(1)]);
+        let results = [0, 1, 2, 100, 101, 900].map(|us| limiter.try_acquire(Micros(us)));
+        assert_eq!(results, [Some(0), None, None, Some(2), None, Some(1)]);
     }
 }

@@ -12,7 +12,7 @@ use super::inflight::{PendingRequest, Read, Slot};
 use crate::authenticator::permissions_changed;
 use crate::counters::Requests;
 use crate::queries::{Query, TxnRecord};
-use crate::requests::reply_of;
+use crate::requests::reply_for;
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
 
@@ -91,7 +91,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.is_logged_out |= error.code == ErrorCode::Unauthenticated;
                 Response::Error(error)
             }
-            Answer::Outcome(outcome) => reply_of(outcome),
+            Answer::Outcome(outcome) => reply_for(outcome),
             Answer::Alive { ttl_ms } => Response::SessionAlive { ttl_ms },
             Answer::Status(status) => Response::Status(status),
             Answer::Reply(reply) => *reply,
@@ -134,22 +134,27 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Logs a slow request, without its key or value. `since` is when it reached the replica.
-    fn log_slow(&self, pending: Option<PendingRequest>, since: Micros, took: LatencyBreakdown) {
+    fn log_slow(
+        &self,
+        pending: Option<PendingRequest>,
+        since: Micros,
+        breakdown: LatencyBreakdown,
+    ) {
         let counters = &self.service.clients.counters;
         let now = counters.requests.last_turn();
         let Some(pending) = pending else { return };
-        let Some(left_out) = counters.slow.limiter.try_acquire(now) else { return };
+        let Some(suppressed) = counters.slow.limiter.try_acquire(now) else { return };
         let ms = |us: u64| us / 1_000;
         tracing::warn!(
             request = Requests::name_of(pending.kind),
             bytes = pending.bytes,
             client = self.peer.map(tracing::field::display),
             took_ms = ms(now.0.saturating_sub(since.0)),
-            turn_ms = ms(took.turn),
-            disk_ms = ms(took.disk),
-            peers_ms = ms(took.peers),
-            applying_ms = ms(took.applying),
-            left_out,
+            turn_ms = ms(breakdown.turn),
+            disk_ms = ms(breakdown.disk),
+            peers_ms = ms(breakdown.peers),
+            applying_ms = ms(breakdown.applying),
+            left_out = suppressed,
             "slow request"
         );
     }
@@ -158,11 +163,13 @@ impl<S: ReplySink> Dispatcher<S> {
     fn log_slow_fetch(&self, pending: PendingRequest, fetched: Micros) {
         let counters = &self.service.clients.counters;
         let now = counters.requests.last_turn();
-        if pending.since.0 > 0 && now.0.saturating_sub(pending.since.0) >= counters.slow.from_us {
+        if pending.since.0 > 0
+            && now.0.saturating_sub(pending.since.0) >= counters.slow.threshold_us
+        {
             let disk = now.0.saturating_sub(fetched.0);
             let peers = fetched.0.saturating_sub(pending.since.0);
-            let took = LatencyBreakdown { disk, peers, ..LatencyBreakdown::default() };
-            self.log_slow(Some(pending), pending.since, took);
+            let breakdown = LatencyBreakdown { disk, peers, ..LatencyBreakdown::default() };
+            self.log_slow(Some(pending), pending.since, breakdown);
         }
     }
 }

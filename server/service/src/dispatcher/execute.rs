@@ -13,7 +13,7 @@ use crate::budget::Work;
 use crate::clients::Closing;
 use crate::op::{Envelope, Op};
 use crate::queries::Query;
-use crate::requests::{Plan, plan, work_that_can_wait};
+use crate::requests::{Plan, plan, sheddable_work};
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
 
@@ -62,12 +62,12 @@ impl<S: ReplySink> Dispatcher<S> {
         self.authorizer.refresh(&self.service);
         let user = self.authorizer.check_user();
         self.is_logged_out = user.is_err();
-        let work = work_that_can_wait(&request);
+        let work = sheddable_work(&request);
         if work.is_some_and(|work| self.is_overloaded(work)) {
             return self.fail(pending, overloaded());
         }
         if work != Some(Work::Read) {
-            self.authorizer.note_leader(&self.service);
+            self.authorizer.refresh_leader(&self.service);
         }
         let valid = request.validate(&self.service.limits).and(user);
         match valid.and_then(|()| plan(request, &self.authorizer, &mut self.commands)) {

@@ -123,7 +123,7 @@ impl<S: ReplySink> Dispatcher<S> {
             let certainty = if is_done { Certainty::Done } else { error.certainty };
             return self.fail(pending, Error { certainty, ..error });
         }
-        if self.share.is_tight() && answer_exceeds(state, &read.query, SMALL_BYTES) {
+        if self.share.is_nearly_full() && answer_exceeds(state, &read.query, SMALL_BYTES) {
             return self.fail(pending, no_memory());
         }
         let view = View { state, reader: &service.replica.reader, now_ms: self.cluster_time_ms() };
@@ -147,7 +147,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Asks the replica to read the values that a reply lacks.
     pub(super) fn fetch(&mut self, mut fetch: Fetch, slot: impl FnOnce(Box<Fetch>) -> Slot) {
         self.fetching_bytes += fetch.bytes();
-        let (wanted, pin) = fetch.take_wanted();
+        let (wanted, pin) = fetch.take_requests();
         let reply_to = self.register(slot(Box::new(fetch)));
         self.inputs.push(Input::Fetch { reply_to, wanted, pin });
     }
@@ -156,7 +156,7 @@ impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn finish_fetch(&mut self, fetch: Fetch, answer: Answer) -> Response {
         self.fetching_bytes -= fetch.bytes();
         if let Answer::Error(error) = answer {
-            return fetch.refuse(error);
+            return fetch.fail(error);
         }
         let Answer::Values(values) = answer else { unreachable!("a fetch returns values") };
         fetch.finish(values)

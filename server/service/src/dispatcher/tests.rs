@@ -76,8 +76,8 @@ fn node_within(
     }
     let (mut state, entry) = (State::new(), entry.finish());
     let log = log_of(&entry);
-    let place = log.location(1).unwrap();
-    state.apply(1, &entry, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
+    let location = log.location(1).unwrap();
+    state.apply(1, &entry, location, &LoadedValues::new(), &mut Vec::new()).unwrap();
     let replica = ReplicaView {
         state: Arc::new(RwLock::new(state)),
         reader: log.reader(),
@@ -90,7 +90,7 @@ fn node_within(
         inbox: Arc::default(),
         clients: Arc::default(),
         budget,
-        gate: founder(),
+        gate: gate(),
         inline_slots: InlineSlots::default(),
         limits: Limits::default(),
         cluster_id: ClusterId(1),
@@ -100,10 +100,10 @@ fn node_within(
 }
 
 /// Returns the membership gate of a single-node cluster.
-fn founder() -> Arc<Mutex<MembershipGate>> {
+fn gate() -> Arc<Mutex<MembershipGate>> {
     let me = Member { id: NodeId(1), incarnation: 1 };
-    let part = LocalNode { me, address: String::new(), listed: BTreeMap::new(), joins: false };
-    Arc::new(Mutex::new(MembershipGate::new(part, None)))
+    let local = LocalNode { me, address: String::new(), listed: BTreeMap::new(), joins: false };
+    Arc::new(Mutex::new(MembershipGate::new(local, None)))
 }
 
 fn get(key: &'static [u8]) -> Request {
@@ -124,7 +124,7 @@ fn confirm(connection: &mut Dispatcher<impl ReplySink>) {
 /// From 50,000 keys on, puts and gets look up their keys in batches and rely on the resulting
 /// hints.
 #[test]
-fn puts_and_gets_of_a_large_index_find_their_own_keys_and_values() {
+fn hinted_puts_and_gets_in_a_large_index_find_the_right_values() {
     let key = |number: usize| format!("{number:06}").into_bytes();
     // Some values are inline in the index, some are in the log, and every fourth key is absent.
     let put = |number: usize, round: usize| (key(number), key(number + round).repeat(number % 15));
@@ -160,7 +160,7 @@ fn puts_and_gets_of_a_large_index_find_their_own_keys_and_values() {
 /// Regression test: a put that arrived while the node was stopping had an unknown outcome for its
 /// client, although the replica had never seen it.
 #[test]
-fn request_that_a_stopped_replica_has_not_answered_was_not_done() {
+fn request_unanswered_by_a_stopped_replica_fails_as_not_done() {
     for (closing, is_certain) in [(Closing::Stopped, true), (Closing::Failed, false)] {
         let mut connection = connection(10);
         protocol::encode_put_request(
@@ -189,7 +189,7 @@ fn request_that_a_stopped_replica_has_not_answered_was_not_done() {
 /// Regression test: a node that had started without a quorum reported a key as absent, although the
 /// key was in its log.
 #[test]
-fn stale_read_says_nothing_of_what_the_log_may_hold() {
+fn stale_read_reports_no_key_as_absent_before_log_replay() {
     let mut connection = connection(10);
     let read = |key| Request::Get { consistency: Consistency::Stale, key };
     let mut answer = |known_from, key: &'static [u8]| {
@@ -212,7 +212,7 @@ fn stale_read_says_nothing_of_what_the_log_may_hold() {
 /// pipelined 4,096 reads of large values used gigabytes of memory, and the replica thread blocked
 /// on the lock and missed heartbeats.
 #[test]
-fn pipelined_reads_of_large_values_are_answered_as_fast_as_they_are_written() {
+fn pipelined_large_reads_are_paced_by_the_client() {
     const READS: u64 = 64;
     let value_bytes = 1 << 20;
     let mut connection = connection(value_bytes);
@@ -240,9 +240,9 @@ fn pipelined_reads_of_large_values_are_answered_as_fast_as_they_are_written() {
 
 /// Regression test: 200 clients that never read their replies held more than 1 GB.
 #[test]
-fn answers_that_nobody_takes_hold_no_more_than_the_budget_and_small_reads_go_on() {
+fn unread_replies_stay_within_the_budget_and_small_reads_succeed() {
     let budget = Arc::new(Budget::new(8 << 20));
-    let ask = |connection: &mut Connection, reads| {
+    let send_gets = |connection: &mut Connection, reads| {
         for request_id in 1..=reads {
             get(b"k").encode_into(request_id, &mut connection.intake.buffer);
         }
@@ -250,28 +250,29 @@ fn answers_that_nobody_takes_hold_no_more_than_the_budget_and_small_reads_go_on(
         confirm(&mut connection.dispatcher);
         assert!(connection.work());
     };
-    let mut deaf: Vec<Connection> = (0..10).map(|_| connection_within(1 << 20, &budget)).collect();
-    for connection in &mut deaf {
-        ask(connection, 10);
+    let mut unread: Vec<Connection> =
+        (0..10).map(|_| connection_within(1 << 20, &budget)).collect();
+    for connection in &mut unread {
+        send_gets(connection, 10);
     }
     let held: usize =
-        deaf.iter().map(|connection| connection.dispatcher.sink().unwritten_bytes()).sum();
+        unread.iter().map(|connection| connection.dispatcher.sink().unwritten_bytes()).sum();
     assert!(held > 6 << 20 && held < 9 << 20, "{held}");
 
     let answer = |value_bytes| {
         let mut connection = connection_within(value_bytes, &budget);
-        ask(&mut connection, 1);
+        send_gets(&mut connection, 1);
         let reply = frame::decode(connection.output(), u32::MAX).unwrap().unwrap();
         Response::decode(reply.header.kind, reply.body).unwrap()
     };
     assert!(matches!(answer(1_000), Response::Get { .. }));
-    let refused = answer(1 << 20);
+    let rejected = answer(1 << 20);
     let code = ErrorCode::TooManyRequests;
-    assert!(matches!(refused, Response::Error(error) if error.code == code));
+    assert!(matches!(rejected, Response::Error(error) if error.code == code));
 }
 
 #[test]
-fn client_that_keeps_the_rest_of_its_request_is_let_go_and_an_idle_one_is_not() {
+fn stalled_client_is_disconnected_but_idle_client_is_not() {
     let mut connection = connection(1);
     assert!(connection.work() && !connection.is_client_awaited());
     get(b"k").encode_into(1, &mut connection.intake.buffer);
@@ -284,8 +285,8 @@ fn client_that_keeps_the_rest_of_its_request_is_let_go_and_an_idle_one_is_not() 
 /// Regression test: an occasional byte counted as progress, so a client could hold the memory
 /// reserved for a large request for days.
 #[test]
-fn client_that_sends_a_byte_a_second_is_let_go_and_one_on_a_slow_line_is_not() {
-    for (bytes, is_let_go) in [(10, true), (20 << 10, false)] {
+fn trickling_client_is_disconnected_but_slow_client_is_not() {
+    for (bytes, is_disconnected) in [(10, true), (20 << 10, false)] {
         let mut connection = connection(1);
         let (origin, value) = (protocol::Origin::NONE, vec![7; 1 << 20]);
         let buffer = &mut connection.intake.buffer;
@@ -296,18 +297,18 @@ fn client_that_sends_a_byte_a_second_is_let_go_and_one_on_a_slow_line_is_not() {
             connection.sending.bytes += bytes;
             connection.check_stall().is_ok()
         });
-        assert_eq!(checks.last(), Some(!is_let_go), "{bytes}");
+        assert_eq!(checks.last(), Some(!is_disconnected), "{bytes}");
     }
 }
 
 /// The exempt requests let an overloaded node recover, and keep clients from losing their locks
 /// during the overload.
 #[test]
-fn crowded_node_sends_away_who_may_come_back_and_takes_the_rest() {
+fn overloaded_node_rejects_only_sheddable_requests() {
     let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
     let mut connection = connection_within(10, &budget);
     for work in Work::ALL {
-        budget.admit(work, 0);
+        budget.set_waiting_max(work, 0);
     }
     let (origin, key) = (protocol::Origin::NONE, Bytes::from_static(b"k"));
     let put = Request::Put { origin, key: key.clone(), value: key.clone() };
@@ -323,22 +324,22 @@ fn crowded_node_sends_away_who_may_come_back_and_takes_the_rest() {
         request.encode_into(request_id, &mut connection.intake.buffer);
     }
     assert!(connection.work());
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     while let Some(reply) = frame::decode(connection.output(), u32::MAX).unwrap() {
         if let Response::Error(error) = Response::decode(reply.header.kind, reply.body).unwrap() {
             assert!(error.retry_after_ms > Some(0), "{error:?}");
-            refused.push((reply.header.request_id, error.code));
+            rejected.push((reply.header.request_id, error.code));
         }
     }
     let busy = ErrorCode::TooManyRequests;
-    assert_eq!(refused, [(1, busy), (2, busy)]);
+    assert_eq!(rejected, [(1, busy), (2, busy)]);
     assert_eq!(connection.dispatcher.inflight.requests, 2);
 }
 
 /// Regression test: waiting acquires counted as in flight and filled the window, so the release
 /// that they waited for was never read.
 #[test]
-fn acquires_that_fill_the_window_leave_the_release_that_they_wait_for_to_be_read() {
+fn waiting_acquires_do_not_block_the_release() {
     let mut connection = connection(1);
     let origin = |sequence| protocol::Origin { session: 1, sequence, lowest_unanswered: sequence };
     let name = Bytes::from_static(b"l");
@@ -358,13 +359,13 @@ fn acquires_that_fill_the_window_leave_the_release_that_they_wait_for_to_be_read
         (connection.dispatcher.inflight.waiting as u64, connection.dispatcher.inflight.requests),
         (acquires, 1)
     );
-    let refused = frame::decode(connection.output(), u32::MAX).unwrap().unwrap();
-    assert_eq!(refused.header.request_id, acquires + 1);
+    let rejected = frame::decode(connection.output(), u32::MAX).unwrap().unwrap();
+    assert_eq!(rejected.header.request_id, acquires + 1);
     assert!(connection.dispatcher.has_capacity() && connection.output().is_empty());
 }
 
 #[test]
-fn state_is_locked_for_a_portion_of_the_reads_at_a_time() {
+fn state_lock_is_released_between_read_batches() {
     const READS: u64 = 4000;
     let value_bytes = 100;
     let mut connection = connection(value_bytes);
@@ -373,14 +374,14 @@ fn state_is_locked_for_a_portion_of_the_reads_at_a_time() {
     }
     connection.parse().unwrap();
     confirm(&mut connection.dispatcher);
-    let mut portions = 0;
+    let mut batches = 0;
     while !connection.dispatcher.confirmed.is_empty() {
         let before = connection.output().len();
         connection.dispatcher.answer_batch();
-        portions += 1;
+        batches += 1;
         assert!(connection.output().len() - before < LOCKED_BYTES + value_bytes + 1024);
     }
-    assert!(portions > 5, "{portions}");
+    assert!(batches > 5, "{batches}");
 }
 
 /// Applies `count` puts of `key`, one per entry, as the replica would.
@@ -394,23 +395,25 @@ fn change(connection: &Dispatcher<impl ReplySink>, key: &[u8], count: u64) {
         }
         entry.begin(1);
         entry.push(&command);
-        let (index, place) = (state.applied_index() + 1, engine::Location::new(0, 1 << 16));
-        state.apply(index, &entry.finish(), place, &LoadedValues::new(), &mut Vec::new()).unwrap();
+        let (index, location) = (state.applied_index() + 1, engine::Location::new(0, 1 << 16));
+        state
+            .apply(index, &entry.finish(), location, &LoadedValues::new(), &mut Vec::new())
+            .unwrap();
     }
 }
 
 /// Applies the entry that enables history on a new cluster.
 fn begin_history(connection: &Dispatcher<impl ReplySink>) {
-    let (place, raise) = (engine::Location::new(0, 1 << 16), encode_raise(1, HISTORY_LEVEL));
+    let (location, raise) = (engine::Location::new(0, 1 << 16), encode_raise(1, HISTORY_LEVEL));
     let mut state = connection.service.state().write();
-    state.apply(2, &raise, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
+    state.apply(2, &raise, location, &LoadedValues::new(), &mut Vec::new()).unwrap();
 }
 
 /// Regression test: all nodes restarted during a watch. The first node that the client reached had
 /// not replayed its log, saw history as disabled, and ended the watch with an error that a member
 /// was too old.
 #[test]
-fn watch_that_comes_before_a_started_node_knows_of_history_waits_for_that() {
+fn watch_waits_until_a_restarted_node_has_applied_its_history_level() {
     let mut connection = connection(10);
     let watch = Request::Watch(Watch::after(protocol::KeyRange::key("a"), 2));
     watch.encode_into(1, &mut connection.intake.buffer);

@@ -180,7 +180,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let state = service.replica.state.read();
         let Some(cursor) = self.authorize_watch(key, &state) else { return };
         let (watch, until) = (cursor.next_read(), cursor.until);
-        let bytes_max = if self.share.is_tight() { SMALL_BYTES } else { usize::MAX };
+        let bytes_max = if self.share.is_nearly_full() { SMALL_BYTES } else { usize::MAX };
         if let Some(page) = service.clients.watches.pages.get(&watch)
             && page.bytes() <= bytes_max
             && !state.is_quarantined()
@@ -208,7 +208,9 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.cursors.push_ready(key);
                 self.is_unfinished = true;
             }
-            QueryStep::Answered | QueryStep::Unfinished(_) => unreachable!("a watch query never returns this step"),
+            QueryStep::Answered | QueryStep::Unfinished(_) => {
+                unreachable!("a watch query never returns this step")
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use protocol::{Error, ErrorCode, Frame, FrameError, Header, Request, Response, S
 use replica::ClientId;
 
 use super::frames::Frames;
-use super::intake::{Arrived, Intake};
+use super::intake::{Intake, Received};
 use crate::authenticator::Caller;
 use crate::budget::SMALL_BYTES;
 use crate::dispatcher::{Dispatcher, Load};
@@ -119,8 +119,8 @@ impl Connection {
         self.dispatcher.expect_batch(self.intake.buffer.len());
         while self.dispatcher.has_capacity() {
             match self.intake.next(&limits, |bytes| self.dispatcher.has_memory_for(bytes)) {
-                Ok(Some(Arrived::Frame(frame))) => self.submit(frame),
-                Ok(Some(Arrived::Refused { header, error })) => {
+                Ok(Some(Received::Frame(frame))) => self.submit(frame),
+                Ok(Some(Received::Rejected { header, error })) => {
                     self.dispatcher.reject_frame(header.request_id, header.kind, error);
                 }
                 Ok(None) => break,
@@ -131,7 +131,7 @@ impl Connection {
             }
             self.sending = Transfer::default();
         }
-        self.intake.make_room();
+        self.intake.reserve();
         self.dispatcher.flush();
         result
     }
@@ -193,6 +193,6 @@ impl Connection {
     }
 
     fn is_request_awaited(&self) -> bool {
-        self.intake.is_within_request() && self.dispatcher.has_capacity()
+        self.intake.has_partial_request() && self.dispatcher.has_capacity()
     }
 }

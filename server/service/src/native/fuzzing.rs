@@ -34,47 +34,53 @@ const TURNS_MAX: usize = 50;
 /// schedule bytes that follow; each gives the size of a chunk and the events after it. The rest of
 /// `data` is the client's byte stream.
 pub fn client_frames(data: &[u8]) {
-    let [how, cuts, rest @ ..] = data else { return };
-    let Some((cuts, stream)) = rest.split_at_checked(usize::from(cuts % 16)) else { return };
-    let mut client = Client::new(*how, &stream[..stream.len().min(BYTES_MAX)]);
-    let inflight_requests_max = if how & 4 == 0 { 4_096 } else { 3 };
+    let [flags, schedule, rest @ ..] = data else { return };
+    let Some((schedule, stream)) = rest.split_at_checked(usize::from(schedule % 16)) else {
+        return;
+    };
+    let mut client = Client::new(*flags, &stream[..stream.len().min(BYTES_MAX)]);
+    let inflight_requests_max = if flags & 4 == 0 { 4_096 } else { 3 };
     let mut server = Server::start(Limits { inflight_requests_max, ..Limits::default() });
-    let mut cuts = cuts.iter().copied().cycle();
-    let mut next_cut = || Cut::from(cuts.next().unwrap_or(Cut::EVERYTHING));
-    if let Some(mut connection) = server.greet(&mut client, &mut next_cut) {
-        server.converse(&mut connection, &mut client, &mut next_cut);
-        if how & 8 == 0 {
-            server.settle(&mut connection, &mut client);
+    let mut schedule = schedule.iter().copied().cycle();
+    let mut next_chunk = || Chunk::from(schedule.next().unwrap_or(Chunk::EVERYTHING));
+    if let Some(mut connection) = server.handshake(&mut client, &mut next_chunk) {
+        server.send_all(&mut connection, &mut client, &mut next_chunk);
+        if flags & 8 == 0 {
+            server.drain(&mut connection, &mut client);
         } else {
             close(&mut connection, &mut client);
         }
         drop(connection);
-        assert_eq!(server.service.budget.held(), 0, "a closed connection releases its budget");
+        assert_eq!(
+            server.service.budget.held_bytes(),
+            0,
+            "a closed connection releases its budget"
+        );
         server.turn();
     }
 }
 
 /// The size of one chunk of the client's stream, and the events that follow the chunk.
 #[derive(Clone, Copy)]
-struct Cut {
+struct Chunk {
     bytes: usize,
     /// Whether the replica runs a turn.
-    is_turn: bool,
+    runs_turn: bool,
     /// Whether the client reads its replies.
-    is_heard: bool,
+    reads_replies: bool,
 }
 
-impl Cut {
+impl Chunk {
     const EVERYTHING: u8 = u8::MAX;
 }
 
-impl From<u8> for Cut {
-    fn from(byte: u8) -> Cut {
+impl From<u8> for Chunk {
+    fn from(byte: u8) -> Chunk {
         let bytes = match byte & 63 {
             63 => BYTES_MAX * 2,
             bytes => usize::from(bytes) + 1,
         };
-        Cut { bytes, is_turn: byte & 64 != 0, is_heard: byte & 128 != 0 }
+        Chunk { bytes, runs_turn: byte & 64 != 0, reads_replies: byte & 128 != 0 }
     }
 }
 
@@ -83,18 +89,18 @@ struct Client {
     stream: BytesMut,
     /// The kind of each unanswered request, by request ID. `None` if the stream is raw bytes.
     unanswered: Option<BTreeMap<u64, u8>>,
-    is_over: bool,
+    is_closed: bool,
 }
 
 impl Client {
-    /// Builds the client's stream. Bit 0 of `how` omits the valid hello. Bit 1 sends `bytes` raw
+    /// Builds the client's stream. Bit 0 of `flags` omits the valid hello. Bit 1 sends `bytes` raw
     /// instead of encoding them as frames.
-    fn new(how: u8, bytes: &[u8]) -> Client {
-        let mut client = Client { stream: BytesMut::new(), unanswered: None, is_over: false };
-        if how & 1 == 0 {
+    fn new(flags: u8, bytes: &[u8]) -> Client {
+        let mut client = Client { stream: BytesMut::new(), unanswered: None, is_closed: false };
+        if flags & 1 == 0 {
             Hello::new("fuzz").encode_into(1, &mut client.stream);
         }
-        if how & 2 == 0 {
+        if flags & 2 == 0 {
             client.write_frames(bytes);
         } else {
             client.stream.extend_from_slice(bytes);
@@ -118,16 +124,16 @@ impl Client {
     }
 
     /// Takes the next chunk of the stream.
-    fn send(&mut self, cut: Cut) -> BytesMut {
-        self.stream.split_to(cut.bytes.min(self.stream.len()))
+    fn send(&mut self, chunk: Chunk) -> BytesMut {
+        self.stream.split_to(chunk.bytes.min(self.stream.len()))
     }
 
     /// Consumes replies, and asserts that each is a complete, valid frame that answers exactly one
     /// request.
-    fn hear(&mut self, answers: &mut BytesMut) {
-        while answers.has_remaining() {
-            assert!(!self.is_over, "no frame follows a connection error");
-            let reply = frame::decode(answers, Limits::default().reply_body_bytes_max());
+    fn read_replies(&mut self, replies: &mut BytesMut) {
+        while replies.has_remaining() {
+            assert!(!self.is_closed, "no frame follows a connection error");
+            let reply = frame::decode(replies, Limits::default().reply_body_bytes_max());
             let reply = reply.expect("the reply is a valid frame").expect("the frame is complete");
             let (kind, id) = (reply.header.kind, reply.header.request_id);
             if StreamResponse::has_kind(kind) {
@@ -137,7 +143,7 @@ impl Client {
             }
             if id == 0 {
                 assert_eq!(kind, kind::ERROR);
-                self.is_over = true;
+                self.is_closed = true;
             } else if let Some(unanswered) = &mut self.unanswered {
                 let request = *unanswered.get(&id).expect("a reply answers an open request");
                 if request != kind::WATCH_OPEN || kind == kind::ERROR {
@@ -179,17 +185,17 @@ impl Server {
 
     /// Reads the hello and replies to it. Returns `None` if the connection ends during the
     /// handshake.
-    fn greet(
+    fn handshake(
         &mut self,
         client: &mut Client,
-        next_cut: &mut impl FnMut() -> Cut,
+        next_chunk: &mut impl FnMut() -> Chunk,
     ) -> Option<Connection> {
         let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
         let first = loop {
             match frame::decode_request(&mut input, HANDSHAKE_BODY_BYTES_MAX).transpose() {
                 Some(first) => break first,
                 None if client.stream.is_empty() => return None,
-                None => input.unsplit(client.send(next_cut())),
+                None => input.unsplit(client.send(next_chunk())),
             }
         };
         let welcome = |hello: &Hello| self.service.welcome(hello);
@@ -208,48 +214,48 @@ impl Server {
 
     /// Sends the client's stream until it is exhausted, the connection closes or the server stops
     /// reading.
-    fn converse(
+    fn send_all(
         &mut self,
         connection: &mut Connection,
         client: &mut Client,
-        next_cut: &mut impl FnMut() -> Cut,
+        next_chunk: &mut impl FnMut() -> Chunk,
     ) {
         let mut idle = 0;
-        while idle < TURNS_MAX && !client.is_over && !client.stream.is_empty() {
-            let mut cut = next_cut();
+        while idle < TURNS_MAX && !client.is_closed && !client.stream.is_empty() {
+            let mut chunk = next_chunk();
             if connection.dispatcher.has_capacity() {
-                connection.receive(&client.send(cut));
+                connection.receive(&client.send(chunk));
             } else {
-                (cut.is_turn, cut.is_heard) = (true, true);
+                (chunk.runs_turn, chunk.reads_replies) = (true, true);
                 idle += 1;
             }
-            self.step(connection, client, cut);
+            self.step(connection, client, chunk);
         }
     }
 
-    fn step(&mut self, connection: &mut Connection, client: &mut Client, cut: Cut) {
+    fn step(&mut self, connection: &mut Connection, client: &mut Client, chunk: Chunk) {
         if !connection.work() {
-            client.hear(connection.output());
-            assert!(client.is_over);
+            client.read_replies(connection.output());
+            assert!(client.is_closed);
             return;
         }
-        if cut.is_turn {
+        if chunk.runs_turn {
             self.turn();
             connection.take_answers();
         }
-        if cut.is_heard {
-            client.hear(connection.output());
+        if chunk.reads_replies {
+            client.read_replies(connection.output());
         }
     }
 
     /// Runs the server until the remaining requests are answered, and asserts that they are.
-    fn settle(&mut self, connection: &mut Connection, client: &mut Client) {
+    fn drain(&mut self, connection: &mut Connection, client: &mut Client) {
         for _ in 0..TURNS_MAX {
-            if !client.is_over {
-                self.step(connection, client, Cut::EVERYTHING.into());
+            if !client.is_closed {
+                self.step(connection, client, Chunk::EVERYTHING.into());
             }
         }
-        if !client.is_over && client.stream.is_empty() && connection.dispatcher.has_capacity() {
+        if !client.is_closed && client.stream.is_empty() && connection.dispatcher.has_capacity() {
             client.assert_answered();
         }
     }
@@ -272,7 +278,7 @@ impl Requester {
 
     /// Starts a node and connects as a user who may read and write the keys under `prefix`.
     pub fn start_as_user(prefix: &str) -> Requester {
-        let mut founder = Requester::start();
+        let mut admin = Requester::start();
         let (user, role) = ("app", "app");
         let end = prefix_end(prefix.as_bytes());
         let verbs = Verbs::of([Verb::Read, Verb::Write]);
@@ -287,10 +293,10 @@ impl Requester {
         let operations = records.map(|record| Operation::put(record.to_key(), "")).into();
         let mut requests = BytesMut::new();
         Request::Transaction { origin: Origin::NONE, operations }.encode_into(1, &mut requests);
-        while !founder.server.service.state().read().access_control().is_enforced() {
-            founder.ask(&requests);
+        while !admin.server.service.state().read().access_control().is_enforced() {
+            admin.request(&requests);
         }
-        let Requester { server, .. } = founder;
+        let Requester { server, .. } = admin;
         let names = vec![user.to_owned()];
         let caller = Caller::User { name: user.to_owned(), proof: Proof::Certificate { names } };
         let connection = Connection::new(&server.service, caller, BytesMut::new());
@@ -298,7 +304,7 @@ impl Requester {
     }
 
     /// Sends the encoded `requests` as one chunk, waits for all replies and returns them encoded.
-    pub fn ask(&mut self, requests: &[u8]) -> BytesMut {
+    pub fn request(&mut self, requests: &[u8]) -> BytesMut {
         self.connection.receive(requests);
         assert!(self.connection.work(), "the requests are valid frames");
         while self.connection.requests() > 0 {
@@ -312,13 +318,13 @@ impl Requester {
 
 /// Shuts the connection down as a stopping node does, answering or rejecting the pending requests.
 fn close(connection: &mut Connection, client: &mut Client) {
-    if client.is_over {
+    if client.is_closed {
         return;
     }
     connection.dispatcher.close(Closing::Stopped);
     while connection.output().has_remaining() || !connection.dispatcher.is_drained() {
         connection.dispatcher.process();
-        client.hear(connection.output());
+        client.read_replies(connection.output());
     }
 }
 

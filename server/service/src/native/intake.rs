@@ -24,24 +24,24 @@ pub(crate) struct Intake {
     /// Capacity to reserve for the next read.
     read_bytes: usize,
     /// Full length of the partly received frame for which memory is reserved; 0 if there is none.
-    awaited_bytes: usize,
-    passing: Option<Refusing>,
+    reserved_bytes: usize,
+    skipping_frame: Option<Skipping>,
 }
 
 /// A rejected request whose body is being skipped. The error is sent after the last byte.
 #[derive(Debug)]
-struct Refusing {
+struct Skipping {
     frame: frame::SkippedFrame,
     error: Error,
 }
 
 /// A completely received request.
 #[derive(Debug)]
-pub(crate) enum Arrived {
+pub(crate) enum Received {
     /// The request was admitted.
     Frame(Frame),
     /// The request was rejected and its body discarded.
-    Refused {
+    Rejected {
         /// The request's header.
         header: Header,
         /// The error to send to the client.
@@ -51,37 +51,37 @@ pub(crate) enum Arrived {
 
 impl Intake {
     pub(crate) fn new(buffer: BytesMut) -> Intake {
-        Intake { buffer, read_bytes: FIRST_READ_BYTES, awaited_bytes: 0, passing: None }
+        Intake { buffer, read_bytes: FIRST_READ_BYTES, reserved_bytes: 0, skipping_frame: None }
     }
 
     /// Returns the bytes that are buffered or reserved.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.buffer.len().max(self.awaited_bytes)
+        self.buffer.len().max(self.reserved_bytes)
     }
 
     /// Returns the length of the next request, or 0 if its header has not arrived.
     pub(crate) fn next_bytes(&self) -> usize {
-        let header = match &self.passing {
-            Some(refusing) => Some(refusing.frame.header()),
+        let header = match &self.skipping_frame {
+            Some(skipping) => Some(skipping.frame.header()),
             None => frame::peek(&self.buffer, u32::MAX).unwrap_or_default(),
         };
         header.map_or(0, |header| frame::HEADER_BYTES + header.body_bytes as usize)
     }
 
     /// Returns whether a request is partly received.
-    pub(crate) fn is_within_request(&self) -> bool {
-        !self.buffer.is_empty() || self.passing.is_some()
+    pub(crate) fn has_partial_request(&self) -> bool {
+        !self.buffer.is_empty() || self.skipping_frame.is_some()
     }
 
     /// Adapts the next read size to the `bytes` that the last read returned.
-    pub(crate) fn note_read(&mut self, bytes: usize) {
+    pub(crate) fn record_read(&mut self, bytes: usize) {
         self.read_bytes = (2 * bytes).next_power_of_two().clamp(SMALL_READ_BYTES, READ_BYTES);
     }
 
     /// Reserves capacity for the next read. For a partly received request it reserves exactly the
     /// remainder, because growth by doubling could use twice the memory.
-    pub(crate) fn make_room(&mut self) {
-        let missing = self.awaited_bytes.saturating_sub(self.buffer.len());
+    pub(crate) fn reserve(&mut self) {
+        let missing = self.reserved_bytes.saturating_sub(self.buffer.len());
         self.buffer.reserve(if missing > 0 { missing } else { self.read_bytes });
     }
 
@@ -90,22 +90,22 @@ impl Intake {
         &mut self,
         limits: &Limits,
         has_memory_for: impl Fn(usize) -> bool,
-    ) -> Result<Option<Arrived>, FrameError> {
-        if self.passing.is_none() {
+    ) -> Result<Option<Received>, FrameError> {
+        if self.skipping_frame.is_none() {
             let cap = limits.request_body_bytes_max();
             let header = frame::peek(&self.buffer, cap.max(PASSED_BODY_BYTES_MAX))?;
             let Some(header) = header else { return Ok(None) };
-            let Some(error) = self.refusal(header, limits, has_memory_for) else {
+            let Some(error) = self.rejection(header, limits, has_memory_for) else {
                 return self.take(header, cap);
             };
-            let begun = frame::SkippedFrame::begin(&mut self.buffer, u32::MAX)?;
-            self.passing = begun.map(|frame| Refusing { frame, error });
+            let skipped = frame::SkippedFrame::begin(&mut self.buffer, u32::MAX)?;
+            self.skipping_frame = skipped.map(|frame| Skipping { frame, error });
         }
-        self.pass()
+        self.skip()
     }
 
     /// Returns the error for a request that exceeds the size limit or the memory budget.
-    fn refusal(
+    fn rejection(
         &self,
         header: Header,
         limits: &Limits,
@@ -120,7 +120,7 @@ impl Intake {
             );
             return Some(Error::not_done(ErrorCode::TooLarge, message));
         }
-        if self.awaited_bytes > 0 || has_memory_for(bytes as usize) {
+        if self.reserved_bytes > 0 || has_memory_for(bytes as usize) {
             return None;
         }
         let message = "this node has no memory for more client requests; retry later";
@@ -128,23 +128,23 @@ impl Intake {
         Some(error.with_retry_after_ms(RETRY_AFTER_MS))
     }
 
-    fn take(&mut self, header: Header, cap: u32) -> Result<Option<Arrived>, FrameError> {
+    fn take(&mut self, header: Header, cap: u32) -> Result<Option<Received>, FrameError> {
         let frame = frame::decode_request(&mut self.buffer, cap)?;
-        let is_awaited = frame.is_none();
-        self.awaited_bytes =
-            if is_awaited { frame::HEADER_BYTES + header.body_bytes as usize } else { 0 };
-        Ok(frame.map(Arrived::Frame))
+        let is_incomplete = frame.is_none();
+        self.reserved_bytes =
+            if is_incomplete { frame::HEADER_BYTES + header.body_bytes as usize } else { 0 };
+        Ok(frame.map(Received::Frame))
     }
 
-    fn pass(&mut self) -> Result<Option<Arrived>, FrameError> {
-        let Some(mut refusing) = self.passing.take() else { return Ok(None) };
-        if !refusing.frame.pass(&mut self.buffer)? {
-            self.passing = Some(refusing);
+    fn skip(&mut self) -> Result<Option<Received>, FrameError> {
+        let Some(mut skipping) = self.skipping_frame.take() else { return Ok(None) };
+        if !skipping.frame.pass(&mut self.buffer)? {
+            self.skipping_frame = Some(skipping);
             return Ok(None);
         }
-        match refusing.frame.header() {
+        match skipping.frame.header() {
             Header { request_id: 0, .. } => Err(FrameError::NoRequestId),
-            header => Ok(Some(Arrived::Refused { header, error: refusing.error })),
+            header => Ok(Some(Received::Rejected { header, error: skipping.error })),
         }
     }
 }
@@ -167,26 +167,26 @@ mod tests {
     }
 
     /// Feeds `wire` in chunks. Returns each request's ID, with its error code if it was rejected.
-    fn arrive(
+    fn feed(
         intake: &mut Intake,
         share: &mut BudgetShare,
         wire: &[u8],
     ) -> Vec<(u64, Option<ErrorCode>)> {
-        let mut arrived = Vec::new();
+        let mut received = Vec::new();
         for bytes in wire.chunks(READ_BYTES) {
             intake.buffer.extend_from_slice(bytes);
             while let Some(next) =
                 intake.next(&Limits::default(), |bytes| share.has_room(bytes)).unwrap()
             {
-                arrived.push(match next {
-                    Arrived::Frame(frame) => (frame.header.request_id, None),
-                    Arrived::Refused { header, error } => (header.request_id, Some(error.code)),
+                received.push(match next {
+                    Received::Frame(frame) => (frame.header.request_id, None),
+                    Received::Rejected { header, error } => (header.request_id, Some(error.code)),
                 });
             }
             share.hold(intake.held_bytes());
-            intake.make_room();
+            intake.reserve();
         }
-        arrived
+        received
     }
 
     fn intake() -> Intake {
@@ -196,34 +196,34 @@ mod tests {
     /// Regression test: a value more than a few kilobytes over the limit closed the connection,
     /// which failed all of its other requests.
     #[test]
-    fn value_of_any_size_above_the_limit_is_refused_alone() {
+    fn oversized_value_fails_only_its_own_request() {
         let mut share = BudgetShare::new(Arc::new(Budget::new(64 << 20)));
         let wire = [put(1, 2 << 20), put(2, 30 << 20), put(3, 5)].concat();
-        let arrived = arrive(&mut intake(), &mut share, &wire);
+        let received = feed(&mut intake(), &mut share, &wire);
         let too_large = Some(ErrorCode::TooLarge);
-        assert_eq!(arrived, [(1, too_large), (2, too_large), (3, None)]);
+        assert_eq!(received, [(1, too_large), (2, too_large), (3, None)]);
     }
 
     /// Regression test: 1,000 uploads that stalled before their last byte held 2 GB.
     #[test]
-    fn uploads_that_never_end_hold_no_more_than_the_budget_and_small_requests_pass() {
+    fn stalled_uploads_stay_within_the_budget_and_small_requests_succeed() {
         let budget = Arc::new(Budget::new(16 << 20));
         let mut uploads = Vec::new();
         for _ in 0..100 {
             let (mut intake, mut share) = (intake(), BudgetShare::new(Arc::clone(&budget)));
             let wire = put(1, 1 << 20);
-            assert_eq!(arrive(&mut intake, &mut share, &wire[..wire.len() - 1]), []);
+            assert_eq!(feed(&mut intake, &mut share, &wire[..wire.len() - 1]), []);
             uploads.push((intake, share));
         }
-        assert!(budget.held() <= 16 << 20, "{}", budget.held());
+        assert!(budget.held_bytes() <= 16 << 20, "{}", budget.held_bytes());
         let held: usize = uploads.iter().map(|(intake, _)| intake.buffer.capacity()).sum();
         assert!(held < 32 << 20, "{held}");
 
         let mut share = BudgetShare::new(Arc::clone(&budget));
-        assert_eq!(arrive(&mut intake(), &mut share, &put(2, 1000)), [(2, None)]);
-        let refused = arrive(&mut intake(), &mut share, &put(3, 1 << 20));
-        assert_eq!(refused, [(3, Some(ErrorCode::TooManyRequests))]);
+        assert_eq!(feed(&mut intake(), &mut share, &put(2, 1000)), [(2, None)]);
+        let rejected = feed(&mut intake(), &mut share, &put(3, 1 << 20));
+        assert_eq!(rejected, [(3, Some(ErrorCode::TooManyRequests))]);
         drop(uploads);
-        assert_eq!(arrive(&mut intake(), &mut share, &put(4, 1 << 20)), [(4, None)]);
+        assert_eq!(feed(&mut intake(), &mut share, &put(4, 1 << 20)), [(4, None)]);
     }
 }

@@ -37,13 +37,13 @@ pub(crate) fn is_probe(stream: &Stream, first: &FirstFrame) -> bool {
         (Ok(from), Ok(to)) => from.ip() == to.ip() || from.ip().to_canonical().is_loopback(),
         _ => false,
     };
-    let is_of_node = |Certificate { names, .. }| {
+    let is_node_certificate = |Certificate { names, .. }| {
         !names.is_empty() && !names.iter().any(|name| name.starts_with(USER_SCHEME))
     };
     Hello::decode(header.kind, body.clone()).is_ok_and(|hello| hello.client == CLIENT_NAME)
         && matches!(Login::of_hello(body.clone()), Ok(None))
         && is_local()
-        && stream.certificate().and_then(Certificate::parse).is_some_and(is_of_node)
+        && stream.certificate().and_then(Certificate::parse).is_some_and(is_node_certificate)
 }
 
 /// Serves a probe connection until either side closes it.
@@ -53,7 +53,7 @@ pub(crate) async fn serve(
     mut slot: ConnectionSlot,
     service: &Service,
 ) -> io::Result<()> {
-    let admitted = slot.settle(EvictionClass::Nobody);
+    let admitted = slot.admit(EvictionClass::Nobody);
     // Omit the leader's address, so that the client stays on this node, which forwards the write.
     let welcome = |hello: &Hello| {
         admitted.clone()?;
@@ -69,7 +69,7 @@ pub(crate) async fn serve(
         {
             let response = match Request::decode(header.kind, body) {
                 Ok(Request::Ping) => Response::Pong,
-                Ok(pending) if pending == request() => write(service).await,
+                Ok(decoded) if decoded == request() => write(service).await,
                 Ok(_) | Err(_) => {
                     let message = "a readiness probe can send no other request";
                     Response::Error(Error::not_done(ErrorCode::Unauthenticated, message))

@@ -115,7 +115,7 @@ async fn serve(
                     return Ok(Move::End);
                 }
                 connection.sending.bytes += bytes;
-                connection.intake.note_read(bytes);
+                connection.intake.record_read(bytes);
                 if bytes >= LARGE_READ_BYTES {
                     // Otherwise other connections, and their keep-alives, would wait until this
                     // client stops sending.

@@ -10,10 +10,10 @@ use protocol::{ChangePosition, Event, EventsReply, Response, Watch};
 use state::mutant::{self, Mutant};
 use state::{ChangeRef, ItemRef, RevisionError, State};
 
-use super::{LOOK_COST_MAX, Page, Query, QueryStep, View};
+use super::{Page, Query, QueryStep, STEP_COST_MAX, View};
 
 /// The events that one step has collected.
-struct Gathered {
+struct Collected {
     events: Vec<Event>,
     page: Page,
     /// The position at which the step stopped, if it did not reach the current revision.
@@ -30,7 +30,7 @@ fn changes_after(
     Ok(state.changes_after(after)?.take_while(move |change| change.revision <= newest))
 }
 
-fn is_wanted(watch: &Watch, change: &ChangeRef<'_>) -> bool {
+fn is_watched(watch: &Watch, change: &ChangeRef<'_>) -> bool {
     watch.kind.includes(change.after.is_some()) && watch.range.contains(change.key)
 }
 
@@ -59,11 +59,11 @@ fn event_bytes(state: &State, watch: &Watch, change: &ChangeRef<'_>) -> usize {
 }
 
 /// Returns the encoded size of each pending event of `watch`, within the cost limit of one step.
-pub(super) fn lengths(state: &State, watch: &Watch) -> impl Iterator<Item = usize> {
+pub(super) fn event_sizes(state: &State, watch: &Watch) -> impl Iterator<Item = usize> {
     let changes = watch.after.and_then(|after| changes_after(state, after, u64::MAX).ok());
-    let changes = changes.into_iter().flatten().take(LOOK_COST_MAX);
+    let changes = changes.into_iter().flatten().take(STEP_COST_MAX);
     changes
-        .filter(|change| is_wanted(watch, change))
+        .filter(|change| is_watched(watch, change))
         .map(|change| event_bytes(state, watch, &change))
 }
 
@@ -75,12 +75,12 @@ impl View<'_> {
     ) -> Result<QueryStep, RevisionError> {
         let newest = ChangePosition::from(self.state.revision().min(until));
         let after = watch.after.unwrap_or(newest);
-        let Gathered { events, page, stopped_at } = self.gather(watch, after, until)?;
+        let Collected { events, page, stopped_at } = self.collect_events(watch, after, until)?;
         let (upto, more) = match stopped_at {
-            Some(moment) if mutant::is(Mutant::RestOfRevisionSkipped) => {
-                (ChangePosition::from(moment.revision + u64::from(moment.changes > 0)), true)
+            Some(position) if mutant::is(Mutant::RestOfRevisionSkipped) => {
+                (ChangePosition::from(position.revision + u64::from(position.changes > 0)), true)
             }
-            Some(moment) => (moment, true),
+            Some(position) => (position, true),
             None => (newest.max(after), false),
         };
         if !watch.wait {
@@ -99,46 +99,47 @@ impl View<'_> {
 
     /// Collects the events after the position `after`. Stops at a revision boundary, unless a
     /// single revision exceeds the page size or the cost limit.
-    fn gather(
+    fn collect_events(
         &self,
         watch: &Watch,
         after: ChangePosition,
         until: u64,
-    ) -> Result<Gathered, RevisionError> {
-        let (mut events, mut page, mut at) = (Vec::new(), Page::of(0), after);
+    ) -> Result<Collected, RevisionError> {
+        let (mut events, mut page, mut at) = (Vec::new(), Page::new(0), after);
         // The event count, item count and position at the start of the revision being collected.
-        let (mut whole, mut whole_items, mut begin) = (0, 0, after);
-        for (looked_at, change) in (0..).zip(changes_after(self.state, after, until)?) {
+        let (mut complete_events, mut complete_items, mut revision_start) = (0, 0, after);
+        for (visited, change) in (0..).zip(changes_after(self.state, after, until)?) {
             if change.revision > at.revision + 1 {
                 at = ChangePosition::from(change.revision - 1);
-                (whole, whole_items, begin) = (events.len(), page.items(), at);
+                (complete_events, complete_items, revision_start) =
+                    (events.len(), page.items(), at);
             }
-            let is_wanted = is_wanted(watch, &change);
-            if looked_at == LOOK_COST_MAX
-                || is_wanted && !page.take(event_bytes(self.state, watch, &change))
+            let is_watched = is_watched(watch, &change);
+            if visited == STEP_COST_MAX
+                || is_watched && !page.try_add(event_bytes(self.state, watch, &change))
             {
                 // Drop the partial revision, so that the next page can deliver it whole.
-                if begin > after {
-                    events.truncate(whole);
-                    page.truncate(whole_items);
-                    at = begin;
+                if revision_start > after {
+                    events.truncate(complete_events);
+                    page.truncate(complete_items);
+                    at = revision_start;
                 }
-                return Ok(Gathered { events, page, stopped_at: Some(at) });
+                return Ok(Collected { events, page, stopped_at: Some(at) });
             }
-            if is_wanted {
-                events.push(self.see_change(watch, &change, &mut page));
+            if is_watched {
+                events.push(self.build_event(watch, &change, &mut page));
             }
             at.changes += 1;
         }
-        Ok(Gathered { events, page, stopped_at: None })
+        Ok(Collected { events, page, stopped_at: None })
     }
 
-    fn see_change(&self, watch: &Watch, change: &ChangeRef<'_>, page: &mut Page) -> Event {
-        let mut see = |item: ItemRef<'_>| {
+    fn build_event(&self, watch: &Watch, change: &ChangeRef<'_>, page: &mut Page) -> Event {
+        let mut add_item = |item: ItemRef<'_>| {
             if watch.keys_only {
-                View::see_key(&item, page)
+                View::add_item_without_value(&item, page)
             } else {
-                self.see(change.key, &item, page)
+                self.add_item(change.key, &item, page)
             }
         };
         Event {
@@ -146,8 +147,8 @@ impl View<'_> {
             time_ms: self.state.revision_meta(change.revision).ms,
             user: user_of(self.state, change.revision).into(),
             key: Bytes::copy_from_slice(change.key),
-            item: change.after.map(&mut see),
-            previous: change.before.filter(|_| watch.previous).map(&mut see),
+            item: change.after.map(&mut add_item),
+            previous: change.before.filter(|_| watch.previous).map(&mut add_item),
         }
     }
 }

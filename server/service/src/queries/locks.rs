@@ -17,7 +17,7 @@ const LOCK_BYTES: usize = 24;
 const CLAIM_BYTES: usize = 40;
 
 pub(super) fn page(view: &View<'_>, range: &KeyRange, limit: u32) -> Response {
-    let (mut page, mut locks, mut more) = (Page::of(limit), Vec::new(), false);
+    let (mut page, mut locks, mut more) = (Page::new(limit), Vec::new(), false);
     page.reserve(RANGE_PAGE_BYTES_MAX - PAGE_BYTES_MAX);
     for (name, lock) in view.state.locks(&range.start) {
         if range.end.as_ref().is_some_and(|end| name >= &end[..]) {
@@ -25,7 +25,7 @@ pub(super) fn page(view: &View<'_>, range: &KeyRange, limit: u32) -> Response {
         }
         let status = status_of(view.state, name, lock);
         let claim_bytes = status.claims.iter().map(|claim| CLAIM_BYTES + claim.label.len());
-        if !page.take(LOCK_BYTES + name.len() + claim_bytes.sum::<usize>()) {
+        if !page.try_add(LOCK_BYTES + name.len() + claim_bytes.sum::<usize>()) {
             more = true;
             break;
         }

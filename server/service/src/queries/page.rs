@@ -9,7 +9,7 @@ use protocol::{Error, ErrorCode, Item, OperationResult, RangeItem, RangeReply, R
 use super::{QueryStep, transaction};
 
 /// Extra bytes that reading one value may load, because the disk reads whole blocks.
-const READ_BYTES_AROUND: usize = 8 << 10;
+const READ_OVERHEAD_BYTES: usize = 8 << 10;
 /// A page is full once it needs this many values from disk.
 const READS_MAX: usize = 1_024;
 
@@ -17,7 +17,7 @@ const READS_MAX: usize = 1_024;
 #[derive(Debug)]
 pub(super) struct Page {
     /// Number of entries that may still be added.
-    left: u32,
+    entries_left: u32,
     entries: usize,
     bytes: usize,
     /// Number of items in the entries so far. An entry has up to two items.
@@ -30,20 +30,21 @@ pub(super) struct Page {
 struct Missing {
     /// Zero-based index of the reply item that needs the value.
     item: usize,
-    wanted: ValueRequest,
+    request: ValueRequest,
 }
 
 impl Page {
     /// Creates an empty page of at most `limit` entries; 0 means that only the size limit applies.
-    pub(super) fn of(limit: u32) -> Page {
-        let mut page = Page { left: 0, entries: 0, bytes: 0, items: 0, missing: Vec::new() };
+    pub(super) fn new(limit: u32) -> Page {
+        let mut page =
+            Page { entries_left: 0, entries: 0, bytes: 0, items: 0, missing: Vec::new() };
         page.limit(limit);
         page
     }
 
     /// Allows at most `limit` further entries; 0 means that only the size limit applies.
     pub(super) fn limit(&mut self, limit: u32) {
-        self.left = if limit == 0 { u32::MAX } else { limit };
+        self.entries_left = if limit == 0 { u32::MAX } else { limit };
     }
 
     /// Reserves `bytes` for the parts of the reply that are not entries.
@@ -53,12 +54,12 @@ impl Page {
 
     /// Adds an entry of `bytes` bytes if it fits, and returns whether it did. The first entry
     /// always fits.
-    pub(super) fn take(&mut self, bytes: usize) -> bool {
-        let has_room = self.left > 0
+    pub(super) fn try_add(&mut self, bytes: usize) -> bool {
+        let has_room = self.entries_left > 0
             && self.missing.len() < READS_MAX
             && RangeReply::has_room(self.entries, self.bytes, bytes);
         if has_room {
-            self.left -= 1;
+            self.entries_left -= 1;
             self.entries += 1;
             self.bytes += bytes;
         }
@@ -71,8 +72,8 @@ impl Page {
     }
 
     /// Records the next item of the last entry, with the disk read for its value if one is needed.
-    pub(super) fn note_item(&mut self, missing: Option<ValueRequest>) {
-        self.missing.extend(missing.map(|wanted| Missing { item: self.items, wanted }));
+    pub(super) fn record_item(&mut self, missing: Option<ValueRequest>) {
+        self.missing.extend(missing.map(|request| Missing { item: self.items, request }));
         self.items += 1;
     }
 
@@ -96,11 +97,16 @@ impl Page {
         if self.missing.is_empty() {
             return QueryStep::Found(reply);
         }
-        let (places, wanted): (Vec<usize>, Vec<ValueRequest>) =
-            self.missing.into_iter().map(|missing| (missing.item, missing.wanted)).unzip();
+        let (item_indexes, requests): (Vec<usize>, Vec<ValueRequest>) =
+            self.missing.into_iter().map(|missing| (missing.item, missing.request)).unzip();
         // `self.bytes` covers all keys and values; add the overhead of the disk reads.
-        let bytes = self.bytes + wanted.len() * READ_BYTES_AROUND;
-        QueryStep::Lacks(Fetch { reply, places, bytes, wanted: Some((wanted, reader.pin())) })
+        let bytes = self.bytes + requests.len() * READ_OVERHEAD_BYTES;
+        QueryStep::Lacks(Fetch {
+            reply,
+            item_indexes,
+            bytes,
+            requests: Some((requests, reader.pin())),
+        })
     }
 }
 
@@ -109,17 +115,17 @@ impl Page {
 pub struct Fetch {
     reply: Response,
     /// Indexes of the reply items whose values are missing.
-    places: Vec<usize>,
+    item_indexes: Vec<usize>,
     bytes: usize,
     /// The values to read, and the pin that keeps their log slots from being reused.
-    wanted: Option<(Vec<ValueRequest>, Pin)>,
+    requests: Option<(Vec<ValueRequest>, Pin)>,
 }
 
 impl Fetch {
     /// Takes the values to read, and the pin that keeps their log slots from being reused. Panics
     /// if called twice.
-    pub fn take_wanted(&mut self) -> (Vec<ValueRequest>, Pin) {
-        self.wanted.take().expect("the values of a read are fetched once")
+    pub fn take_requests(&mut self) -> (Vec<ValueRequest>, Pin) {
+        self.requests.take().expect("the values of a read are fetched once")
     }
 
     /// Returns the estimated peak memory of the fetch, including the disk blocks around the values.
@@ -134,14 +140,14 @@ impl Fetch {
             Ok(values) => values,
             Err(error) => {
                 let reason = format!("a stored value cannot be read on this node: {error}");
-                return self.refuse(Error::not_done(ErrorCode::Corrupt, reason));
+                return self.fail(Error::not_done(ErrorCode::Corrupt, reason));
             }
         };
-        assert_eq!(values.len(), self.places.len(), "each missing value was fetched");
-        let mut values = self.places.into_iter().zip(values).peekable();
+        assert_eq!(values.len(), self.item_indexes.len(), "each missing value was fetched");
+        let mut values = self.item_indexes.into_iter().zip(values).peekable();
         let mut number = 0;
         for_each_item(&mut self.reply, &mut |item| {
-            if let Some((_, value)) = values.next_if(|(place, _)| *place == number) {
+            if let Some((_, value)) = values.next_if(|(index, _)| *index == number) {
                 item.value = value;
             }
             number += 1;
@@ -152,10 +158,10 @@ impl Fetch {
 
     /// Returns an error instead of the reply. For a transaction, the error reports that the
     /// transaction was applied although its results are unavailable.
-    pub fn refuse(self, error: Error) -> Response {
+    pub fn fail(self, error: Error) -> Response {
         Response::Error(match self.reply {
             Response::Transaction { revision, .. } => {
-                transaction::forgotten(revision, &error.message)
+                transaction::results_unavailable(revision, &error.message)
             }
             _ => error,
         })
@@ -163,29 +169,29 @@ impl Fetch {
 }
 
 /// Visits the items of `reply` in the order in which the query recorded them.
-fn for_each_item(reply: &mut Response, see: &mut dyn FnMut(&mut Item)) {
+fn for_each_item(reply: &mut Response, visit: &mut dyn FnMut(&mut Item)) {
     match reply {
-        Response::Get { item, .. } => item.iter_mut().for_each(see),
-        Response::Range { items, .. } => items.iter_mut().for_each(|it| see(&mut it.item)),
+        Response::Get { item, .. } => item.iter_mut().for_each(visit),
+        Response::Range { items, .. } => items.iter_mut().for_each(|it| visit(&mut it.item)),
         Response::History { changes, .. } => {
-            changes.iter_mut().filter_map(|change| change.item.as_mut()).for_each(see);
+            changes.iter_mut().filter_map(|change| change.item.as_mut()).for_each(visit);
         }
         Response::Events { events, .. } => {
             let items = events.iter_mut().flat_map(|it| [&mut it.item, &mut it.previous]);
-            items.flatten().for_each(see);
+            items.flatten().for_each(visit);
         }
-        Response::Transaction { results, .. } => for_each_read(results, see),
+        Response::Transaction { results, .. } => for_each_read(results, visit),
         _ => unreachable!("only these replies have items"),
     }
 }
 
-fn for_each_read(results: &mut [OperationResult], see: &mut dyn FnMut(&mut Item)) {
+fn for_each_read(results: &mut [OperationResult], visit: &mut dyn FnMut(&mut Item)) {
     for result in results {
         match result {
-            OperationResult::If { results, .. } => for_each_read(results, see),
+            OperationResult::If { results, .. } => for_each_read(results, visit),
             OperationResult::Read { items, .. } => {
                 for RangeItem { item, .. } in items {
-                    see(item);
+                    visit(item);
                 }
             }
             OperationResult::Done

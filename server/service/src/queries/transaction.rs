@@ -14,7 +14,7 @@ use protocol::{
 };
 use state::{ChangeRef, RevisionError, sequential_key};
 
-use super::{Page, QueryStep, View, Walked, walk};
+use super::{Page, QueryStep, ScanEnd, View, scan_step};
 
 /// Maximum encoded size of a result's fixed fields.
 const RESULT_BYTES: usize = 9;
@@ -35,7 +35,7 @@ pub struct TxnRecord {
 impl TxnRecord {
     /// Returns the result of an operation that does not depend on the change list. The name of a
     /// sequential key follows from the revision.
-    fn made_by(&self, operation: &Operation) -> OperationResult {
+    fn static_result(&self, operation: &Operation) -> OperationResult {
         let Operation::PutSequential { prefix, .. } = operation else {
             return OperationResult::Done;
         };
@@ -66,7 +66,7 @@ struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
     record: &'v TxnRecord,
     changes: Peekable<I>,
     /// Number of changes consumed so far.
-    passed: u64,
+    consumed: u64,
     /// Index of the next `if`.
     branch: u32,
     /// The page that all reads of the transaction share.
@@ -78,19 +78,22 @@ struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
 impl View<'_> {
     pub(super) fn answer_transaction(&self, record: &TxnRecord) -> QueryStep {
         let revision = record.revision;
-        match self.tell(record) {
+        match self.transaction_results(record) {
             Ok((results, page)) => {
                 page.finish(Response::Transaction { revision, results }, self.reader)
             }
             Err(error) => {
-                QueryStep::Found(Response::Error(forgotten(revision, &error.to_string())))
+                QueryStep::Found(Response::Error(results_unavailable(revision, &error.to_string())))
             }
         }
     }
 
     /// Returns the result of each operation, and the page that the reads have filled.
-    fn tell(&self, record: &TxnRecord) -> Result<(Vec<OperationResult>, Page), RevisionError> {
-        let is_silent = |operation: &Operation| {
+    fn transaction_results(
+        &self,
+        record: &TxnRecord,
+    ) -> Result<(Vec<OperationResult>, Page), RevisionError> {
+        let is_static = |operation: &Operation| {
             matches!(
                 operation,
                 Operation::Put { .. }
@@ -99,56 +102,57 @@ impl View<'_> {
                     | Operation::Require(_)
             )
         };
-        if record.operations.iter().all(is_silent) {
-            let told = record.operations.iter().map(|operation| record.made_by(operation));
-            return Ok((told.collect(), Page::of(0)));
+        if record.operations.iter().all(is_static) {
+            let results = record.operations.iter().map(|operation| record.static_result(operation));
+            return Ok((results.collect(), Page::new(0)));
         }
-        let own = record.revision;
-        let before = ChangePosition::from(own - 1);
+        let revision = record.revision;
+        let before = ChangePosition::from(revision - 1);
         let changes = if record.changed { Some(self.state.changes_after(before)?) } else { None };
-        let changes = changes.into_iter().flatten().take_while(|change| change.revision == own);
-        let (changes, mut page) = (changes.peekable(), Page::of(0));
+        let changes =
+            changes.into_iter().flatten().take_while(|change| change.revision == revision);
+        let (changes, mut page) = (changes.peekable(), Page::new(0));
         page.reserve(results_bytes(&record.operations));
         let mut builder =
-            TxnReplyBuilder { view: self, record, changes, passed: 0, branch: 0, page, cost: 0 };
-        let told = builder.tell_all(&record.operations)?;
-        Ok((told, builder.page))
+            TxnReplyBuilder { view: self, record, changes, consumed: 0, branch: 0, page, cost: 0 };
+        let results = builder.build_results(&record.operations)?;
+        Ok((results, builder.page))
     }
 }
 
 impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
-    fn tell_all(
+    fn build_results(
         &mut self,
         operations: &[Operation],
     ) -> Result<Vec<OperationResult>, RevisionError> {
-        operations.iter().map(|operation| self.tell(operation)).collect()
+        operations.iter().map(|operation| self.build_result(operation)).collect()
     }
 
-    fn tell(&mut self, operation: &Operation) -> Result<OperationResult, RevisionError> {
+    fn build_result(&mut self, operation: &Operation) -> Result<OperationResult, RevisionError> {
         Ok(match operation {
             Operation::Require(_) => OperationResult::Done,
             Operation::Put { .. } | Operation::Advance { .. } => {
-                self.pass(|_| true);
+                self.next_change_if(|_| true);
                 OperationResult::Done
             }
             Operation::Add { .. } => {
-                let after = self.pass(|_| true).and_then(|change| change.after);
+                let after = self.next_change_if(|_| true).and_then(|change| change.after);
                 let number = after.and_then(|item| item.number());
                 // If there is no number, the client reused a sequence number, and the recorded
                 // outcome belongs to a different request.
                 number.map_or(OperationResult::Done, OperationResult::Added)
             }
             Operation::PutSequential { .. } => {
-                self.pass(|_| true);
-                self.record.made_by(operation)
+                self.next_change_if(|_| true);
+                self.record.static_result(operation)
             }
             // Consecutive deletions in the range all belong to this operation: a later delete finds
             // the range empty unless a put comes first.
             Operation::Delete(range) => {
-                let is_own =
+                let is_in_range =
                     |change: &ChangeRef<'_>| change.after.is_none() && range.contains(change.key);
                 let mut deleted = 0;
-                while self.pass(is_own).is_some() {
+                while self.next_change_if(is_in_range).is_some() {
                     deleted += 1;
                 }
                 OperationResult::Deleted(deleted)
@@ -158,12 +162,12 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
                 let held = self.record.branches >> self.branch & 1 == 1;
                 self.branch += 1;
                 let results = if held {
-                    let results = self.tell_all(then)?;
+                    let results = self.build_results(then)?;
                     self.branch += Tally::of(otherwise).branches;
                     results
                 } else {
                     self.branch += Tally::of(then).branches;
-                    self.tell_all(otherwise)?
+                    self.build_results(otherwise)?
                 };
                 OperationResult::If { held, results }
             }
@@ -171,9 +175,12 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
     }
 
     /// Consumes the next change if it matches the predicate.
-    fn pass(&mut self, is_it: impl Fn(&ChangeRef<'_>) -> bool) -> Option<ChangeRef<'v>> {
-        let change = self.changes.next_if(|change| is_it(change))?;
-        self.passed += 1;
+    fn next_change_if(
+        &mut self,
+        predicate: impl Fn(&ChangeRef<'_>) -> bool,
+    ) -> Option<ChangeRef<'v>> {
+        let change = self.changes.next_if(|change| predicate(change))?;
+        self.consumed += 1;
         Some(change)
     }
 
@@ -183,30 +190,30 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
         let at = if self.changes.peek().is_none() {
             ChangePosition::from(revision)
         } else {
-            ChangePosition { revision: revision - 1, changes: self.passed }
+            ChangePosition { revision: revision - 1, changes: self.consumed }
         };
         view.state.readable(at.revision)?;
         self.page.limit(scan.limit);
         let (page, mut items) = (&mut self.page, Vec::new());
-        let ended = walk(view.state, (scan, at), &mut self.cost, |key, item| {
+        let scan_end = scan_step(view.state, (scan, at), &mut self.cost, |key, item| {
             let value_bytes = if scan.keys_only { 0 } else { item.value_bytes as usize };
-            if !page.take(RangeReply::item_bytes(key, value_bytes)) {
+            if !page.try_add(RangeReply::item_bytes(key, value_bytes)) {
                 return false;
             }
             let item = if scan.keys_only {
-                View::see_key(&item, page)
+                View::add_item_without_value(&item, page)
             } else {
-                view.see(key, &item, page)
+                view.add_item(key, &item, page)
             };
             items.push(RangeItem { key: Bytes::copy_from_slice(key), item });
             true
         });
-        Ok(OperationResult::Read { items, more: !matches!(ended, Walked::All) })
+        Ok(OperationResult::Read { items, more: !matches!(scan_end, ScanEnd::Exhausted) })
     }
 }
 
 /// Returns the error for a transaction that was applied, but whose results are unavailable.
-pub(super) fn forgotten(revision: u64, reason: &str) -> Error {
+pub(super) fn results_unavailable(revision: u64, reason: &str) -> Error {
     let message =
         format!("the transaction was applied at or before revision {revision}, but {reason}");
     Error::new(ErrorCode::Compacted, Certainty::Done, message)

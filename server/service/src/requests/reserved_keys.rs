@@ -7,14 +7,14 @@ use state::RESERVED_KEYS;
 
 /// Truncates each range in `request` that starts before the reserved keys and extends into them.
 #[inline]
-pub(super) fn leave_out_own_keys(request: &mut Request) {
+pub(super) fn hide_in_request(request: &mut Request) {
     match request {
         Request::Range { range, .. }
         | Request::Count { range, .. }
         | Request::DeleteRange { range, .. } => hide_reserved_keys(range),
         Request::Scan(scan) => hide_reserved_keys(&mut scan.range),
         Request::Watch(watch) => hide_reserved_keys(&mut watch.range),
-        Request::Transaction { operations, .. } => of_operations(operations),
+        Request::Transaction { operations, .. } => hide_in_operations(operations),
         Request::Ping
         | Request::Status
         | Request::Figures
@@ -42,15 +42,15 @@ pub(super) fn leave_out_own_keys(request: &mut Request) {
     }
 }
 
-fn of_operations(operations: &mut [Operation]) {
+fn hide_in_operations(operations: &mut [Operation]) {
     for operation in operations {
         match operation {
             Operation::If { conditions, then, otherwise } => {
-                conditions.iter_mut().for_each(of_condition);
-                of_operations(then);
-                of_operations(otherwise);
+                conditions.iter_mut().for_each(hide_in_condition);
+                hide_in_operations(then);
+                hide_in_operations(otherwise);
             }
-            Operation::Require(condition) => of_condition(condition),
+            Operation::Require(condition) => hide_in_condition(condition),
             Operation::Delete(range) => hide_reserved_keys(range),
             Operation::Read(scan) => hide_reserved_keys(&mut scan.range),
             Operation::Put { .. }
@@ -61,11 +61,11 @@ fn of_operations(operations: &mut [Operation]) {
     }
 }
 
-fn of_condition(condition: &mut Condition) {
+fn hide_in_condition(condition: &mut Condition) {
     match condition {
         Condition::Values { start, end, .. } | Condition::Number { start, end, .. } => {
-            if let Some(own) = shortened(start, end.as_ref()) {
-                *end = Some(own);
+            if let Some(limit) = truncated_end(start, end.as_ref()) {
+                *end = Some(limit);
             }
         }
         Condition::Value { .. } | Condition::Holds { .. } => {}
@@ -74,12 +74,12 @@ fn of_condition(condition: &mut Condition) {
 
 /// Ends a range before the reserved keys, unless it starts among them.
 pub(crate) fn hide_reserved_keys(range: &mut KeyRange) {
-    if let Some(own) = shortened(&range.start, range.end.as_ref()) {
-        range.end = Some(own);
+    if let Some(limit) = truncated_end(&range.start, range.end.as_ref()) {
+        range.end = Some(limit);
     }
 }
 
-fn shortened(start: &Bytes, end: Option<&Bytes>) -> Option<Bytes> {
-    let goes_beyond = end.is_none_or(|end| **end > *RESERVED_KEYS);
-    (**start < *RESERVED_KEYS && goes_beyond).then(|| Bytes::from_static(RESERVED_KEYS))
+fn truncated_end(start: &Bytes, end: Option<&Bytes>) -> Option<Bytes> {
+    let overlaps = end.is_none_or(|end| **end > *RESERVED_KEYS);
+    (**start < *RESERVED_KEYS && overlaps).then(|| Bytes::from_static(RESERVED_KEYS))
 }

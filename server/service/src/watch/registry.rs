@@ -107,8 +107,8 @@ impl Registry {
         range: &KeyRange,
         (client, key): (ClientId, WatchKey),
     ) -> Option<ChangePosition> {
-        let is_it = |waiter: &Waiter| waiter.key == key && waiter.queue.client() == client;
-        self.waiters.remove(range, is_it).map(|waiter| self.coverage.progress(&waiter))
+        let is_selected = |waiter: &Waiter| waiter.key == key && waiter.queue.client() == client;
+        self.waiters.remove(range, is_selected).map(|waiter| self.coverage.progress(&waiter))
     }
 
     /// Wakes the watches that `changes` concern, and advances the cursor to their end.
@@ -144,7 +144,7 @@ impl Registry {
                     && waiter.kind.includes(change.after.is_some())
                     && is_selected(waiter)
             };
-            self.waiters.take_of(change.key, is_concerned, &mut concerned);
+            self.waiters.take_containing(change.key, is_concerned, &mut concerned);
             for waiter in concerned.drain(..) {
                 let matched = waiter.matched.max((change.revision - 1).into());
                 self.wake(waiter, matched, WakeReason::Changed { until });
@@ -173,7 +173,7 @@ impl Registry {
                 || waiter.queue.is_closed()
         };
         self.waiters.take(is_due, &mut removed);
-        self.waiters.tidy();
+        self.waiters.compact();
         for waiter in removed.into_iter().filter(|waiter| !waiter.queue.is_closed()) {
             let matched = self.coverage.progress(&waiter);
             self.wake(waiter, matched, WakeReason::Idle);

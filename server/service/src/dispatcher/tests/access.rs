@@ -125,17 +125,17 @@ async fn login_is_rejected_finally_only_by_a_node_that_is_current() {
     ];
     for (has_changed, code) in cases {
         let connection = connection_of_user();
-        let shared = &connection.service;
+        let service = &connection.service;
         let rejection = Error::not_done(ErrorCode::Unauthenticated, "unknown token");
         let replica = async {
             let Some(has_changed) = has_changed else { return };
             if has_changed {
                 apply(&connection, &grant_key());
             }
-            shared.clients.answer(ReplyTo::new(ClientId(2), 0), Answer::ReadNow);
-            shared.clients.queue(ClientId(2)).unwrap().wake();
+            service.clients.answer(ReplyTo::new(ClientId(2), 0), Answer::ReadNow);
+            service.clients.queue(ClientId(2)).unwrap().wake();
         };
-        let (error, ()) = tokio::join!(biased; shared.confirm_rejection(rejection), replica);
+        let (error, ()) = tokio::join!(biased; service.confirm_rejection(rejection), replica);
         assert_eq!(error.code, code, "{has_changed:?}");
     }
 }
