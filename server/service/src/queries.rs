@@ -9,8 +9,8 @@ use bytes::Bytes;
 use engine::Reader;
 use engine::tree::Hint;
 use protocol::{
-    ChangePosition, ConsumerOffset, Error, ErrorCode, HistoryReply, Item, ItemRef, KeyChange,
-    KeyRange, LockHolder, RangeItem, RangeReply, Response, Scan, Watch,
+    Certainty, ChangePosition, ConsumerOffset, Error, ErrorCode, HistoryReply, Item, ItemRef,
+    KeyChange, KeyRange, LockHolder, RangeItem, RangeReply, Response, Scan, Watch,
 };
 use state::bytes_reader::length_u32;
 use state::mutant::{self, Mutant};
@@ -128,7 +128,7 @@ impl View<'_> {
     pub fn answer(&self, request_id: u64, query: &Query, sink: &mut impl ReplySink) -> QueryStep {
         if self.state.is_quarantined() {
             return QueryStep::Found(Response::Error(if let Query::Transaction(record) = query {
-                transaction::results_unavailable(record.revision, QUARANTINED)
+                results_unavailable(record.revision, QUARANTINED)
             } else {
                 Error::not_done(ErrorCode::Unavailable, QUARANTINED)
             }));
@@ -399,6 +399,13 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         | Query::Transaction(_) => {}
     }
     left.is_none()
+}
+
+/// Returns the error for a transaction that was applied, but whose results are unavailable.
+fn results_unavailable(revision: u64, reason: &str) -> Error {
+    let message =
+        format!("the transaction was applied at or before revision {revision}, but {reason}");
+    Error::new(ErrorCode::Compacted, Certainty::Done, message)
 }
 
 fn revision_error(error: &RevisionError) -> Error {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use engine::{Pin, ReadError, Reader, ValueRequest};
 use protocol::{Error, ErrorCode, Item, OperationResult, RangeItem, RangeReply, Response};
 
-use super::{QueryStep, transaction};
+use super::{QueryStep, results_unavailable};
 
 /// Extra bytes that reading one value may load, because the disk reads whole blocks.
 const READ_OVERHEAD_BYTES: usize = 8 << 10;
@@ -160,9 +160,7 @@ impl Fetch {
     /// transaction was applied although its results are unavailable.
     pub fn fail(self, error: Error) -> Response {
         Response::Error(match self.reply {
-            Response::Transaction { revision, .. } => {
-                transaction::results_unavailable(revision, &error.message)
-            }
+            Response::Transaction { revision, .. } => results_unavailable(revision, &error.message),
             _ => error,
         })
     }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, ChangePosition, Error, ErrorCode, Operation, OperationResult, RangeItem, RangeReply,
-    Response, SEQUENTIAL_DIGITS, Scan, Tally,
+    ChangePosition, Operation, OperationResult, RangeItem, RangeReply, Response, SEQUENTIAL_DIGITS,
+    Scan, Tally,
 };
 use state::{ChangeRef, RevisionError, sequential_key};
 
-use super::{Page, QueryStep, ScanEnd, View, scan_step};
+use super::{Page, QueryStep, ScanEnd, View, results_unavailable, scan_step};
 
 /// Maximum encoded size of a result's fixed fields.
 const RESULT_BYTES: usize = 9;
@@ -210,11 +210,4 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
         });
         Ok(OperationResult::Read { items, more: !matches!(scan_end, ScanEnd::Exhausted) })
     }
-}
-
-/// Returns the error for a transaction that was applied, but whose results are unavailable.
-pub(super) fn results_unavailable(revision: u64, reason: &str) -> Error {
-    let message =
-        format!("the transaction was applied at or before revision {revision}, but {reason}");
-    Error::new(ErrorCode::Compacted, Certainty::Done, message)
 }
