@@ -172,6 +172,8 @@ mod compatibility;
 mod documentation;
 #[cfg(test)]
 mod reference;
+#[cfg(test)]
+mod source_dirs;
 
 #[cfg(test)]
 mod tests {

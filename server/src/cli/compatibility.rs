@@ -8,6 +8,7 @@ use clap::{Arg, Command, CommandFactory};
 use node::config::{NodeConfig, SETTINGS};
 
 use super::Cli;
+use super::source_dirs::server_source_dirs;
 
 const INTERFACE: &str = include_str!("interface-0.1.1.txt");
 
@@ -70,7 +71,8 @@ fn source(path: &Path) -> String {
 /// name, so clap does not know them.
 #[test]
 fn every_variable_of_0_1_1_is_still_used() {
-    let source = source(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let source: String = server_source_dirs().iter().map(|dir| source(&root.join(dir))).collect();
     let names: Vec<&str> = INTERFACE.lines().filter(|it| it.starts_with("HOLDFAST_")).collect();
     assert!(names.len() > 40, "only {} variables were found", names.len());
     for name in names {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 
+use super::source_dirs::server_source_dirs;
 use super::*;
 
 fn root() -> PathBuf {
@@ -150,15 +151,9 @@ fn sources() -> String {
         }
     }
     let mut text = String::new();
-    let dirs = [
-        "server/src",
-        "engine/src",
-        "protocol/src",
-        "client/src",
-        "tls/src",
-        "clients/python/holdfast_client",
-    ];
-    for dir in dirs {
+    let dirs =
+        ["engine/src", "protocol/src", "client/src", "tls/src", "clients/python/holdfast_client"];
+    for dir in dirs.map(PathBuf::from).into_iter().chain(server_source_dirs()) {
         read(&root().join(dir), &mut text);
     }
     // Join string literals that continue on the next line after a backslash.

@@ -3,7 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const CRATES: [&str; 6] = ["client", "engine", "protocol", "raft", "server", "tls"];
+#[path = "../../../src/cli/source_dirs.rs"]
+mod source_dirs;
+
+/// The published crates outside `server/`.
+const CRATES: [&str; 5] = ["client", "engine", "protocol", "raft", "tls"];
 
 /// The keys that the JSON log format writes itself.
 const RESERVED: [&str; 6] = ["timestamp", "level", "target", "message", "span", "spans"];
@@ -31,6 +35,7 @@ struct Call {
 fn calls(openings: &[&str]) -> Vec<Call> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut paths: Vec<PathBuf> = CRATES.iter().map(|name| Path::new(name).join("src")).collect();
+    paths.extend(source_dirs::server_source_dirs());
     let mut calls = Vec::new();
     while let Some(file) = paths.pop() {
         let stem = file.file_stem().unwrap();
