@@ -11,7 +11,7 @@ use std::{env, fs};
 /// Number of leading digits of the commit id that `--version` prints.
 const DIGITS: usize = 12;
 
-/// The source paths of the binary, relative to this package.
+/// The source paths of the binary, relative to this package, apart from the crates below it.
 const SOURCES: [&str; 10] = [
     "build.rs",
     "Cargo.toml",
@@ -56,11 +56,21 @@ fn from_git() -> Option<String> {
     for name in ["HEAD", "refs/heads", "packed-refs", "reftable"] {
         watch(&git(&["rev-parse", "--git-path", name])?);
     }
-    for source in SOURCES {
+    let nested = nested_sources()?;
+    let mut status = vec!["status", "--porcelain", "--"];
+    for source in SOURCES.into_iter().chain(nested.iter().map(String::as_str)) {
         watch(source);
+        status.push(source);
     }
-    let changes = git(&[&["status", "--porcelain", "--"][..], &SOURCES].concat())?;
+    let changes = git(&status)?;
     Some(label(&git(&["rev-parse", "HEAD"])?, !changes.is_empty()))
+}
+
+/// The manifests and source directories of the crates below this package.
+fn nested_sources() -> Option<Vec<String>> {
+    let manifests = git(&["ls-files", "*/Cargo.toml"])?;
+    let sources = |manifest: &str| [manifest.to_owned(), manifest.replace("Cargo.toml", "src")];
+    Some(manifests.lines().flat_map(sources).collect())
 }
 
 /// Abbreviates a commit id, and marks sources that differ from the commit.
