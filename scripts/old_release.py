@@ -1,5 +1,6 @@
 """Builds an earlier release from this repository's git history, once, into a cache under target/."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -10,7 +11,6 @@ from single_node import ROOT
 
 TARGET = Path(ROOT, os.environ.get("CARGO_TARGET_DIR", "target"))
 PROGRAMS = ("holdfast", "holdfast-bench")
-CRATES = ("holdfast-client", "holdfast-engine", "holdfast-protocol", "holdfast-raft", "holdfast-server", "holdfast-tls", "bench", "tests")
 
 
 @dataclass(frozen=True)
@@ -45,6 +45,13 @@ def cached(commit: str) -> Release:
     return Release(TARGET / "releases" / commit)
 
 
+def workspace_packages(source: Path) -> list[str]:
+    """The names of a release's own packages, which differ between releases."""
+    command = ["cargo", "metadata", "--no-deps", "--format-version", "1"]
+    metadata = json.loads(subprocess.run(command, cwd=source, check=True, stdout=subprocess.PIPE).stdout)
+    return [package["name"] for package in metadata["packages"]]
+
+
 def build(commit: str) -> None:
     """Fills the cache. The release's own crates are unoptimized; its dependencies are shared with `cargo test`.
 
@@ -60,9 +67,10 @@ def build(commit: str) -> None:
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
     subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
 
+    crates = workspace_packages(source)
     command = ["cargo", "build", "--locked", "--workspace", "--profile", "test", "--target-dir", str(work / "target")]
     command += [f"--bin={name}" for name in PROGRAMS]
-    command += [f"--config=profile.test.package.{crate}.{setting}" for crate in CRATES for setting in ("opt-level=0", "debug=false")]
+    command += [f"--config=profile.test.package.{crate}.{setting}" for crate in crates for setting in ("opt-level=0", "debug=false")]
     subprocess.run(command, cwd=source, env=os.environ | {"CARGO_BUILD_BUILD_DIR": str(TARGET), "CARGO_INCREMENTAL": "0"}, check=True)
 
     for name in PROGRAMS:
