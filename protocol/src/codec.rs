@@ -138,16 +138,25 @@ impl Reader {
     }
 
     pub(crate) fn bytes(&mut self, field: &'static str) -> Result<Bytes, DecodeError> {
-        let length = self.u32(field)?;
-        let length = usize::try_from(length)
-            .map_err(|_| DecodeError::BadField { field, value: u64::from(length) })?;
-        self.ensure_remaining(field, length)?;
+        let length = self.length(field)?;
         Ok(self.body.split_to(length))
     }
 
     pub(crate) fn text(&mut self, field: &'static str) -> Result<String, DecodeError> {
-        let bytes = self.bytes(field)?;
-        String::from_utf8(bytes.into()).map_err(|_| DecodeError::NotUtf8 { field })
+        let length = self.length(field)?;
+        // Most events have no user, so the empty string is a hot path.
+        if length == 0 {
+            return Ok(String::new());
+        }
+        let bytes = self.body.get(..length).expect("`length` checked the remaining size");
+        let text = str::from_utf8(bytes).map_err(|_| DecodeError::NotUtf8 { field })?.to_owned();
+        self.body.advance(length);
+        Ok(text)
+    }
+
+    /// Returns the bytes that have not been read.
+    pub(crate) fn into_rest(self) -> Bytes {
+        self.body
     }
 
     /// Reads an optional field: the presence byte, then the value with `read` if it is present.
@@ -172,6 +181,15 @@ impl Reader {
             items.push(read(self)?);
         }
         Ok(items)
+    }
+
+    /// Reads the length prefix of a byte string, and checks that the body contains the string.
+    fn length(&mut self, field: &'static str) -> Result<usize, DecodeError> {
+        let length = self.u32(field)?;
+        let length = usize::try_from(length)
+            .map_err(|_| DecodeError::BadField { field, value: u64::from(length) })?;
+        self.ensure_remaining(field, length)?;
+        Ok(length)
     }
 
     fn ensure_remaining(&self, field: &'static str, wanted: usize) -> Result<(), DecodeError> {

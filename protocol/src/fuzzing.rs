@@ -7,8 +7,8 @@ use bytes::BytesMut;
 use crate::frame::{self, Frame};
 use crate::kind;
 use crate::{
-    HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Request, Response, StreamRequest, StreamResponse,
-    Welcome,
+    DecodeError, EventBatch, HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Request, Response,
+    StreamRequest, StreamResponse, Welcome,
 };
 
 /// Decodes `data` as every message type, and asserts that decoded messages survive a round trip.
@@ -58,6 +58,9 @@ fn decode_as_every_type(frame: &Frame) {
             round_trip(frame, |id, out| response.encode_into(id, out));
         }
     }
+    if kind == kind::EVENTS {
+        assert_eq!(decode_batch(frame), Response::decode(kind, frame.body.clone()));
+    }
     if let Ok(request) = StreamRequest::decode(kind, frame.body.clone()) {
         assert!(StreamRequest::has_kind(kind) && request.kind() == kind);
         round_trip(frame, |id, out| request.encode_into(id, out));
@@ -66,6 +69,14 @@ fn decode_as_every_type(frame: &Frame) {
         assert!(StreamResponse::has_kind(kind) && response.kind() == kind);
         round_trip(frame, |id, out| response.encode_into(id, out));
     }
+}
+
+/// Decodes an `EVENTS` frame in the two steps of [`EventBatch`].
+fn decode_batch(frame: &Frame) -> Result<Response, DecodeError> {
+    let batch = EventBatch::decode(frame.body.clone())?;
+    let (upto, more, mut events) = (batch.upto, batch.more, Vec::new());
+    batch.decode_events(&mut events)?;
+    Ok(Response::Events { upto, events, more })
 }
 
 /// Asserts that a decoded message encodes to its original bytes, since the encoding is canonical.

@@ -82,7 +82,7 @@ pub use scan::{Filter, Order, Scan};
 pub use status::{DiskStatus, NodeStatus, PeerState, PeerStatus, Role};
 pub use stream::{StreamRequest, StreamResponse};
 pub use transaction::{Condition, Operation, OperationResult, Property, Relation, Tally};
-pub use watch::{ChangePosition, Event, EventKind, Watch};
+pub use watch::{ChangePosition, Event, EventBatch, EventKind, Watch};
 
 /// The former name of [`Expiry`], kept for compatibility.
 pub use lifetime::Expiry as End;

@@ -8,7 +8,7 @@ use bytes::{BufMut, BytesMut};
 use crate::codec::{put_bytes, put_optional};
 use crate::item::{Item, ItemRef};
 use crate::limits::RANGE_PAGE_BYTES_MAX;
-use crate::watch::{ChangePosition, Event};
+use crate::watch::{ChangePosition, EVENT_BYTES_MIN, Event};
 use crate::{frame, kind};
 
 /// The encoded size of an item, excluding its value, in bytes.
@@ -17,8 +17,6 @@ const ITEM_BYTES_MIN: usize = 4 * 8 + 4;
 const RANGE_ITEM_BYTES_MIN: usize = 4 + ITEM_BYTES_MIN;
 /// The encoded size of a history change without an item (a delete), in bytes.
 const CHANGE_BYTES_MIN: usize = 8 + 1;
-/// The encoded size of an event, excluding its key, user and items, in bytes.
-const EVENT_BYTES_MIN: usize = 2 * 8 + 2 * 4 + 2;
 
 /// Writes the end of a paginated response: the `more` flag and a list that accepts items until the
 /// page is full.

@@ -1,4 +1,4 @@
-//! Watches: long-polling reads of the changes to a key range.
+//! Watches: reads of the changes to a key range.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -7,6 +7,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::codec::{DecodeError, Reader, put_optional};
 use crate::item::Item;
 use crate::range::KeyRange;
+
+/// The encoded size of an event, excluding its key, user and items, in bytes.
+pub(crate) const EVENT_BYTES_MIN: usize = 2 * 8 + 2 * 4 + 2;
 
 /// A position in the change history: after a revision, and possibly partway through the next one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -162,5 +165,53 @@ impl Event {
             item: reader.optional("item", Item::read)?,
             previous: reader.optional("previous", Item::read)?,
         })
+    }
+}
+
+/// A [`Response::Events`](crate::Response::Events) whose events are still encoded.
+///
+/// A client can route and buffer the batch without work per event, and leave the decoding to the
+/// consumer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EventBatch {
+    /// The position up to which the batch is complete.
+    pub upto: ChangePosition,
+    /// Whether more events are already available.
+    pub more: bool,
+    count: u32,
+    events: Bytes,
+}
+
+impl EventBatch {
+    /// Decodes the fields that precede the events in the body of an [`EVENTS`](crate::kind::EVENTS)
+    /// frame.
+    pub fn decode(body: Bytes) -> Result<EventBatch, DecodeError> {
+        let mut reader = Reader::new(body);
+        let upto = ChangePosition::read(&mut reader)?;
+        let more = reader.bool("more")?;
+        let count = reader.u32("count")?;
+        Ok(EventBatch { upto, more, count, events: reader.into_rest() })
+    }
+
+    /// Returns whether the batch has no events, and so only reports progress.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Returns the encoded size of the events, in bytes.
+    pub fn encoded_bytes(&self) -> usize {
+        self.events.len()
+    }
+
+    /// Appends the events to `events`. Their keys and values share the batch's buffer. After an
+    /// error, `events` may contain some of them.
+    pub fn decode_events(self, events: &mut Vec<Event>) -> Result<(), DecodeError> {
+        // The count is untrusted, so the allocation is limited to the events that can be present.
+        events.reserve((self.count as usize).min(self.events.len() / EVENT_BYTES_MIN));
+        let mut reader = Reader::new(self.events);
+        for _ in 0..self.count {
+            events.push(Event::read(&mut reader)?);
+        }
+        reader.finish()
     }
 }

@@ -6,7 +6,7 @@
 mod crate_root {
     use holdfast_protocol::{
         Certainty, ChangePosition, Condition, Consistency, ConsumerOffset, DecodeError, DiskStatus,
-        End, Error, ErrorCode, Event, EventKind, EventRef, EventsReply, Expect, Expiry,
+        End, Error, ErrorCode, Event, EventBatch, EventKind, EventRef, EventsReply, Expect, Expiry,
         FRAME_SLACK_BYTES, Figure, Filter, Frame, FrameError, HANDSHAKE_BODY_BYTES_MAX, Header,
         Hello, HistoryReply, IfNotLeader, Item, ItemRef, KEY_BYTES_MAX, KEY_TTL_MS_MAX,
         KEY_TTL_MS_MIN, KeyChange, KeyRange, LABEL_BYTES_MAX, LOCK_CLAIMS_SHOWN_MAX,
