@@ -1,9 +1,9 @@
 //! The client's state machine, without sockets, clocks or threads. Its inputs are calls, frames and
 //! the time; its outputs are I/O actions and call results.
 //!
-//! The core discovers the leader, sends and retries requests, and keeps sessions alive. It is
-//! deterministic: the async [`Client`](crate::Client) drives it with real sockets, and a simulator
-//! with simulated ones.
+//! The core discovers the leader, sends and retries requests, and keeps sessions and watches alive.
+//! It is deterministic: the async [`Client`](crate::Client) drives it with real sockets, and a
+//! simulator with simulated ones.
 //!
 //! Invariants:
 //! - Every call gets exactly one result, unless it is abandoned.
@@ -15,6 +15,8 @@
 //! - A session's TTL is measured from the time its last acknowledged renewal was sent. After the
 //!   TTL, the session is permanently lost, even if the server still has it.
 //! - A lock granted to an abandoned call is released immediately.
+//! - A watch delivers each event exactly once and in order, across connections and protocol
+//!   versions.
 
 mod backoff;
 mod calls;
@@ -26,6 +28,7 @@ mod leader_probe;
 mod replies;
 mod session;
 mod sessions;
+mod watches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -38,6 +41,9 @@ use self::conn::{Class, Conn};
 use self::endpoints::Endpoints;
 use self::last_errors::LastErrors;
 use self::session::Session;
+pub(crate) use self::watches::WATCH_SILENCE_US_MAX;
+use self::watches::Watches;
+pub use self::watches::{WatchId, WatchOutput, WatchSpec};
 use crate::Error;
 
 /// A time on the caller's monotonic clock, in microseconds since an arbitrary origin.
@@ -200,6 +206,16 @@ enum Role {
     Discovery,
     /// An internal status request that looks for the successor of an unresponsive leader.
     LeaderProbe,
+    /// The stream or poll that delivers a watch's events.
+    Watch(WatchId),
+    /// A non-waiting poll that serves a watch's progress request.
+    ProgressPoll(WatchId),
+}
+
+impl Role {
+    fn belongs_to_watch(self) -> bool {
+        matches!(self, Role::Watch(_) | Role::ProgressPoll(_))
+    }
 }
 
 /// The client's state machine, without I/O. See the [module documentation](self).
@@ -224,6 +240,9 @@ pub struct Core {
     sessions: BTreeMap<SessionKey, Session>,
     /// The next wake-up of each open session, so that idle sessions do not slow down calls.
     session_timers: BTreeSet<(Micros, SessionKey)>,
+    watches: Watches,
+    /// The number of calls in `pending` that belong to a watch.
+    watch_calls: usize,
     /// No request is sent to the leader before this time. Set when no leader was found or a node
     /// asked the client to back off.
     leader_retry_at: Micros,
@@ -268,6 +287,8 @@ impl Core {
             deadlines: BTreeSet::new(),
             sessions: BTreeMap::new(),
             session_timers: BTreeSet::new(),
+            watches: Watches::default(),
+            watch_calls: 0,
             leader_retry_at: Micros(0),
             leader_failures: 0,
             adopts_next_ready: false,
@@ -315,9 +336,9 @@ impl Core {
         self.send_waiting(now);
     }
 
-    /// Returns the number of incomplete calls, including abandoned ones.
+    /// Returns the number of incomplete calls, including abandoned ones. Open watches do not count.
     pub fn pending_calls(&self) -> usize {
-        self.pending.len()
+        self.pending.len() - self.watch_calls
     }
 
     fn take_id(&mut self) -> u64 {

@@ -21,7 +21,9 @@ use tokio::time::Instant;
 
 use crate::Error;
 use crate::connection::{configure_socket, poll_read_some, poll_write_all};
-use crate::core::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
+use crate::core::{
+    Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket, WatchId, WatchOutput, WatchSpec,
+};
 use crate::login::ReloadableLogin;
 use crate::resolver::{self, NodeAddr, Resolver};
 use crate::session_state::SessionState;
@@ -63,6 +65,17 @@ pub(crate) enum Command {
         session: SessionKey,
         name: Bytes,
         token: u64,
+    },
+    OpenWatch {
+        id: WatchId,
+        spec: Box<WatchSpec>,
+        outputs: mpsc::UnboundedSender<WatchOutput>,
+    },
+    CloseWatch(WatchId),
+    RequestProgress(WatchId),
+    WatchConsumed {
+        id: WatchId,
+        buffer_bytes: usize,
     },
     /// A caller has stopped waiting for a lock or for watch events.
     AbandonWaits,
@@ -120,6 +133,8 @@ struct Driver {
     started: Instant,
     waiters: BTreeMap<Ticket, Waiter>,
     sessions: BTreeMap<SessionKey, watch::Sender<SessionState>>,
+    /// The output queue of each open watch. The core bounds what they hold.
+    watches: BTreeMap<WatchId, mpsc::UnboundedSender<WatchOutput>>,
     /// The send queue of each connection's task. Dropping a sender stops its task.
     links: BTreeMap<ConnId, mpsc::UnboundedSender<Bytes>>,
     events_from_links: mpsc::UnboundedSender<Event>,
@@ -144,6 +159,7 @@ pub(crate) async fn run(
         started: Instant::now(),
         waiters: BTreeMap::new(),
         sessions: BTreeMap::new(),
+        watches: BTreeMap::new(),
         links: BTreeMap::new(),
         events_from_links,
         resolver: Resolver::default(),
@@ -207,6 +223,9 @@ impl Driver {
         self.core.tick(now);
         while let Some(output) = self.core.poll_output() {
             self.handle_output(now, output);
+        }
+        while let Some((id, output)) = self.core.poll_watch_output() {
+            self.deliver_watch_output(id, output);
         }
         if self.core.pending_calls() == 0 && self.cleanup_tasks.is_empty() {
             for reply_to in self.settling.drain(..) {
@@ -281,6 +300,18 @@ impl Driver {
             Command::Release { session, name, token } => {
                 self.core.release_unwatched(now, session, name, token);
             }
+            Command::OpenWatch { id, spec, outputs } => {
+                self.watches.insert(id, outputs);
+                self.core.open_watch(now, id, *spec);
+            }
+            Command::CloseWatch(id) => {
+                self.watches.remove(&id);
+                self.core.close_watch(now, id);
+            }
+            Command::RequestProgress(id) => self.core.request_progress(now, id),
+            Command::WatchConsumed { id, buffer_bytes } => {
+                self.core.watch_consumed(now, id, buffer_bytes);
+            }
             Command::AbandonWaits => self.abandon_waits(now),
             Command::Cleanup(rest) => {
                 self.cleanup_tasks.spawn(rest);
@@ -324,13 +355,20 @@ impl Driver {
             Output::Done { ticket, result } => self.deliver(now, ticket, result),
             Output::SessionOpened { .. } => {}
             Output::SessionInJeopardy { session } => {
-                self.set_session_state(session, SessionState::Jeopardy)
+                self.set_session_state(session, SessionState::Jeopardy);
             }
             Output::SessionSafe { session } => self.set_session_state(session, SessionState::Safe),
             Output::SessionLost { session, reason } => {
                 self.set_session_state(session, SessionState::Lost { reason });
                 self.sessions.remove(&session);
             }
+        }
+    }
+
+    fn deliver_watch_output(&self, id: WatchId, output: WatchOutput) {
+        if let Some(outputs) = self.watches.get(&id) {
+            // If the receiver is gone, its `CloseWatch` command is already queued.
+            outputs.send(output).ok();
         }
     }
 

@@ -1,11 +1,14 @@
 //! Watching keys for changes.
 //!
-//! Watches require protocol version 3.
+//! Watches require protocol version 3. A waiting watch uses a stream if the node supports version 4,
+//! and long polls otherwise.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
     reason = "any other response, including future variants, is unexpected"
 )]
+
+mod subscription;
 
 use std::time::Duration;
 
@@ -16,20 +19,20 @@ use protocol::{
 };
 use tokio::sync::oneshot;
 
+use self::subscription::{Delivery, Subscription};
 use crate::Result;
 use crate::client::{Client, closed, unexpected};
+use crate::core::WATCH_SILENCE_US_MAX;
 use crate::driver::Command;
 use crate::revisions::Pages;
-
-/// The maximum time that a node takes to respond to a watch request.
-const WAIT_MAX: Duration = Duration::from_secs(31);
 
 impl Client {
     /// Watches a key range for changes, starting now or from the position in `watch`.
     ///
     /// Fails if the cluster is unreachable or the start revision is unavailable, for example
-    /// because it has been compacted. One client supports about 2,000 concurrently waiting watches;
-    /// create another client for more. Requires protocol version 3.
+    /// because it has been compacted. One client supports about 4,000 waiting watches, or
+    /// 2,000 with nodes before protocol version 4; create another client for more. Requires protocol
+    /// version 3.
     ///
     /// ```no_run
     /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
@@ -48,8 +51,8 @@ impl Client {
         // timeout.
         let first = Watch { wait: false, ..watch.clone() };
         let first = Some(events(self.call(Request::Watch(first)).await?)?);
-        let mut watcher =
-            Watcher { client: self.clone(), watch, initial_pages: None, first, pending: None };
+        let mut watcher = Watcher::new(self.clone(), watch);
+        watcher.first = first;
         if let Some((upto, _)) = watcher.first.take_if(|(_, events)| events.is_empty()) {
             watcher.watch.after = Some(upto);
         }
@@ -86,13 +89,17 @@ impl Client {
     /// Returns a watcher that first yields every existing key in `range` as a put event, then all
     /// later changes, without gaps or duplicates.
     pub fn mirror(&self, range: KeyRange) -> Watcher {
-        let initial_pages = Some(self.pages(Scan::new(range.clone())));
-        let watch = Watch::new(range);
-        Watcher { client: self.clone(), watch, initial_pages, first: None, pending: None }
+        let mut watcher = Watcher::new(self.clone(), Watch::new(range.clone()));
+        watcher.initial_pages = Some(self.pages(Scan::new(range)));
+        watcher
     }
 }
 
 /// A stream of key changes, created by [`Client::watch`] or [`Client::mirror`].
+///
+/// From the first wait in [`Watcher::next`], the client receives events in the background. It pauses
+/// the watch while about 4 MiB of events are unread, so a slow consumer delays no other call.
+/// Dropping the watcher cancels the watch.
 pub struct Watcher {
     client: Client,
     /// The watch parameters. `after` is the position up to which events have been delivered.
@@ -101,15 +108,40 @@ pub struct Watcher {
     initial_pages: Option<Pages>,
     /// The first response, until it is delivered: the position that it covers, and its events.
     first: Option<(ChangePosition, Vec<Event>)>,
-    /// The pending watch request. It survives a cancelled [`Watcher::next`], because a node keeps
-    /// each watch request until it has events, and limits the number of such requests.
+    /// The pending request of a non-waiting watch. It survives a cancelled [`Watcher::next`].
     pending: Option<oneshot::Receiver<Result<Response>>>,
+    /// The background watch that delivers the events of a waiting watch, once it is needed.
+    subscription: Option<Subscription>,
+    progress: Progress,
+}
+
+/// The state of the latest [`Watcher::request_progress`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Progress {
+    /// No request is outstanding.
+    Idle,
+    /// The request has not been passed to the current subscription.
+    Wanted,
+    /// The subscription's next progress result answers the request.
+    Requested,
 }
 
 impl Watcher {
+    fn new(client: Client, watch: Watch) -> Watcher {
+        Watcher {
+            client,
+            watch,
+            initial_pages: None,
+            first: None,
+            pending: None,
+            subscription: None,
+            progress: Progress::Idle,
+        }
+    }
+
     /// Waits for the next batch of events, in revision order. The events of one revision arrive
     /// together unless they exceed one page. The batch is empty if a non-waiting watch has caught
-    /// up, or if a mirror starts on an empty range.
+    /// up, if a mirror starts on an empty range, or in response to [`Watcher::request_progress`].
     ///
     /// This method is cancel safe and can be called again after an error: no event is skipped or
     /// duplicated.
@@ -126,18 +158,43 @@ impl Watcher {
             if !page.more {
                 self.initial_pages = None;
             }
-            return Ok(page.items.into_iter().map(put_event).collect());
+            // After a progress request, the caller would mistake an empty page for its result.
+            if !page.items.is_empty() || self.progress == Progress::Idle {
+                return Ok(page.items.into_iter().map(put_event).collect());
+            }
         }
         if let Some((upto, events)) = self.first.take() {
             self.watch.after = Some(upto);
             return Ok(events);
         }
-        loop {
-            let events = self.request_events().await?;
-            if !events.is_empty() || !self.watch.wait {
-                return Ok(events);
-            }
-        }
+        if self.watch.wait { self.wait_for_events().await } else { self.poll_events().await }
+    }
+
+    /// Requests that the watcher report when it has caught up. [`Watcher::next`] then returns an
+    /// empty batch once it has delivered every change that was acknowledged before this call, and
+    /// [`Watcher::upto`] is as current as a linearizable read, even if the watched keys are idle.
+    ///
+    /// The request survives errors and cancelled calls of `next`. Several requests before the empty
+    /// batch count as the last of them. A non-waiting watch needs no request, because its empty
+    /// batch always means that it has caught up.
+    ///
+    /// ```no_run
+    /// # async fn example(mut watcher: holdfast_client::Watcher) -> holdfast_client::Result<()> {
+    /// watcher.request_progress();
+    /// loop {
+    ///     let events = watcher.next().await?;
+    ///     if events.is_empty() {
+    ///         break;
+    ///     }
+    ///     println!("{events:?}");
+    /// }
+    /// println!("current as of {:?}", watcher.upto());
+    /// # Ok(()) }
+    /// ```
+    pub fn request_progress(&mut self) {
+        self.progress = Progress::Wanted;
+        // The response to an earlier request of a non-waiting watch could be stale.
+        self.abandon_poll();
     }
 
     /// Returns the position up to which all events have been delivered. A new watch, on any client,
@@ -147,11 +204,54 @@ impl Watcher {
         self.watch.after.filter(|_| self.initial_pages.is_none())
     }
 
-    async fn request_events(&mut self) -> Result<Vec<Event>> {
+    /// Returns the next events or progress result of a waiting watch.
+    async fn wait_for_events(&mut self) -> Result<Vec<Event>> {
+        loop {
+            let subscription = if let Some(subscription) = &mut self.subscription {
+                subscription
+            } else {
+                self.subscription.insert(Subscription::open(&self.client, &self.watch)?)
+            };
+            if self.progress == Progress::Wanted && subscription.request_progress()? {
+                self.progress = Progress::Requested;
+            }
+            match subscription.next().await {
+                Ok(Delivery::Events { upto, events }) => {
+                    self.watch.after = Some(upto);
+                    if !events.is_empty() {
+                        return Ok(events);
+                    }
+                }
+                Ok(Delivery::Progress { upto }) => {
+                    self.watch.after = Some(upto);
+                    if self.progress == Progress::Requested {
+                        self.progress = Progress::Idle;
+                        return Ok(Vec::new());
+                    }
+                }
+                Ok(Delivery::Interrupted) => self.unsubscribe(),
+                Err(error) => {
+                    self.unsubscribe();
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    /// Drops the subscription. The next one starts at the position of the last delivered event.
+    fn unsubscribe(&mut self) {
+        self.subscription = None;
+        if self.progress == Progress::Requested {
+            self.progress = Progress::Wanted;
+        }
+    }
+
+    /// Returns the next events of a non-waiting watch.
+    async fn poll_events(&mut self) -> Result<Vec<Event>> {
         let reply = if let Some(reply) = &mut self.pending {
             reply
         } else {
-            let timeout = self.client.timeout() + WAIT_MAX;
+            let timeout = self.client.timeout() + Duration::from_micros(WATCH_SILENCE_US_MAX);
             let request = Request::Watch(self.watch.clone());
             self.pending.insert(self.client.start_call(None, request, Some(timeout))?)
         };
@@ -161,17 +261,20 @@ impl Watcher {
         self.watch.after = Some(upto);
         Ok(events)
     }
-}
 
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        // Abandon the pending request, or `Client::settle` would wait for the node to respond to
-        // it.
+    /// Abandons the pending request, or `Client::settle` would wait for the node to respond to it.
+    fn abandon_poll(&mut self) {
         if self.pending.take().is_some()
             && let Err(error) = self.client.send(Command::AbandonWaits)
         {
             tracing::debug!(%error, "a watcher outlived its client");
         }
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.abandon_poll();
     }
 }
 

@@ -8,7 +8,9 @@ mod fake;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, ClientOptions, Connection, Error, KeyRange, Order, Scan, Wait};
+use client::{
+    Client, ClientOptions, Connection, Error, KeyRange, Order, Scan, Wait, Watch, Watcher,
+};
 use fake::{Fake, Fault, proxy};
 use protocol::{Certainty, ErrorCode, Expect, Hello, Origin, Request, Response};
 
@@ -339,4 +341,131 @@ async fn keep_place_is_an_alias_of_commit_offset() {
     let error = client.commit_offset("indexer", 1).await.expect_err("the fake has no change feed");
     assert_eq!(error.code(), ErrorCode::UpgradePending);
     assert_eq!(client.keep_place("indexer", 1).await, Err(error));
+}
+
+/// Calls `next` once and cancels it, which starts the watch in the background.
+async fn start_waiting(node: &Fake, watcher: &mut Watcher) {
+    tokio::select! {
+        biased;
+        batch = watcher.next() => panic!("the keys are idle, but got {batch:?}"),
+        () = node.until(|state| state.watches.len() == 1) => {}
+    }
+}
+
+/// Requests progress, and returns the revisions of the events that arrive before it.
+async fn catch_up(watcher: &mut Watcher) -> Vec<u64> {
+    watcher.request_progress();
+    let mut revisions = Vec::new();
+    loop {
+        let events = watcher.next().await.expect("the node is healthy");
+        if events.is_empty() {
+            return revisions;
+        }
+        revisions.extend(events.iter().map(|event| event.revision));
+    }
+}
+
+#[tokio::test]
+async fn watcher_sees_each_event_once_while_the_protocol_version_changes() {
+    let node = Fake::leader().await;
+    let client = client(&[&node]);
+    let session = client.session(TTL, "writer").await.unwrap();
+    let mut watcher = client.watch(Watch::new(KeyRange::key("k"))).await.unwrap();
+    start_waiting(&node, &mut watcher).await;
+    let mut written = Vec::new();
+    for version in [3, 4, 3, 4] {
+        node.set_version_max(version);
+        node.inject(Fault::ApplyAndDisconnect);
+        for _ in 0..20 {
+            written.push(session.put("k", "v").await.unwrap());
+        }
+    }
+    assert_eq!(catch_up(&mut watcher).await, written);
+    node.until(|state| state.watches.streams_opened == 3).await;
+}
+
+#[tokio::test]
+async fn progress_advances_an_idle_watcher_in_both_versions() {
+    for version in [3, 4] {
+        let node = Fake::leader().await;
+        node.set_version_max(version);
+        let client = client(&[&node]);
+        let mut watcher = client.mirror(KeyRange::key("k"));
+        assert_eq!(catch_up(&mut watcher).await, []);
+        for _ in 0..3 {
+            let revision = client.put("k", "v").await.unwrap();
+            assert_eq!(catch_up(&mut watcher).await, [revision]);
+            let other = client.put("other", "v").await.unwrap();
+            assert_eq!(catch_up(&mut watcher).await, []);
+            assert_eq!(watcher.upto(), Some(other.into()));
+        }
+        node.until(|state| state.watches.len() == 1).await;
+    }
+}
+
+#[tokio::test]
+async fn repeated_progress_request_discards_the_earlier_result() {
+    let node = Fake::leader().await;
+    let client = client(&[&node]);
+    let mut watcher = client.watch(Watch::new(KeyRange::key("k"))).await.unwrap();
+    client.put("k", "v").await.unwrap();
+    watcher.request_progress();
+    assert_eq!(watcher.next().await.unwrap().len(), 1);
+    let newest = client.put("k", "v").await.unwrap();
+    assert_eq!(catch_up(&mut watcher).await, [newest]);
+}
+
+#[tokio::test]
+async fn unread_watcher_is_paused_and_loses_no_event() {
+    let node = Fake::leader().await;
+    let client = client(&[&node]);
+    let mut watcher = client.watch(Watch::new(KeyRange::key("k"))).await.unwrap();
+    start_waiting(&node, &mut watcher).await;
+    let (value, mut written) = (Bytes::from(vec![7; 100_000]), Vec::new());
+    for _ in 0..100 {
+        written.push(client.put("k", value.clone()).await.unwrap());
+    }
+    node.until(|state| state.watches.len() == 0).await;
+    assert_eq!(watcher.upto(), Some(1.into()), "buffered events are not delivered yet");
+    assert_eq!(catch_up(&mut watcher).await, written);
+    assert_eq!(node.connections(), 1);
+}
+
+#[tokio::test]
+async fn open_stream_does_not_delay_settle_and_is_canceled_on_drop() {
+    let node = Fake::leader().await;
+    let client = client(&[&node]);
+    let mut watcher = client.watch(Watch::new(KeyRange::key("k"))).await.unwrap();
+    start_waiting(&node, &mut watcher).await;
+    client.settle().await.unwrap();
+    drop(watcher);
+    node.until(|state| state.watches.len() == 0).await;
+}
+
+#[tokio::test]
+async fn watcher_reports_compaction_on_every_call() {
+    let node = Fake::leader().await;
+    let client = client(&[&node]);
+    let mut watcher = client.watch(Watch::new(KeyRange::key("k"))).await.unwrap();
+    let newest = client.put("k", "v").await.unwrap();
+    client.compact(newest).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(watcher.next().await.unwrap_err().code(), ErrorCode::Compacted);
+        assert_eq!(watcher.upto(), Some(1.into()));
+    }
+}
+
+#[tokio::test]
+async fn watcher_retries_an_error_that_it_did_not_wait_for() {
+    let node = Fake::leader().await;
+    let client = client(&[&node]);
+    let mut watcher = client.watch(Watch::new(KeyRange::key("k"))).await.unwrap();
+    assert_eq!(catch_up(&mut watcher).await, []);
+    node.fail_watches(ErrorCode::Internal);
+    let revision = client.put("k", "v").await.unwrap();
+    assert_eq!(watcher.next().await.unwrap()[0].revision, revision);
+
+    let (result, ()) =
+        tokio::join!(watcher.next(), async { node.fail_watches(ErrorCode::Internal) });
+    assert_eq!(result.unwrap_err().code(), ErrorCode::Internal);
 }

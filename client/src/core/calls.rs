@@ -2,24 +2,23 @@
 
 use bytes::Bytes;
 use protocol::{
-    Certainty, Error as Refusal, ErrorCode, IfNotLeader, Operation, Request, Response, Wait,
+    Certainty, Error as Refusal, ErrorCode, IfNotLeader, Operation, Request, Response, Wait, Watch,
 };
 
 use super::conn::{Class, Phase as ConnPhase, SentKind};
 use super::session::{Phase, Session, WindowShare};
-use super::{Call, ConnId, Core, Micros, Output, Pending, Role, SessionKey, Target, Ticket};
+use super::{
+    Call, ConnId, Core, Micros, Output, Pending, Role, SessionKey, Target, Ticket, WatchId,
+};
 use crate::Error;
 use crate::mutant::{self, Mutant};
 
 impl Core {
     /// Starts a call. Its result is reported as [`Output::Done`], possibly immediately.
     pub fn submit(&mut self, now: Micros, call: Call) -> Ticket {
-        let endpoint = match &call.target {
-            Target::Leader => None,
-            Target::Endpoint(addr) => match self.endpoints.learn(addr) {
-                Some(endpoint) => Some(endpoint),
-                None => return self.reject(Error::BadEndpoint { endpoint: addr.clone() }),
-            },
+        let endpoint = match self.endpoint_of(&call.target) {
+            Ok(endpoint) => endpoint,
+            Err(error) => return self.reject(error),
         };
         let session = call.session.map(|session| (session, None));
         let ticket = self.enqueue(call.request, Role::Caller, session, endpoint, call.deadline);
@@ -45,11 +44,20 @@ impl Core {
                 | Role::Close(_)
                 | Role::KeepAlive(_)
                 | Role::Discovery
-                | Role::LeaderProbe,
+                | Role::LeaderProbe
+                | Role::Watch(_)
+                | Role::ProgressPoll(_),
             )
             | None => {}
         }
         self.send_waiting(now);
+    }
+
+    /// Returns the index of the endpoint that `target` pins a call to, or `None` for the leader.
+    pub(super) fn endpoint_of(&mut self, target: &Target) -> Result<Option<usize>, Error> {
+        let Target::Endpoint(addr) = target else { return Ok(None) };
+        let endpoint = self.endpoints.learn(addr);
+        endpoint.map(Some).ok_or_else(|| Error::BadEndpoint { endpoint: addr.clone() })
     }
 
     pub(super) fn enqueue(
@@ -74,11 +82,20 @@ impl Core {
             maybe_done: false,
         };
         self.pending.insert(ticket, pending);
+        self.watch_calls += usize::from(role.belongs_to_watch());
         self.queue(ticket);
         if deadline < Micros::NEVER {
             self.deadlines.insert((deadline, ticket));
         }
         ticket
+    }
+
+    pub(super) fn set_deadline(&mut self, ticket: Ticket, deadline: Micros) {
+        let pending = self.pending.get_mut(&ticket).expect("only pending calls have a deadline");
+        self.deadlines.remove(&(std::mem::replace(&mut pending.deadline, deadline), ticket));
+        if deadline < Micros::NEVER {
+            self.deadlines.insert((deadline, ticket));
+        }
     }
 
     /// Adds a call to the send queue for the leader or for its pinned endpoint.
@@ -109,9 +126,20 @@ impl Core {
     /// its session holds it back, and fails if the node's version or limits do not allow it.
     pub(super) fn send_call(&mut self, now: Micros, conn: ConnId, ticket: Ticket) {
         self.dequeue(ticket);
-        if let Err(NotSent) = self.fill_in_origin(ticket) {
-            return;
+        if let Some(id) = self.watch_of(ticket) {
+            self.send_watch_call(now, conn, ticket, id);
+        } else if self.fill_in_origin(ticket).is_ok() {
+            self.send_request(now, conn, ticket);
         }
+    }
+
+    /// Returns the watch whose events the call delivers, if any.
+    pub(super) fn watch_of(&self, ticket: Ticket) -> Option<WatchId> {
+        if let Role::Watch(id) = self.pending.get(&ticket)?.role { Some(id) } else { None }
+    }
+
+    /// Encodes a call's request on a connection, or fails the call if the node does not allow it.
+    pub(super) fn send_request(&mut self, now: Micros, conn: ConnId, ticket: Ticket) {
         let id = self.take_id();
         let link = self.conns.get_mut(&conn).expect("the caller checked that the entry exists");
         let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
@@ -268,6 +296,7 @@ impl Core {
             if self.make_orphan(ticket) {
                 self.outputs.push_back(Output::Done { ticket, result: Err(error) });
             } else {
+                self.cancel_stream(now, ticket);
                 self.finish(ticket, Err(error));
             }
         }
@@ -289,11 +318,15 @@ impl Core {
             Role::KeepAlive(session) => self.finish_keep_alive(session, pending.sent_at, result),
             Role::Discovery => self.finish_discovery(result),
             Role::LeaderProbe => {}
+            Role::Watch(id) => self.fail_watch(id, result),
+            Role::ProgressPoll(id) => self.fail_progress_poll(id),
         }
     }
 
-    fn remove(&mut self, ticket: Ticket) -> Option<Pending> {
+    /// Forgets a call without a result. A later response to it is ignored.
+    pub(super) fn remove(&mut self, ticket: Ticket) -> Option<Pending> {
         let pending = self.pending.remove(&ticket)?;
+        self.watch_calls -= usize::from(pending.role.belongs_to_watch());
         self.dequeue(ticket);
         self.deadlines.remove(&(pending.deadline, ticket));
         if let Some((key, Some(sequence))) = pending.session
@@ -384,7 +417,7 @@ impl Pending {
             }
         }
         match (&self.request, self.role) {
-            (Request::Watch(watch), _) if watch.wait => Class::Watch,
+            (_, Role::Watch(_)) | (Request::Watch(Watch { wait: true, .. }), _) => Class::Watch,
             (Request::LockRelease { .. } | Request::SessionClose { .. }, _)
             | (_, Role::KeepAlive(_) | Role::Orphan) => Class::Urgent,
             _ => Class::Ordinary,

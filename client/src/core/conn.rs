@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use protocol::{Error as Refusal, ErrorCode, IfNotLeader, Limits, PROTOCOL_VERSION_MIN, Request};
+use protocol::{
+    Error as Refusal, ErrorCode, IfNotLeader, Limits, PROTOCOL_VERSION_MIN, Request, StreamRequest,
+};
 
 use super::{Micros, Ticket};
 
@@ -143,14 +145,41 @@ pub(super) enum SentKind {
     /// An attempt that has since been resent. An error response to it is ignored.
     Superseded(Ticket, Class),
     Ping,
+    /// A watch stream and its call; `None` once the stream is being canceled.
+    Stream(Option<Ticket>),
+    /// A request to cancel the stream with this request ID.
+    Cancel {
+        stream: u64,
+    },
+    /// A progress request on behalf of the stream with this request ID.
+    Progress {
+        stream: u64,
+    },
 }
 
 impl SentKind {
-    /// Returns the request's priority class, or `None` for a ping.
+    /// Returns the call of which this request is the latest attempt, if any.
+    pub(super) fn current_attempt(self) -> Option<Ticket> {
+        match self {
+            SentKind::Request(ticket, _) => Some(ticket),
+            SentKind::Stream(ticket) => ticket,
+            SentKind::Superseded(..)
+            | SentKind::Ping
+            | SentKind::Cancel { .. }
+            | SentKind::Progress { .. } => None,
+        }
+    }
+
+    fn is_stream(self) -> bool {
+        matches!(self, SentKind::Stream(_))
+    }
+
+    /// Returns the request's priority class, or `None` if the request bypasses the send queue.
     fn class(self) -> Option<Class> {
         match self {
             SentKind::Request(_, class) | SentKind::Superseded(_, class) => Some(class),
-            SentKind::Ping => None,
+            SentKind::Stream(_) => Some(Class::Watch),
+            SentKind::Ping | SentKind::Cancel { .. } | SentKind::Progress { .. } => None,
         }
     }
 
@@ -169,7 +198,7 @@ pub(super) enum Class {
     Ordinary,
     /// A blocking lock acquisition, which may wait indefinitely.
     Acquire,
-    /// A long-polling watch.
+    /// A watch stream or a long poll.
     Watch,
 }
 
@@ -181,7 +210,8 @@ impl Class {
 /// The state of one connection.
 ///
 /// Invariants: `sent_bytes` is the total size of the requests in `sent`, `waiting` is the number of
-/// blocking acquires and watches in `sent`, and `watches` is the number of watches in `sent`.
+/// blocking acquires and watches in `sent`, `watches` is the number of watches in `sent`, and
+/// `streams` is the number of those watches that are streams.
 #[derive(Clone, Debug)]
 pub(super) struct Conn {
     pub(super) endpoint: usize,
@@ -195,6 +225,7 @@ pub(super) struct Conn {
     sent_bytes: usize,
     waiting: usize,
     watches: usize,
+    streams: usize,
     estimate: LinkEstimate,
     /// When the connection counts as slow if its handshake has not completed.
     slow_at: Micros,
@@ -212,7 +243,7 @@ pub(super) struct Conn {
     pinged_at: Option<Micros>,
     /// Whether a ping is unanswered. It may be queued behind earlier requests.
     has_ping: bool,
-    /// The ping interval while only watches are unanswered. Every request resets it.
+    /// The ping interval while only watches are unanswered. Requests and batches reset it.
     watch_ping_after_us: u64,
     /// How long the handshake took.
     handshake_us: u64,
@@ -238,6 +269,7 @@ impl Conn {
             sent_bytes: 0,
             waiting: 0,
             watches: 0,
+            streams: 0,
             estimate,
             slow_at: now.plus(slow_after_us),
             phase_began_at: now,
@@ -303,16 +335,53 @@ impl Conn {
     pub(super) fn has_room(&self, class: Class) -> bool {
         let requests_max = self.limits.inflight_requests_max as usize;
         let bytes_max = self.limits.inflight_bytes_max as usize;
+        // Streams have a separate budget; see `accepts_stream`.
+        let (sent, waiting) = (self.sent.len() - self.streams, self.waiting - self.streams);
         let (requests, bytes) = match class {
             // Reserve the last request slot for a ping.
             Class::Urgent => (1, 0),
             // Limit blocking requests to half of the window. If they filled it, the requests that
             // unblock them could not be sent.
-            Class::Acquire | Class::Watch if self.waiting >= requests_max / 2 => return false,
+            Class::Acquire | Class::Watch if waiting >= requests_max / 2 => return false,
             Class::Ordinary | Class::Acquire | Class::Watch => (RESERVED_REQUESTS, RESERVED_BYTES),
         };
-        self.sent.is_empty()
-            || self.sent.len() + requests < requests_max && self.sent_bytes + bytes < bytes_max
+        sent == 0 || sent + requests < requests_max && self.sent_bytes + bytes < bytes_max
+    }
+
+    /// Returns whether a watch may open a stream instead of a long poll.
+    ///
+    /// A stream never frees its slot, so streams get only the half of the node's limit for waiting
+    /// requests that [`Conn::has_room`] leaves. Acquires and further watches share the other half.
+    pub(super) fn accepts_stream(&self) -> bool {
+        let streams_max = self.limits.inflight_requests_max as usize / 2;
+        self.version >= StreamRequest::SINCE && self.streams < streams_max
+    }
+
+    /// Returns the call of the stream `id`, unless the stream has ended or is being canceled.
+    pub(super) fn stream_call(&self, id: u64) -> Option<Ticket> {
+        self.sent_kind(id).filter(|kind| kind.is_stream())?.current_attempt()
+    }
+
+    /// Separates the stream `id` from its call. Returns `false` if `id` is not a stream with a
+    /// call.
+    pub(super) fn detach_stream(&mut self, id: u64) -> bool {
+        let sent = self.sent.get_mut(&id);
+        let stream = sent.filter(|sent| matches!(sent.kind, SentKind::Stream(Some(_))));
+        stream.map(|sent| sent.kind = SentKind::Stream(None)).is_some()
+    }
+
+    /// Records that a batch of the stream `id` has arrived.
+    pub(super) fn record_batch(&mut self, id: u64) {
+        self.watch_ping_after_us = PING_AFTER_US;
+        // The node has read the request that opened the stream, so its bytes are not in flight.
+        if let Some(sent) = self.sent.get_mut(&id) {
+            self.sent_bytes -= std::mem::take(&mut sent.bytes);
+        }
+    }
+
+    /// Returns the kind of the in-flight request `id`.
+    pub(super) fn sent_kind(&self, id: u64) -> Option<SentKind> {
+        self.sent.get(&id).map(|sent| sent.kind)
     }
 
     /// Checks that the node's protocol version and limits allow `request`.
@@ -345,6 +414,7 @@ impl Conn {
         }
         self.waiting += usize::from(kind.may_wait());
         self.watches += usize::from(kind.class() == Some(Class::Watch));
+        self.streams += usize::from(kind.is_stream());
         self.sent.insert(id, Sent { kind, bytes, at: now });
         self.sent_bytes += bytes;
     }
@@ -392,6 +462,7 @@ impl Conn {
         self.sent_bytes -= sent.bytes;
         self.waiting -= usize::from(sent.kind.may_wait());
         self.watches -= usize::from(sent.kind.class() == Some(Class::Watch));
+        self.streams -= usize::from(sent.kind.is_stream());
         self.has_ping &= sent.kind != SentKind::Ping;
         self.estimate.record_transfer(sent.bytes as u64, now.since(sent.at));
         Some(sent.kind)

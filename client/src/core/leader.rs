@@ -166,10 +166,8 @@ impl Core {
         let problem = format!("{}: {why}", endpoint.addr);
         self.last_errors.record(&endpoint.addr, why);
 
-        for sent in link.into_sent() {
-            if let SentKind::Request(ticket, _) = sent {
-                self.retry_or_disconnect(ticket, &problem);
-            }
+        for ticket in link.into_sent().filter_map(SentKind::current_attempt) {
+            self.retry_or_disconnect(ticket, &problem);
         }
         let certainty = Certainty::NotDone;
         self.fail_waiting_for(failed, &Error::Disconnected { certainty, problem });

@@ -1,7 +1,9 @@
 //! Handles received frames: the handshake's welcome and responses to requests.
 
+use bytes::Bytes;
 use protocol::{
-    Certainty, Error as Refusal, ErrorCode, Frame, IfNotLeader, Request, Response, Welcome,
+    Certainty, DecodeError, Error as Refusal, ErrorCode, EventBatch, Frame, IfNotLeader, Request,
+    Response, StreamResponse, Welcome, kind,
 };
 
 use super::conn::{Phase, SentKind};
@@ -10,6 +12,8 @@ use crate::Error;
 
 /// The timeout of the status request that discovers the other nodes, in microseconds.
 const DISCOVERY_TIMEOUT_US: u64 = 5_000_000;
+
+const MISMATCHED_RESPONSE: &str = "received a response that does not match its request";
 
 impl Core {
     /// Handles the first frame of a connection: the welcome or a rejection.
@@ -77,11 +81,84 @@ impl Core {
 
     /// Handles a frame that arrives after the handshake.
     pub(super) fn handle_reply_frame(&mut self, now: Micros, conn: ConnId, frame: Frame) {
-        let request_id = frame.header.request_id;
-        let response = match Response::decode(frame.header.kind, frame.body) {
-            Ok(response) => response,
-            Err(error) => return self.close_conn(now, conn, &error.to_string()),
+        let (kind, request_id) = (frame.header.kind, frame.header.request_id);
+        let handled = if kind == kind::EVENTS {
+            self.handle_events(now, conn, request_id, frame.body)
+        } else if StreamResponse::has_kind(kind) {
+            StreamResponse::decode(kind, frame.body)
+                .map(|response| self.handle_stream_response(now, conn, request_id, response))
+        } else {
+            Response::decode(kind, frame.body)
+                .map(|response| self.route_response(now, conn, request_id, response))
         };
+        if let Err(error) = handled {
+            self.close_conn(now, conn, &error.to_string());
+        }
+    }
+
+    /// Handles an `EVENTS` frame. The events of an open watch stay encoded.
+    fn handle_events(
+        &mut self,
+        now: Micros,
+        conn: ConnId,
+        request_id: u64,
+        body: Bytes,
+    ) -> Result<(), DecodeError> {
+        let sent = self.conn(conn).sent_kind(request_id);
+        let is_stream = matches!(sent, Some(SentKind::Stream(_)));
+        let ticket = sent.and_then(SentKind::current_attempt);
+        match ticket.and_then(|ticket| self.pending.get(&ticket)).map(|pending| pending.role) {
+            Some(Role::Watch(id)) => {
+                // Copy the body, or a small buffered batch would keep a whole read buffer alive.
+                let batch = EventBatch::decode(Bytes::copy_from_slice(&body))?;
+                if is_stream {
+                    self.conn_mut(conn).record_batch(request_id);
+                } else {
+                    self.conn_mut(conn).take_sent(now, request_id);
+                }
+                self.record_success(now, conn);
+                self.handle_watch_batch(now, id, batch, is_stream);
+            }
+            Some(Role::ProgressPoll(id)) => {
+                let batch = EventBatch::decode(body)?;
+                self.conn_mut(conn).take_sent(now, request_id);
+                self.record_success(now, conn);
+                self.handle_progress_poll(now, id, &batch);
+            }
+            // The node sent this batch before it read the stream's cancel.
+            None if is_stream => {}
+            _ => self.route_response(now, conn, request_id, Response::decode(kind::EVENTS, body)?),
+        }
+        Ok(())
+    }
+
+    /// Handles the response to a cancel or to a progress request.
+    fn handle_stream_response(
+        &mut self,
+        now: Micros,
+        conn: ConnId,
+        request_id: u64,
+        response: StreamResponse,
+    ) {
+        match (self.conn(conn).sent_kind(request_id), response) {
+            (Some(SentKind::Cancel { stream }), StreamResponse::Canceled) => {
+                self.conn_mut(conn).take_sent(now, stream);
+            }
+            (Some(SentKind::Progress { stream }), StreamResponse::Progress { revision }) => {
+                // The result says nothing about a stream that has ended meanwhile.
+                let ticket = self.conn(conn).stream_call(stream);
+                if let Some(id) = ticket.and_then(|ticket| self.watch_of(ticket)) {
+                    self.record_success(now, conn);
+                    self.report_progress(now, id, revision.into());
+                }
+            }
+            _ => return self.close_conn(now, conn, MISMATCHED_RESPONSE),
+        }
+        self.conn_mut(conn).take_sent(now, request_id);
+    }
+
+    /// Passes a response to the handler of the request that it answers.
+    fn route_response(&mut self, now: Micros, conn: ConnId, request_id: u64, response: Response) {
         if request_id == 0 {
             let why = if let Response::Error(refusal) = response {
                 if is_graceful_shutdown(&refusal) {
@@ -100,7 +177,26 @@ impl Core {
                     self.handle_response(now, conn, ticket, response);
                 }
             }
-            Some(SentKind::Ping) => {}
+            Some(SentKind::Ping | SentKind::Stream(None)) => {}
+            Some(SentKind::Stream(Some(ticket))) => {
+                if let Response::Error(refusal) = response {
+                    return self.handle_error(now, conn, ticket, refusal);
+                }
+                self.requeue(ticket);
+                self.close_conn(now, conn, MISMATCHED_RESPONSE);
+            }
+            Some(SentKind::Progress { stream }) => {
+                let Response::Error(refusal) = response else {
+                    return self.close_conn(now, conn, MISMATCHED_RESPONSE);
+                };
+                // A progress request must share its stream's connection, so both are retried.
+                if let Some(ticket) = self.conn(conn).stream_call(stream) {
+                    self.cancel_stream(now, ticket);
+                    self.handle_error(now, conn, ticket, refusal);
+                }
+            }
+            // Closing the connection is the only other way to end the stream.
+            Some(SentKind::Cancel { .. }) => self.close_conn(now, conn, "failed to cancel a watch"),
             None => self.close_conn(now, conn, "received a response with an unknown request ID"),
         }
     }
@@ -109,7 +205,7 @@ impl Core {
     /// it accepted, so these calls were not applied.
     fn requeue_unanswered(&mut self, now: Micros, conn: ConnId) {
         for sent in self.conn_mut(conn).take_unanswered(now) {
-            if let SentKind::Request(ticket, _) = sent {
+            if let Some(ticket) = sent.current_attempt() {
                 self.requeue(ticket);
             }
         }
@@ -123,6 +219,12 @@ impl Core {
         if let Response::Status(status) = &response {
             self.check_for_new_leader(now, conn, status);
         }
+        self.record_success(now, conn);
+        self.finish(ticket, Ok(response));
+    }
+
+    /// Resets the backoff after a successful response on `conn`, and starts discovery if needed.
+    fn record_success(&mut self, now: Micros, conn: ConnId) {
         self.leader_answered(conn);
         if std::mem::take(&mut self.needs_discovery) {
             let endpoint = Some(self.conn(conn).endpoint);
@@ -134,7 +236,6 @@ impl Core {
                 now.plus(DISCOVERY_TIMEOUT_US),
             );
         }
-        self.finish(ticket, Ok(response));
     }
 
     /// Adds the peer addresses from a discovery response. If the request failed, or the node does

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Bytes, BytesMut};
 use protocol::{
     Certainty, Error as Refusal, ErrorCode, Expect, Header, Hello, IfNotLeader, LeaderHint, Limits,
-    MemberChange, Origin, PROTOCOL_VERSION, Request, Response, SESSION_WINDOW, Wait, Welcome,
-    frame,
+    MemberChange, Origin, PROTOCOL_VERSION, Request, Response, SESSION_WINDOW, StreamRequest, Wait,
+    Welcome, frame,
 };
 
 use super::session::RESERVED_SEQUENCES;
@@ -21,6 +21,7 @@ mod locks;
 mod revisions;
 mod sessions;
 mod slow;
+mod streams;
 mod watches;
 
 const CLUSTER: u128 = 77;
@@ -40,6 +41,8 @@ struct World {
     /// The open or opening connections, by node address.
     links: BTreeMap<String, ConnId>,
     arrived: BTreeMap<ConnId, Vec<ReceivedRequest>>,
+    /// The stream requests that the nodes have received, with their IDs.
+    stream_requests: BTreeMap<ConnId, Vec<(u64, StreamRequest)>>,
     done: BTreeMap<Ticket, Result<Response, Error>>,
     lost: Vec<SessionKey>,
     /// The `SessionInJeopardy` and `SessionSafe` outputs so far.
@@ -61,6 +64,7 @@ impl World {
             now: Micros(1_000_000),
             links: BTreeMap::new(),
             arrived: BTreeMap::new(),
+            stream_requests: BTreeMap::new(),
             done: BTreeMap::new(),
             lost: Vec::new(),
             state_changes: Vec::new(),
@@ -133,7 +137,13 @@ impl World {
         let mut bytes = BytesMut::from(bytes);
         while let Some(frame) = frame::decode(&mut bytes, u32::MAX).unwrap() {
             let kind = frame.header.kind;
-            if Hello::decode(kind, frame.body.clone()).is_err() {
+            if StreamRequest::has_kind(kind) {
+                let request = StreamRequest::decode(kind, frame.body).unwrap();
+                self.stream_requests
+                    .entry(conn)
+                    .or_default()
+                    .push((frame.header.request_id, request));
+            } else if Hello::decode(kind, frame.body.clone()).is_err() {
                 let request = Request::decode(kind, frame.body).unwrap();
                 let Header { request_id: id, if_not_leader, .. } = frame.header;
                 let arrived = ReceivedRequest { id, if_not_leader, request };

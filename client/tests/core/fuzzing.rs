@@ -1,19 +1,26 @@
 //! Fuzzes the core with servers that send arbitrary bytes at arbitrary times.
 //!
 //! Calls may fail, but every call must get exactly one result, only complete requests may be sent,
-//! and the core must not spin.
+//! and the core must not spin. A watch must never move backwards, and must stay within its buffer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
-use client::core::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
-use protocol::{Expect, Hello, KeyRange, Limits, Origin, Request, Wait, frame};
+use client::core::{
+    Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket, WatchId, WatchOutput, WatchSpec,
+};
+use protocol::{
+    ChangePosition, Expect, Hello, KeyRange, Limits, Origin, Request, StreamRequest, Wait, Watch,
+    frame, kind,
+};
 
 /// The input size limit. Longer inputs add no coverage.
 const BYTES_MAX: usize = 4_096;
 /// The maximum number of consecutive wake-ups without the clock advancing. More mean that the core
 /// is spinning.
 const WAKES_MAX: usize = 1_000;
+/// A watch buffer that a few batches fill.
+const WATCH_BUFFER_BYTES: usize = 600;
 
 /// Runs one fuzz input: a list of records, each with an action byte, a length byte, and up to that
 /// many bytes of data.
@@ -36,6 +43,16 @@ struct Link {
     to_client: BytesMut,
     /// The IDs of the unanswered requests.
     unanswered: Vec<u64>,
+    /// The IDs of the requests that opened a stream.
+    streams: BTreeSet<u64>,
+}
+
+/// The application side of an open watch.
+#[derive(Default)]
+struct Consumer {
+    position: ChangePosition,
+    buffered_bytes: usize,
+    wants_progress: bool,
 }
 
 struct World {
@@ -48,6 +65,7 @@ struct World {
     sessions: Vec<SessionKey>,
     in_jeopardy: BTreeSet<SessionKey>,
     lost: BTreeSet<SessionKey>,
+    watches: BTreeMap<WatchId, Consumer>,
 }
 
 impl World {
@@ -62,6 +80,7 @@ impl World {
             sessions: Vec::new(),
             in_jeopardy: BTreeSet::new(),
             lost: BTreeSet::new(),
+            watches: BTreeMap::new(),
         }
     }
 
@@ -76,6 +95,7 @@ impl World {
             5 => self.connect(first),
             6 => self.disconnect(first),
             7 => self.deliver(first, rest),
+            8 => self.watch(first),
             // Any other action is a response, whose frame type has the top bit set. The first data
             // byte selects the request that it answers, if any.
             kind => self.answer(kind | 128, first, rest),
@@ -140,6 +160,38 @@ impl World {
         self.waiting.remove(&ticket);
     }
 
+    /// Acts on one of four watches: opens it, or else closes it, requests its progress or consumes
+    /// its batches.
+    fn watch(&mut self, choice: u8) {
+        let (id, action) = (WatchId(u64::from(choice % 4)), choice / 4 % 4);
+        let Some(consumer) = self.watches.get_mut(&id) else {
+            let mut spec = WatchSpec::new(Watch::new(KeyRange::all()), 0.into(), 1_000_000);
+            spec.buffer_bytes_max = WATCH_BUFFER_BYTES;
+            if action == 3 {
+                spec.target = Target::Endpoint("c:1".to_owned());
+            }
+            self.watches.insert(id, Consumer::default());
+            return self.core.open_watch(self.now, id, spec);
+        };
+        match action {
+            0 => {
+                self.watches.remove(&id);
+                self.core.close_watch(self.now, id);
+            }
+            1 => {
+                consumer.wants_progress = true;
+                self.core.request_progress(self.now, id);
+            }
+            _ => {
+                self.core.watch_consumed(
+                    self.now,
+                    id,
+                    std::mem::take(&mut consumer.buffered_bytes),
+                );
+            }
+        }
+    }
+
     fn link(&self, choice: u8) -> Option<ConnId> {
         pick(&self.links.keys().copied().collect::<Vec<_>>(), choice)
     }
@@ -160,9 +212,11 @@ impl World {
 
     fn answer(&mut self, kind: u8, choice: u8, body: &[u8]) {
         let Some(conn) = self.link(choice >> 4) else { return };
-        let unanswered = &mut self.links.get_mut(&conn).unwrap().unanswered;
+        let Link { unanswered, streams, .. } = self.links.get_mut(&conn).unwrap();
+        let continues = |id: &u64| kind == kind::EVENTS && streams.contains(id);
         let id = match usize::from(choice & 15) {
             15 => 0,
+            at if unanswered.get(at).is_some_and(continues) => unanswered[at],
             at if at < unanswered.len() => unanswered.remove(at),
             _ => unanswered.pop().unwrap_or(77),
         };
@@ -207,6 +261,32 @@ impl World {
                 Output::SessionLost { session, .. } => assert!(self.lost.insert(session)),
             }
         }
+        while let Some((id, output)) = self.core.poll_watch_output() {
+            self.check_watch_output(id, output);
+        }
+    }
+
+    fn check_watch_output(&mut self, id: WatchId, output: WatchOutput) {
+        let consumer = self.watches.get_mut(&id).expect("only an open watch has outputs");
+        let upto = match output {
+            WatchOutput::Events { batch, buffer_bytes } => {
+                assert!(consumer.buffered_bytes <= WATCH_BUFFER_BYTES, "the watch was not paused");
+                consumer.buffered_bytes += buffer_bytes;
+                let upto = batch.upto;
+                batch.decode_events(&mut Vec::new()).ok();
+                upto
+            }
+            WatchOutput::Progress { upto } => {
+                assert!(std::mem::take(&mut consumer.wants_progress));
+                upto
+            }
+            WatchOutput::Failed(_) => {
+                self.watches.remove(&id);
+                return;
+            }
+            other => panic!("unknown output {other:?}"),
+        };
+        assert!(std::mem::replace(&mut consumer.position, upto) <= upto);
     }
 
     fn take_requests(&mut self, conn: ConnId, bytes: &[u8]) {
@@ -215,7 +295,11 @@ impl World {
         let (mut bytes, limits) = (BytesMut::from(bytes), Limits::default());
         while let Some(frame) = frame::decode_request(&mut bytes, u32::MAX).unwrap() {
             let (kind, id) = (frame.header.kind, frame.header.request_id);
-            if Hello::decode(kind, frame.body.clone()).is_err() {
+            if StreamRequest::has_kind(kind) {
+                if let StreamRequest::Open(_) = StreamRequest::decode(kind, frame.body).unwrap() {
+                    link.streams.insert(id);
+                }
+            } else if Hello::decode(kind, frame.body.clone()).is_err() {
                 let request = Request::decode(kind, frame.body).unwrap();
                 request.validate(&Limits { value_bytes_max: u32::MAX, ..limits }).unwrap();
             }
@@ -224,10 +308,15 @@ impl World {
         assert!(bytes.is_empty(), "only complete frames are sent");
     }
 
-    /// Stops responding, and checks that every call completes by its deadline.
+    /// Stops responding, and checks that every call completes and every watch fails by its deadline.
     fn finish(&mut self) {
+        for (id, consumer) in &mut self.watches {
+            self.core.watch_consumed(self.now, *id, std::mem::take(&mut consumer.buffered_bytes));
+        }
+        self.drain_outputs();
         self.advance(60_000_000);
         assert!(self.waiting.is_empty(), "{:?} have no outcome", self.waiting);
+        assert!(self.watches.is_empty(), "{:?} never time out", self.watches.keys());
     }
 }
 

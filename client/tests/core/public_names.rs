@@ -18,7 +18,10 @@ mod crate_root {
 }
 
 mod core_module {
-    use holdfast_client::core::{Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket};
+    use holdfast_client::core::{
+        Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket, WatchId, WatchOutput,
+        WatchSpec,
+    };
 }
 
 mod former_names {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use protocol::{Error, ErrorCode, Item, KeyChange, Order, RangeItem, Request, Response};
+use protocol::{
+    Error, ErrorCode, Event, Item, KeyChange, Order, RangeItem, Request, Response, Watch,
+};
 
 /// The changes to all keys, and the compaction revision.
 #[derive(Default)]
@@ -63,6 +65,24 @@ impl History {
             }
             other => unreachable!("{other:?} is not about a revision"),
         }
+    }
+
+    /// Returns the next page of a watch's events. A page has at most 8 revisions.
+    pub(crate) fn events(&self, watch: &Watch, newest: u64) -> Result<Response, Error> {
+        let after = self.readable(watch.after.map_or(newest, |after| after.revision), newest)?;
+        let later = self.changes.iter().filter(|(_, change)| change.revision > after);
+        let matching: Vec<_> = later.filter(|(key, _)| watch.range.contains(key)).collect();
+        let upto = matching.first().map_or(newest, |(_, first)| newest.min(first.revision + 7));
+        let page = matching.into_iter().filter(|(_, change)| change.revision <= upto);
+        let events = page.map(|(key, change)| Event {
+            revision: change.revision,
+            time_ms: 0,
+            user: String::new(),
+            key: key.clone(),
+            item: change.item.clone(),
+            previous: None,
+        });
+        Ok(Response::Events { upto: upto.into(), events: events.collect(), more: upto < newest })
     }
 
     fn readable(&self, revision: u64, newest: u64) -> Result<u64, Error> {

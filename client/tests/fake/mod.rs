@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::{Bytes, BytesMut};
 use protocol::{
     DiskStatus, Error, ErrorCode, Expect, HANDSHAKE_BODY_BYTES_MAX, Hello, Item, LeaderHint,
-    Limits, LockHolder, NodeStatus, Origin, RangeReply, Request, Response, Role, Stat, Wait,
-    Welcome, frame,
+    Limits, LockHolder, NodeStatus, Origin, RangeReply, Request, Response, Role, Stat,
+    StreamRequest, Wait, Welcome, frame,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 
 mod history;
 pub(crate) mod proxy;
+mod watches;
 
 const CLUSTER: u128 = 7;
 
@@ -53,6 +54,9 @@ pub(crate) struct State {
     revision: u64,
     keys: BTreeMap<Bytes, Item>,
     history: history::History,
+    pub(crate) watches: watches::Watches,
+    /// The highest protocol version that new connections get, if it is limited.
+    version_max: Option<u16>,
     next_session: u64,
     /// The cached responses of each session, by sequence number.
     pub(crate) sessions: BTreeMap<u64, BTreeMap<u64, Response>>,
@@ -118,6 +122,16 @@ impl Fake {
         self.shared.state().fault = Some(fault);
     }
 
+    /// Limits the protocol version of future connections.
+    pub(crate) fn set_version_max(&self, version: u16) {
+        self.shared.state().version_max = Some(version);
+    }
+
+    /// Ends all waiting watches with an error.
+    pub(crate) fn fail_watches(&self, code: ErrorCode) {
+        self.shared.state().watches.fail_all(&refusal(code, "injected"));
+    }
+
     /// Returns the number of writes that were applied.
     pub(crate) fn executed(&self) -> u64 {
         self.shared.state().executed
@@ -167,9 +181,9 @@ impl Shared {
 async fn serve(shared: Arc<Shared>, mut stream: TcpStream) {
     let mut input = BytesMut::new();
     let (reply_to, mut replies) = mpsc::unbounded_channel::<BytesMut>();
-    if handshake(&shared, &mut stream, &mut input).await.is_none() {
+    let Some(version) = handshake(&shared, &mut stream, &mut input).await else {
         return;
-    }
+    };
     let (mut read, mut write) = stream.into_split();
     let writer = tokio::spawn(async move {
         while let Some(bytes) = replies.recv().await {
@@ -180,8 +194,17 @@ async fn serve(shared: Arc<Shared>, mut stream: TcpStream) {
     });
     'connection: loop {
         while let Some(frame) = frame::decode(&mut input, u32::MAX).unwrap() {
-            let request = Request::decode(frame.header.kind, frame.body).unwrap();
-            let id = frame.header.request_id;
+            let (kind, id) = (frame.header.kind, frame.header.request_id);
+            if StreamRequest::has_kind(kind) {
+                assert!(version >= StreamRequest::SINCE);
+                shared.answer_stream(
+                    id,
+                    StreamRequest::decode(kind, frame.body).unwrap(),
+                    &reply_to,
+                );
+                continue;
+            }
+            let request = Request::decode(kind, frame.body).unwrap();
             if shared.answer(id, request, &reply_to) == Next::Disconnect {
                 break 'connection;
             }
@@ -193,21 +216,24 @@ async fn serve(shared: Arc<Shared>, mut stream: TcpStream) {
     writer.abort();
 }
 
-async fn handshake(shared: &Shared, stream: &mut TcpStream, input: &mut BytesMut) -> Option<()> {
+/// Answers the hello, and returns the negotiated version.
+async fn handshake(shared: &Shared, stream: &mut TcpStream, input: &mut BytesMut) -> Option<u16> {
     let frame = loop {
         if let Some(frame) = frame::decode(input, HANDSHAKE_BODY_BYTES_MAX).unwrap() {
             break frame;
         }
         stream.read_buf(input).await.ok().filter(|read| *read > 0)?;
     };
-    let hello = Hello::decode(frame.header.kind, frame.body).unwrap();
+    let mut hello = Hello::decode(frame.header.kind, frame.body).unwrap();
+    hello.version_max = hello.version_max.min(shared.state().version_max.unwrap_or(u16::MAX));
     let mut out = BytesMut::new();
     let garbage = shared.state().fault.take_if(|fault| *fault == Fault::GarbageHandshake);
     if garbage.is_some() {
         stream.write_all(b"220 mail ready\r\n").await.ok()?;
         return None;
     }
-    match hello.accept(CLUSTER) {
+    let accepted = hello.accept(CLUSTER);
+    match accepted.clone() {
         Ok(version) => {
             shared.state().connections += 1;
             let leader = shared.leader.clone();
@@ -218,7 +244,8 @@ async fn handshake(shared: &Shared, stream: &mut TcpStream, input: &mut BytesMut
         }
         Err(error) => error.encode_into(frame.header.request_id, &mut out),
     }
-    stream.write_all(&out).await.ok()
+    stream.write_all(&out).await.ok()?;
+    accepted.ok()
 }
 
 #[derive(PartialEq, Eq)]
@@ -244,6 +271,7 @@ impl Shared {
         if let Some(response) = response {
             response.encode_into(id, &mut out);
         }
+        state.notify_watches();
         let executed = state.executed > executed_before;
         let disconnects =
             executed && state.fault.take_if(|m| *m == Fault::ApplyAndDisconnect).is_some();
@@ -253,6 +281,15 @@ impl Shared {
             return Next::Disconnect;
         }
         if to.send(out).is_err() { Next::Disconnect } else { Next::Continue }
+    }
+
+    fn answer_stream(&self, id: u64, request: StreamRequest, to: &mpsc::UnboundedSender<BytesMut>) {
+        let mut state = self.state();
+        let revision = state.revision;
+        state.watches.execute(id, request, revision, to);
+        state.notify_watches();
+        drop(state);
+        self.changed.send_modify(|version| *version += 1);
     }
 
     fn status(&self, state: &State) -> Response {
@@ -284,6 +321,10 @@ fn refusal(code: ErrorCode, message: &str) -> Response {
 }
 
 impl State {
+    fn notify_watches(&mut self) {
+        self.watches.notify(&self.history, self.revision);
+    }
+
     /// Executes a request, or returns the cached response if the request is a retry in a session.
     fn execute_once(
         &mut self,
@@ -356,8 +397,12 @@ impl State {
             Request::Members | Request::ChangeMembers(_) | Request::Transfer { .. } => {
                 Some(refusal(ErrorCode::BadRequest, "the fake node does not support membership"))
             }
-            Request::Watch(_) | Request::KeepPlace { .. } | Request::Readers { .. } => {
-                Some(refusal(ErrorCode::UpgradePending, "the fake node does not support watches"))
+            Request::Watch(watch) => {
+                self.watches.poll(request_id, watch, to);
+                None
+            }
+            Request::KeepPlace { .. } | Request::Readers { .. } => {
+                Some(refusal(ErrorCode::UpgradePending, "the fake node has no change feed"))
             }
             Request::Transaction { .. } => Some(refusal(
                 ErrorCode::UpgradePending,

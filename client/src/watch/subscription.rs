@@ -1,0 +1,143 @@
+//! The consumer's end of a watch that the driver task keeps open.
+//!
+//! Events arrive encoded and are decoded here, in the consumer's task. The driver's cost is
+//! therefore per batch and not per event, and buffered events take no more memory than on the wire.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use protocol::{ChangePosition, Event, EventBatch, RANGE_PAGE_BYTES_MAX, Watch};
+use tokio::sync::mpsc;
+
+use crate::client::{Client, closed};
+use crate::core::{WatchId, WatchOutput, WatchSpec};
+use crate::driver::Command;
+use crate::{Error, Result};
+
+/// How many consumed bytes accumulate before the driver is notified. The core requires at most half
+/// of the buffer.
+const REPORT_BYTES: usize = WatchSpec::BUFFER_BYTES_DEFAULT / 4;
+
+static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+
+/// An open watch. Dropping it closes the watch.
+pub(super) struct Subscription {
+    client: Client,
+    id: WatchId,
+    outputs: mpsc::UnboundedReceiver<WatchOutput>,
+    /// An output that was taken from `outputs` but did not fit in the previous delivery.
+    held: Option<WatchOutput>,
+    /// The consumed bytes that the driver has not been notified of.
+    unreported_bytes: usize,
+    /// Whether a progress request has no result yet.
+    awaits_progress: bool,
+    /// Whether the consumer has waited for an output since it last got events or progress.
+    is_awaited: bool,
+}
+
+/// A result of [`Subscription::next`].
+pub(super) enum Delivery {
+    /// All events up to `upto`, possibly none.
+    Events { upto: ChangePosition, events: Vec<Event> },
+    /// The result of a progress request.
+    Progress { upto: ChangePosition },
+    /// The watch failed while the consumer was busy. The cause may have passed, so the consumer
+    /// should subscribe again instead of reporting an old error.
+    Interrupted,
+}
+
+impl Subscription {
+    /// Requires: `watch.after` is set.
+    pub(super) fn open(client: &Client, watch: &Watch) -> Result<Subscription> {
+        let after = watch.after.expect("the first response has set the position");
+        let timeout_us = u64::try_from(client.timeout().as_micros()).unwrap_or(u64::MAX);
+        let spec = Box::new(WatchSpec::new(watch.clone(), after, timeout_us));
+        let id = WatchId(NEXT_ID.fetch_add(1, Ordering::Relaxed));
+        let (sender, outputs) = mpsc::unbounded_channel();
+        client.send(Command::OpenWatch { id, spec, outputs: sender })?;
+        Ok(Subscription {
+            client: client.clone(),
+            id,
+            outputs,
+            held: None,
+            unreported_bytes: 0,
+            awaits_progress: false,
+            is_awaited: true,
+        })
+    }
+
+    /// Requests a [`Delivery::Progress`]. Returns `false` and does nothing if an earlier request
+    /// has no result yet.
+    pub(super) fn request_progress(&mut self) -> Result<bool> {
+        if self.awaits_progress {
+            return Ok(false);
+        }
+        self.client.send(Command::RequestProgress(self.id))?;
+        self.awaits_progress = true;
+        Ok(true)
+    }
+
+    /// Waits for the next delivery. Cancel safe. An error ends the subscription.
+    pub(super) async fn next(&mut self) -> Result<Delivery> {
+        let output = if let Some(output) = self.try_recv() {
+            output
+        } else {
+            self.is_awaited = true;
+            self.outputs.recv().await.ok_or_else(closed)?
+        };
+        match output {
+            WatchOutput::Events { batch, buffer_bytes } => self.merge_batches(batch, buffer_bytes),
+            WatchOutput::Progress { upto } => {
+                (self.awaits_progress, self.is_awaited) = (false, false);
+                Ok(Delivery::Progress { upto })
+            }
+            WatchOutput::Failed(error) if self.is_awaited => Err(error),
+            WatchOutput::Failed(_) => Ok(Delivery::Interrupted),
+        }
+    }
+
+    fn try_recv(&mut self) -> Option<WatchOutput> {
+        self.held.take().or_else(|| self.outputs.try_recv().ok())
+    }
+
+    /// Decodes `batch` and the batches that are buffered behind it, up to one page in total. A slow
+    /// consumer thus gets fewer and larger deliveries.
+    fn merge_batches(&mut self, mut batch: EventBatch, mut bytes: usize) -> Result<Delivery> {
+        let mut events = Vec::new();
+        loop {
+            let upto = batch.upto;
+            let decoded = batch.decode_events(&mut events);
+            decoded.map_err(|error| Error::UnexpectedReply { problem: error.to_string() })?;
+            match self.try_recv() {
+                Some(WatchOutput::Events { batch: next, buffer_bytes })
+                    if bytes + buffer_bytes <= RANGE_PAGE_BYTES_MAX =>
+                {
+                    batch = next;
+                    bytes += buffer_bytes;
+                }
+                other => {
+                    self.held = other;
+                    self.is_awaited &= events.is_empty();
+                    self.report_consumed(bytes)?;
+                    return Ok(Delivery::Events { upto, events });
+                }
+            }
+        }
+    }
+
+    fn report_consumed(&mut self, bytes: usize) -> Result<()> {
+        self.unreported_bytes += bytes;
+        if self.unreported_bytes < REPORT_BYTES {
+            return Ok(());
+        }
+        let buffer_bytes = std::mem::take(&mut self.unreported_bytes);
+        self.client.send(Command::WatchConsumed { id: self.id, buffer_bytes })
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        if let Err(error) = self.client.send(Command::CloseWatch(self.id)) {
+            tracing::debug!(%error, "a watcher outlived its client");
+        }
+    }
+}
