@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use client::Error;
-use client::core::{Call, ConnId as CoreConn, Core, Micros, Output, SessionKey, Ticket};
-use protocol::{Hello, Login, Response, frame};
+use client::core::{Call, ConnId as CoreConn, Core, Micros, Output, SessionKey, Ticket, WatchId};
+use protocol::{Hello, Login, Response, StreamRequest, frame};
 use raft::NodeId;
 
 use super::context::{Context, Event};
@@ -109,8 +109,8 @@ impl Client {
             pin,
         };
         client.spawn_workers(now_us);
-        let watcher = |_| Watcher::new(plan, client.random.split(), now_us);
-        client.watchers = (0..plan.watchers).map(watcher).collect();
+        let watcher = |id| Watcher::new(WatchId(id), plan, client.random.split(), now_us);
+        client.watchers = (0..plan.watchers as u64).map(watcher).collect();
         client
     }
 
@@ -360,6 +360,10 @@ impl Client {
                 }
             }
         }
+        while let Some((id, output)) = self.core.poll_watch_output() {
+            let watcher = self.watchers.iter_mut().find(|watcher| watcher.id() == id);
+            watcher.expect("only watchers open watches").handle_output(output, ctx);
+        }
     }
 
     fn connect(&mut self, conn: CoreConn, addr: &str, ctx: &mut Context) {
@@ -478,5 +482,10 @@ fn new_core(plan: &Plan, pin: Option<NodePin>, random: &mut Random) -> Core {
     // With membership changes, the client needs all endpoints so that some of them remain members.
     let known = if plan.operator_plan.is_some() { plan.machines() } else { known };
     let endpoints = endpoints.get(..known).expect("the count is within bounds");
-    Core::new(Hello::new("sim"), endpoints, random.number()).expect("the endpoints are valid")
+    let (mut hello, seed) = (Hello::new("sim"), random.number());
+    // One process in five speaks the last protocol version without watch streams.
+    if seed.is_multiple_of(5) {
+        hello.version_max = StreamRequest::SINCE - 1;
+    }
+    Core::new(hello, endpoints, seed).expect("the endpoints are valid")
 }

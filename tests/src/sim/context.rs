@@ -132,6 +132,8 @@ pub struct Counters {
     pub sessions_lost: u64,
     /// Watch events delivered to clients.
     pub watch_events: u64,
+    /// Progress requests of watchers that got a reply.
+    pub watch_progress_replies: u64,
     /// Watches that had to restart because their next revision was compacted.
     pub watches_compacted: u64,
     /// Requests that a node forwarded to its leader.

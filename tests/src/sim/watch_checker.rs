@@ -164,6 +164,12 @@ impl WatchChecker {
         self.newest > 0
     }
 
+    /// The oldest revision that a linearizable read may return if it starts now. Returns 0 once a
+    /// node's state may be corrupt, because that node's revisions are not reliable.
+    pub fn linearizable_revision_min(&self) -> u64 {
+        if self.untrusted_revision == 0 { self.newest } else { 0 }
+    }
+
     /// Checks a watch response, or defers the check until its revisions are recorded.
     pub fn check_response(&mut self, response: WatchResponse) -> Result<(), String> {
         if response.upto.revision > self.newest {

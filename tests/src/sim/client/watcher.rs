@@ -1,9 +1,14 @@
 //! A client that watches a key or a range through any node, and resumes from its last position
 //! after any failure.
+//!
+//! Most watchers open a watch in the client core, which uses a stream or, on protocol version 3,
+//! long polls. The other watchers send their own polls.
+
+use std::ops::RangeInclusive;
 
 use client::Error;
-use client::core::{Call, Core, Micros, Target, Ticket};
-use protocol::{ErrorCode, EventKind, KeyRange, Request, Response, Watch};
+use client::core::{Call, Core, Micros, Target, Ticket, WatchId, WatchOutput, WatchSpec};
+use protocol::{ChangePosition, ErrorCode, Event, EventKind, KeyRange, Request, Response, Watch};
 use raft::NodeId;
 
 use super::names::key_of;
@@ -17,24 +22,51 @@ use crate::sim::watch_checker::{WatchChecker, WatchResponse};
 /// forgotten gets no response at all.
 const LONG_DEADLINE_US: u64 = 40_000_000;
 
+/// The time between a progress reply and the next progress request.
+const PROGRESS_INTERVAL_US: RangeInclusive<u64> = 1_000..=2_000_000;
+
 #[derive(Debug)]
 pub(super) struct Watcher {
+    id: WatchId,
     random: Random,
     /// The watch request, including the position up to which all events were received.
     watch: Watch,
-    in_flight: Option<InFlight>,
-    next_us: u64,
+    /// Whether the watcher opens a watch in the core once it has a position.
+    subscribes: bool,
+    activity: Activity,
 }
 
 #[derive(Debug)]
-struct InFlight {
-    ticket: Ticket,
-    /// When the watcher abandons this request and sends a new one.
-    abandon_us: Option<u64>,
+enum Activity {
+    /// The watcher pauses before its next poll or watch.
+    Idle {
+        until_us: u64,
+    },
+    /// A poll is in flight. At `abandon_us`, the watcher replaces it with a new one.
+    Polling {
+        ticket: Ticket,
+        abandon_us: u64,
+    },
+    Subscribed(Subscription),
+}
+
+/// A watch that is open in the core. A time of `u64::MAX` means never.
+#[derive(Debug)]
+struct Subscription {
+    /// When the watcher closes the watch and opens a new one.
+    close_us: u64,
+    /// The size of the received batches that the core still counts as buffered.
+    unconsumed_bytes: usize,
+    /// When the watcher reports `unconsumed_bytes` as consumed.
+    consume_us: u64,
+    /// When the watcher next requests progress.
+    progress_us: u64,
+    /// The oldest revision that the outstanding progress request may return, if there is one.
+    progress_revision_min: Option<u64>,
 }
 
 impl Watcher {
-    pub(super) fn new(plan: &Plan, mut random: Random, now_us: u64) -> Watcher {
+    pub(super) fn new(id: WatchId, plan: &Plan, mut random: Random, now_us: u64) -> Watcher {
         let key = key_of(random.index(plan.keys));
         let ranges =
             [KeyRange::key(key), KeyRange::prefix("k"), KeyRange::prefix("b"), KeyRange::all()];
@@ -46,23 +78,31 @@ impl Watcher {
             keys_only: random.chance(200_000),
             ..Watch::new(ranges.into_iter().nth(range).expect("the index is within bounds"))
         };
-        let next_us = now_us + random.below(1_000_000);
-        Watcher { random, watch, in_flight: None, next_us }
+        let activity = Activity::Idle { until_us: now_us + random.below(1_000_000) };
+        let subscribes = random.chance(800_000);
+        Watcher { id, random, watch, subscribes, activity }
     }
 
     /// Handles a restart of the client process: the watcher resumes from its saved position.
     pub(super) fn restart(&mut self) {
-        self.in_flight = None;
+        self.activity = Activity::Idle { until_us: 0 };
     }
 
     pub(super) fn waits_for(&self, ticket: Ticket) -> bool {
-        self.in_flight.as_ref().is_some_and(|in_flight| in_flight.ticket == ticket)
+        matches!(self.activity, Activity::Polling { ticket: sent, .. } if sent == ticket)
+    }
+
+    pub(super) fn id(&self) -> WatchId {
+        self.id
     }
 
     /// The time of the watcher's next timer.
     pub(super) fn wake_us(&self) -> u64 {
-        let abandons = |in_flight: &InFlight| in_flight.abandon_us.unwrap_or(u64::MAX);
-        self.in_flight.as_ref().map_or(self.next_us, abandons)
+        match &self.activity {
+            Activity::Idle { until_us } => *until_us,
+            Activity::Polling { abandon_us, .. } => *abandon_us,
+            Activity::Subscribed(subscription) => subscription.wake_us(),
+        }
     }
 
     /// Whether the watcher has received all its events. Trivially true if the cluster has no
@@ -77,9 +117,20 @@ impl Watcher {
         if self.wake_us() > now_us {
             return;
         }
-        if let Some(InFlight { ticket, .. }) = self.in_flight.take() {
-            core.abandon(Micros(now_us), ticket);
+        match &mut self.activity {
+            Activity::Idle { .. } => {}
+            Activity::Polling { ticket, .. } => core.abandon(Micros(now_us), *ticket),
+            Activity::Subscribed(subscription) if subscription.close_us > now_us => {
+                return subscription.tick(self.id, core, ctx);
+            }
+            Activity::Subscribed(_) => core.close_watch(Micros(now_us), self.id),
         }
+        self.activity = self.start(core, plan, ctx);
+    }
+
+    /// Starts a poll or opens a watch, from the watcher's position.
+    fn start(&mut self, core: &mut Core, plan: &Plan, ctx: &Context) -> Activity {
+        let now_us = ctx.now_us();
         let has_long_deadline = self.random.chance(500_000);
         let target = if ctx.faults_stopped || has_long_deadline {
             Target::Leader
@@ -91,42 +142,127 @@ impl Watcher {
         } else {
             self.random.within(&plan.deadline_us)
         };
+        if let Some(after) = self.watch.after.filter(|_| self.subscribes) {
+            let mut spec = WatchSpec::new(self.watch.clone(), after, for_us);
+            spec.target = target;
+            if self.random.chance(500_000) {
+                spec.buffer_bytes_max = 300 + self.random.index(10_000);
+            }
+            core.open_watch(Micros(now_us), self.id, spec);
+            // With a long deadline the watch also stays open, so that a stream that the node has
+            // forgotten stalls.
+            let lifetime_us =
+                if has_long_deadline { u64::MAX } else { self.random.skewed(&(100..=5_000_000)) };
+            return Activity::Subscribed(Subscription {
+                close_us: now_us.saturating_add(lifetime_us),
+                unconsumed_bytes: 0,
+                consume_us: u64::MAX,
+                progress_us: now_us + self.random.skewed(&PROGRESS_INTERVAL_US),
+                progress_revision_min: None,
+            });
+        }
         let wait = self.random.chance(900_000);
         let request = Request::Watch(Watch { wait, ..self.watch.clone() });
         let call = Call { request, session: None, target, deadline: Micros(now_us + for_us) };
         let ticket = core.submit(Micros(now_us), call);
         let abandons = self.random.chance(50_000);
-        let abandon_us = abandons.then(|| now_us + self.random.skewed(&(100..=1_000_000)));
-        self.in_flight = Some(InFlight { ticket, abandon_us });
+        let abandon_us =
+            if abandons { now_us + self.random.skewed(&(100..=1_000_000)) } else { u64::MAX };
+        Activity::Polling { ticket, abandon_us }
     }
 
+    /// Handles the result of a poll.
     pub(super) fn handle_response(&mut self, result: Result<Response, Error>, ctx: &mut Context) {
-        self.in_flight = None;
-        let now_us = ctx.now_us();
         match result {
             Ok(Response::Events { upto, events, .. }) => {
-                let watch = self.watch.clone();
-                // Simulate a slow consumer.
-                let is_slow = self.random.chance(50_000);
-                self.next_us = now_us + if is_slow { self.random.below(3_000_000) } else { 0 };
-                self.watch.after = Some(upto);
-                ctx.counters.watch_events += events.len() as u64;
-                let response =
-                    WatchResponse { after: watch.after.unwrap_or(upto), watch, upto, events };
-                ctx.note(&[upto.revision, upto.changes], || {
-                    format!("a follower is told {response}")
-                });
-                if let Err(reason) = ctx.watch_checker.check_response(response) {
-                    ctx.oracle.fail(|| reason);
-                }
+                self.activity =
+                    Activity::Idle { until_us: ctx.now_us() + self.consumer_delay_us() };
+                self.receive(upto, events, ctx);
             }
             Ok(other) => ctx.oracle.fail(|| format!("a watch was answered with {other:?}")),
-            Err(error) => {
-                if error.code() == ErrorCode::Compacted {
-                    ctx.counters.watches_compacted += 1;
-                    self.watch.after = None;
+            Err(error) => self.handle_error(&error, ctx),
+        }
+    }
+
+    /// Handles an output of the watch that this watcher has opened in the core.
+    pub(super) fn handle_output(&mut self, output: WatchOutput, ctx: &mut Context) {
+        let (now_us, delay_us) = (ctx.now_us(), self.consumer_delay_us());
+        let Activity::Subscribed(subscription) = &mut self.activity else {
+            return ctx.oracle.fail(|| format!("a closed watch has the output {output:?}"));
+        };
+        match output {
+            WatchOutput::Events { batch, buffer_bytes } => {
+                subscription.unconsumed_bytes += buffer_bytes;
+                if subscription.consume_us == u64::MAX {
+                    subscription.consume_us = now_us + delay_us;
                 }
-                self.next_us = now_us + self.random.within(&(10_000..=300_000));
+                let (upto, mut events) = (batch.upto, Vec::new());
+                match batch.decode_events(&mut events) {
+                    Ok(()) => self.receive(upto, events, ctx),
+                    Err(error) => ctx.oracle.fail(|| format!("a batch is malformed: {error}")),
+                }
+            }
+            WatchOutput::Progress { upto } => {
+                ctx.counters.watch_progress_replies += 1;
+                let revision_min = subscription.progress_revision_min.take();
+                if revision_min.is_none_or(|revision_min| upto.revision < revision_min) {
+                    ctx.oracle
+                        .fail(|| format!("progress to {upto:?} is older than {revision_min:?}"));
+                }
+                subscription.progress_us = now_us + self.random.skewed(&PROGRESS_INTERVAL_US);
+                // Progress counts as a batch without events, so the check fails if the reply has
+                // overtaken an event.
+                self.receive(upto, Vec::new(), ctx);
+            }
+            WatchOutput::Failed(error) => self.handle_error(&error, ctx),
+            other => ctx.oracle.fail(|| format!("a watch has the unknown output {other:?}")),
+        }
+    }
+
+    /// Returns how long the application takes to consume a batch. It is occasionally slow.
+    fn consumer_delay_us(&mut self) -> u64 {
+        if self.random.chance(50_000) { self.random.below(3_000_000) } else { 0 }
+    }
+
+    /// Checks that `events` are all events from the watcher's position to `upto`, and moves there.
+    fn receive(&mut self, upto: ChangePosition, events: Vec<Event>, ctx: &mut Context) {
+        let watch = self.watch.clone();
+        self.watch.after = Some(upto);
+        ctx.counters.watch_events += events.len() as u64;
+        let response = WatchResponse { after: watch.after.unwrap_or(upto), watch, upto, events };
+        ctx.note(&[upto.revision, upto.changes], || format!("a watcher receives {response}"));
+        if let Err(reason) = ctx.watch_checker.check_response(response) {
+            ctx.oracle.fail(|| reason);
+        }
+    }
+
+    fn handle_error(&mut self, error: &Error, ctx: &mut Context) {
+        if error.code() == ErrorCode::Compacted {
+            ctx.counters.watches_compacted += 1;
+            self.watch.after = None;
+        }
+        let until_us = ctx.now_us() + self.random.within(&(10_000..=300_000));
+        self.activity = Activity::Idle { until_us };
+    }
+}
+
+impl Subscription {
+    fn wake_us(&self) -> u64 {
+        self.close_us.min(self.consume_us).min(self.progress_us)
+    }
+
+    fn tick(&mut self, id: WatchId, core: &mut Core, ctx: &Context) {
+        let now_us = ctx.now_us();
+        if self.consume_us <= now_us {
+            self.consume_us = u64::MAX;
+            core.watch_consumed(Micros(now_us), id, std::mem::take(&mut self.unconsumed_bytes));
+        }
+        if self.progress_us <= now_us {
+            self.progress_us = u64::MAX;
+            // After the faults, events must arrive without the help of progress requests.
+            if !ctx.faults_stopped {
+                self.progress_revision_min = Some(ctx.watch_checker.linearizable_revision_min());
+                core.request_progress(Micros(now_us), id);
             }
         }
     }
