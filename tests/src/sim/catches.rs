@@ -36,6 +36,7 @@ pub const ALL: &[Catch] = &[
     within(20, Profile::Chaos, "LostNotTold"),
     within(20, Profile::Chaos, "NoClampOnTruncate"),
     within(20, Profile::Chaos, "NoStickiness"),
+    within(20, Profile::Chaos, "ProgressOvertakesEvents"),
     within(20, Profile::Chaos, "ReadBeforeApplied"),
     within(20, Profile::Chaos, "ReadBeforeNoop"),
     within(20, Profile::Chaos, "ReadNotRefused"),
