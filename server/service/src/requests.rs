@@ -168,20 +168,7 @@ fn plan_into(request: Request, command: &mut CommandWriter<'_>) -> Result<Plan, 
         Request::History { consistency, key, before, limit } => {
             Plan::Read(Query::History { key, before, limit }, consistency)
         }
-        // A watch that waits for changes after a position needs no read round, because an applied
-        // change is committed. Any other watch reports the current revision, and must be
-        // linearizable.
-        Request::Watch(watch) => {
-            // Copy the keys: a slice would keep the whole receive buffer alive while the watch
-            // waits.
-            let end = watch.range.end.as_deref().map(Bytes::copy_from_slice);
-            let range = KeyRange { start: Bytes::copy_from_slice(&watch.range.start), end };
-            let watch = Watch { range, ..watch };
-            let only_waits = watch.after.is_some() && watch.wait;
-            let consistency =
-                if only_waits { Consistency::Stale } else { Consistency::Linearizable };
-            Plan::Read(Query::Watch(watch), consistency)
-        }
+        Request::Watch(watch) => plan_watch(&watch),
         Request::Figures => Plan::Figures,
         Request::Compact { revision } => {
             let compact = CommandRef::Compact { revision, by_leader: false };
@@ -252,6 +239,18 @@ fn plan_into(request: Request, command: &mut CommandWriter<'_>) -> Result<Plan, 
 struct CommandWriter<'a> {
     authorizer: &'a Authorizer,
     bytes: &'a mut BytesMut,
+}
+
+/// A watch that waits for changes after a position needs no read round, because an applied change
+/// is committed. Any other watch reports the current revision, and must be linearizable.
+fn plan_watch(watch: &Watch) -> Plan {
+    // Copy the keys: a slice would keep the whole receive buffer alive while the watch waits.
+    let end = watch.range.end.as_deref().map(Bytes::copy_from_slice);
+    let range = KeyRange { start: Bytes::copy_from_slice(&watch.range.start), end };
+    let watch = Watch { range, ..*watch };
+    let only_waits = watch.after.is_some() && watch.wait;
+    let consistency = if only_waits { Consistency::Stale } else { Consistency::Linearizable };
+    Plan::Read(Query::Watch(watch), consistency)
 }
 
 fn plan_members(authorizer: &Authorizer, request: MembersRequest) -> Result<Plan, Error> {

@@ -86,10 +86,14 @@ impl Client {
             ["ephemeral", key, value] => {
                 let (session, sequence) = (self.session?, self.last_id);
                 let origin = Origin { session, sequence, lowest_unanswered: sequence };
-                let (key, value, life) = (bytes(key), bytes(value), Lifetime::Session(session));
+                let (key, value) = (bytes(key), bytes(value));
                 Request::Transaction {
                     origin,
-                    operations: vec![Operation::Put { key, value, life }],
+                    operations: vec![Operation::Put {
+                        key,
+                        value,
+                        life: Lifetime::Session(session),
+                    }],
                 }
             }
             ["quit"] => Request::SessionClose { session: self.session.take()? },

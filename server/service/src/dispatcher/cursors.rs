@@ -17,6 +17,7 @@ use crate::watch::Parked;
 
 /// One watch.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Cursor {
     pub(super) pending: PendingRequest,
     /// The next read. `after` is the position that the client knows, and `wait` is false if the
@@ -99,7 +100,7 @@ struct Barrier {
 /// The watches of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Cursors {
-    cursors: BTreeMap<WatchKey, Cursor>,
+    by_key: BTreeMap<WatchKey, Cursor>,
     /// The keys of the streams, by the IDs that the client chose.
     streams: BTreeMap<u64, WatchKey>,
     next_key: WatchKey,
@@ -136,7 +137,7 @@ impl Cursors {
     }
 
     pub(super) fn keys(&self) -> Vec<WatchKey> {
-        self.cursors.keys().copied().collect()
+        self.by_key.keys().copied().collect()
     }
 
     pub(super) fn stream(&self, id: u64) -> Option<WatchKey> {
@@ -144,7 +145,7 @@ impl Cursors {
     }
 
     pub(super) fn get_mut(&mut self, key: WatchKey) -> Option<&mut Cursor> {
-        self.cursors.get_mut(&key)
+        self.by_key.get_mut(&key)
     }
 
     /// Adds a cursor, which the caller must then queue.
@@ -156,19 +157,19 @@ impl Cursors {
             assert!(earlier.is_none(), "a stream's ID is free before it is opened");
             self.newest_stream = key;
         }
-        self.cursors.insert(key, cursor);
+        self.by_key.insert(key, cursor);
         key
     }
 
     pub(super) fn remove(&mut self, key: WatchKey) -> Option<Cursor> {
-        let cursor = self.cursors.remove(&key)?;
+        let cursor = self.by_key.remove(&key)?;
         if cursor.is_stream() {
             self.streams.remove(&cursor.pending.id);
         }
         self.parked -= usize::from(cursor.is_parked);
         // A client that opens and cancels streams without reading must not grow the queue.
-        if self.ready.len() > 2 * self.cursors.len() {
-            self.ready.retain(|key| self.cursors.contains_key(key));
+        if self.ready.len() > 2 * self.by_key.len() {
+            self.ready.retain(|key| self.by_key.contains_key(key));
         }
         Some(cursor)
     }
@@ -192,7 +193,7 @@ impl Cursors {
     /// Parks a cursor that has finished its read, unless a barrier needs it to read further.
     pub(super) fn park(&mut self, key: WatchKey) {
         let goal = self.barriers.back().map_or(0, |barrier| barrier.mark.revision_for(key));
-        let cursor = self.cursors.get_mut(&key).expect("the cursor has just been read");
+        let cursor = self.by_key.get_mut(&key).expect("the cursor has just been read");
         let (Some(delivered), Some(matched)) = (cursor.watch.after, cursor.position()) else {
             unreachable!("a watch without a position gets a page before it waits")
         };
@@ -207,14 +208,14 @@ impl Cursors {
     }
 
     /// The cursors that must be handed to the hub.
-    pub(super) fn to_park(&mut self) -> &mut Vec<Parked> {
+    pub(super) fn parking_mut(&mut self) -> &mut Vec<Parked> {
         &mut self.to_park
     }
 
     /// Takes a cursor back from the hub, which has matched it up to `matched`. The caller must then
     /// queue it.
     pub(super) fn unpark(&mut self, key: WatchKey, matched: ChangePosition) -> Option<&mut Cursor> {
-        let cursor = self.cursors.get_mut(&key)?;
+        let cursor = self.by_key.get_mut(&key)?;
         assert!(std::mem::take(&mut cursor.is_parked), "only a parked cursor is woken");
         self.parked -= 1;
         // The client may have advanced to a barrier's revision, and its position must not go back.
@@ -244,8 +245,8 @@ impl Cursors {
                 || cursor.is_parked
                 || cursor.position().is_some_and(|position| position.revision >= mark.revision)
         };
-        let is_complete = self.parked == self.cursors.len()
-            || self.cursors.range(..mark.next_key).all(has_passed)
+        let is_complete = self.parked == self.by_key.len()
+            || self.by_key.range(..mark.next_key).all(has_passed)
             || mutant::is(Mutant::ProgressOvertakesEvents);
         let barrier = self.barriers.pop_front_if(|_| is_complete)?;
         self.reached = mark;

@@ -284,7 +284,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn hand_to_hub(&mut self) {
-        let watches = self.cursors.to_park();
+        let watches = self.cursors.parking_mut();
         if !watches.is_empty() {
             self.service.clients.watches.park(&self.registration.queue, watches);
         }

@@ -199,7 +199,9 @@ impl WatchHub {
         self.next_revision.store(if registry.len() == 0 { 0 } else { next }, Ordering::SeqCst);
         let woken = registry.take_woken();
         drop(inner);
-        woken.iter().for_each(|queue| queue.wake());
+        for queue in &woken {
+            queue.wake();
+        }
         woken
     }
 }
