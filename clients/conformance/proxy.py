@@ -137,7 +137,9 @@ class Proxy:
         return self.count_streams() > 0 or any(request.name == "waiting_watch" for request in self._unanswered())
 
     def count_streams(self) -> int:
-        return sum(len(connection.streams) for connection in self._connections)
+        """Counts the open streams, including those whose first reply waits for an event."""
+        waiting = sum(request.opens_stream and request.name == "waiting_watch" for request in self._unanswered())
+        return waiting + sum(len(connection.streams) for connection in self._connections)
 
     def latency_max(self) -> float:
         """The longest time in seconds that a node took to answer a non-blocking request."""
