@@ -85,7 +85,7 @@ impl Kind {
         match self {
             Kind::Session => {
                 let responses = usize::try_from(SESSION_WINDOW).ok()?;
-                Some(SESSION_HEADER_BYTES + KEY_BYTES_MAX + responses * RESPONSE_BYTES)
+                Some(SESSION_HEADER_BYTES + KEY_BYTES_MAX + USER_BYTES + responses * RESPONSE_BYTES)
             }
             Kind::Lock => None,
             Kind::Key | Kind::Previous | Kind::Change => {

@@ -5,8 +5,9 @@ use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, Operation, Relation};
 use state::{
     ADMIN_ROLE, ADMINISTRATOR, CREDENTIAL_LEVEL, Command, Credential, Denial, EntryBuilder,
-    EntryError, Expect, Grant, HISTORY_LEVEL, LockTerms, Origin, Outcome, Record, ResourceKind,
-    Verb, Verbs, Wait, encode_command, encode_lock_names, set_principal, strip_credential,
+    EntryError, Expect, Grant, HISTORY_LEVEL, KEY_BYTES_MAX, LockTerms, Origin, Outcome, Record,
+    ResourceKind, SESSION_WINDOW, Verb, Verbs, Wait, encode_command, encode_lock_names,
+    set_principal, strip_credential,
 };
 
 use crate::golden::check;
@@ -89,6 +90,28 @@ fn is_forbidden(outcome: Outcome) -> bool {
 
 fn one(key: &str) -> KeyRange {
     KeyRange::key(bytes(key))
+}
+
+/// Regression: the length limit of a session record omitted the user ID, so a checkpoint with this
+/// session could not be loaded.
+#[test]
+fn largest_authenticated_session_is_restored() {
+    let (mut node, user) = node(&[(WRITE, KEYS, "missing")]);
+    let label = Bytes::from(vec![b'x'; KEY_BYTES_MAX]);
+    let open = Command::SessionOpen { ttl_ms: 10_000, nonce: 1, label };
+    let Outcome::SessionOpened { session, .. } = run(&mut node, user, Origin::NONE, &open) else {
+        panic!("the session was not opened");
+    };
+    let mut entry = EntryBuilder::new();
+    entry.begin(1_000);
+    for sequence in 1..=SESSION_WINDOW {
+        entry.push(&signed(user, waiting_from(session, sequence, 1), &delete("missing")));
+    }
+    let (index, mut out) = (node.state.applied_index() + 1, Vec::new());
+    node.apply_payload(index, &entry.finish(), &mut out).unwrap();
+    assert!(out.iter().all(|applied| matches!(applied.outcome, Outcome::Deleted { .. })));
+
+    assert_eq!(restore(&snapshot(&node)).state.hash(), node.state.hash());
 }
 
 #[test]
