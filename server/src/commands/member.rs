@@ -329,7 +329,8 @@ async fn remove(client: &Client, node: u64) -> Result<Report, Failure> {
 
 /// Replaces a member. A node with a new id is added first, so that the number of voters never
 /// drops; it joins as a learner if the voter limit is reached. A node that reuses the id is added
-/// last, because the old vote must be gone before the new one counts.
+/// last, because the old vote must be gone before the new one counts. The replacement of a
+/// learner is a learner.
 async fn replace(
     client: &Client,
     old: u64,
@@ -366,17 +367,21 @@ async fn replace(
     let begun = Instant::now();
     let is_waiting = |members: &Members| members.waiting.contains(&old);
     let members = wait(client, |members| is_waiting(members) || begun.elapsed() > JOIN_TIMEOUT);
-    if !is_waiting(&members.await?) {
+    let members = members.await?;
+    if !is_waiting(&members) {
         return Err(Failure::failed(format!(
             "no replacement node with ID {old} is waiting to join"
         ))
         .hint(format!("start it first, with --join, --id {old} and an empty --data directory")));
     }
+    // The old member is absent if an interrupted replacement has already removed it.
+    let votes = member(&members, old).is_none_or(|member| member.role != MemberRole::Learner);
     remove(client, old).await?;
     wait(client, is_waiting).await?;
-    add(client, old, true).await?;
+    add(client, old, votes).await?;
+    let role = if votes { "voter" } else { "learner" };
     Ok(Report {
-        plain: format!("replaced node {old}; it is a voter with a new data directory"),
+        plain: format!("replaced node {old}; it is a {role} with a new data directory"),
         json: json!({ "node": old, "replaced": old }),
     })
 }

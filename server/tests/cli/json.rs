@@ -96,5 +96,9 @@ fn membership_changes_print_json() {
     rejoin(&mut machines);
     let learner = json!({ "node": 3, "role": "learner" });
     assert_eq!(change(&machines, "member add 3 --learner"), learner);
+    // Regression: replacing a learner under the same ID made it a voter.
+    rejoin(&mut machines);
+    assert_eq!(change(&machines, "member replace 3"), json!({ "node": 3, "replaced": 3 }));
+    assert_eq!(change(&machines, "member list")["members"][2]["role"], "learner");
     assert_eq!(change(&machines, "member promote 3"), json!({ "node": 3, "role": "voter" }));
 }
