@@ -8,6 +8,7 @@ use client::Tls;
 
 pub use self::check::CheckOptions;
 pub use self::dataset::DatasetOptions;
+pub use self::fanout::FanoutOptions;
 pub use self::run::RunOptions;
 pub use self::sessions::SessionsOptions;
 pub use self::steady::SteadyOptions;
@@ -21,6 +22,7 @@ use crate::harness::tail::TailOptions;
 
 mod check;
 mod dataset;
+mod fanout;
 mod run;
 mod sessions;
 mod steady;
@@ -63,6 +65,11 @@ pub enum Command {
     ///
     /// Exits with 0 if no put failed and no key is missing, otherwise with 1.
     Steady(SteadyOptions),
+    /// Measure the rate of events to many watchers of one prefix
+    ///
+    /// Exits with 1 if a watcher lost, duplicated or reordered an event.
+    #[command(after_help = fanout::HELP)]
+    Fanout(FanoutOptions),
     /// Measure the leader's cost of session keep-alives, and put latency during mass session expiry
     #[command(after_help = sessions::HELP)]
     Sessions(SessionsOptions),

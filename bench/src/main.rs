@@ -7,8 +7,8 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use bench::cli::{
-    CheckOptions, Cli, Command, DatasetOptions, RunOptions, SessionsOptions, SteadyOptions,
-    StrainOptions, WatchOptions,
+    CheckOptions, Cli, Command, DatasetOptions, FanoutOptions, RunOptions, SessionsOptions,
+    SteadyOptions, StrainOptions, WatchOptions,
 };
 use bench::error::Error;
 use bench::harness::compare::{self, CompareOptions};
@@ -18,7 +18,7 @@ use bench::harness::tail::{self, TailOptions};
 use bench::load::checker::{CheckResult, check_history};
 use bench::load::run::run;
 use bench::load::scenarios::dataset::{self, Action};
-use bench::load::scenarios::{bad_clients, sessions, steady, watchers};
+use bench::load::scenarios::{bad_clients, fanout, sessions, steady, watchers};
 use clap::Parser;
 use mimalloc::MiMalloc;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -39,6 +39,7 @@ fn main() -> ExitCode {
         Command::Watch(options) => watch_and_report(options),
         Command::Strain(options) => strain_and_report(options),
         Command::Steady(options) => steady_and_report(options),
+        Command::Fanout(options) => fanout_and_report(options),
         Command::Sessions(options) => sessions_and_report(options),
         Command::Check(options) => check_and_report(&options),
         Command::Fill(options) => dataset_and_report(options, Action::Fill),
@@ -122,6 +123,13 @@ fn steady_and_report(options: SteadyOptions) -> Result<ExitCode, Error> {
     let report = steady::run(&options.plan()?)?;
     print_report(&report, json)?;
     Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn fanout_and_report(options: FanoutOptions) -> Result<ExitCode, Error> {
+    let plan = options.plan()?;
+    let report = fanout::run(&plan)?;
+    print_report(&report, plan.json)?;
+    Ok(if report.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn sessions_and_report(options: SessionsOptions) -> Result<ExitCode, Error> {

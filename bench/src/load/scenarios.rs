@@ -2,6 +2,7 @@
 
 pub mod bad_clients;
 pub mod dataset;
+pub mod fanout;
 pub mod sessions;
 pub mod steady;
 pub mod watchers;

@@ -33,6 +33,8 @@ pub struct Cluster {
     link: Link,
     is_hub_paused: bool,
     snapshots_sent: u64,
+    /// An empty buffer for the inputs of a turn.
+    inputs: Vec<Input>,
 }
 
 /// An outbox that delivers to clients, and collects peer messages.
@@ -51,8 +53,15 @@ impl Cluster {
     pub fn with_limits(count: u64, limits: Limits) -> Cluster {
         let nodes = (1..=count).map(|id| (id, start_node(id, count, limits))).collect();
         let (isolated, link) = (BTreeSet::new(), Link(0));
-        let mut cluster =
-            Cluster { nodes, now_us: 0, isolated, link, is_hub_paused: false, snapshots_sent: 0 };
+        let mut cluster = Cluster {
+            nodes,
+            now_us: 0,
+            isolated,
+            link,
+            is_hub_paused: false,
+            snapshots_sent: 0,
+            inputs: Vec::new(),
+        };
         cluster.reconnect();
         cluster.run_until(|cluster| {
             let has_history = |id| cluster.service(id).state().read().retained().is_some();
@@ -129,14 +138,14 @@ impl Cluster {
     /// Advances the time, runs one turn and one hub pass on every node, and sends their messages.
     pub fn step_by(&mut self, us: u64) {
         self.now_us += us;
-        let (mut inputs, mut sent) = (Vec::new(), Vec::new());
+        let mut sent = Vec::new();
         for (id, (node, service)) in &mut self.nodes {
             if node.replica.is_stopped() {
                 service.clients.begin_close(Closing::Stopped);
                 continue;
             }
-            service.inbox.take(&mut inputs);
-            node.turn(us, &mut inputs).expect("no client can stop a node");
+            service.inbox.take(&mut self.inputs);
+            node.turn(us, &mut self.inputs).expect("no client can stop a node");
             if !self.is_hub_paused {
                 service.match_watches(Micros(self.now_us));
             }

@@ -271,7 +271,9 @@ pub struct Requester {
 impl Requester {
     /// Starts a node and connects an anonymous client, skipping the handshake.
     pub fn start() -> Requester {
-        let server = Server::start(Limits::default());
+        let mut server = Server::start(Limits::default());
+        // Without watches, a node runs the hub only once a second.
+        server.cluster.pause_hubs(true);
         let connection = Connection::new(&server.service, Caller::Nobody, BytesMut::new());
         Requester { server, connection }
     }

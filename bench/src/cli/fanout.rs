@@ -1,0 +1,55 @@
+//! The options of `fanout`.
+
+use clap::Args;
+
+use super::ClusterOptions;
+use crate::error::Error;
+use crate::load::scenarios::fanout::FanoutPlan;
+
+pub(super) const HELP: &str = "\
+Examples:
+  holdfast-bench fanout
+      deliver 5,000 changes to each of 1,000 watchers on 100 connections
+  holdfast-bench fanout --clients 1000 --inflight 1 --changes 1000
+      use one connection per watcher, and write one key at a time";
+
+/// Options of `fanout`.
+#[derive(Debug, Clone, Args)]
+pub struct FanoutOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+
+    /// Watchers, which all watch the same prefix
+    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    watchers: u32,
+
+    /// Number of clients over which the watchers are spread
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    clients: u32,
+
+    /// Puts to the prefix
+    #[arg(long, value_name = "N", default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    changes: u32,
+
+    /// Concurrent puts
+    #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=4_096))]
+    inflight: u32,
+
+    /// Size of each value, in bytes
+    #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(..=1 << 20))]
+    value_bytes: u32,
+
+    /// Print one JSON line instead of a table
+    #[arg(long)]
+    json: bool,
+}
+
+impl FanoutOptions {
+    /// Validates the options and converts them to a plan.
+    pub fn plan(self) -> Result<FanoutPlan, Error> {
+        let endpoints = self.cluster.endpoints()?;
+        let FanoutOptions { watchers, clients, changes, inflight, value_bytes, json, .. } = self;
+        let value_bytes = value_bytes as usize;
+        Ok(FanoutPlan { endpoints, watchers, clients, changes, inflight, value_bytes, json })
+    }
+}
