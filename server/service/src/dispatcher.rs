@@ -19,6 +19,7 @@ use replica::{Input, ReplyTo};
 use self::cursors::Cursors;
 use self::inflight::{Confirmed, Inflight, PendingRequest, Read, Route, Slot};
 use self::sequencer::Outlet;
+use self::watch_output::WatchOutput;
 use crate::authenticator::Caller;
 use crate::authorizer::Authorizer;
 use crate::budget::{BudgetShare, SMALL_BYTES, Work};
@@ -37,6 +38,7 @@ mod reads;
 mod sequencer;
 #[cfg(test)]
 mod tests;
+mod watch_output;
 mod watches;
 
 /// While more output than this is unread, the connection accepts no operation and answers no read.
@@ -88,6 +90,7 @@ pub struct Dispatcher<S> {
     /// Whether a long read was interrupted so that others get their turn.
     is_unfinished: bool,
     cursors: Cursors,
+    watch_output: WatchOutput,
     /// The sessions that have a keep-alive in flight, each with whether it was touched again since.
     touched: BTreeMap<u64, bool>,
 }
@@ -133,6 +136,7 @@ impl Service {
             fetching_bytes: 0,
             is_unfinished: false,
             cursors: Cursors::default(),
+            watch_output: WatchOutput::default(),
             touched: BTreeMap::new(),
         }
     }
@@ -169,8 +173,7 @@ impl<S: ReplySink> Dispatcher<S> {
     pub fn has_capacity(&self) -> bool {
         let limits = &self.service.limits;
         let (held, held_bytes) = self.out.held_ops();
-        let requests =
-            self.inflight.requests + self.unconfirmed.len() + self.confirmed.len() + held;
+        let requests = self.inflight.requests + self.queued_requests() + held;
         let bytes = self.inflight.bytes + self.confirmed.bytes + held_bytes;
         requests < limits.inflight_requests_max as usize
             && bytes < u64::from(limits.inflight_bytes_max)
@@ -218,6 +221,10 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Replies with an error to a request that the front end could not decode, and counts it under
     /// the native frame type `kind`.
     pub(crate) fn reject_frame(&mut self, id: u64, kind: u8, error: Error) {
+        if kind == kind::WATCH_OPEN {
+            // An error under the ID of a stream ends that stream.
+            self.remove_stream(id);
+        }
         self.fail(PendingRequest::new(id, 0, kind, Route::Reply), error);
     }
 
@@ -255,6 +262,7 @@ impl<S: ReplySink> Dispatcher<S> {
     pub fn process(&mut self) {
         self.is_unfinished = false;
         self.authorizer.refresh(&self.service);
+        self.watch_output.observe(self.out.sink.unwritten_bytes());
         loop {
             self.request_confirmation();
             self.answer_reads();
@@ -287,14 +295,17 @@ impl<S: ReplySink> Dispatcher<S> {
         let requests = usize::try_from(requests).unwrap_or(usize::MAX);
         self.share.hold(requests + self.fetching_bytes + self.out.held_bytes() + input_bytes);
         let reads = self.inflight.reads;
-        self.share.count([reads, self.inflight.requests - reads], self.confirmed.len());
+        self.share.count(
+            [reads, self.inflight.requests - reads],
+            self.confirmed.len() + self.inflight.local,
+        );
+        self.watch_output.observe(self.out.sink.unwritten_bytes());
     }
 
     /// The number of unanswered operations, without streams and waiting long polls.
     pub fn requests(&self) -> usize {
         let waiting = self.inflight.waiting - self.inflight.waiting_watches;
-        let queued = self.unconfirmed.len() + self.confirmed.len() + self.out.held_ops().0;
-        self.inflight.requests + waiting + queued
+        self.inflight.requests + waiting + self.queued_requests() + self.out.held_ops().0
     }
 
     /// Whether the client's credential has become invalid and all its requests are answered. The
@@ -333,6 +344,11 @@ impl<S: ReplySink> Dispatcher<S> {
             has_more: self.is_unfinished || self.confirmed.len() + self.cursors.ready() > 1,
             requests: self.share.node_requests(),
         }
+    }
+
+    /// The requests that wait in this connection rather than at the replica.
+    fn queued_requests(&self) -> usize {
+        self.unconfirmed.len() + self.confirmed.len() + self.inflight.local
     }
 
     fn send_keep_alive(&mut self, session: u64) {

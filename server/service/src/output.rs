@@ -65,8 +65,8 @@ pub enum Output {
 /// A [`ReplySink`] that queues [`Output`] values.
 #[derive(Debug, Default)]
 pub struct OutputQueue {
-    /// Each output with its estimated size. A reply has revision 0 until it is popped, unless the
-    /// connection is FIFO.
+    /// Each output with its estimated size. Unless the connection is FIFO, a new reply has
+    /// revision 0 until it or an earlier new one is popped.
     outputs: VecDeque<(Output, usize)>,
     bytes: usize,
 }
@@ -74,11 +74,17 @@ pub struct OutputQueue {
 impl OutputQueue {
     /// Removes the oldest output. `revision` supplies the revision of a reply that has none yet.
     pub(crate) fn pop(&mut self, revision: impl FnOnce() -> u64) -> Option<Output> {
-        let (mut output, bytes) = self.outputs.pop_front()?;
-        self.bytes -= bytes;
-        if let Output::Reply { revision: unset @ 0, .. } = &mut output {
-            *unset = revision();
+        if let (Output::Reply { revision: 0, .. }, _) = self.outputs.front()? {
+            // One read of the state serves all queued replies.
+            let newest = revision();
+            for (output, _) in &mut self.outputs {
+                if let Output::Reply { revision, .. } = output {
+                    *revision = newest;
+                }
+            }
         }
+        let (output, bytes) = self.outputs.pop_front()?;
+        self.bytes -= bytes;
         Some(output)
     }
 

@@ -23,6 +23,7 @@ mod locks;
 mod page;
 mod transaction;
 
+pub(crate) use events::last_revision_within;
 pub use page::Fetch;
 use page::Page;
 pub use transaction::TxnRecord;

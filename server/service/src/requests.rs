@@ -117,6 +117,12 @@ pub(crate) enum Access {
 
 /// Classifies a request for a FIFO connection; `None` if it must run alone.
 pub(crate) fn access_of(request: &Request) -> Option<Access> {
+    if let Request::LockAcquire { wait, .. } | Request::LockClaim { wait, .. } = request
+        && *wait != protocol::Wait::Try
+    {
+        // Later writes would take effect while the acquire is still queued.
+        return None;
+    }
     if request.origin().is_some() {
         return Some(Access::Write);
     }

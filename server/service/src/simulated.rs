@@ -125,6 +125,11 @@ impl Cluster {
         self.snapshots_sent
     }
 
+    /// The memory budget of a node's clients.
+    pub fn budget(&self, id: u64) -> &Budget {
+        &self.service(id).budget
+    }
+
     /// Asks a node to shut down.
     pub fn stop(&mut self, id: u64) {
         self.service(id).inbox.push(Input::Stop);

@@ -75,8 +75,7 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Some(Slot::Watches(keys)) => self.confirm_watches(&keys, &answer),
             Some(Slot::WatchFetch { key, fetch }) => {
-                let reply = self.finish_fetch(*fetch, answer);
-                self.finish_watch_read(key, reply);
+                self.finish_watch_fetch(key, *fetch, answer);
             }
         }
     }

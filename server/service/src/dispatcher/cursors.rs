@@ -27,7 +27,8 @@ pub(super) struct Cursor {
     pub(super) matched: Option<ChangePosition>,
     /// The next read stops after this revision.
     pub(super) until: u64,
-    /// Whether the watch counts as a waiting request rather than one in flight.
+    /// Whether the watch counts as a waiting request: a stream always does, and a long poll once it
+    /// has been parked.
     pub(super) is_waiting: bool,
     /// Whether the client accepts a page that is not linearizable.
     pub(super) accepts_progress: bool,
@@ -44,7 +45,7 @@ impl Cursor {
             watch,
             matched: None,
             until: u64::MAX,
-            is_waiting: accepts_progress || pending.route == Route::Stream,
+            is_waiting: pending.route == Route::Stream,
             accepts_progress,
             is_answered: false,
             is_parked: false,
@@ -224,13 +225,10 @@ impl Cursors {
         Some(cursor)
     }
 
-    pub(super) fn has_streams(&self) -> bool {
-        !self.streams.is_empty()
-    }
-
     /// Adds a barrier at `revision`.
     ///
-    /// Requires: no parked stream has an undelivered event up to `revision`.
+    /// Before the next [`Cursors::pop_barrier`], the caller must wake every parked stream that has an
+    /// undelivered event up to `revision`.
     pub(super) fn add_barrier(&mut self, revision: u64, request: Option<PendingRequest>) {
         let earlier = self.barriers.back().map_or(self.reached, |barrier| barrier.mark);
         let mark = Mark { revision: revision.max(earlier.revision), next_key: self.next_key };
@@ -255,7 +253,7 @@ impl Cursors {
 
     /// Whether all streams are known to have delivered their events up to `revision`.
     pub(super) fn have_reached(&self, revision: u64) -> bool {
-        !self.has_streams() || self.reached.revision_for(self.newest_stream) >= revision
+        self.streams.is_empty() || self.reached.revision_for(self.newest_stream) >= revision
     }
 
     /// Whether a pending barrier will make [`Cursors::have_reached`] true for `revision`.

@@ -162,7 +162,10 @@ pub(super) struct Inflight {
     pub(super) requests: usize,
     /// The reads among `requests`.
     pub(super) reads: usize,
-    /// The size of `requests`.
+    /// Long polls that have not waited yet, and confirmed progress requests. They may be held up by
+    /// their own client, so they do not count as load on the node.
+    pub(super) local: usize,
+    /// The size of `requests` and `local`.
     pub(super) bytes: u64,
     /// Blocking acquires, streams and waiting long polls, which have a limit of their own.
     pub(super) waiting: usize,
@@ -212,15 +215,14 @@ impl Inflight {
     }
 
     /// Counts a watch or a progress request, which is not tracked in a slot, as a waiting request
-    /// or as a read in flight.
+    /// or as a local one.
     pub(super) fn add_untracked(&mut self, bytes: u64, is_waiting: bool) {
         if is_waiting {
             self.waiting += 1;
             self.waiting_watches += 1;
             self.waiting_bytes += bytes;
         } else {
-            self.requests += 1;
-            self.reads += 1;
+            self.local += 1;
             self.bytes += bytes;
         }
     }
@@ -232,8 +234,7 @@ impl Inflight {
             self.waiting_watches -= 1;
             self.waiting_bytes -= bytes;
         } else {
-            self.requests -= 1;
-            self.reads -= 1;
+            self.local -= 1;
             self.bytes -= bytes;
         }
     }

@@ -424,3 +424,22 @@ fn watch_waits_until_a_restarted_node_has_applied_its_history_level() {
     assert!(connection.work() && connection.output().is_empty());
     assert_eq!(connection.dispatcher.service.clients.watches.stat().value, 1);
 }
+
+/// Progress requests that waited for their own slow client counted as load on the node, which then
+/// rejected the reads of all other clients.
+#[test]
+fn progress_requests_that_wait_for_their_client_are_no_load_on_the_node() {
+    let service = node_after([(b"k".to_vec(), Vec::new())]);
+    let mut connection = service.open(Caller::Nobody, Order::Any, OutputQueue::default());
+    begin_history(&connection);
+    change(&connection, b"a", 30_000);
+    connection.submit(1, Op::Watch(Watch::after(protocol::KeyRange::all(), 2))).unwrap();
+    for id in 2..12 {
+        connection.submit(id, Op::Progress).unwrap();
+    }
+    connection.process();
+    confirm(&mut connection);
+    connection.process();
+    connection.account(0);
+    assert_eq!((connection.requests(), service.budget.waiting(Work::Read)), (10, 0));
+}

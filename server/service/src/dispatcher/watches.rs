@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use protocol::{Consistency, Error, ErrorCode, Response, Watch};
 use replica::{Answer, Input};
 use state::State;
@@ -13,15 +14,15 @@ use super::cursors::Cursor;
 use super::inflight::{PendingRequest, Slot};
 use super::{Dispatcher, no_memory};
 use crate::budget::SMALL_BYTES;
-use crate::queries::{Query, QueryStep, View, answer_exceeds};
+use crate::queries::{Fetch, Query, QueryStep, View, last_revision_within};
 use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::requests::hide_reserved_keys;
 use crate::sink::ReplySink;
 use crate::watch::EventPage;
 
-/// Watches fill at most this fraction of the output limit, plus one page. The rest leaves room to
-/// accept and answer requests, such as the cancellation of a stream that is catching up.
-const OUTPUT_DIVISOR: usize = 4;
+/// A watch that is further behind than this many revisions reads on instead of parking. The hub
+/// would have to match those changes again, which delays all other watches.
+const PARKED_LAG_MAX: u64 = 1_024;
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Starts a stream or a long poll.
@@ -94,11 +95,11 @@ impl<S: ReplySink> Dispatcher<S> {
                 (cursor.watch.wait, cursor.until) = (false, u64::MAX);
                 self.cursors.push_unconfirmed(key);
             }
-            // This read finds nothing, and delivers the cursor's position once there is room.
             WakeReason::Compaction => {
-                cursor.watch.wait = false;
-                cursor.until = cursor.position().unwrap_or_default().revision;
-                self.cursors.push_ready(key);
+                if self.has_room_for_page() {
+                    self.report_progress(key);
+                }
+                self.park(key);
             }
             WakeReason::Unavailable(error) => self.interrupt_watch(key, *error),
         }
@@ -107,10 +108,12 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Whether a watch is ready and there is room for its page.
     #[inline]
     pub(super) fn may_serve_watch(&self) -> bool {
-        // Replies that a FIFO connection holds back do not count, because they wait for events.
-        self.cursors.ready() > 0
-            && self.out.sink.unwritten_bytes() + self.fetching_bytes
-                < self.unwritten_bytes_max() / OUTPUT_DIVISOR
+        self.cursors.ready() > 0 && self.has_room_for_page()
+    }
+
+    /// Replies that a FIFO connection holds back do not count, because they wait for events.
+    fn has_room_for_page(&self) -> bool {
+        self.watch_output.has_room(self.out.sink.unwritten_bytes(), self.unwritten_bytes_max())
     }
 
     /// Reads the ready watches in turn while there is room, and parks those that have caught up.
@@ -131,13 +134,15 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Starts to bring all streams up to `revision`, which this node has applied.
     pub(super) fn begin_barrier(&mut self, revision: u64, request: Option<PendingRequest>) {
-        if self.cursors.has_streams() {
-            self.match_parked();
-        }
+        let is_matched = self.cursors.have_reached(revision) || self.cursors.will_reach(revision);
         if let Some(request) = request {
             self.inflight.add_untracked(request.bytes, false);
         }
         self.cursors.add_barrier(revision, request);
+        // The barrier exists first, so that no stream below it is parked again during the match.
+        if !is_matched {
+            self.match_parked(revision);
+        }
         self.finish_barriers();
     }
 
@@ -161,15 +166,25 @@ impl<S: ReplySink> Dispatcher<S> {
         self.finish_barriers();
     }
 
-    /// Delivers the result of a watch's read.
-    pub(super) fn finish_watch_read(&mut self, key: WatchKey, reply: Response) {
+    /// Delivers a page whose values have come from disk.
+    pub(super) fn finish_watch_fetch(&mut self, key: WatchKey, fetch: Fetch, mut answer: Answer) {
+        self.watch_output.fetching_bytes -= fetch.bytes();
+        if let Answer::Values(values) = &mut answer {
+            // A value is a slice of a disk block, which a cached page must not keep alive.
+            values.iter_mut().flatten().for_each(|value| *value = Bytes::copy_from_slice(value));
+        }
+        let reply = self.finish_fetch(fetch, answer);
+        self.finish_watch_read(key, reply);
+    }
+
+    fn finish_watch_read(&mut self, key: WatchKey, reply: Response) {
         let Some(cursor) = self.cursors.get_mut(key) else { return };
         if let Response::Events { upto, events, more } = reply {
             let page = EventPage::new(events, upto, more);
             let page = self.service.clients.watches.pages.share(&cursor.next_read(), page);
             self.deliver(key, &page);
         } else if let Response::Error(error) = reply {
-            self.fail_watch(key, error);
+            self.interrupt_watch(key, error);
         } else {
             unreachable!("a watch reads events or fails");
         }
@@ -179,7 +194,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let service = Arc::clone(&self.service);
         let state = service.replica.state.read();
         let Some(cursor) = self.authorize_watch(key, &state) else { return };
-        let (watch, until) = (cursor.next_read(), cursor.until);
+        let (watch, mut until) = (cursor.next_read(), cursor.until);
         let bytes_max = if self.share.is_nearly_full() { SMALL_BYTES } else { usize::MAX };
         if let Some(page) = service.clients.watches.pages.get(&watch)
             && page.bytes() <= bytes_max
@@ -188,9 +203,16 @@ impl<S: ReplySink> Dispatcher<S> {
             drop(state);
             return self.deliver(key, &page);
         }
-        if bytes_max < usize::MAX && answer_exceeds(&state, &Query::Watch(watch.clone()), bytes_max)
-        {
-            return self.fail_watch(key, no_memory());
+        if bytes_max < usize::MAX {
+            // Memory is short: read only as many whole revisions as are small enough. A read that
+            // does not wait must reach the current revision.
+            match last_revision_within(&state, &watch, bytes_max) {
+                Some(last) if last >= until || watch.wait => until = until.min(last),
+                _ => {
+                    drop(state);
+                    return self.interrupt_watch(key, no_memory());
+                }
+            }
         }
         let (reader, now_ms) = (&service.replica.reader, self.cluster_time_ms());
         let step = View { state: &state, reader, now_ms }.read_events(&watch, until);
@@ -198,10 +220,13 @@ impl<S: ReplySink> Dispatcher<S> {
         let cursor = self.cursors.get_mut(key).expect("the cursor has just been authorized");
         match step {
             QueryStep::Found(reply) => self.finish_watch_read(key, reply),
-            QueryStep::Lacks(fetch) => self.fetch(fetch, |fetch| Slot::WatchFetch { key, fetch }),
+            QueryStep::Lacks(fetch) => {
+                self.watch_output.fetching_bytes += fetch.bytes();
+                self.fetch(fetch, |fetch| Slot::WatchFetch { key, fetch });
+            }
             QueryStep::Waits(rest) => {
                 cursor.matched = rest.after;
-                self.cursors.park(key);
+                self.park(key);
             }
             QueryStep::Unfinished(Query::Watch(rest)) => {
                 cursor.matched = rest.after;
@@ -236,9 +261,30 @@ impl<S: ReplySink> Dispatcher<S> {
             if page.more() || until != u64::MAX && page.upto().revision < until {
                 self.cursors.push_ready(key);
             } else {
-                self.cursors.park(key);
+                self.park(key);
             }
         }
+    }
+
+    /// Parks a cursor that has nothing to deliver now, unless it is far behind.
+    fn park(&mut self, key: WatchKey) {
+        let revision = self.service.revision();
+        let Some(cursor) = self.cursors.get_mut(key) else { return };
+        if revision.saturating_sub(cursor.position().unwrap_or_default().revision) > PARKED_LAG_MAX
+        {
+            cursor.until = u64::MAX;
+            return self.cursors.push_ready(key);
+        }
+        let bytes = cursor.pending.bytes;
+        if !cursor.is_waiting {
+            if let Err(error) = self.check_waiting(bytes) {
+                return self.fail_watch(key, error);
+            }
+            self.cursors.get_mut(key).expect("the cursor was just found").is_waiting = true;
+            self.inflight.remove_untracked(bytes, false);
+            self.inflight.add_untracked(bytes, true);
+        }
+        self.cursors.park(key);
     }
 
     /// Writes a page and advances the cursor. Returns the cursor unless it was a long poll.
@@ -251,7 +297,9 @@ impl<S: ReplySink> Dispatcher<S> {
         if !std::mem::replace(&mut cursor.is_answered, true) {
             self.count_done(pending);
         }
+        let output_bytes = self.out.sink.unwritten_bytes();
         self.out.events(pending.id, page);
+        self.watch_output.add(self.out.sink.unwritten_bytes() - output_bytes);
         if !is_stream {
             self.remove_watch(key);
         }
@@ -261,6 +309,12 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Ends a watch that the client should resume elsewhere, and first reports its progress. A long
     /// poll that has progress gets only that; its next request gets the error.
     fn interrupt_watch(&mut self, key: WatchKey, error: Error) {
+        self.report_progress(key);
+        self.fail_watch(key, error);
+    }
+
+    /// Sends an empty page if the cursor is ahead of the position that the client knows.
+    fn report_progress(&mut self, key: WatchKey) {
         let service = Arc::clone(&self.service);
         let Some(cursor) = self.cursors.get_mut(key) else { return };
         if let Some(upto) = cursor.unreported_progress()
@@ -268,7 +322,6 @@ impl<S: ReplySink> Dispatcher<S> {
         {
             self.send_page(key, &EventPage::new(Vec::new(), upto, false));
         }
-        self.fail_watch(key, error);
     }
 
     fn fail_watch(&mut self, key: WatchKey, error: Error) {
@@ -290,11 +343,10 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Wakes every parked watch of this connection that has events up to the current revision.
-    fn match_parked(&mut self) {
+    /// Wakes every parked watch of this connection that has events up to `revision`.
+    fn match_parked(&mut self, revision: u64) {
         self.hand_to_hub();
-        let hub = &self.service.clients.watches;
-        hub.match_client(self.registration.client, &self.service.replica.state);
+        self.service.clients.watches.match_through(revision, &self.service.replica.state);
         for wakeup in self.registration.queue.take_wakeups() {
             self.handle_wakeup(wakeup);
         }

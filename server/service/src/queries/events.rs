@@ -67,6 +67,22 @@ pub(super) fn event_sizes(state: &State, watch: &Watch) -> impl Iterator<Item = 
         .map(|change| event_bytes(state, watch, &change))
 }
 
+/// The newest revision up to which the next page of a watch has at most `bytes_max` bytes of events.
+/// Returns `None` if the first revision with events already exceeds that size.
+pub(crate) fn last_revision_within(state: &State, watch: &Watch, bytes_max: usize) -> Option<u64> {
+    let changes = watch.after.and_then(|after| changes_after(state, after, u64::MAX).ok());
+    let changes = changes.into_iter().flatten().take(STEP_COST_MAX);
+    let (mut bytes, mut first) = (0, None);
+    for change in changes.filter(|change| is_watched(watch, change)) {
+        let first = *first.get_or_insert(change.revision);
+        bytes += event_bytes(state, watch, &change);
+        if bytes > bytes_max {
+            return (change.revision > first).then(|| change.revision - 1);
+        }
+    }
+    Some(u64::MAX)
+}
+
 impl View<'_> {
     pub(super) fn answer_watch(
         &self,

@@ -1,6 +1,6 @@
 //! Decides when changes are matched against the parked watches.
 //!
-//! The hub runs on a client thread. The replica only sends it notices, and never waits for it.
+//! The hub runs on a client thread. The replica only sends it notices, which need no hub lock.
 //!
 //! While a watch is parked, only this node knows that its keys have not changed. The hub therefore
 //! reports that progress before the node rejects the watch, and when compaction approaches the
@@ -10,7 +10,7 @@
 //! when it calls the hub.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use protocol::{ChangePosition, Error, KeyRange, Stat};
@@ -54,6 +54,10 @@ pub(crate) struct WatchHub {
     notices: Mutex<Vec<Notice>>,
     /// One more than the revision of the registry's cursor; 0 while no watch is parked.
     next_revision: AtomicU64,
+    /// The number of parked watches, which the replica's thread reads without the lock.
+    parked: AtomicU64,
+    /// Whether a timer will start the next pass, so that applied entries need not wake the hub.
+    is_paused: AtomicBool,
     notified: Notify,
     pub(crate) pages: PageCache,
 }
@@ -71,12 +75,20 @@ struct Inner {
     report_at: Option<Micros>,
 }
 
+/// The result of matching one slice of changes.
+#[derive(Default)]
+struct Matched {
+    has_advanced: bool,
+    /// Whether the state has more changes that parked watches need.
+    is_behind: bool,
+}
+
 impl WatchHub {
     /// Receives a notice on the replica's thread.
     pub(crate) fn notify(&self, notice: Notice) {
         if !matches!(notice, Notice::Applied) {
             self.notices.lock().push(notice);
-        } else if self.matched_revision().is_none() {
+        } else if self.matched_revision().is_none() || self.is_paused.load(Ordering::SeqCst) {
             return;
         }
         self.notified.notify_one();
@@ -94,7 +106,7 @@ impl WatchHub {
 
     /// The number of parked watches.
     pub(crate) fn stat(&self) -> Stat {
-        Stat { name: "watches".to_owned(), value: self.inner.lock().registry.len() as u64 }
+        Stat { name: "watches".to_owned(), value: self.parked.load(Ordering::Relaxed) }
     }
 
     /// The ranges of the parked watches, each with its number of watches.
@@ -130,29 +142,35 @@ impl WatchHub {
         progress
     }
 
-    /// Matches the watches of one connection now, in spite of any pause. Afterwards, each of them
-    /// is either in the connection's queue, or has no events up to the state's revision at the time
-    /// of the call.
-    pub(crate) fn match_client(&self, client: ClientId, state: &RwLock<State>) {
+    /// Matches all watches up to `revision` now, in spite of any pause. Afterwards, each watch that
+    /// was parked is either in its connection's queue, or has no events up to that revision.
+    ///
+    /// Requires: the state has applied `revision`.
+    pub(crate) fn match_through(&self, revision: u64, state: &RwLock<State>) {
         let mut inner = self.inner.lock();
-        let state = state.read();
-        let notices = std::mem::take(&mut *self.notices.lock());
-        // Notices only advance the cursor, so this slice still covers what they leave.
-        let changes = state.change_slice(inner.cursor_after(&notices), usize::MAX);
-        drop(state);
-        let has_notices = !notices.is_empty();
-        inner.handle(notices);
-        inner.registry.match_client(&changes, client);
+        while inner.registry.cursor().revision < revision
+            && self
+                .match_changes(&mut inner, PASS_CHANGES_MAX, state)
+                .is_some_and(|it| it.is_behind)
+        {}
+        // The notices that this call has handled have also woken the hub's task.
         self.unlock(inner);
-        if has_notices {
-            self.notified.notify_one();
-        }
     }
 
     /// Handles the replica's notices, matches new changes, and runs the timers.
     pub(crate) fn run_pass(&self, now: Micros, state: &RwLock<State>) -> MatchPass {
         let mut inner = self.inner.lock();
-        let is_behind = self.match_changes(&mut inner, now, state);
+        // This store precedes the read of the state, so no applied entry goes unnoticed.
+        self.is_paused.store(false, Ordering::SeqCst);
+        let was_paused = now < inner.paused_until && inner.unavailable.is_none();
+        let changes_max = if was_paused { 0 } else { PASS_CHANGES_MAX };
+        let matched = self.match_changes(&mut inner, changes_max, state).unwrap_or_default();
+        let is_behind = matched.is_behind;
+        if matched.has_advanced {
+            // Even a pass that wakes no connection costs a thread wake-up, unless more is waiting.
+            let pauses = inner.registry.woken().max(usize::from(!is_behind)) as u64;
+            inner.paused_until = Micros(now.0 + (pauses * PAUSE_US).min(PAUSE_US_MAX));
+        }
         inner.report_progress(now, state);
         if let Some(error) = inner.unavailable.clone().filter(|_| !is_behind) {
             inner.registry.wake_all(|| WakeReason::Unavailable(Box::new(error.clone())));
@@ -162,34 +180,40 @@ impl WatchHub {
             inner.registry.sweep(now);
             self.pages.clear();
         }
-        let resume_at = if inner.unavailable.is_some() { now } else { inner.paused_until.max(now) };
-        let timers = [is_behind.then_some(resume_at), inner.report_at];
+        let is_paused = now < inner.paused_until && inner.unavailable.is_none();
+        self.is_paused.store(is_paused, Ordering::SeqCst);
+        let resume_at = if is_paused { Some(inner.paused_until) } else { is_behind.then_some(now) };
+        let timers = [resume_at, inner.report_at];
         let due = timers.into_iter().flatten().fold(inner.sweep_at, Micros::min);
         let woken = self.unlock(inner);
         MatchPass { due, woken }
     }
 
-    /// Returns whether changes remain to be matched.
-    fn match_changes(&self, inner: &mut Inner, now: Micros, state: &RwLock<State>) -> bool {
+    /// Handles the notices, and matches up to `changes_max` changes. Returns `None` if no watch is
+    /// parked.
+    fn match_changes(
+        &self,
+        inner: &mut Inner,
+        changes_max: usize,
+        state: &RwLock<State>,
+    ) -> Option<Matched> {
         if inner.registry.len() == 0 {
             inner.handle(std::mem::take(&mut *self.notices.lock()));
-            return false;
+            return None;
         }
         // The replica sends a compaction's notice with the state locked. So every change is either
         // in one of these notices or still in this state.
         let state = state.read();
         let notices = std::mem::take(&mut *self.notices.lock());
-        let is_paused = now < inner.paused_until && inner.unavailable.is_none();
-        let changes_max = if is_paused { 0 } else { PASS_CHANGES_MAX };
         let changes = state.change_slice(inner.cursor_after(&notices), changes_max);
         drop(state);
         inner.handle(notices);
-        if !is_paused {
-            inner.registry.match_all(&changes);
-            let pause_us = (inner.registry.woken() as u64 * PAUSE_US).min(PAUSE_US_MAX);
-            inner.paused_until = Micros(now.0 + pause_us);
-        }
-        inner.registry.len() > 0 && inner.registry.cursor().revision < changes.revision()
+        inner.registry.match_all(&changes);
+        Some(Matched {
+            has_advanced: changes.end() > changes.start() && changes_max > 0,
+            is_behind: inner.registry.len() > 0
+                && inner.registry.cursor().revision < changes.revision(),
+        })
     }
 
     /// Publishes the cursor, releases the lock, and wakes the connections that have new wakeups.
@@ -197,6 +221,7 @@ impl WatchHub {
         let registry = &mut inner.registry;
         let next = registry.cursor().revision.saturating_add(1);
         self.next_revision.store(if registry.len() == 0 { 0 } else { next }, Ordering::SeqCst);
+        self.parked.store(registry.len() as u64, Ordering::Relaxed);
         let woken = registry.take_woken();
         drop(inner);
         for queue in &woken {

@@ -10,6 +10,8 @@ use protocol::KeyRange;
 
 /// Capacity of the unsorted buffer, which every lookup scans linearly.
 const BUFFERED_MAX: usize = 64;
+/// Ranges without values are dropped early once they outnumber the values by this many.
+const EMPTY_MAX: usize = 1_024;
 
 /// A multimap from key ranges to values.
 #[derive(Debug)]
@@ -126,6 +128,10 @@ impl<T> Ranges<T> {
 
     fn merge_buffer(&mut self) {
         self.sorted.append(&mut self.buffered);
+        // A client that opens and cancels watches on new ranges must not grow the index.
+        if self.sorted.len() > 2 * self.count + EMPTY_MAX {
+            self.sorted.retain(|entry| !entry.values.is_empty());
+        }
         // The sort is fast, because only the appended entries are out of order.
         self.sorted.sort_by(|a, b| compare(&a.range, &b.range));
         self.max_ends.clear();
@@ -240,5 +246,17 @@ mod tests {
         index.take_containing(b"a", |_| true, &mut taken);
         (0..3).for_each(|_| index.compact());
         assert_eq!((index.sorted.len(), index.len()), (0, 0));
+    }
+
+    /// Canceled watches left their ranges in the index for two sweeps, outside any limit.
+    #[test]
+    fn ranges_of_removed_values_do_not_accumulate() {
+        let mut all = Ranges::default();
+        for number in 0..5_000 {
+            let range = KeyRange::key(number.to_string());
+            all.insert(&range, number);
+            assert_eq!(all.remove(&range, |_| true), Some(number));
+        }
+        assert!(all.sorted.len() < 2 * EMPTY_MAX);
     }
 }

@@ -113,7 +113,7 @@ impl Registry {
 
     /// Wakes the watches that `changes` concern, and advances the cursor to their end.
     pub(super) fn match_all(&mut self, changes: &ChangeSlice) {
-        self.match_where(changes, |_| true);
+        self.wake_concerned(changes);
         let coverage = &mut self.coverage;
         coverage.cursor = coverage.cursor.max(changes.end());
         // The cursor is ahead of the state if all watches are.
@@ -124,17 +124,12 @@ impl Registry {
         }
     }
 
-    /// Wakes the watches of one connection that `changes` concern.
-    pub(super) fn match_client(&mut self, changes: &ChangeSlice, client: ClientId) {
-        self.match_where(changes, |waiter| waiter.queue.client() == client);
-    }
-
-    fn match_where(&mut self, changes: &ChangeSlice, is_selected: impl Fn(&Waiter) -> bool) {
+    fn wake_concerned(&mut self, changes: &ChangeSlice) {
         let (coverage, until) = (self.coverage, changes.revision());
         if changes.start() > coverage.cursor {
             // The changes in between are gone. The watches that needed them find that out when they
             // read.
-            let has_gap = |it: &Waiter| is_selected(it) && coverage.progress(it) < changes.start();
+            let has_gap = |it: &Waiter| coverage.progress(it) < changes.start();
             self.wake_where(has_gap, || WakeReason::Changed { until });
         }
         let mut concerned = Vec::new();
@@ -142,7 +137,6 @@ impl Registry {
             let is_concerned = |waiter: &Waiter| {
                 waiter.matched.revision < change.revision
                     && waiter.kind.includes(change.after.is_some())
-                    && is_selected(waiter)
             };
             self.waiters.take_containing(change.key, is_concerned, &mut concerned);
             for waiter in concerned.drain(..) {

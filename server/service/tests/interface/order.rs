@@ -157,3 +157,28 @@ fn closing_answers_held_operations_in_order() {
     }
     assert!(matches!(client.next(&mut cluster), Output::Closed(_)));
 }
+
+/// A put behind a queued acquire was applied while the acquire still waited for its lock.
+#[test]
+fn blocking_acquire_holds_up_later_writes() {
+    let mut cluster = Cluster::start(1);
+    let mut client = Client::with_order(&cluster, 1, Order::Fifo);
+    for nonce in [1, 2] {
+        client.submit(Request::SessionOpen { nonce, ttl_ms: 10_000, label: "test".into() });
+    }
+    let acquires = [(); 2].map(|()| {
+        let Ok(Response::SessionOpened { session, .. }) = client.reply(&mut cluster) else {
+            panic!()
+        };
+        let origin = Origin { session, sequence: 1, lowest_unanswered: 1 };
+        Request::LockAcquire { origin, name: "lock".into(), wait: protocol::Wait::Forever }
+    });
+    for request in acquires.into_iter().chain([put("guarded", 1)]) {
+        client.submit(request);
+    }
+    assert!(matches!(client.reply(&mut cluster), Ok(Response::LockGranted { .. })));
+    client.assert_silent(&mut cluster, 100);
+    let mut other = Client::of(&cluster, 1);
+    other.submit(get("guarded"));
+    assert!(matches!(other.reply(&mut cluster), Ok(Response::Get { item: None, .. })));
+}

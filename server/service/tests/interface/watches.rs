@@ -397,6 +397,74 @@ fn stream_misses_nothing_when_its_node_installs_a_snapshot() {
     assert!(cluster.snapshots_sent() > 0);
 }
 
+/// The state gained many revisions while a stream waited for its client. The stream then parked at
+/// its old position, and the hub matched all those revisions again before any new one.
+#[test]
+fn stream_that_is_far_behind_reads_on_instead_of_rewinding_the_hub() {
+    let (mut cluster, mut slow, revision) = single();
+    slow.watch("a", revision);
+    let (_quiet, _) = quiet_stream(&mut cluster, 1);
+    execute(&mut cluster, [put("a", 2)]);
+    let newest = execute(&mut cluster, (0..3_000).map(|_| put("other", 1)));
+    (0..10).for_each(|_| cluster.step());
+    assert_eq!(keys(&slow.page(&mut cluster)), ["a"]);
+    assert_eq!(cluster.service(1).clients().matched_revision(), Some(newest));
+}
+
+/// Reads whose values came from disk kept a connection's watches from ever getting their turn.
+#[test]
+fn stream_is_served_beside_many_reads_from_disk() {
+    let (mut cluster, mut client, _) = single();
+    let revision = execute(&mut cluster, [put("cold", 100)]);
+    client.watch("a", revision);
+    execute(&mut cluster, [put("a", 2)]);
+    (0..10).for_each(|_| cluster.step());
+    for _ in 0..400 {
+        client.submit(get("cold"));
+    }
+    let Some(Output::Events { page, .. }) = client.dispatcher.poll() else { panic!("no events") };
+    assert_eq!(keys(&page), ["a"]);
+}
+
+/// A client that keeps all the node's memory for unread replies.
+fn exhaust_memory(cluster: &Cluster) -> Client {
+    let mut hoarder = Client::of(cluster, 1);
+    hoarder.dispatcher.account(usize::try_from(cluster.budget(1).bytes_max()).unwrap());
+    hoarder
+}
+
+/// A stream with more than a small page pending failed, and failed again after each reopening.
+#[test]
+fn stream_continues_in_small_pages_while_memory_is_short() {
+    let (mut cluster, mut client, revision) = single();
+    let newest = execute(&mut cluster, (0..300).map(|_| put("a", 1_000)));
+    execute(&mut cluster, [put("other", 1), put("a", 100_000)]);
+    let _hoarder = exhaust_memory(&cluster);
+    client.watch("a", revision);
+    let mut count = 0;
+    while count < newest - revision {
+        let page = client.page(&mut cluster);
+        assert!(page.bytes() <= 64 << 10);
+        count += page.events().len() as u64;
+    }
+    assert_eq!(client.failure(&mut cluster).code, ErrorCode::TooManyRequests);
+}
+
+/// Every long poll counted as waiting, although it had events and was answered at once.
+#[test]
+fn long_poll_with_events_is_answered_at_the_waiting_limit() {
+    let limits = Limits { inflight_requests_max: 2, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(1, limits);
+    let revision = execute(&mut cluster, [put("a", 1)]);
+    let mut client = Client::of(&cluster, 1);
+    client.watch("quiet", revision);
+    client.watch("quiet", revision);
+    client.submit(Request::Watch(Watch::after(KeyRange::key("a"), revision - 1)));
+    assert_eq!(keys(&client.page(&mut cluster)), ["a"]);
+    client.submit(Request::Watch(Watch::after(KeyRange::key("a"), revision)));
+    assert_eq!(client.reply(&mut cluster).unwrap_err().code, ErrorCode::TooManyRequests);
+}
+
 #[test]
 fn deliberate_watch_bugs_are_caught() {
     let within = "watches::revision_larger_than_a_page_starts_a_page_and_spans_several";
