@@ -41,12 +41,15 @@ use std::collections::BTreeMap;
 use raft::{Link, Micros, NodeId};
 
 use self::connection::Attempt;
-pub use self::connection::{Connection, HANDSHAKE_TIMEOUT_US, KeepAlive, SILENCE_US_MAX};
+pub use self::connection::{Connection, HANDSHAKE_TIMEOUT_US, KeepAlive};
 pub use self::error::LinkError;
 use crate::Input;
 use crate::bootstrap::{DialScope, HelloOutcome, MembershipGate, Refusal};
 use crate::membership::LocalMembership;
 use crate::peer_message::{Hello, Parts, PeerFrameError, PeerMessage, encode, encode_refusal};
+
+/// A link that receives no bytes for this long is closed.
+pub const SILENCE_US_MAX: u64 = 5_000_000;
 
 /// A node that has had no link to a leader for this long dials more peers; see [`DialScope`]. The
 /// driver calls [`LinkManager::schedule_dials`] at least this often.

@@ -1,5 +1,6 @@
 //! The state of one peer connection: its receive buffer, its deadline and its keep-alive timer.
 
+use super::SILENCE_US_MAX;
 use bytes::BytesMut;
 use raft::{Link, Micros, NodeId};
 
@@ -12,8 +13,6 @@ use crate::peer_message::{
 
 /// Timeout for setting up the transport, and then again for receiving the peer's hello.
 pub const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
-/// A link that receives no bytes for this long is closed.
-pub const SILENCE_US_MAX: u64 = 5_000_000;
 const KEEP_ALIVE_US: u64 = KEEP_ALIVE_AFTER.as_secs() * 1_000_000;
 
 const _: () = assert!(0 < KEEP_ALIVE_US && 2 * KEEP_ALIVE_US < SILENCE_US_MAX);
