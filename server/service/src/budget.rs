@@ -76,9 +76,9 @@ impl Budget {
     }
 
     /// Counts one connection until the returned guard is dropped.
-    pub(crate) fn connection(&self) -> ConnectionGuard<'_> {
+    pub(crate) fn connection(self: &Arc<Self>) -> ConnectionGuard {
         self.connections.fetch_add(1, Ordering::Relaxed);
-        ConnectionGuard(self)
+        ConnectionGuard(Arc::clone(self))
     }
 
     /// Returns the number of unanswered requests.
@@ -101,9 +101,9 @@ impl Budget {
 
 /// Guard that charges the fixed cost of one connection to the budget.
 #[derive(Debug)]
-pub(crate) struct ConnectionGuard<'a>(&'a Budget);
+pub(crate) struct ConnectionGuard(Arc<Budget>);
 
-impl Drop for ConnectionGuard<'_> {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 
+use crate::budget::ConnectionGuard;
 use crate::clients::{Closing, closed};
 use crate::dispatcher::Dispatcher;
 use crate::login::Credentials;
@@ -23,6 +24,7 @@ use crate::service::Service;
 pub struct Handle {
     dispatcher: Dispatcher<OutputQueue>,
     closing: watch::Receiver<Closing>,
+    _charge: ConnectionGuard,
 }
 
 /// A session, as an administrator sees it.
@@ -48,7 +50,7 @@ impl Service {
     ) -> Result<Handle, Error> {
         let caller = self.authenticate(credentials).await?;
         let dispatcher = self.open(caller, order, OutputQueue::default());
-        Ok(Handle { dispatcher, closing: self.closing() })
+        Ok(Handle { dispatcher, closing: self.closing(), _charge: self.budget.connection() })
     }
 }
 
