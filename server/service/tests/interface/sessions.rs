@@ -53,7 +53,7 @@ fn full_connection_is_busy_until_its_replies_are_taken_but_accepts_touches() {
 async fn handle_reports_the_end_of_its_node() {
     let mut cluster = Cluster::start(1);
     let mut handle = cluster.service(1).connect(Credentials::default(), Order::Any).await.unwrap();
-    assert!(cluster.budget(1).held() > 0, "a connection counts against the memory budget");
+    assert!(cluster.budget(1).held_bytes() > 0, "a connection counts against the memory budget");
     cluster.drive(handle.call(put("a", 1))).await.unwrap();
     cluster.stop(1);
     let Output::Closed(error) = cluster.drive(handle.next()).await else { panic!() };
