@@ -17,12 +17,11 @@ mod apply;
 mod execute;
 mod read;
 mod reclaim;
-mod revision_bump;
 mod verify;
 mod view;
 
 pub use apply::ApplyError;
-pub use revision_bump::bump_counter;
+pub use execute::bump_counter;
 
 /// The replicated state. All reads take `&State`.
 #[derive(Clone)]
