@@ -29,6 +29,9 @@ pub use script::{run_script, run_script_cleaned, run_script_scrubbed};
 pub use store::store_ops;
 pub use world::{IDENTITY, MARKED_KIND, World, body_of, small_options};
 
+#[doc(hidden)]
+pub use crate::compat::simulated::{Difference, Tally};
+
 /// Fuzz target for log recovery. The first byte selects whether the rest is a list of slot patches
 /// or a script.
 pub fn log_recover(data: &[u8]) {

@@ -97,6 +97,8 @@
 pub mod buffer;
 mod checkpoint;
 mod codec;
+#[doc(hidden)]
+mod compat;
 mod damage;
 pub mod disk;
 mod engine;
@@ -147,3 +149,6 @@ pub use types::{
 pub use values::batch::{StoredValue, ValueBatch, value_footprint, values_in};
 pub use values::cleaner::ValueIndex;
 pub use values::read::{CachePolicy, Reader};
+
+#[doc(hidden)]
+pub use compat::{LookLock, Reading, Room, Rot, Wanted};

@@ -48,6 +48,9 @@ pub use deferred_drop::DeferredDrop;
 pub use prefetch::Hint;
 pub use range::Range;
 
+#[doc(hidden)]
+pub use crate::compat::Remains;
+
 use fences::Fences;
 use node::Node;
 use node::leaf::Leaf;

@@ -58,6 +58,8 @@
 
 mod batch;
 mod candidate;
+#[doc(hidden)]
+mod compat;
 mod config;
 mod core;
 mod error;
@@ -86,3 +88,6 @@ pub use raft::Raft;
 pub use raft::explore::Timer;
 pub use ready::*;
 pub use types::*;
+
+#[doc(hidden)]
+pub use compat::DoubtId;

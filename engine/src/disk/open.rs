@@ -14,6 +14,9 @@ use super::{Class, Completion, Disk, Op, Tag, Wake, file_system};
 
 pub use super::file_system::Mount;
 
+#[doc(hidden)]
+pub use crate::compat::medium_warning;
+
 /// The disk backend that the operator requests.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Backend {

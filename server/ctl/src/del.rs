@@ -56,7 +56,7 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
             format!("to delete by prefix, put the prefix after the flag: `holdfast del --prefix{separator}{prefix}`"),
         ));
     }
-    let range = args.range.range(args.key.as_ref(), KeyRange::key, "holdfast del --all")?;
+    let range = args.range.select(args.key.as_ref(), KeyRange::key, "holdfast del --all")?;
     let key = args.key.map(bytes_of);
     let reply = block_on(async {
         let client = args.connect.cluster()?.client;

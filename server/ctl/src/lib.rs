@@ -6,6 +6,8 @@
 pub mod access;
 pub mod cert;
 pub mod compact;
+#[doc(hidden)]
+mod compat;
 pub mod completions;
 pub mod connect;
 pub mod count;

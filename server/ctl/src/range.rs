@@ -82,7 +82,7 @@ impl KeysArgs {
     /// for selecting all keys.
     pub fn range(&self, every_key: &str) -> Result<KeyRange, Failure> {
         reject_empty("PREFIX", self.beginning.as_ref(), every_key)?;
-        self.range.range(self.beginning.as_ref(), KeyRange::prefix, every_key)
+        self.range.select(self.beginning.as_ref(), KeyRange::prefix, every_key)
     }
 }
 
@@ -105,7 +105,7 @@ impl RangeArgs {
     ///
     /// An empty argument is rejected: it usually comes from an unset shell variable, and would
     /// select every key. `every_key` is the command that selects all keys on purpose.
-    pub fn range(
+    pub fn select(
         &self,
         positional: Option<&OsString>,
         alone: impl FnOnce(Bytes) -> KeyRange,

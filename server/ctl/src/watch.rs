@@ -106,7 +106,7 @@ enum RunEnd {
 
 /// Runs `holdfast watch`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
-    let range = args.range.range(args.key.as_ref(), KeyRange::key, "holdfast watch")?;
+    let range = args.range.select(args.key.as_ref(), KeyRange::key, "holdfast watch")?;
     block_on(async {
         let client = args.connect.cluster()?.client;
         let mut watcher = if args.now {

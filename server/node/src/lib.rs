@@ -4,6 +4,8 @@
 //! leave out. It does not know the command line.
 
 pub mod admin;
+#[doc(hidden)]
+mod compat;
 pub mod config;
 pub mod descriptors;
 pub mod insecure_check;

@@ -42,7 +42,7 @@ use crate::shutdown::Stop;
 /// Runs a node until a shutdown is requested or a fatal error occurs. If the in-memory state fails
 /// verification, the replica restarts and reloads the state from disk.
 pub fn run(config: &NodeConfig, stop: Stop) -> Result<(), NodeError> {
-    run_with(config, &Ports::open(config)?, stop)
+    run_with(config, &Ports::load(config)?, stop)
 }
 
 /// Like [`run`], with certificates that are already loaded.

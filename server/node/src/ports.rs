@@ -5,7 +5,7 @@ use std::io;
 use tls::{ClientAuth, Connector, Credentials, FileError, Port, Role, Stream};
 use tokio::net::TcpStream;
 
-use crate::config::{NodeConfig, is_wildcard};
+use crate::config::{NodeConfig, TlsConfig, is_wildcard};
 
 /// The loaded and verified TLS configuration for each port.
 #[derive(Clone, Debug, Default)]
@@ -33,13 +33,22 @@ pub struct Dialler {
 
 impl Ports {
     /// Loads and verifies the certificates of a node. Without any, every port is plain TCP.
-    pub fn open(config: &NodeConfig) -> Result<Ports, FileError> {
+    pub fn load(config: &NodeConfig) -> Result<Ports, FileError> {
         let Some(tls) = &config.tls else { return Ok(Ports::default()) };
         let host = |address: &String| host_of(address).to_owned();
         let advertised = Some(&config.advertise).filter(|address| !is_wildcard(address));
         let server = Role::Server { host: advertised.map(host) };
         let own = config.peers.get(&config.id);
         let peer = Role::Peer { host: own.map(host), has_peers: config.peers.len() > 1 };
+        Ports::with_roles(tls, server, peer)
+    }
+
+    /// Loads the certificates for clients and for peers, and verifies each for its role.
+    pub(crate) fn with_roles(
+        tls: &TlsConfig,
+        server: Role,
+        peer: Role,
+    ) -> Result<Ports, FileError> {
         let clients = Credentials::load(&tls.identity, &tls.ca, server, tls.allows_invalid)?;
         let peers = Credentials::load(&tls.peer_identity, &tls.peer_ca, peer, tls.allows_invalid)?;
         let takes_both = tls.takes_both;

@@ -22,6 +22,8 @@ mod checkpointer;
 mod cleanable;
 mod clock;
 mod compactor;
+#[doc(hidden)]
+mod compat;
 mod context;
 mod error;
 mod forwarder;

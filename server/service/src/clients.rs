@@ -49,7 +49,12 @@ impl Clients {
 
     /// Registers a connection under a new ID.
     pub fn register(self: &Arc<Self>) -> ClientRegistration {
-        let client = ClientId(self.last_id.fetch_add(1, Ordering::Relaxed) + 1);
+        self.register_as(ClientId(self.last_id.fetch_add(1, Ordering::Relaxed) + 1))
+    }
+
+    /// Registers a connection under an unused ID. IDs that are allocated later are higher.
+    pub(crate) fn register_as(self: &Arc<Self>, client: ClientId) -> ClientRegistration {
+        self.last_id.fetch_max(client.0, Ordering::Relaxed);
         let queue = Arc::new(ClientQueue::new(client));
         self.queues.write().insert(client, Arc::clone(&queue));
         ClientRegistration { clients: Arc::clone(self), client, queue }
@@ -155,7 +160,7 @@ impl ClientRegistration {
         loop {
             self.queue.ready().await;
             let mut messages = Messages::default();
-            self.queue.take(&mut messages);
+            self.queue.take_messages(&mut messages);
             // The timings of a slow request precede its answer.
             if let Some((_, answer)) = messages.answers.pop()
                 && !matches!(answer, Answer::Took(_))

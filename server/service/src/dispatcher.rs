@@ -148,6 +148,16 @@ impl<S: ReplySink> Dispatcher<S> {
         self.peer = peer;
     }
 
+    /// Replaces the connection's ID and queue. Requires: no operation has been submitted.
+    pub(crate) fn set_registration(&mut self, registration: ClientRegistration) {
+        self.registration = registration;
+    }
+
+    /// Replaces the authenticated client. Requires: no operation has been submitted.
+    pub(crate) fn set_caller(&mut self, caller: Caller) {
+        self.authorizer = Authorizer::new(caller);
+    }
+
     /// The service that the connection belongs to.
     pub fn service(&self) -> &Arc<Service> {
         &self.service

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 
+use crate::authenticator::Caller;
 use crate::budget::ConnectionGuard;
 use crate::clients::{Closing, closed};
 use crate::dispatcher::Dispatcher;
@@ -48,13 +49,17 @@ impl Service {
         credentials: Credentials,
         order: Order,
     ) -> Result<Handle, Error> {
-        let caller = self.authenticate(credentials).await?;
-        let dispatcher = self.open(caller, order, OutputQueue::default());
-        Ok(Handle { dispatcher, closing: self.closing(), _charge: self.budget.connection() })
+        Ok(Handle::new(self, self.authenticate(credentials).await?, order))
     }
 }
 
 impl Handle {
+    /// Opens a connection for a caller that [`Service::authenticate`] has returned.
+    pub(crate) fn new(service: &Arc<Service>, caller: Caller, order: Order) -> Handle {
+        let dispatcher = service.open(caller, order, OutputQueue::default());
+        Handle { dispatcher, closing: service.closing(), _charge: service.budget.connection() }
+    }
+
     /// Whether [`Handle::submit`] would accept an operation.
     pub fn has_capacity(&self) -> bool {
         self.dispatcher.has_capacity()

@@ -21,6 +21,8 @@ pub mod authenticator;
 pub mod authorizer;
 pub mod budget;
 pub mod clients;
+#[doc(hidden)]
+pub mod compat;
 pub mod connection_slots;
 pub mod counters;
 mod dispatcher;

@@ -34,7 +34,7 @@ impl Service {
         let has_name = |certificate: &Certificate| !certificate.names.is_empty();
         let has_credential =
             credentials.login.is_some() || credentials.certificate.as_ref().is_some_and(has_name);
-        match self.identify(credentials).await {
+        match self.authenticate_locally(credentials).await {
             Err(error) if has_credential && error.code == ErrorCode::Unauthenticated => {
                 Err(self.confirm_rejection(error).await)
             }
@@ -43,7 +43,7 @@ impl Service {
     }
 
     /// Checks credentials against this node's state, which may lag.
-    async fn identify(&self, credentials: Credentials) -> Result<Caller, Error> {
+    async fn authenticate_locally(&self, credentials: Credentials) -> Result<Caller, Error> {
         let Credentials { login, certificate, is_tls } = credentials;
         let state = &self.replica.state;
         let has_loaded_users = self.has_loaded_users(&state.read());

@@ -88,9 +88,13 @@ impl ClientQueue {
     }
 
     /// Moves all messages into `into`, which must be empty.
-    pub(crate) fn take(&self, into: &mut Messages) {
+    pub(crate) fn take_messages(&self, into: &mut Messages) {
         assert!(into.answers.is_empty() && into.wakeups.is_empty());
         std::mem::swap(&mut *self.messages.lock(), into);
+    }
+
+    pub(crate) fn take_answers(&self) -> Vec<(ReplyTo, Answer)> {
+        std::mem::take(&mut self.messages.lock().answers)
     }
 
     pub(crate) fn take_wakeups(&self) -> Vec<Wakeup> {

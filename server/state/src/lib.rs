@@ -19,6 +19,8 @@ pub mod bytes_reader;
 mod changes;
 mod command;
 mod compare;
+#[doc(hidden)]
+pub mod compat;
 mod consumers;
 mod deferred_drop;
 mod entry;

@@ -5,6 +5,8 @@
 pub mod address;
 pub mod certificates;
 pub mod clock;
+#[doc(hidden)]
+mod compat;
 #[cfg(feature = "simulated")]
 pub mod corpus;
 pub mod json;

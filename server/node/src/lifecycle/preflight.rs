@@ -87,7 +87,7 @@ pub fn check(config: &NodeConfig) -> Report {
         }
     }
     let show = "`holdfast cert show FILE` prints the contents of a certificate file";
-    let ports = Ports::open(config)
+    let ports = Ports::load(config)
         .inspect_err(|error| add("certificate", Severity::Fatal, error.to_string(), show))
         .ok();
     let allows_invalid = config.tls.as_ref().is_some_and(|tls| tls.allows_invalid);

@@ -20,7 +20,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Takes the answers of the replica and the wakeups of the watch hub from the queue.
     pub fn receive(&mut self) {
         let mut messages = std::mem::take(&mut self.messages);
-        self.registration.queue.take(&mut messages);
+        self.registration.queue.take_messages(&mut messages);
         // Wakeups come first: an answer may begin a progress barrier, which must see all of them.
         for wakeup in messages.wakeups.drain(..) {
             self.handle_wakeup(wakeup);

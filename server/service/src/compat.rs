@@ -1,0 +1,214 @@
+//! Names that earlier releases exported, kept so that dependent crates still compile. Code in this
+//! workspace must not use them.
+//!
+//! A [`Service`] owns its memory budget and allocates connection IDs, so the functions here ignore
+//! those arguments. Only [`Connection::begin`] and [`Clients::enter`] use the ID that they are given.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use engine::{Pin, ValueRequest};
+use parking_lot::RwLock;
+use protocol::{Error, LeaderHint, Login, Request, Response};
+use replica::{Answer, ClientId, ReplyTo};
+use state::State;
+use support::certificates::Certificate;
+use tls::{Port, Stream};
+use tokio::net::TcpListener;
+
+use crate::authenticator::{Authenticator, Caller};
+use crate::authorizer::Authorizer;
+use crate::budget::Budget;
+use crate::clients::{ClientRegistration, Clients};
+use crate::counters::ClientCounters;
+use crate::listener::{self, ConnectionSlot, EvictionClass, Phase};
+use crate::native::{self, Connection};
+use crate::queries::Fetch;
+use crate::{ClientQueue, Credentials, Handle, Order, ReplySink, Service};
+
+/// Carries the bytes that followed a client's hello to [`Connection::begin`].
+#[derive(Debug)]
+pub struct Frames {
+    input: BytesMut,
+    sink: native::Frames,
+}
+
+impl Frames {
+    pub fn new(input: BytesMut) -> Frames {
+        Frames { input, sink: native::Frames::default() }
+    }
+}
+
+impl ReplySink for Frames {
+    fn reply(&mut self, request_id: u64, reply: &Response) {
+        self.sink.reply(request_id, reply);
+    }
+
+    fn unwritten_bytes(&self) -> usize {
+        self.sink.unwritten_bytes()
+    }
+
+    fn held_bytes(&mut self) -> usize {
+        self.sink.held_bytes()
+    }
+}
+
+pub async fn accept(
+    listener: TcpListener,
+    port: Port,
+    phase: Arc<RwLock<Phase>>,
+    connections_max: usize,
+    _: Arc<Budget>,
+    counters: Arc<ClientCounters>,
+) {
+    listener::accept(vec![listener], port, phase, connections_max, counters).await;
+}
+
+pub async fn serve(
+    stream: Stream,
+    (_, slot): (ClientId, ConnectionSlot),
+    service: Arc<Service>,
+    _: Arc<Budget>,
+) -> io::Result<()> {
+    native::serve(stream, slot, service).await
+}
+
+pub async fn ask(
+    service: &Arc<Service>,
+    _: &Arc<Budget>,
+    (_, caller): (ClientId, Caller),
+    request: Request,
+) -> Result<Response, Error> {
+    Handle::new(service, caller, Order::Any).call(request).await
+}
+
+pub fn check_admin(service: &Service, caller: Caller) -> Result<(), Error> {
+    let mut authorizer = Authorizer::new(caller);
+    authorizer.refresh(service);
+    authorizer.check_admin()
+}
+
+#[doc(hidden)]
+impl Service {
+    pub async fn identify(
+        &self,
+        login: Option<Login>,
+        certificate: Option<Certificate>,
+        is_tls: bool,
+    ) -> Result<Caller, Error> {
+        self.authenticate(Credentials { login, certificate, is_tls }).await
+    }
+}
+
+#[doc(hidden)]
+impl Connection {
+    pub fn begin(
+        service: &Arc<Service>,
+        client: ClientId,
+        frames: Frames,
+        _: Arc<Budget>,
+    ) -> Connection {
+        // Registered first, so that the ID that `new` allocates differs from `client`.
+        let registration = service.clients.register_as(client);
+        let mut connection = Connection::new(service, Caller::Nobody, frames.input);
+        connection.dispatcher.set_registration(registration);
+        *connection.dispatcher.sink_mut() = frames.sink;
+        connection
+    }
+
+    #[must_use]
+    pub fn with_caller(mut self, caller: Caller) -> Connection {
+        self.dispatcher.set_caller(caller);
+        self
+    }
+}
+
+#[doc(hidden)]
+impl ClientQueue {
+    pub fn take(&self, into: &mut Vec<(ReplyTo, Answer)>) {
+        into.append(&mut self.take_answers());
+    }
+}
+
+#[doc(hidden)]
+impl Default for ClientQueue {
+    fn default() -> ClientQueue {
+        ClientQueue::new(ClientId(0))
+    }
+}
+
+#[cfg(feature = "simulated")]
+#[doc(hidden)]
+impl crate::native::fuzzing::Requester {
+    pub fn ask(&mut self, requests: &[u8]) -> BytesMut {
+        self.request(requests)
+    }
+}
+
+#[doc(hidden)]
+impl Budget {
+    pub fn held(&self) -> u64 {
+        self.held_bytes()
+    }
+}
+
+#[doc(hidden)]
+impl Clients {
+    pub fn enter(self: &Arc<Self>, client: ClientId) -> ClientRegistration {
+        self.register_as(client)
+    }
+
+    pub fn counted(counters: Arc<ClientCounters>) -> Clients {
+        Self::with_counters(counters)
+    }
+
+    pub fn follow(&self, leader: Option<LeaderHint>) {
+        self.set_leader(leader);
+    }
+}
+
+#[doc(hidden)]
+impl ConnectionSlot {
+    pub fn heard(&mut self) {
+        self.handshake_received();
+    }
+
+    pub fn settle(&mut self, class: EvictionClass) -> Result<(), Error> {
+        self.admit(class)
+    }
+}
+
+#[doc(hidden)]
+impl Caller {
+    pub fn of_certificate(certificate: Certificate) -> Caller {
+        Self::from_certificate(certificate)
+    }
+
+    pub fn number(&mut self, state: &State) -> u64 {
+        self.user_id(state)
+    }
+}
+
+#[doc(hidden)]
+impl Authenticator {
+    pub async fn admit(
+        &self,
+        login: Login,
+        state: &RwLock<State>,
+        has_loaded_users: bool,
+    ) -> Result<Caller, Error> {
+        self.authenticate(login, state, has_loaded_users).await
+    }
+}
+
+#[doc(hidden)]
+impl Fetch {
+    pub fn take_wanted(&mut self) -> (Vec<ValueRequest>, Pin) {
+        self.take_requests()
+    }
+
+    pub fn refuse(self, error: Error) -> Response {
+        self.fail(error)
+    }
+}
