@@ -44,8 +44,8 @@ impl Barrier {
         self.watch(view, BTreeSet::is_empty).await
     }
 
-    /// Starts a new mirror each time, because the changes made while this member was working may
-    /// have been compacted.
+    /// Reads the current members and starts watching them. Each call starts a new watch, because
+    /// the changes made while this member was working may have been compacted.
     async fn look(&self) -> Result<View> {
         let mut changes = self.session.client().mirror(self.members.clone());
         let present = changes.next().await?.into_iter().map(|event| event.key).collect();
@@ -76,7 +76,7 @@ impl Barrier {
 /// The members currently at the barrier.
 struct View {
     changes: Watcher,
-    /// Events that have not been applied yet.
+    /// Watch events that have not been applied to `present` yet.
     events: VecDeque<Event>,
     present: BTreeSet<Bytes>,
 }

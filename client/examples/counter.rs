@@ -22,7 +22,7 @@ async fn main() -> Result<()> {
     }
     let client = Client::connect(&endpoints, ClientOptions::default())?;
     let session = client.session(Duration::from_secs(10), "example").await?;
-    // One request allocates a whole batch.
+    // One request allocates a whole batch of IDs.
     for number in take(&session, "example/orders", 5).await? {
         eprintln!("order {number}");
     }

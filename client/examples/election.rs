@@ -38,7 +38,8 @@ async fn main() -> Result<()> {
     session.close().await
 }
 
-/// Fences every write, because a leader can be replaced before it notices.
+/// Does leader-only work. Every write checks the fencing token, because a leader can be replaced
+/// before it notices.
 async fn work(session: &Session, token: u64) -> Result<()> {
     for _ in 0..5 {
         let leads = Operation::Require(Condition::holds(ELECTION, token));

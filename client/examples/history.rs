@@ -21,7 +21,7 @@ async fn main() -> holdfast_client::Result<()> {
         eprintln!("{}: {:?}", change.revision, change.item.map(|item| item.value));
     }
 
-    // All pages are read at the revision of the first, regardless of concurrent writes.
+    // All pages are read at the revision of the first page, regardless of concurrent writes.
     let last_first = Scan { order: Order::Descending, ..Scan::new(KeyRange::prefix("example/")) };
     let mut pages = client.pages(last_first);
     while let Some(page) = pages.next().await? {

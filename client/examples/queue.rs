@@ -14,7 +14,8 @@ use holdfast_client::{
 /// Enqueues a job of at most 64 bytes. The operations in `needs` store any larger payload in the
 /// same transaction.
 pub async fn push(session: &Session, queue: &str, job: &str, needs: Vec<Operation>) -> Result<()> {
-    // The server appends an increasing sequence number to the job's key, which orders the queue.
+    // The server appends an increasing sequence number to the job's key, so key order is queue
+    // order.
     let job = Operation::put_sequential(Lifetime::Endless, format!("{queue}/"), job.to_owned());
     session.transaction(needs.into_iter().chain([job])).await.map(drop)
 }
@@ -24,13 +25,14 @@ pub struct Worker {
     session: Session,
     jobs: KeyRange,
     changes: Watcher,
-    /// The jobs in order, each followed by its claim key if a worker has claimed it.
+    /// A local copy of the queue's keys, in order. A job that a worker has claimed is followed by a
+    /// marker key that ends in `/taken`.
     queue: BTreeMap<Bytes, Bytes>,
 }
 
 /// A job that this worker has claimed, until it completes or the session ends.
 pub struct Job {
-    /// The value passed to `push`.
+    /// The job string that the producer passed to `push`.
     pub name: Bytes,
     session: Session,
     key: Bytes,
@@ -62,13 +64,15 @@ impl Worker {
                         self.queue.insert(mark(&key), Bytes::new());
                         return Ok(Job { name, session, key, taken_at: reply.revision });
                     }
-                    // Another worker claimed the job first; the next event will show it.
+                    // Another worker claimed the job first. The watch will report that worker's
+                    // marker key.
                     Err(error) if error.code() == ErrorCode::ConditionFailed => {}
                     Err(error) => return Err(error),
                 }
             }
             let events = match self.changes.next().await {
-                // The last job took so long that the missed changes were compacted.
+                // The previous job took so long that the queue changes made meanwhile were
+                // compacted.
                 Err(error) if error.code() == ErrorCode::Compacted => {
                     self.changes = self.session.client().mirror(self.jobs.clone());
                     self.queue.clear();

@@ -30,7 +30,8 @@ async fn main() -> Result<()> {
     let session = client.session(Duration::from_secs(10), "example").await?;
 
     let guard = write(&session, "example/report").await?;
-    // Fails if the lock was lost, because another client may now be reading or writing.
+    // The transaction fails if the lock was lost, because another client may now be reading or
+    // writing.
     let held = Operation::Require(Condition::holds("example/report", guard.token()));
     session.transaction([held, Operation::put("example/report/text", "all is well")]).await?;
     guard.release().await?;

@@ -23,7 +23,7 @@ pub struct Lock {
 /// stay in the queue.
 pub async fn acquire(session: &Session, name: &str) -> Result<Lock> {
     let directory = format!("{name}/");
-    // create(directory, "", EPHEMERAL | SEQUENTIAL)
+    // In ZooKeeper: create(directory, "", EPHEMERAL | SEQUENTIAL).
     let life = Lifetime::Session(session.id());
     let create = Operation::put_sequential(life, directory.clone(), "");
     let reply = session.transaction([create]).await?;
@@ -31,7 +31,7 @@ pub async fn acquire(session: &Session, name: &str) -> Result<Lock> {
         return Err(Error::UnexpectedReply { problem: format!("{:?}", reply.results) });
     };
     loop {
-        // getChildren(directory): only our own key and its predecessor matter.
+        // In ZooKeeper: getChildren(directory). Only this client's key and its predecessor matter.
         let range = KeyRange { start: directory.clone().into(), ..KeyRange::key(key.clone()) };
         let last_two = Scan { order: Order::Descending, limit: 2, ..Scan::new(range) };
         let children = session.client().scan(last_two).await?;
@@ -44,7 +44,7 @@ pub async fn acquire(session: &Session, name: &str) -> Result<Lock> {
             let (key, session, revision) = (key.clone(), session.clone(), reply.revision);
             return Ok(Lock { key, session, revision });
         };
-        // exists(before, watch): a release wakes only the next waiter.
+        // In ZooKeeper: exists(before, watch). A release wakes only the next waiter.
         let gone = Watch::after(KeyRange::key(before), children.revision);
         let gone = Watch { kind: EventKind::Deleted, ..gone };
         session.client().watch(gone).await?.next().await?;
@@ -55,7 +55,7 @@ impl Lock {
     /// Releases the lock. If this call fails or is cancelled, close the session: otherwise the lock
     /// may stay held.
     pub async fn release(self) -> Result<()> {
-        // delete(key, version)
+        // In ZooKeeper: delete(key, version).
         let version = Expect::Revision(self.revision);
         self.session.compare_and_set(self.key, version, None).await.map(drop)
     }

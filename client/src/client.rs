@@ -131,7 +131,7 @@ pub struct LockReply {
     pub revision: u64,
     /// The lock's holder; `None` if the lock is not held.
     pub holder: Option<LockHolder>,
-    /// The number of waiters.
+    /// The number of acquire requests that are waiting for the lock.
     pub waiters: u32,
 }
 
@@ -143,7 +143,7 @@ pub struct LocksPage {
     pub now_ms: u64,
     /// The locks, sorted by name.
     pub locks: Vec<LockStatus>,
-    /// Whether more locks follow the last one.
+    /// Whether more locks follow the last lock of this page.
     pub more: bool,
 }
 

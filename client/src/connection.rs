@@ -53,7 +53,7 @@ const READ_BYTES: usize = 64 * 1024;
 pub struct Reply {
     /// The ID returned when the request was submitted; 0 for a connection-level error.
     pub request_id: u64,
-    /// The response.
+    /// The node's decoded response to the request.
     pub response: Response,
 }
 

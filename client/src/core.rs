@@ -1,5 +1,5 @@
-//! The client's state machine, without sockets, clocks or threads. Its inputs are calls, frames and
-//! the time; its outputs are I/O actions and call results.
+//! The client's state machine, without sockets, clocks or threads. Its inputs are calls, protocol
+//! frames and the time; its outputs are I/O actions and call results.
 //!
 //! The core discovers the leader, sends and retries requests, and keeps sessions and watches alive.
 //! It is deterministic: the async [`Client`](crate::Client) drives it with real sockets, and a
@@ -8,8 +8,8 @@
 //! Invariants:
 //! - Every call gets exactly one result, unless it is abandoned.
 //! - A write is retried only with the same (session, sequence), or after a response that reports it
-//!   as not done. A write without a session whose response is lost has an *unknown* outcome (P45 in
-//!   `docs/internals/pitfalls.md`).
+//!   as not done. A write without a session whose response is lost has an *unknown* outcome
+//!   (pitfall P45 in `docs/internals/pitfalls.md`).
 //! - Once an attempt may have been applied, "not done" from a later attempt leaves the outcome
 //!   *unknown*, unless that response comes from the replicated log.
 //! - A session's TTL is measured from the time its last acknowledged renewal was sent. After the
@@ -81,7 +81,7 @@ pub struct SessionKey(pub u64);
 /// The node that a call is sent to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Target {
-    /// The current leader.
+    /// Send the call to the current leader, whichever node that is.
     Leader,
     /// The node at this `host:port` address. The call is not retried.
     Endpoint(String),
@@ -90,7 +90,8 @@ pub enum Target {
 /// A request with its session, target and deadline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Call {
-    /// The request. If `session` is set, the core fills in its origin.
+    /// The request to send. If `session` is set, the core fills in the request's session ID and
+    /// sequence number.
     pub request: Request,
     /// The call's session, if any. A call in a session takes effect exactly once.
     pub session: Option<SessionKey>,
@@ -107,7 +108,7 @@ impl Call {
     }
 }
 
-/// An action or event for the driver to handle.
+/// An I/O action or an event that the core emits for its driver, the code that owns the sockets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
     /// Open a connection, then call [`Core::connected`] or [`Core::disconnected`].
@@ -119,26 +120,26 @@ pub enum Output {
     },
     /// Close a connection or cancel the connection attempt. Report no further events for it.
     Close {
-        /// The connection.
+        /// The connection to close.
         conn: ConnId,
     },
     /// Send bytes, after those of earlier sends on the same connection.
     Send {
-        /// The connection.
+        /// The connection to send the bytes on.
         conn: ConnId,
-        /// One or more complete frames.
+        /// One or more complete, encoded protocol frames.
         bytes: Bytes,
     },
     /// A call completed.
     Done {
-        /// The call's ticket.
+        /// The ID that the core returned when the call was started.
         ticket: Ticket,
         /// The response or the error. A [`Response::Error`] is always converted to `Err`.
         result: Result<Response, Error>,
     },
     /// A session was opened.
     SessionOpened {
-        /// The session.
+        /// The session that was opened.
         session: SessionKey,
         /// The session ID that the server assigned.
         id: u64,
@@ -148,18 +149,19 @@ pub enum Output {
     /// No keep-alive has been acknowledged for two thirds of a session's TTL. The session is lost
     /// unless one is acknowledged in the remaining third.
     SessionInJeopardy {
-        /// The session.
+        /// The session whose keep-alives are overdue.
         session: SessionKey,
     },
-    /// A keep-alive was acknowledged, so the session is no longer in jeopardy.
+    /// A keep-alive was acknowledged after [`Output::SessionInJeopardy`], so the session is no
+    /// longer about to expire.
     SessionSafe {
-        /// The session.
+        /// The session whose keep-alive was acknowledged.
         session: SessionKey,
     },
     /// A session was closed, has expired, or must be assumed to have expired. Its locks are lost.
     /// Reported once per session.
     SessionLost {
-        /// The session.
+        /// The session that was lost.
         session: SessionKey,
         /// The reason the session was lost.
         reason: String,
@@ -194,7 +196,8 @@ struct Pending {
 enum Role {
     /// An application's call. The result is reported as [`Output::Done`].
     Caller,
-    /// A background call without a caller. It must still complete, so that no lock stays held.
+    /// A background call without a caller, such as the release of a dropped lock guard. The call
+    /// must still complete, so that no lock stays held.
     Orphan,
     /// Opens a session. The result is reported to the caller.
     Open(SessionKey),
@@ -208,7 +211,7 @@ enum Role {
     LeaderProbe,
     /// The stream or poll that delivers a watch's events.
     Watch(WatchId),
-    /// A non-waiting poll that serves a watch's progress request.
+    /// A one-off, non-waiting watch request that finds out whether a watch has caught up.
     ProgressPoll(WatchId),
 }
 
@@ -222,7 +225,7 @@ impl Role {
 #[derive(Clone, Debug)]
 pub struct Core {
     hello: Hello,
-    /// The credentials, and whether connections are encrypted.
+    /// The credentials for new connections, and whether those connections are encrypted.
     login: Option<(Login, bool)>,
     cluster_id: Option<u128>,
     jitter: Jitter,

@@ -29,8 +29,8 @@ use crate::resolver::{self, NodeAddr, Resolver};
 use crate::session_state::SessionState;
 use crate::tls::wrap_stream;
 
-/// The maximum number of commands, and of events, in one batch. A batch's requests share one write
-/// per connection.
+/// The maximum number of commands, and of connection events, that the driver handles in one
+/// iteration. The requests of an iteration share one write per connection.
 const INPUTS_PER_TURN_MAX: usize = 1024;
 
 /// The limit on a socket's unsent data (`TCP_NOTSENT_LOWAT`), in bytes. With this limit, write
@@ -79,7 +79,7 @@ pub(crate) enum Command {
     },
     /// A caller has stopped waiting for a lock or for watch events.
     AbandonWaits,
-    /// Runs the cleanup of a dropped handle that needs more than one call.
+    /// Runs a cleanup that needs several calls, such as the resignation of a dropped `Leadership`.
     Cleanup(Pin<Box<dyn Future<Output = ()> + Send>>),
     /// Requests a notification once no calls or cleanup tasks are pending.
     Settle {
@@ -133,7 +133,8 @@ struct Driver {
     started: Instant,
     waiters: BTreeMap<Ticket, Waiter>,
     sessions: BTreeMap<SessionKey, watch::Sender<SessionState>>,
-    /// The output queue of each open watch. The core bounds what they hold.
+    /// The output queue of each open watch. The queues are unbounded, because the core limits each
+    /// watch's buffered events.
     watches: BTreeMap<WatchId, mpsc::UnboundedSender<WatchOutput>>,
     /// The send queue of each connection's task. Dropping a sender stops its task.
     links: BTreeMap<ConnId, mpsc::UnboundedSender<Bytes>>,
@@ -179,7 +180,7 @@ pub(crate) async fn run(
             _ = events.recv_many(&mut event_batch, INPUTS_PER_TURN_MAX) => {}
             Some(_) = driver.cleanup_tasks.join_next() => {
                 // A finished cleanup task may have queued commands by dropping handles. Process
-                // them before notifying the callers of `Client::settle`.
+                // those commands before notifying the callers of `Client::settle`.
                 while let Ok(command) = commands.try_recv() {
                     command_batch.push(command);
                 }
@@ -345,7 +346,7 @@ impl Driver {
                 self.links.remove(&conn);
             }
             Output::Send { conn, bytes } => {
-                // If the connection's task has exited, it reports the disconnect separately.
+                // If the connection's task has exited, that task reports the disconnect separately.
                 if let Some(link) = self.links.get(&conn)
                     && link.send(bytes).is_err()
                 {
@@ -500,8 +501,8 @@ impl Link {
     }
 
     async fn exchange(&mut self, conn: ConnId, events: &mpsc::UnboundedSender<Event>) -> LinkExit {
-        // Only the core knows the server's limits. The protocol's maximum is safe here, because the
-        // buffer grows only with the bytes received.
+        // Only the core knows the server's frame size limit. The protocol's maximum is safe to use
+        // here, because the buffer grows only with the bytes received.
         let cap_after = Limits::with_value_bytes_max(VALUE_BYTES_MAX).reply_body_bytes_max();
         let mut cap = HANDSHAKE_BODY_BYTES_MAX;
         loop {

@@ -49,7 +49,8 @@ pub struct Leader {
 /// for the election's name and [`Leadership::token`]. For an external resource, pass the token and
 /// have the resource reject lower tokens.
 pub struct Leadership {
-    /// The election's lock and key state; `None` after resignation.
+    /// The election's lock and the state of the key that publishes the leader's value; `None` after
+    /// resignation.
     tenure: Option<Tenure>,
 }
 
@@ -136,8 +137,8 @@ impl Leadership {
     pub async fn resign(mut self) -> Result<()> {
         match self.tenure.as_mut().expect(HAS_TENURE).update_with_timeout(Tenure::resignation).await
         {
-            // The key now belongs to another leader, so the lock was lost too. Releasing the lock
-            // reports that error.
+            // The election key now belongs to another leader, so the lock was lost too. The release
+            // below reports the loss.
             Err(error) if error.code() == ErrorCode::ConditionFailed => {}
             resigned => drop(resigned?),
         }
@@ -159,7 +160,8 @@ impl Drop for Leadership {
         };
         let client = tenure.lock.session().client().clone();
         let resign = async move {
-            // Delete the key before the lock is released, so that the key cannot outlive the lock.
+            // Delete the election key before the lock is released, so that the key cannot outlive
+            // the lock.
             if let Err(error) = tenure.update(Tenure::resignation).await {
                 tracing::debug!(%error, "leadership was already lost at resignation");
             }
@@ -179,8 +181,8 @@ impl Tenure {
         vec![Operation::Require(self.leads()), put]
     }
 
-    /// Returns a transaction that deletes the election key, provided that this session is still the
-    /// leader, or that the key is unchanged although the lock was revoked.
+    /// Returns a transaction that deletes the election key. It succeeds if this session is still
+    /// the leader, or if the lock was revoked but no other leader has written the key.
     fn resignation(&self) -> Vec<Operation> {
         let key = key_of(self.lock.name());
         let is_unchanged = Condition::unchanged(key.clone(), self.revision);
@@ -216,8 +218,8 @@ impl Tenure {
 
     /// Updates the election key, after the previous update has completed.
     ///
-    /// The call has no deadline. If it timed out in flight, it could take effect after the next
-    /// update.
+    /// The request has no deadline, because a request that timed out in flight could take effect
+    /// after the next update.
     async fn update(&mut self, operations: impl FnOnce(&Tenure) -> Vec<Operation>) -> Result<u64> {
         if self.pending.is_some() {
             // The previous update's caller has stopped waiting. Only its completion matters, not

@@ -19,7 +19,7 @@ pub enum Error {
     /// A TLS certificate or private key file is unreadable or invalid.
     #[error("{problem}")]
     BadCertificate {
-        /// The file and the reason.
+        /// The path of the file and what is wrong with it.
         problem: String,
     },
     /// The operating system's random number generator failed.
@@ -59,7 +59,7 @@ pub enum Error {
     /// a server bug.
     #[error("unexpected response from the server: {problem}")]
     UnexpectedReply {
-        /// A description of the response.
+        /// A description of the unexpected response.
         problem: String,
     },
     /// The client was closed.

@@ -19,7 +19,8 @@ type ByteOrder = fn([u8; 2]) -> u16;
 ///
 /// Fails if the file cannot be read, or if the line is empty or has an unsupported encoding.
 pub fn secret_in(file: &Path) -> io::Result<String> {
-    // Unbuffered, because the file may be a pipe whose remaining lines have another reader.
+    // Read one byte at a time, because the file may be a pipe whose remaining lines are meant for
+    // another reader.
     secret_of(BufReader::with_capacity(1, File::open(file)?))
 }
 
@@ -71,8 +72,8 @@ fn finish_utf16_line(
     String::from_utf16(&units).map_err(|_| wrong_encoding())
 }
 
-/// Returns the error for an unsupported encoding. It quotes nothing from the line, which is a
-/// secret.
+/// Returns the error for an unsupported encoding. The message does not quote the file's content,
+/// which is a secret.
 fn wrong_encoding() -> io::Error {
     let message = "its first line is neither UTF-8 nor UTF-16; save the file as UTF-8";
     io::Error::new(io::ErrorKind::InvalidData, message)
@@ -137,8 +138,8 @@ mod tests {
         }
     }
 
-    /// A UTF-8 byte-order mark allows a login with a password that an earlier release stored with
-    /// zero bytes.
+    /// An earlier release stored a password from a UTF-16 file with its zero bytes. A UTF-8
+    /// byte-order mark lets the user still log in with such a password.
     #[test]
     fn utf8_byte_order_mark_turns_utf16_detection_off() {
         assert_eq!(secret_of(&b"\xEF\xBB\xBFa\0b\0\n\0"[..]).unwrap(), "a\0b\0");

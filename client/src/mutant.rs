@@ -14,15 +14,15 @@ use std::sync::OnceLock;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Mutant {
-    /// Retries a write without a session although it may have been applied (P45).
+    /// Retries a write without a session although it may have been applied (pitfall P45).
     RepeatedWithoutSession,
-    /// Retries a write in a session with a new sequence number (P45).
+    /// Retries a write in a session with a new sequence number (pitfall P45).
     RepeatedUnderNewSequence,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
-    /// Every mutant.
+    /// Every deliberate bug that this crate can enable.
     pub const ALL: [Mutant; 2] = [Mutant::RepeatedWithoutSession, Mutant::RepeatedUnderNewSequence];
 
     /// Enables this bug for the rest of the process's lifetime.

@@ -302,7 +302,8 @@ impl Session {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // Closing a session that is already closed or lost has no effect.
+        // Send the close unconditionally: it has no effect on a session that is already closed or
+        // lost.
         let close = Command::CloseSession {
             session: self.key,
             timeout: self.client.timeout(),

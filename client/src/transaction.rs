@@ -208,9 +208,10 @@ impl Session {
 /// therefore neither builds on values that were never stored nor commits half of a change.
 pub struct OptimisticTxn {
     client: Client,
-    /// When the first attempt of the current transaction began.
+    /// When the transaction's first attempt began. Retries after a conflict stop one client timeout
+    /// later.
     began: Option<Instant>,
-    /// The backoff after the next conflict.
+    /// The delay before the retry if the next commit conflicts.
     backoff: Duration,
     attempt: Attempt,
 }
@@ -224,7 +225,8 @@ struct Attempt {
     read_set: Vec<Condition>,
     /// The buffered writes. A value of `None` deletes the key.
     write_set: BTreeMap<Bytes, Option<Bytes>>,
-    /// A failed read discarded earlier reads or writes, so this attempt must not commit.
+    /// Whether a failed read has discarded earlier reads or writes, in which case this attempt must
+    /// not commit.
     is_incomplete: bool,
     /// The operations of a failed commit. They are resent if the very next call is another commit.
     failed_commit: Vec<Operation>,
@@ -319,7 +321,7 @@ impl OptimisticTxn {
             // A read-only transaction needs no commit, because all of its reads saw one revision.
             return Ok(true);
         }
-        // Record the commit before sending it, because the caller may drop this future.
+        // Record the commit as failed before sending it, because the caller may drop this future.
         self.attempt.failed_commit.clone_from(&operations);
         self.attempt.may_be_stored = true;
         let is_stored = match self.client.transaction(operations).await {
@@ -349,8 +351,9 @@ impl OptimisticTxn {
         Ok(is_stored)
     }
 
-    /// Runs a read at the attempt's revision. An attempt with writes is moved out of `self` during
-    /// the read, so that a cancelled read leaves the same state as a failed one.
+    /// Runs a read at the revision of the transaction's earlier reads. Buffered writes are moved
+    /// out of `self` during the read, so that a cancelled read discards them just as a failed read
+    /// does.
     async fn read<T, F>(&mut self, read: impl FnOnce(Client, u64) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,

@@ -104,9 +104,11 @@ pub struct Watcher {
     client: Client,
     /// The watch parameters. `after` is the position up to which events have been delivered.
     watch: Watch,
-    /// For a mirror, the remaining pages of existing keys, which are delivered before any change.
+    /// For a watcher from [`Client::mirror`], the remaining pages of existing keys, which are
+    /// delivered before any change.
     initial_pages: Option<Pages>,
-    /// The first response, until it is delivered: the position that it covers, and its events.
+    /// The node's first response, until [`Watcher::next`] delivers it: the position that the
+    /// response reaches, and its events.
     first: Option<(ChangePosition, Vec<Event>)>,
     /// The pending request of a non-waiting watch. It survives a cancelled [`Watcher::next`].
     pending: Option<oneshot::Receiver<Result<Response>>>,
@@ -118,11 +120,11 @@ pub struct Watcher {
 /// The state of the latest [`Watcher::request_progress`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Progress {
-    /// No request is outstanding.
+    /// No progress request is outstanding.
     Idle,
-    /// The request has not been passed to the current subscription.
+    /// The application has requested progress, but the background watch has not been told yet.
     Wanted,
-    /// The subscription's next progress result answers the request.
+    /// The background watch has the progress request, and its next progress result answers it.
     Requested,
 }
 
@@ -158,7 +160,8 @@ impl Watcher {
             if !page.more {
                 self.initial_pages = None;
             }
-            // After a progress request, the caller would mistake an empty page for its result.
+            // Skip an empty page after a progress request: the caller would take the empty batch to
+            // mean that the watcher has caught up.
             if !page.items.is_empty() || self.progress == Progress::Idle {
                 return Ok(page.items.into_iter().map(put_event).collect());
             }
@@ -193,7 +196,7 @@ impl Watcher {
     /// ```
     pub fn request_progress(&mut self) {
         self.progress = Progress::Wanted;
-        // The response to an earlier request of a non-waiting watch could be stale.
+        // Discard a poll that is already in flight, because its response may predate this call.
         self.abandon_poll();
     }
 
@@ -238,7 +241,7 @@ impl Watcher {
         }
     }
 
-    /// Drops the subscription. The next one starts at the position of the last delivered event.
+    /// Closes the background watch. The next one starts after the last delivered event.
     fn unsubscribe(&mut self) {
         self.subscription = None;
         if self.progress == Progress::Requested {
@@ -262,7 +265,8 @@ impl Watcher {
         Ok(events)
     }
 
-    /// Abandons the pending request, or `Client::settle` would wait for the node to respond to it.
+    /// Abandons the poll in flight, if any. Otherwise `Client::settle` would wait for the node's
+    /// response.
     fn abandon_poll(&mut self) {
         if self.pending.take().is_some()
             && let Err(error) = self.client.send(Command::AbandonWaits)

@@ -343,7 +343,8 @@ async fn keep_place_is_an_alias_of_commit_offset() {
     assert_eq!(client.keep_place("indexer", 1).await, Err(error));
 }
 
-/// Calls `next` once and cancels it, which starts the watch in the background.
+/// Polls `Watcher::next` until the node has the watch, then cancels the call. The watch keeps
+/// running in the background.
 async fn start_waiting(node: &Fake, watcher: &mut Watcher) {
     tokio::select! {
         biased;
@@ -352,7 +353,8 @@ async fn start_waiting(node: &Fake, watcher: &mut Watcher) {
     }
 }
 
-/// Requests progress, and returns the revisions of the events that arrive before it.
+/// Reads from `watcher` until it reports that it has caught up, and returns the revisions of the
+/// events read.
 async fn catch_up(watcher: &mut Watcher) -> Vec<u64> {
     watcher.request_progress();
     let mut revisions = Vec::new();

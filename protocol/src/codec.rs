@@ -14,7 +14,7 @@ pub enum DecodeError {
     /// The body ends inside a field.
     #[error("the body is truncated in the field `{field}`: {wanted} bytes needed, {left} left")]
     Truncated {
-        /// The field's name.
+        /// The name of the truncated field.
         field: &'static str,
         /// The number of bytes that the field needs.
         wanted: usize,
@@ -30,7 +30,7 @@ pub enum DecodeError {
     /// A field has an invalid value.
     #[error("the field `{field}` has the invalid value {value}")]
     BadField {
-        /// The field's name.
+        /// The name of the invalid field.
         field: &'static str,
         /// The invalid value.
         value: u64,
@@ -38,17 +38,17 @@ pub enum DecodeError {
     /// A string field is not valid UTF-8.
     #[error("the field `{field}` is not UTF-8")]
     NotUtf8 {
-        /// The field's name.
+        /// The name of the field that is not UTF-8.
         field: &'static str,
     },
     /// A string field exceeds its length limit.
     #[error("the field `{field}` has {bytes} bytes; at most {max} are allowed")]
     TooLong {
-        /// The field's name.
+        /// The name of the field that is too long.
         field: &'static str,
         /// The field's length, in bytes.
         bytes: usize,
-        /// The limit, in bytes.
+        /// The field's length limit, in bytes.
         max: usize,
     },
     /// A transaction's `If` operations are nested too deeply.
@@ -60,13 +60,13 @@ pub enum DecodeError {
     /// The first message on a connection is not a Hello.
     #[error("the first message must be Hello (type 0x01), not type {kind:#04x}")]
     NotHello {
-        /// The type of the frame.
+        /// The type byte of the frame that arrived instead of a Hello.
         kind: u8,
     },
     /// The frame type is unknown, or invalid in this direction.
     #[error("unknown or unexpected message type {kind:#04x}")]
     UnknownKind {
-        /// The type of the frame.
+        /// The type byte of the rejected frame.
         kind: u8,
     },
 }
@@ -144,7 +144,7 @@ impl Reader {
 
     pub(crate) fn text(&mut self, field: &'static str) -> Result<String, DecodeError> {
         let length = self.length(field)?;
-        // Most events have no user, so the empty string is a hot path.
+        // Fast path for the empty string, which is the user name of most watch events.
         if length == 0 {
             return Ok(String::new());
         }

@@ -61,15 +61,17 @@ pub enum ErrorCode {
     SessionUnknown,
     /// The session ended while the request was waiting.
     SessionExpired,
-    /// The sequence number is below the lowest unanswered one that the session has reported.
+    /// The request's sequence number is below the lowest unanswered sequence number that its
+    /// session has reported.
     SequenceStale,
-    /// The sequence number is beyond the session's window.
+    /// The request's sequence number is too far ahead of the session's oldest unanswered request.
     SequenceTooFar,
     /// The lock is not held under this fencing token, or not by this session.
     NotHolder,
     /// The session has already used the sequence number for a different request.
     SequenceReused,
-    /// The fencing register holds a higher token, so the lock has since had another holder.
+    /// The fencing register, a key that stores the highest fencing token seen, holds a higher
+    /// token. The lock has since had another holder.
     TokenPassed,
     /// The lock's current holders or waiters use a different number of semaphore permits.
     LimitDiffers,

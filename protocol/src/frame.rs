@@ -29,7 +29,8 @@ pub const FRAME_VERSION: u8 = 1;
 /// The size of a frame header, in bytes.
 pub const HEADER_BYTES: usize = 24;
 
-/// The header flag for [`IfNotLeader::Relay`]. All other flag bits are reserved.
+/// The header flag that asks a follower to forward the request to the leader
+/// ([`IfNotLeader::Relay`]). All other flag bits are reserved.
 const RELAY_FLAG: u8 = 1;
 
 const CHECKSUM_OFFSET: usize = 4;
@@ -56,7 +57,7 @@ pub enum IfNotLeader {
 pub struct Header {
     /// The message type: a constant from [`kind`](crate::kind).
     pub kind: u8,
-    /// For a request, whether it may be relayed to the leader.
+    /// For a request, whether a follower may forward it to the leader.
     pub if_not_leader: IfNotLeader,
     /// The client-chosen ID that matches a response to its request. 0 is reserved for
     /// connection-level errors.
@@ -89,7 +90,7 @@ pub enum FrameError {
     /// The frame version is not supported.
     #[error("frame version {found} is not supported; expected version {FRAME_VERSION}")]
     UnsupportedVersion {
-        /// The version byte.
+        /// The frame version that was received.
         found: u8,
     },
     /// The body exceeds the connection's current size limit.
@@ -97,15 +98,15 @@ pub enum FrameError {
     TooLong {
         /// The body length in the header, in bytes.
         length: u32,
-        /// The limit, in bytes.
+        /// The connection's size limit for frame bodies, in bytes.
         max: u32,
     },
-    /// Reserved bits are set.
+    /// The frame header sets bits that are reserved and must be zero.
     #[error("the frame sets reserved bits: flags {flags:#04x}, reserved bytes {reserved:#06x}")]
     ReservedBits {
-        /// The flags.
+        /// The header's flags byte.
         flags: u8,
-        /// The reserved bytes.
+        /// The header's two reserved bytes.
         reserved: u16,
     },
     /// The checksum does not match: the frame was corrupted in transit or encoded incorrectly.
@@ -285,11 +286,11 @@ pub(crate) fn begin(kind: u8, request_id: u64, out: &mut BytesMut) -> usize {
     let start = out.len();
     out.reserve(2 * HEADER_BYTES);
     out.put_slice(&START);
-    out.put_u32_le(0); // checksum
-    out.put_u32_le(0); // length
+    out.put_u32_le(0); // Placeholder for the checksum.
+    out.put_u32_le(0); // Placeholder for the length.
     out.put_u8(kind);
-    out.put_u8(0); // flags
-    out.put_u16_le(0); // reserved
+    out.put_u8(0); // No flags.
+    out.put_u16_le(0); // The reserved bytes.
     out.put_u64_le(request_id);
     start
 }

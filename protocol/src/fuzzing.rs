@@ -53,7 +53,7 @@ fn decode_as_every_type(frame: &Frame) {
         round_trip(frame, |id, out| request.encode_into(id, out));
     }
     if let Ok(response) = Response::decode(kind, frame.body.clone()) {
-        // An oversized page can be decoded, but encoding it would panic.
+        // A response with more than one page of items can be decoded, but encoding it would panic.
         if frame.body.len() <= crate::RANGE_PAGE_BYTES_MAX {
             round_trip(frame, |id, out| response.encode_into(id, out));
         }
@@ -71,7 +71,8 @@ fn decode_as_every_type(frame: &Frame) {
     }
 }
 
-/// Decodes an `EVENTS` frame in the two steps of [`EventBatch`].
+/// Decodes an `EVENTS` frame as a client's watch does: first to an [`EventBatch`], then to the
+/// events.
 fn decode_batch(frame: &Frame) -> Result<Response, DecodeError> {
     let batch = EventBatch::decode(frame.body.clone())?;
     let (upto, more, mut events) = (batch.upto, batch.more, Vec::new());

@@ -1,5 +1,5 @@
-//! The handshake. Its fields are the same in every protocol version. Since version 2, new fields
-//! follow them as extensions.
+//! The `Hello` and `Welcome` messages that open a connection. Their fixed fields are the same in
+//! every protocol version. Since version 2, new fields follow them as extensions.
 
 #![deny(clippy::indexing_slicing)]
 

@@ -8,7 +8,7 @@ use crate::lifetime::Expiry;
 /// A key's value and metadata.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Item {
-    /// The value.
+    /// The key's value.
     pub value: Bytes,
     /// The revision that created the key.
     pub create_revision: u64,
@@ -24,7 +24,7 @@ pub struct Item {
 /// An [`Item`] whose value is borrowed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ItemRef<'a> {
-    /// The value.
+    /// The key's value.
     pub value: &'a [u8],
     /// The revision that created the key.
     pub create_revision: u64,
@@ -40,7 +40,7 @@ pub struct ItemRef<'a> {
 /// A key with its value and metadata.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct RangeItem {
-    /// The key.
+    /// The key's bytes.
     pub key: Bytes,
     /// The key's value and metadata. The value is empty in a keys-only read.
     pub item: Item,

@@ -24,11 +24,11 @@ pub const DELETE_RANGE: u8 = 0x12;
 pub const COMPARE_AND_SET: u8 = 0x13;
 /// Compacts old revisions.
 pub const COMPACT: u8 = 0x14;
-/// Advances the counters of an empty store.
+/// Advances the revision, fencing token and session ID counters of an empty store.
 pub const JUMP_AHEAD: u8 = 0x15;
 /// Runs an atomic transaction.
 pub const TRANSACTION: u8 = 0x16;
-/// Stores a reader's cursor.
+/// Stores the revision up to which a named consumer has processed changes.
 pub const KEEP_PLACE: u8 = 0x17;
 /// Reads a key.
 pub const GET: u8 = 0x20;
@@ -44,13 +44,13 @@ pub const COUNT: u8 = 0x24;
 pub const HISTORY: u8 = 0x25;
 /// Watches a range for changes.
 pub const WATCH: u8 = 0x26;
-/// Lists the stored reader cursors.
+/// Lists the named consumers and the revision that each has processed.
 pub const READERS: u8 = 0x27;
 /// Opens a watch stream.
 pub const WATCH_OPEN: u8 = 0x28;
 /// Cancels a watch stream.
 pub const WATCH_CANCEL: u8 = 0x29;
-/// Requests the progress of the connection's watch streams.
+/// Requests a revision up to which the connection's watch streams have sent all events.
 pub const WATCH_PROGRESS: u8 = 0x2a;
 /// Opens a session.
 pub const SESSION_OPEN: u8 = 0x30;
@@ -64,7 +64,7 @@ pub const LOCK_ACQUIRE: u8 = 0x40;
 pub const LOCK_RELEASE: u8 = 0x41;
 /// Reads the state of one lock.
 pub const LOCK_QUERY: u8 = 0x42;
-/// Acquires one or more locks, with a mode and a lock delay.
+/// Acquires one or more locks atomically, in exclusive, shared or semaphore mode.
 pub const LOCK_CLAIM: u8 = 0x43;
 /// Lists one page of locks, with their holders and waiters.
 pub const LOCKS: u8 = 0x44;
@@ -132,7 +132,8 @@ pub const LOCK_LIST: u8 = 0xc4;
 /// Reports a failed request, or a connection-level error if the request ID is 0.
 pub const ERROR: u8 = 0xff;
 
-/// Returns whether a message of this type may have extensions after its last field.
+/// Returns whether a message of this type may have extensions: tagged extra fields after its last
+/// fixed field.
 pub const fn can_grow(kind: u8) -> bool {
     matches!(kind, HELLO | WELCOME | ERROR)
 }

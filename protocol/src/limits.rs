@@ -26,8 +26,8 @@ pub const FRAME_SLACK_BYTES: usize = 4 * 1024;
 /// be larger.
 pub const RANGE_PAGE_BYTES_MAX: usize = 1024 * 1024;
 
-/// The size of a session's request window. A sequence number must be less than the lowest
-/// unanswered sequence number plus this value.
+/// How far a session's requests may run ahead of its oldest unanswered request. A sequence number
+/// must be less than the lowest unanswered sequence number plus this value.
 pub const SESSION_WINDOW: u64 = 1024;
 
 /// The maximum number of `If` operations in a transaction, including nested ones.
@@ -45,7 +45,7 @@ pub const TRANSACTION_OPERATIONS_MAX: usize = 30_000;
 pub const TRANSACTION_ORDERED_MAX: usize = 16;
 
 /// The maximum total number of keys in the ranges whose values a transaction compares, counted
-/// before it changes anything. Every member loads these values.
+/// before the transaction changes anything. Every member must load these values.
 pub const TRANSACTION_RANGE_VALUES_MAX: usize = 1_000;
 
 /// The maximum total size of the values that a transaction's range conditions compare, in bytes.
@@ -115,8 +115,8 @@ impl Limits {
 
     /// Returns the maximum size of a response body after the handshake, in bytes.
     pub fn reply_body_bytes_max(&self) -> u32 {
-        // An event can carry two values: the current one and the previous one. A full page needs
-        // slack for the response's fixed fields; see `RangeReply`.
+        // A watch event can carry two values: the current one and the previous one. A full page of
+        // a range also needs room for the response's fixed fields; see `RangeReply`.
         let event = self.request_body_bytes_max().saturating_add(self.value_bytes_max);
         event.max(to_u32(RANGE_PAGE_BYTES_MAX + FRAME_SLACK_BYTES))
     }

@@ -13,7 +13,8 @@ use crate::validate::{check_key, require};
 
 /// The maximum number of permits of a semaphore.
 pub const LOCK_HOLDERS_MAX: u32 = 100_000;
-/// The maximum lock delay, in milliseconds (one hour).
+/// The maximum lock delay, in milliseconds (one hour). The lock delay keeps a lock unavailable
+/// after its holder's session has expired.
 pub const LOCK_DELAY_MS_MAX: u32 = 60 * 60 * 1_000;
 /// The maximum number of locks that one request can acquire.
 pub const LOCK_SET_MAX: usize = 100;
@@ -39,9 +40,9 @@ pub struct LockStatus {
     /// The end of the lock delay after a holder's session expired, in milliseconds since the Unix
     /// epoch. The lock is not granted before this time. 0 if no delay is active.
     pub closed_until_ms: u64,
-    /// The number of holders.
+    /// The number of current holders of the lock.
     pub holders: u32,
-    /// The number of waiters.
+    /// The number of acquire requests that are waiting for the lock.
     pub waiters: u32,
     /// The holders, followed by the waiters in grant order; at most [`LOCK_CLAIMS_SHOWN_MAX`] of
     /// each.
@@ -51,11 +52,11 @@ pub struct LockStatus {
 /// A holder or waiter of a lock.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LockClaimant {
-    /// The session ID.
+    /// The ID of the session that holds or waits for the lock.
     pub session: u64,
     /// The sequence number of the acquire request. Locks acquired together have the same number.
     pub sequence: u64,
-    /// The session's label.
+    /// The label that identifies the session to operators.
     pub label: Bytes,
     /// The fencing token; 0 for a waiter.
     pub token: u64,

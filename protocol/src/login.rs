@@ -1,4 +1,4 @@
-//! Client credentials, sent as an extension of the hello.
+//! Client credentials, sent as an optional extension of the `Hello` message.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -10,7 +10,7 @@ use crate::codec::{DecodeError, Reader, put_bytes};
 use crate::handshake::Hello;
 use crate::{frame, kind};
 
-/// The tag of the hello extension that carries a user name and password.
+/// The tag of the `Hello` extension that carries a user name and password.
 const PASSWORD: u16 = 1;
 const TOKEN: u16 = 2;
 

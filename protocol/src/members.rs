@@ -12,19 +12,19 @@ use crate::status::PeerStatus;
 pub enum MemberChange {
     /// Adds a node that is waiting to join. The node first replicates the log without voting.
     Add {
-        /// The node ID.
+        /// The ID of the node to add.
         node: u64,
         /// Whether the node becomes a voter once it has caught up.
         votes: bool,
     },
     /// Promotes a learner to a voter once it has caught up.
     Promote {
-        /// The node ID.
+        /// The ID of the learner to promote.
         node: u64,
     },
     /// Removes a member. The node stops when it learns of its removal.
     Remove {
-        /// The node ID.
+        /// The ID of the member to remove.
         node: u64,
     },
     /// Sets the election quorum. The commit quorum becomes the smallest size that intersects every

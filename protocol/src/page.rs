@@ -31,8 +31,8 @@ impl<'a> Page<'a> {
     /// Starts the list. `out` already holds the preceding fields of the frame that begins at
     /// `frame_start`.
     fn begin(frame_start: usize, out: &'a mut BytesMut) -> Page<'a> {
-        out.put_u8(0); // more
-        out.put_u32_le(0); // count
+        out.put_u8(0); // Placeholder for the `more` flag.
+        out.put_u32_le(0); // Placeholder for the item count.
         let items_start = out.len();
         Page { out, frame_start, items_start, count: 0 }
     }
@@ -182,7 +182,7 @@ pub struct EventRef<'a> {
     pub time_ms: u64,
     /// The user who made the change.
     pub user: &'a str,
-    /// The key.
+    /// The key that changed.
     pub key: &'a [u8],
     /// The key's value and metadata after the change; `None` for a delete.
     pub item: Option<ItemRef<'a>>,

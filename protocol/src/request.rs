@@ -72,32 +72,32 @@ pub enum Request {
     },
     /// Sets a key's value.
     Put {
-        /// The session and sequence number of the request.
+        /// The session and sequence number with which the server deduplicates retries.
         origin: Origin,
-        /// The key.
+        /// The key to set.
         key: Bytes,
         /// The value; may be empty.
         value: Bytes,
     },
     /// Deletes a key. A missing key is not an error.
     Delete {
-        /// The session and sequence number of the request.
+        /// The session and sequence number with which the server deduplicates retries.
         origin: Origin,
-        /// The key.
+        /// The key to delete.
         key: Bytes,
     },
     /// Atomically deletes all keys in a range.
     DeleteRange {
-        /// The session and sequence number of the request.
+        /// The session and sequence number with which the server deduplicates retries.
         origin: Origin,
-        /// The key range.
+        /// The range of keys to delete.
         range: KeyRange,
     },
     /// Atomically sets or deletes a key if it matches an expected state.
     CompareAndSet {
-        /// The session and sequence number of the request.
+        /// The session and sequence number with which the server deduplicates retries.
         origin: Origin,
-        /// The key.
+        /// The key to compare and then set or delete.
         key: Bytes,
         /// The state that the key must have for the compare-and-set to succeed.
         expect: Expect,
@@ -107,7 +107,7 @@ pub enum Request {
     },
     /// Runs an atomic transaction.
     Transaction {
-        /// The session and sequence number of the request.
+        /// The session and sequence number with which the server deduplicates retries.
         origin: Origin,
         /// The operations, which run in order.
         operations: Vec<Operation>,
@@ -116,14 +116,14 @@ pub enum Request {
     Get {
         /// The consistency level of the read.
         consistency: Consistency,
-        /// The key.
+        /// The key to read.
         key: Bytes,
     },
     /// Reads one page of a range, in ascending byte order.
     Range {
         /// The consistency level of the read.
         consistency: Consistency,
-        /// The key range.
+        /// The range of keys to read.
         range: KeyRange,
         /// The maximum number of items in the page; 0 for as many as fit.
         limit: u32,
@@ -140,7 +140,8 @@ pub enum Request {
     /// Advances the counters of a store without keys or locks, so that all future revisions,
     /// fencing tokens and session IDs are greater than `number`. Idempotent.
     JumpAhead {
-        /// The highest number that must never be issued.
+        /// The bound to pass: all future revisions, fencing tokens and session IDs are greater than
+        /// this number.
         number: u64,
     },
     /// Reads a key at a revision.
@@ -149,7 +150,7 @@ pub enum Request {
         consistency: Consistency,
         /// The revision to read at; 0 means the latest.
         revision: u64,
-        /// The key.
+        /// The key to read.
         key: Bytes,
     },
     /// Reads one page of a range at a revision, in ascending or descending order.
@@ -160,14 +161,14 @@ pub enum Request {
         consistency: Consistency,
         /// The revision to read at; 0 means the latest.
         revision: u64,
-        /// The key range.
+        /// The range of keys to count.
         range: KeyRange,
     },
     /// Reads one page of a key's history, newest first.
     History {
         /// The consistency level of the read.
         consistency: Consistency,
-        /// The key.
+        /// The key whose history is read.
         key: Bytes,
         /// The exclusive upper bound on revisions; 0 for no bound. For the next page, pass the last
         /// revision of the previous page.
@@ -177,15 +178,16 @@ pub enum Request {
     },
     /// Reads the changes to a key range, optionally waiting for one (long polling).
     Watch(Watch),
-    /// Stores a reader's cursor, so that the reader can resume on any machine. The cursor delays
-    /// the compaction of unread changes. Idempotent.
+    /// Stores a named reader's cursor, the revision up to which it has processed changes, so that
+    /// the reader can resume on any machine. The cursor delays the compaction of unread changes.
+    /// Idempotent.
     KeepPlace {
         /// The reader's name, 1 to 255 bytes.
         reader: Bytes,
         /// The last revision that the reader has processed; 0 deletes the cursor.
         revision: u64,
     },
-    /// Lists the stored reader cursors.
+    /// Lists the named readers and their cursors, as stored with [`Request::KeepPlace`].
     Readers {
         /// The consistency level of the read.
         consistency: Consistency,
@@ -202,12 +204,12 @@ pub enum Request {
     },
     /// Renews a session's TTL. The client measures the TTL from the time it sent this request.
     SessionKeepAlive {
-        /// The session ID.
+        /// The ID of the session to renew.
         session: u64,
     },
     /// Closes a session and releases all its locks. Idempotent.
     SessionClose {
-        /// The session ID.
+        /// The ID of the session to close.
         session: u64,
     },
     /// Acquires an exclusive lock. Requires a session. The response can take as long as `wait`.
@@ -219,8 +221,8 @@ pub enum Request {
         /// How long to wait for a lock that is not available.
         wait: Wait,
     },
-    /// Atomically acquires one or more locks, with a mode and a lock delay. Requires a session. The
-    /// responses are those of [`Request::LockAcquire`].
+    /// Atomically acquires one or more locks, in exclusive, shared or semaphore mode. Requires a
+    /// session. The responses are the same as for [`Request::LockAcquire`].
     LockClaim {
         /// The session and sequence number of the request.
         origin: Origin,
@@ -241,7 +243,7 @@ pub enum Request {
         origin: Origin,
         /// The lock's name.
         name: Bytes,
-        /// The fencing token of the grant.
+        /// The fencing token under which the lock was granted.
         token: u64,
     },
     /// Lists one page of locks, with their holders and waiters.
@@ -263,8 +265,8 @@ pub enum Request {
 }
 
 impl Origin {
-    /// No session. The write is applied at most once, and must not be retried after an unknown
-    /// outcome.
+    /// The origin of a write outside any session. Such a write is applied at most once, and must
+    /// not be retried after an unknown outcome.
     pub const NONE: Origin = Origin { session: 0, sequence: 0, lowest_unanswered: 0 };
 
     fn encode_body(self, out: &mut BytesMut) {
@@ -376,7 +378,8 @@ impl Request {
         }
     }
 
-    /// Returns the origin of a write or lock request, or `None` for other requests.
+    /// Returns the session and sequence number of a write or lock request, or `None` for other
+    /// requests.
     pub fn origin(&self) -> Option<Origin> {
         match self {
             Request::Put { origin, .. }
@@ -412,8 +415,8 @@ impl Request {
         }
     }
 
-    /// Returns a mutable reference to the origin of a write or lock request, or `None` for other
-    /// requests.
+    /// Returns a mutable reference to the session and sequence number of a write or lock request,
+    /// or `None` for other requests.
     pub fn origin_mut(&mut self) -> Option<&mut Origin> {
         match self {
             Request::Put { origin, .. }
@@ -449,8 +452,8 @@ impl Request {
         }
     }
 
-    /// Returns the first lock name and the wait of an acquire request, or `None` for other
-    /// requests.
+    /// For a lock acquisition, returns the first lock name and how long the request may wait.
+    /// Returns `None` for other requests.
     pub fn acquire(&self) -> Option<(&Bytes, Wait)> {
         if let Request::LockAcquire { name, wait, .. } = self {
             return Some((name, *wait));
@@ -472,7 +475,7 @@ impl Request {
         self.origin().is_none_or(|origin| origin.session != 0)
     }
 
-    /// Validates the request's sizes against `limits`, and checks its origin and TTLs.
+    /// Validates the request's sizes against `limits`, and checks its sequence numbers and TTLs.
     ///
     /// Clients call this before they send a request, and servers before they execute it.
     pub fn validate(&self, limits: &Limits) -> Result<(), Error> {
@@ -840,8 +843,8 @@ impl Expect {
 }
 
 impl Wait {
-    /// The wait with which a client resends an acquire request to cancel it. [`Wait::Try`] would
-    /// count as a different request.
+    /// The wait that cancels a pending lock acquisition: the client resends the request with this
+    /// wait of 1 ms. With [`Wait::Try`], the server would treat the resend as a different request.
     pub const NO_LONGER: Wait = Wait::Millis(1);
 
     /// Converts the wait to milliseconds: 0 means no wait, and `u64::MAX` means no limit.

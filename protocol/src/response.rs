@@ -18,7 +18,7 @@ use crate::{frame, kind};
 /// A key's state after a revision that changed it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct KeyChange {
-    /// The revision.
+    /// The revision that changed the key.
     pub revision: u64,
     /// The key's value and metadata; `None` if the key was deleted.
     pub item: Option<Item>,
@@ -38,7 +38,7 @@ pub struct Stat {
 pub struct LockHolder {
     /// The ID of the holder's session.
     pub session: u64,
-    /// The fencing token of the grant.
+    /// The fencing token under which the lock was granted.
     pub token: u64,
 }
 
@@ -66,7 +66,7 @@ pub enum Response {
     /// The leadership transfer has started. Query the current leader to see whether it has
     /// completed.
     Transferring {
-        /// The target's node ID.
+        /// The ID of the node that is to become the leader.
         node: u64,
     },
     /// The node's metrics.
@@ -104,7 +104,8 @@ pub enum Response {
         /// The result of each operation, in order.
         results: Vec<OperationResult>,
     },
-    /// All future revisions, fencing tokens and session IDs are greater than the requested number.
+    /// The store's counters were advanced: all future revisions, fencing tokens and session IDs are
+    /// greater than the requested number.
     JumpedAhead {
         /// The store's revision.
         revision: u64,
@@ -153,9 +154,9 @@ pub enum Response {
         /// Whether more events are already available.
         more: bool,
     },
-    /// The reader's cursor was stored or deleted.
+    /// The named reader's cursor in the change feed was stored or deleted.
     PlaceKept,
-    /// The stored reader cursors.
+    /// The named readers of the change feed, each with the revision that it has processed.
     Readers {
         /// The store revision at which the read was served.
         revision: u64,
@@ -197,7 +198,7 @@ pub enum Response {
         now_ms: u64,
         /// The locks, sorted by name.
         locks: Vec<LockStatus>,
-        /// Whether more locks follow the last one.
+        /// Whether more locks follow the last lock of this page.
         more: bool,
     },
     /// The state of one lock.
@@ -206,7 +207,7 @@ pub enum Response {
         revision: u64,
         /// The lock's holder; `None` if the lock is not held.
         holder: Option<LockHolder>,
-        /// The number of waiters.
+        /// The number of acquire requests that are waiting for the lock.
         waiters: u32,
     },
     /// The request failed.

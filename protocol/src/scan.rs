@@ -50,7 +50,7 @@ pub struct Scan {
     pub consistency: Consistency,
     /// The revision to read at; 0 means the latest.
     pub revision: u64,
-    /// The key range.
+    /// The range of keys to read.
     pub range: KeyRange,
     /// The sort order of the keys.
     pub order: Order,

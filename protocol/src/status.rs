@@ -34,7 +34,7 @@ pub enum PeerState {
 /// A peer's status, as seen by the responding node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct PeerStatus {
-    /// The node ID.
+    /// The peer's node ID.
     pub node: u64,
     /// The peer's advertised client address, as `host:port`; empty until the peer has announced it.
     pub addr: String,

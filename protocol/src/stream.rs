@@ -1,6 +1,6 @@
 //! Watch streams, since protocol version 4.
 //!
-//! These messages have types of their own, because adding a variant to [`Request`](crate::Request)
+//! The stream messages are separate enums, because adding a variant to [`Request`](crate::Request)
 //! or [`Response`](crate::Response) would break programs that match on them.
 #![deny(clippy::indexing_slicing)]
 
@@ -25,8 +25,8 @@ pub enum StreamRequest {
         /// The ID of the request that opened the stream.
         stream: u64,
     },
-    /// Requests the progress of all streams of this connection that were opened before. Answered
-    /// with [`StreamResponse::Progress`].
+    /// Requests a revision up to which all watch streams already open on this connection have sent
+    /// their events. Answered with [`StreamResponse::Progress`].
     Progress,
 }
 
@@ -34,11 +34,12 @@ pub enum StreamRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum StreamResponse {
-    /// No frame of the canceled stream follows this one.
+    /// The watch stream is canceled. No frame of that stream follows this response.
     Canceled,
-    /// The streams have sent all their events up to `revision` before this frame.
+    /// The connection's watch streams have sent all their events up to `revision` before this
+    /// response.
     Progress {
-        /// As current as a linearizable read.
+        /// The revision that the streams have reached. It is as current as a linearizable read.
         revision: u64,
     },
 }

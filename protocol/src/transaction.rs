@@ -40,9 +40,9 @@ pub enum Operation {
     Require(Condition),
     /// Sets a key's value.
     Put {
-        /// The key.
+        /// The key to set.
         key: Bytes,
-        /// The value.
+        /// The value to store.
         value: Bytes,
         /// The key's lifetime, starting from this write.
         life: Lifetime,
@@ -52,7 +52,7 @@ pub enum Operation {
     /// Adds to a counter stored as decimal text. A missing key counts as 0. The key's expiry is
     /// unchanged.
     Add {
-        /// The key.
+        /// The key of the counter.
         key: Bytes,
         /// The amount to add, which may be negative.
         amount: i64,
@@ -71,9 +71,9 @@ pub enum Operation {
     /// Advances a fencing register to `token`, or aborts the transaction if the register holds a
     /// higher token. The register is a key that stores a number as decimal text.
     Advance {
-        /// The register's key.
+        /// The key that stores the highest fencing token seen.
         key: Bytes,
-        /// The fencing token.
+        /// The fencing token to compare with the stored one, and then to store.
         token: u64,
     },
     /// Reads a key range, including the effects of earlier operations. The scan's revision must
@@ -86,7 +86,7 @@ pub enum Operation {
 pub enum Condition<B = Bytes> {
     /// True if the key exists and its value satisfies the comparison.
     Value {
-        /// The key.
+        /// The key whose value is compared.
         key: B,
         /// The comparison operator.
         relation: Relation,
@@ -125,7 +125,7 @@ pub enum Condition<B = Bytes> {
     Holds {
         /// The lock's name.
         lock: B,
-        /// The fencing token of the grant.
+        /// The fencing token under which the lock must be held.
         token: u64,
     },
 }
@@ -332,7 +332,7 @@ impl Condition {
 }
 
 impl Property {
-    /// All properties.
+    /// Every numeric property of a key that a condition can compare.
     pub const ALL: [Property; 3] =
         [Property::Version, Property::CreateRevision, Property::ModRevision];
 
@@ -433,8 +433,8 @@ impl Operation {
         Operation::PutSequential { prefix: prefix.into(), value: value.into(), life }
     }
 
-    /// Advances a fencing register to `token`, or aborts the transaction if the register holds a
-    /// higher token.
+    /// Stores `token` in the key `register`, or aborts the transaction if that key already holds a
+    /// higher fencing token.
     pub fn advance(register: impl Into<Bytes>, token: u64) -> Operation {
         Operation::Advance { key: register.into(), token }
     }

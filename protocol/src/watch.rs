@@ -51,7 +51,7 @@ pub enum EventKind {
 /// ```
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Watch {
-    /// The key range.
+    /// The range of keys to watch.
     pub range: KeyRange,
     /// The position after which to start; `None` starts at the current revision.
     pub after: Option<ChangePosition>,
@@ -147,7 +147,7 @@ pub struct Event {
     /// The user who made the change; empty if authentication was not required or the cluster made
     /// the change itself.
     pub user: String,
-    /// The key.
+    /// The key that changed.
     pub key: Bytes,
     /// The key's value and metadata after the change; `None` for a delete.
     pub item: Option<Item>,
@@ -174,7 +174,8 @@ impl Event {
 /// consumer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EventBatch {
-    /// The position up to which the batch is complete.
+    /// The position in the change history up to which all matching events have been sent, including
+    /// this batch.
     pub upto: ChangePosition,
     /// Whether more events are already available.
     pub more: bool,

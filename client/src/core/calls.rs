@@ -122,8 +122,9 @@ impl Core {
         ticket
     }
 
-    /// Sends a queued call on a connection that is ready and has capacity. The call is not sent if
-    /// its session holds it back, and fails if the node's version or limits do not allow it.
+    /// Sends a queued call on a connection that is ready and has capacity. The call waits if its
+    /// session has no free sequence number, and fails if the node's version or limits do not allow
+    /// the request.
     pub(super) fn send_call(&mut self, now: Micros, conn: ConnId, ticket: Ticket) {
         self.dequeue(ticket);
         if let Some(id) = self.watch_of(ticket) {
@@ -161,8 +162,8 @@ impl Core {
         self.dirty.insert(conn);
     }
 
-    /// Fills in the origin of a call in a session: its sequence number, assigned on the first
-    /// attempt, and the session's lowest unanswered sequence number.
+    /// Fills in the deduplication fields (`Origin`) of a call in a session: the call's sequence
+    /// number, assigned on the first attempt, and the session's lowest unanswered sequence number.
     fn fill_in_origin(&mut self, ticket: Ticket) -> Result<(), NotSent> {
         let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
         let Some((key, sequence)) = pending.session else {
@@ -181,8 +182,8 @@ impl Core {
         Ok(())
     }
 
-    /// Assigns the session's next sequence number to a call. If none is available, holds the call
-    /// back or fails it.
+    /// Assigns the session's next sequence number to a call. If no number is available, the call is
+    /// postponed or failed.
     fn take_sequence(&mut self, ticket: Ticket, key: SessionKey) -> Result<u64, NotSent> {
         let Some(session) = self.sessions.get_mut(&key) else {
             self.finish_closed(ticket);
@@ -195,7 +196,7 @@ impl Core {
             Phase::Opening | Phase::Open => {
                 session.held_back.insert((share, ticket));
                 let is_release = matches!(pending.request, Request::LockRelease { .. });
-                // Never reject a release: its lock would stay held.
+                // Never reject a lock release, because the lock would stay held.
                 if !is_release && self.is_behind_acquire(key) {
                     self.reject_behind_acquire(ticket);
                 }
@@ -211,16 +212,17 @@ impl Core {
         self.finish(ticket, Err(Error::SessionLost { certainty, reason }));
     }
 
-    /// Returns whether the session's oldest unanswered request is a blocking acquire, which keeps
-    /// the session's window from advancing.
+    /// Returns whether the session's oldest unanswered request is a blocking lock acquisition,
+    /// which keeps the session's window of sequence numbers from advancing.
     fn is_behind_acquire(&self, key: SessionKey) -> bool {
         let oldest = self.sessions.get(&key).and_then(Session::oldest_unanswered);
         let pending = oldest.and_then(|oldest| self.pending.get(&oldest));
         pending.is_some_and(|pending| pending.class() == Class::Acquire)
     }
 
-    /// Fails a call whose session window is full behind a blocking acquire. The window advances
-    /// only when its oldest request completes, and an acquire can wait indefinitely.
+    /// Fails a call because its session has used up its window of sequence numbers while a blocking
+    /// lock acquisition waits. The window advances only when its oldest request completes, and an
+    /// acquisition can wait indefinitely.
     fn reject_behind_acquire(&mut self, ticket: Ticket) {
         let message = "this session cannot send more requests until its waiting lock acquisition \
                        completes; use a dedicated session to wait for locks";
@@ -228,10 +230,12 @@ impl Core {
         self.finish(ticket, Err(Error::Refused(refusal)));
     }
 
-    /// Requeues as many of a session's held-back calls as fit in its window.
+    /// Requeues a session's calls that were waiting for a sequence number, as many as its window
+    /// now has room for.
     pub(super) fn release_held_back(&mut self, key: SessionKey) {
-        // Behind a blocking acquire the window may not advance for a long time. Requeue all
-        // held-back calls, so that those that do not fit are rejected.
+        // While a blocking acquire waits, the session's window of sequence numbers may not advance
+        // for a long time. Requeue all postponed calls, so that the calls that do not fit are
+        // rejected.
         let is_behind_acquire = self.is_behind_acquire(key);
         let Some(session) = self.sessions.get_mut(&key) else {
             return;
@@ -323,7 +327,7 @@ impl Core {
         }
     }
 
-    /// Forgets a call without a result. A later response to it is ignored.
+    /// Removes a pending call without reporting a result. A later response to the call is ignored.
     pub(super) fn remove(&mut self, ticket: Ticket) -> Option<Pending> {
         let pending = self.pending.remove(&ticket)?;
         self.watch_calls -= usize::from(pending.role.belongs_to_watch());
@@ -338,9 +342,9 @@ impl Core {
         Some(pending)
     }
 
-    /// Detaches a lock request from its caller and keeps it running in the background: an acquire
-    /// that may have been applied until it is withdrawn or undone, and a release in a session until
-    /// it succeeds. Returns `false` for any other call.
+    /// Detaches a lock request from its caller and keeps the request running in the background. An
+    /// acquire that may have been applied runs until it is withdrawn or its lock is released. A
+    /// release in a session runs until it succeeds. Returns `false` for any other call.
     fn make_orphan(&mut self, ticket: Ticket) -> bool {
         let Some(pending) = self.pending.get_mut(&ticket) else {
             return false;
@@ -379,7 +383,8 @@ impl Core {
         self.queue(ticket);
     }
 
-    /// Handles the result of an orphaned call: releases the lock if the call acquired one.
+    /// Handles the result of a call whose caller has stopped waiting: releases the lock if the call
+    /// acquired one.
     fn finish_orphan(&mut self, orphan: &Pending, result: &Result<Response, Error>) {
         if let (Some((name, _)), Ok(Response::LockGranted { token })) =
             (orphan.request.acquire(), result)
@@ -403,7 +408,8 @@ impl Core {
     }
 }
 
-/// The call cannot be sent: its session holds it back, or it has just been failed.
+/// The call cannot be sent: it is waiting for a sequence number of its session, or it has just
+/// failed.
 struct NotSent;
 
 impl Pending {
@@ -424,7 +430,8 @@ impl Pending {
         }
     }
 
-    /// Returns how much of its session's window the call may use.
+    /// Returns whether the call may use the sequence numbers that its session reserves for
+    /// releases.
     fn share(&self) -> WindowShare {
         let only_releases = if let Request::Transaction { operations, .. } = &self.request {
             !operations.iter().any(Operation::stores)
@@ -434,8 +441,8 @@ impl Pending {
         if only_releases { WindowShare::Whole } else { WindowShare::Unreserved }
     }
 
-    /// Updates a timed acquire's wait to the time remaining, so that a retry does not restart the
-    /// wait.
+    /// Sets the wait of a timed lock acquisition to the time remaining, so that a retry does not
+    /// restart the wait.
     fn update_remaining_wait(&mut self, now: Micros) {
         if let Some(Wait::Millis(millis)) = self.request.wait_mut() {
             let until = now.plus(millis.saturating_mul(1000));
@@ -481,7 +488,8 @@ impl Pending {
         }
     }
 
-    /// Returns the certainty to report if the call fails now, without a response.
+    /// Returns the outcome to report, unknown or not done, if the call fails now without a
+    /// response.
     pub(super) fn certainty_without_response(&self) -> Certainty {
         let may_be_done = self.changes_state() && (self.maybe_done || self.sent_on.is_some());
         if may_be_done { Certainty::Unknown } else { Certainty::NotDone }

@@ -14,8 +14,9 @@ use super::{Micros, Ticket};
 const RESOLVING_US_MAX: u64 = 30_000_000;
 /// How long the client waits for a handshake before it also tries other nodes, in microseconds.
 pub(super) const SLOW_CONNECT_US: u64 = 1_000_000;
-/// Replaces `SLOW_CONNECT_US` if the node has failed before or another node is connected. The
-/// shorter wait keeps sessions from expiring.
+/// The wait for a handshake before other nodes are also tried, in microseconds, if the node has
+/// failed before or another node is connected. It is shorter than `SLOW_CONNECT_US`, to keep
+/// sessions from expiring.
 pub(super) const SLOW_CONNECT_SHORT_US: u64 = 200_000;
 /// How long a node may be silent with requests in flight before the client pings it, in
 /// microseconds.
@@ -29,7 +30,8 @@ const PING_TIMEOUT_US: u64 = 600_000;
 /// How long a node may be silent with a response due before the client probes the other nodes for a
 /// new leader, in microseconds. With the default election timeout, no new leader is elected sooner.
 const PROBE_AFTER_US: u64 = 250_000;
-/// Leader probes are repeated whenever the silence has grown by one part in this many.
+/// While the leader is silent, the client repeats its search for a new leader at intervals of the
+/// silence so far divided by this number.
 const PROBE_INTERVAL_DIVISOR: u64 = 10;
 /// The idle timeout of a connection to a follower, in microseconds.
 const IDLE_US_MAX: u64 = 10_000_000;
@@ -81,7 +83,7 @@ impl LinkEstimate {
 
     /// Updates the bandwidth estimate after a request of `bytes` bytes completed in `took_us`.
     fn record_transfer(&mut self, bytes: u64, took_us: u64) {
-        // Small requests do not measure bandwidth.
+        // A small request's duration is mostly latency, so it says nothing about bandwidth.
         if bytes >= BUFFERED_BYTES_MAX / 4 {
             let rate = bytes.saturating_mul(1_000_000) / took_us.max(1) / 2;
             self.bytes_per_second =
@@ -114,7 +116,7 @@ pub(super) enum Phase {
     Resolving,
     /// The connection is being established.
     Connecting,
-    /// The client has sent its hello and awaits the welcome.
+    /// The client has sent its `Hello` message and awaits the node's `Welcome`.
     Handshaking,
     /// The handshake is complete, and requests may be sent.
     Ready,
@@ -142,16 +144,18 @@ struct Sent {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SentKind {
     Request(Ticket, Class),
-    /// An attempt that has since been resent. An error response to it is ignored.
+    /// An earlier attempt of a call that has since been resent. An error response to this attempt
+    /// is ignored.
     Superseded(Ticket, Class),
     Ping,
-    /// A watch stream and its call; `None` once the stream is being canceled.
+    /// An open watch stream, with the call that receives its events. The call is `None` once the
+    /// stream is being canceled.
     Stream(Option<Ticket>),
     /// A request to cancel the stream with this request ID.
     Cancel {
         stream: u64,
     },
-    /// A progress request on behalf of the stream with this request ID.
+    /// A request for the current revision, sent for the watch stream that has this request ID.
     Progress {
         stream: u64,
     },
@@ -192,9 +196,10 @@ impl SentKind {
 /// The priority class of a request. Classes are sent in declaration order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Class {
-    /// Keep-alives, and requests that release what other clients may be waiting for.
+    /// Keep-alives, and requests that release locks or sessions, for which other clients may be
+    /// waiting.
     Urgent,
-    /// All other requests that complete promptly.
+    /// Requests that complete promptly and are not urgent, such as reads and writes.
     Ordinary,
     /// A blocking lock acquisition, which may wait indefinitely.
     Acquire,
@@ -232,10 +237,11 @@ pub(super) struct Conn {
     phase_began_at: Micros,
     /// Whether the handshake is slow, so that other nodes are tried in parallel.
     is_slow: bool,
-    /// The start of the current silence: the latest of the phase change, the node's last activity,
-    /// and a send on an idle connection.
+    /// When the node's current silence began: the latest of the last phase change, the node's last
+    /// activity, and the first send on an idle connection.
     quiet_since: Micros,
-    /// Like `quiet_since`, but a connection with only blocking acquires and watches counts as idle.
+    /// Since when the node has owed a response without showing activity. Blocking acquires and
+    /// watches do not count, because they may wait indefinitely.
     response_due_since: Micros,
     /// When the other nodes were last probed for a new leader.
     probed_at: Micros,
@@ -243,9 +249,10 @@ pub(super) struct Conn {
     pinged_at: Option<Micros>,
     /// Whether a ping is unanswered. It may be queued behind earlier requests.
     has_ping: bool,
-    /// The ping interval while only watches are unanswered. Requests and batches reset it.
+    /// The ping interval while only watches are in flight, in microseconds. Each ping doubles it; a
+    /// new request or a batch of events resets it.
     watch_ping_after_us: u64,
-    /// How long the handshake took.
+    /// How long this connection's handshake took, in microseconds.
     handshake_us: u64,
     /// Until this time, requests on this connection ask the node to forward them to the leader.
     relays_until: Micros,
@@ -335,13 +342,14 @@ impl Conn {
     pub(super) fn has_room(&self, class: Class) -> bool {
         let requests_max = self.limits.inflight_requests_max as usize;
         let bytes_max = self.limits.inflight_bytes_max as usize;
-        // Streams have a separate budget; see `accepts_stream`.
+        // Watch streams do not count here, because they have a separate limit; see
+        // `accepts_stream`.
         let (sent, waiting) = (self.sent.len() - self.streams, self.waiting - self.streams);
         let (requests, bytes) = match class {
-            // Reserve the last request slot for a ping.
+            // Leave room for one more request, so that a ping can always be sent.
             Class::Urgent => (1, 0),
-            // Limit blocking requests to half of the window. If they filled it, the requests that
-            // unblock them could not be sent.
+            // Limit blocking requests to half of the in-flight limit. If they used all of it, the
+            // requests that unblock them could not be sent.
             Class::Acquire | Class::Watch if waiting >= requests_max / 2 => return false,
             Class::Ordinary | Class::Acquire | Class::Watch => (RESERVED_REQUESTS, RESERVED_BYTES),
         };
@@ -350,8 +358,9 @@ impl Conn {
 
     /// Returns whether a watch may open a stream instead of a long poll.
     ///
-    /// A stream never frees its slot, so streams get only the half of the node's limit for waiting
-    /// requests that [`Conn::has_room`] leaves. Acquires and further watches share the other half.
+    /// A stream counts against the node's limit on waiting requests for as long as it is open, so
+    /// streams may use only half of that limit. [`Conn::has_room`] gives the other half to blocking
+    /// acquires and long polls.
     pub(super) fn accepts_stream(&self) -> bool {
         let streams_max = self.limits.inflight_requests_max as usize / 2;
         self.version >= StreamRequest::SINCE && self.streams < streams_max
@@ -362,15 +371,15 @@ impl Conn {
         self.sent_kind(id).filter(|kind| kind.is_stream())?.current_attempt()
     }
 
-    /// Separates the stream `id` from its call. Returns `false` if `id` is not a stream with a
-    /// call.
+    /// Detaches the watch stream `id` from the call that receives its events, so that later events
+    /// are ignored. Returns `false` if `id` is not a stream with such a call.
     pub(super) fn detach_stream(&mut self, id: u64) -> bool {
         let sent = self.sent.get_mut(&id);
         let stream = sent.filter(|sent| matches!(sent.kind, SentKind::Stream(Some(_))));
         stream.map(|sent| sent.kind = SentKind::Stream(None)).is_some()
     }
 
-    /// Records that a batch of the stream `id` has arrived.
+    /// Records that a batch of events has arrived on the watch stream `id`.
     pub(super) fn record_batch(&mut self, id: u64) {
         self.watch_ping_after_us = PING_AFTER_US;
         // The node has read the request that opened the stream, so its bytes are not in flight.
@@ -450,7 +459,7 @@ impl Conn {
         self.probed_at = now;
     }
 
-    /// Removes and returns all in-flight requests, when no more responses will arrive.
+    /// Removes and returns all in-flight requests. Call it when no more responses will arrive.
     pub(super) fn take_unanswered(&mut self, now: Micros) -> Vec<SentKind> {
         let ids: Vec<u64> = self.sent.keys().copied().collect();
         ids.into_iter().filter_map(|id| self.take_sent(now, id)).collect()
@@ -560,6 +569,6 @@ pub(super) enum TimerAction {
 pub(super) enum CloseReason {
     /// The node did not respond in time.
     Unresponsive,
-    /// Any reason other than a timeout.
+    /// The connection closed for any reason other than a timeout.
     Other,
 }

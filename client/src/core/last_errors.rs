@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Each node's last error since the leader last responded. Keeping only the latest error could
-/// report the least informative node.
+/// Each node's last error since the leader last responded. A single latest error would not be
+/// enough, because it could come from the node with the least informative message.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastErrors(BTreeMap<String, String>);
 

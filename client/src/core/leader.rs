@@ -40,7 +40,7 @@ impl Core {
         }
     }
 
-    /// Reports that a requested connection has been established.
+    /// Reports that the connection requested by [`Output::Connect`] has been established.
     pub fn connected(&mut self, now: Micros, conn: ConnId) {
         let id = self.take_id();
         let Some(link) = self.conns.get_mut(&conn) else {
@@ -216,7 +216,8 @@ impl Core {
         }
     }
 
-    /// Marks a connection attempt as slow. It stays open while the client tries other nodes.
+    /// Marks a connection attempt as slow. The attempt continues while the client tries other
+    /// nodes.
     fn mark_slow(&mut self, now: Micros, conn: ConnId) {
         let link = self.conn(conn);
         let (endpoint, problem) = (link.endpoint, link.phase.stall_message());
@@ -319,9 +320,9 @@ impl Core {
         }
     }
 
-    /// Returns the endpoint of `conn` if it is still the presumed leader and no backoff is active.
-    /// Only the first of several identical errors therefore has an effect: it changes the presumed
-    /// leader or starts a backoff.
+    /// Returns the endpoint of `conn` if that node is still the presumed leader and no backoff is
+    /// active. When several requests fail with the same error, only the first error therefore
+    /// changes the presumed leader or starts a backoff.
     fn leader_endpoint_of(&self, now: Micros, conn: ConnId) -> Option<usize> {
         let endpoint = self.conns.get(&conn)?.endpoint;
         (endpoint == self.endpoints.leader() && now >= self.leader_retry_at).then_some(endpoint)
@@ -345,8 +346,8 @@ impl Core {
     pub(super) fn leader_wake_at(&self) -> Micros {
         let leader = self.endpoints.get(self.endpoints.leader());
         match leader.conn {
-            // The calls are waiting for the node or for the connection's timeout, so no extra timer
-            // is needed.
+            // The queued calls are waiting for the node to respond or for the connection to time
+            // out, so no extra timer is needed.
             Some(_) if self.leader_retry_at == Micros(0) => Micros::NEVER,
             Some(_) => self.leader_retry_at,
             None => self.leader_retry_at.max(leader.retry_at),
@@ -363,7 +364,8 @@ impl Core {
         missing.map(|endpoint| endpoint.retry_at).min().unwrap_or(Micros::NEVER)
     }
 
-    /// Delivers a received frame. Its body must not exceed [`Core::body_bytes_max`].
+    /// Passes a received protocol frame to the core. The frame's body must not exceed
+    /// [`Core::body_bytes_max`].
     pub fn received(&mut self, now: Micros, conn: ConnId, frame: Frame) {
         if let Some(link) = self.conns.get_mut(&conn) {
             link.record_activity(now);

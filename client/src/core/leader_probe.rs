@@ -23,7 +23,8 @@ impl Core {
         self.monitored_leader_conn().map_or(Micros::NEVER, |conn| self.conn(conn).next_probe_at())
     }
 
-    /// If a probe is due, sends one to every other node that has no probe pending.
+    /// If the leader has been silent for long enough, sends a status request to every other node
+    /// that has none pending.
     pub(super) fn tick_leader_probe(&mut self, now: Micros) {
         let Some(conn) = self.monitored_leader_conn().filter(|_| self.probe_wake_at() <= now)
         else {

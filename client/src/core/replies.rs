@@ -1,4 +1,5 @@
-//! Handles received frames: the handshake's welcome and responses to requests.
+//! Handles received protocol frames: the `Welcome` that completes the handshake, and responses to
+//! requests.
 
 use bytes::Bytes;
 use protocol::{
@@ -16,7 +17,8 @@ const DISCOVERY_TIMEOUT_US: u64 = 5_000_000;
 const MISMATCHED_RESPONSE: &str = "received a response that does not match its request";
 
 impl Core {
-    /// Handles the first frame of a connection: the welcome or a rejection.
+    /// Handles the first frame of a connection: the node's `Welcome` or its rejection of the
+    /// handshake.
     pub(super) fn handle_welcome(&mut self, now: Micros, conn: ConnId, frame: Frame) {
         let welcome = match Welcome::decode(frame.header.kind, frame.body) {
             Ok(Ok(welcome)) => welcome,
@@ -96,7 +98,8 @@ impl Core {
         }
     }
 
-    /// Handles an `EVENTS` frame. The events of an open watch stay encoded.
+    /// Handles a frame of watch events. Events for an open watch are passed on still encoded, for
+    /// the consumer to decode.
     fn handle_events(
         &mut self,
         now: Micros,
@@ -125,14 +128,15 @@ impl Core {
                 self.record_success(now, conn);
                 self.handle_progress_poll(now, id, &batch);
             }
-            // The node sent this batch before it read the stream's cancel.
+            // The stream is being canceled, and the node sent this batch before it read the cancel
+            // request.
             None if is_stream => {}
             _ => self.route_response(now, conn, request_id, Response::decode(kind::EVENTS, body)?),
         }
         Ok(())
     }
 
-    /// Handles the response to a cancel or to a progress request.
+    /// Handles the response to a watch stream's cancel request or progress request.
     fn handle_stream_response(
         &mut self,
         now: Micros,
@@ -145,7 +149,8 @@ impl Core {
                 self.conn_mut(conn).take_sent(now, stream);
             }
             (Some(SentKind::Progress { stream }), StreamResponse::Progress { revision }) => {
-                // The result says nothing about a stream that has ended meanwhile.
+                // Ignore the reported revision if the watch stream has ended since the request was
+                // sent.
                 let ticket = self.conn(conn).stream_call(stream);
                 if let Some(id) = ticket.and_then(|ticket| self.watch_of(ticket)) {
                     self.record_success(now, conn);
@@ -189,20 +194,21 @@ impl Core {
                 let Response::Error(refusal) = response else {
                     return self.close_conn(now, conn, MISMATCHED_RESPONSE);
                 };
-                // A progress request must share its stream's connection, so both are retried.
+                // A progress request must use the same connection as its watch stream, so the
+                // stream is canceled and both are retried.
                 if let Some(ticket) = self.conn(conn).stream_call(stream) {
                     self.cancel_stream(now, ticket);
                     self.handle_error(now, conn, ticket, refusal);
                 }
             }
-            // Closing the connection is the only other way to end the stream.
+            // The cancel request failed, so only closing the connection can end the watch stream.
             Some(SentKind::Cancel { .. }) => self.close_conn(now, conn, "failed to cancel a watch"),
             None => self.close_conn(now, conn, "received a response with an unknown request ID"),
         }
     }
 
-    /// Requeues all in-flight calls of a connection. The node has responded to every request that
-    /// it accepted, so these calls were not applied.
+    /// Requeues all in-flight calls of a connection after a graceful shutdown. The node has
+    /// responded to every request that it accepted, so these calls were not applied.
     fn requeue_unanswered(&mut self, now: Micros, conn: ConnId) {
         for sent in self.conn_mut(conn).take_unanswered(now) {
             if let Some(ticket) = sent.current_attempt() {
@@ -223,7 +229,8 @@ impl Core {
         self.finish(ticket, Ok(response));
     }
 
-    /// Resets the backoff after a successful response on `conn`, and starts discovery if needed.
+    /// Resets the backoff after a successful response on `conn`, and requests the other nodes'
+    /// addresses if the client still needs them.
     fn record_success(&mut self, now: Micros, conn: ConnId) {
         self.leader_answered(conn);
         if std::mem::take(&mut self.needs_discovery) {
@@ -238,8 +245,9 @@ impl Core {
         }
     }
 
-    /// Adds the peer addresses from a discovery response. If the request failed, or the node does
-    /// not know its peers' addresses yet, discovery is repeated after the next successful response.
+    /// Adds the peer addresses from a node's status to the known endpoints. If the status request
+    /// failed, or the node does not know its peers' addresses yet, the request is repeated after
+    /// the next successful response.
     pub(super) fn finish_discovery(&mut self, result: Result<Response, Error>) {
         let Ok(Response::Status(status)) = result else {
             self.needs_discovery = true;

@@ -10,16 +10,17 @@ use super::{Micros, Ticket};
 const KEEP_ALIVES_PER_TTL: u64 = 3;
 
 /// The number of sequence numbers in a session's window that are reserved for lock releases and
-/// transactions that store nothing. The window does not advance behind a blocking acquire, while
-/// other clients may be waiting for what this session holds.
+/// transactions that store nothing. A blocking acquire keeps the window from advancing, and the
+/// session must still be able to release the locks that other clients are waiting for.
 pub(super) const RESERVED_SEQUENCES: u64 = 64;
 
-/// How much of its session's window a call may use.
+/// Which part of its session's window of sequence numbers a call may use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum WindowShare {
-    /// The whole window, including the reserve. For calls that only release resources.
+    /// All sequence numbers, including those reserved for releases. For calls that only release
+    /// locks or delete keys.
     Whole,
-    /// The window without the reserved sequence numbers.
+    /// Only the sequence numbers that are not reserved for releases.
     Unreserved,
 }
 
@@ -48,14 +49,14 @@ pub(super) struct Session {
     /// When the session must be assumed to have expired: one TTL after its last acknowledged
     /// renewal was sent.
     pub(super) alive_until: Micros,
-    /// When the session enters jeopardy unless a keep-alive is acknowledged; `None` while it is in
-    /// jeopardy.
+    /// When the session is reported as in jeopardy (about to expire) unless a keep-alive is
+    /// acknowledged; `None` while it is in jeopardy.
     safe_until: Option<Micros>,
     pub(super) keep_alive_at: Micros,
     pub(super) keep_alive: Option<Ticket>,
     /// The time of this session's entry in `Core::session_timers`.
     pub(super) timer_at: Micros,
-    /// Requests that wait for the session to open or for room in its window.
+    /// Calls that are waiting for the session to open or for a free sequence number.
     pub(super) held_back: BTreeSet<(WindowShare, Ticket)>,
     next_sequence: u64,
     unanswered: BTreeMap<u64, Ticket>,
@@ -96,7 +97,8 @@ impl Session {
         self.safe_until.replace(sent_at.plus(self.ttl_us / 3 * 2)).is_none()
     }
 
-    /// Returns `true` once when the session enters jeopardy, at or before `now`.
+    /// Returns whether the session has come into jeopardy, because two thirds of its TTL have
+    /// passed without a renewal. Returns `true` only once per occurrence.
     pub(super) fn enters_jeopardy(&mut self, now: Micros) -> bool {
         self.safe_until.take_if(|until| *until <= now).is_some()
     }
@@ -117,7 +119,8 @@ impl Session {
         }
     }
 
-    /// Returns how many sequence numbers are still available in `share` of the window.
+    /// Returns how many more sequence numbers a call with `share` may use before the window of
+    /// unanswered requests is full.
     pub(super) fn room(&self, share: WindowShare) -> u64 {
         let used = self.next_sequence - self.lowest_unanswered(self.next_sequence);
         let room = SESSION_WINDOW.checked_sub(used);
@@ -144,13 +147,15 @@ impl Session {
         self.unanswered.remove(&sequence);
     }
 
-    /// Returns the origin to send now in the request with this sequence number.
+    /// Returns the deduplication fields for the request with this sequence number, including the
+    /// current lowest unanswered number.
     pub(super) fn origin(&self, sequence: u64) -> Origin {
         let lowest_unanswered = self.lowest_unanswered(sequence);
         Origin { session: self.id, sequence, lowest_unanswered }
     }
 
-    /// Returns the oldest unanswered call, which must complete before the window can advance.
+    /// Returns the oldest unanswered call, which must complete before the window of sequence
+    /// numbers can advance.
     pub(super) fn oldest_unanswered(&self) -> Option<Ticket> {
         self.unanswered.first_key_value().map(|(_, ticket)| *ticket)
     }

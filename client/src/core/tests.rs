@@ -57,7 +57,7 @@ impl World {
         let endpoints: Vec<String> = endpoints.iter().map(|addr| (*addr).to_owned()).collect();
         let mut core = Core::new(Hello::new("test"), &endpoints, 1).unwrap();
         core.endpoints.set_leader(0);
-        // Disable node discovery, which has its own test.
+        // Keep the client from requesting the other nodes' addresses. That has its own test.
         core.needs_discovery = false;
         World {
             core,
@@ -586,7 +586,8 @@ fn read_fails_over_after_ping_timeout() {
     assert_eq!(world.take("a:1").request, Request::Ping);
     world.advance(400 * MS);
     world.welcome("b:1", 2, None);
-    // Node 2 does not answer the leader probe, so only the ping timeout triggers the failover.
+    // Node 2 does not answer the status request that looks for a new leader, so only the ping
+    // timeout triggers the failover.
     assert_eq!(world.take("b:1").request, Request::Status);
     world.advance(200 * MS);
     assert!(!world.links.contains_key("a:1"));
@@ -713,8 +714,8 @@ fn pinned_call_is_not_retried() {
     assert_eq!(world.core.endpoints.leader(), 0, "the presumed leader is unchanged");
 }
 
-/// Regression: no timer woke the core when a pinned call's reconnect backoff expired, so the call
-/// waited until its deadline.
+/// Regression: no timer woke the core when the reconnect backoff of a call to a specific endpoint
+/// expired, so the call waited until its deadline.
 #[test]
 fn pinned_call_connects_when_backoff_expires() {
     let mut world = World::with_leader();
@@ -1034,7 +1035,7 @@ fn lock_granted_to_abandoned_acquire_is_released() {
     world.take("a:1");
     world.core.abandon(world.now, ticket);
     world.drain_outputs();
-    // The grant arrives before the server processes the withdrawal.
+    // The lock is granted before the server processes the cancellation of the acquire.
     world.answer("a:1", Response::LockGranted { token: 12 });
     let release = world.answer("a:1", Response::LockReleased);
     assert!(matches!(release, Request::LockRelease { token: 12, .. }), "{release:?}");

@@ -21,7 +21,8 @@ use crate::Error;
 /// The longest time for which a node leaves a waiting watch without a response, in microseconds.
 pub(crate) const WATCH_SILENCE_US_MAX: u64 = 31_000_000;
 
-/// The memory that a buffered batch needs in addition to its encoded events, in bytes.
+/// The memory that a buffered batch of watch events needs in addition to the encoded events, in
+/// bytes.
 const BATCH_OVERHEAD_BYTES: usize = 256;
 
 /// Identifies an open watch. The caller chooses it.
@@ -32,7 +33,8 @@ pub struct WatchId(pub u64);
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct WatchSpec {
-    /// The keys and the kinds of events. The fields `after` and `wait` are ignored.
+    /// The keys and the kinds of events to watch. The fields `after` and `wait` of this value are
+    /// ignored.
     pub watch: Watch,
     /// The position after which the watch starts.
     pub after: ChangePosition,
@@ -41,8 +43,8 @@ pub struct WatchSpec {
     /// The watch fails once a response is overdue by this many microseconds. A response is due
     /// within 31 s, or immediately after a progress request.
     pub timeout_us: u64,
-    /// The watch pauses when its unconsumed batches exceed this size, and resumes at half of it.
-    /// See [`Core::watch_consumed`].
+    /// The watch pauses when its unconsumed events exceed this many bytes, and resumes when they
+    /// have dropped to half as many. See [`Core::watch_consumed`].
     pub buffer_bytes_max: usize,
 }
 
@@ -87,15 +89,16 @@ pub(super) struct Watches {
 
 #[derive(Clone, Debug)]
 struct OpenWatch {
-    /// The parameters. `after` is the position of the last output.
+    /// The watch's parameters. `spec.after` advances to the position of the latest output.
     spec: WatchSpec,
     /// The index of the endpoint that the watch is pinned to, if any.
     endpoint: Option<usize>,
     /// The stream or poll that delivers events; `None` while the watch is paused.
     call: Option<Ticket>,
-    /// Whether a progress request has no result yet.
+    /// Whether a [`Core::request_progress`] call is still waiting for its result.
     wants_progress: bool,
-    /// The non-waiting poll that serves a progress request while `call` is a waiting poll.
+    /// An extra, non-waiting poll that checks whether the watch has caught up, while `call` is a
+    /// long poll.
     progress_poll: Option<Ticket>,
     /// The total `buffer_bytes` of the outputs that have not been consumed.
     buffered_bytes: usize,
@@ -161,7 +164,8 @@ impl Core {
             return;
         };
         watch.wants_progress = true;
-        // If the call is paused or unsent, `send_watch_call` requests the progress later.
+        // If the watch is paused or its call is unsent, `send_watch_call` sends the progress
+        // request later.
         let Some(ticket) = watch.call else { return };
         let deadline = watch.deadline(now);
         self.set_deadline(ticket, deadline);
@@ -169,8 +173,9 @@ impl Core {
             Some((conn, stream)) if self.conn(conn).stream_call(stream).is_some() => {
                 self.send_progress_request(now, conn, stream);
             }
-            // A long poll cannot be canceled, and a replaced one would use up a request slot for up
-            // to 30 s. It therefore stays, and a second poll gets the progress.
+            // A long poll cannot be canceled, and would count against the in-flight limit for up to
+            // 30 s if it were replaced. It therefore stays, and a second poll checks whether the
+            // watch has caught up.
             Some(_) => self.start_progress_poll(id),
             None => {}
         }
@@ -204,7 +209,8 @@ impl Core {
         assert!(previous.is_none(), "a watch has one call at a time");
     }
 
-    /// Starts a progress poll. The deadline of the watch's call limits the wait for it.
+    /// Starts an extra, non-waiting poll that checks whether the watch has caught up. The poll has
+    /// no deadline, because the deadline of the watch's main call already limits the wait.
     fn start_progress_poll(&mut self, id: WatchId) {
         let watch = self.watches.get_mut(id);
         let request = Request::Watch(Watch { keys_only: true, ..watch.request(false) });
@@ -309,7 +315,8 @@ impl Core {
     ) {
         let watch = self.watches.get_mut(id);
         let ticket = watch.call.expect("the batch answers the watch's call");
-        // A progress result may have moved the position past that of a batch without events.
+        // An earlier progress result may have moved the watch past the position of this batch, if
+        // the batch has no events. Never move the watch backwards.
         batch.upto = batch.upto.max(watch.spec.after);
         watch.spec.after = batch.upto;
         let buffer_bytes = BATCH_OVERHEAD_BYTES + batch.encoded_bytes();
@@ -332,11 +339,11 @@ impl Core {
         }
     }
 
-    /// Handles the response to a progress poll.
+    /// Handles the response to the extra poll that checks whether a watch has caught up.
     pub(super) fn handle_progress_poll(&mut self, now: Micros, id: WatchId, batch: &EventBatch) {
         self.stop_progress_poll(id);
-        // If there are events, the waiting poll is about to deliver them, and its successor serves
-        // the progress request.
+        // If there are events, the long poll is about to deliver them, and the poll after it
+        // answers the progress request.
         if batch.is_empty() && !batch.more {
             self.report_progress(now, id, batch.upto);
         }
@@ -366,7 +373,8 @@ impl Core {
         self.watches.outputs.push_back((id, WatchOutput::Failed(error)));
     }
 
-    /// Forgets a failed progress poll. The watch's call then meets the same failure or times out.
+    /// Forgets a watch's extra progress poll after it failed. The watch's main call then meets the
+    /// same failure or times out.
     pub(super) fn fail_progress_poll(&mut self, id: WatchId) {
         self.watches.get_mut(id).progress_poll = None;
     }

@@ -10,7 +10,8 @@ use super::Session;
 use crate::client::Client;
 use crate::{Error, Result};
 
-/// How long the client waits for the node's response after a timed wait has ended.
+/// How long the client waits for the node's response after the wait of a timed lock acquisition has
+/// elapsed.
 const REPLY_GRACE: Duration = Duration::from_secs(2);
 
 /// Returns the total timeout of an acquire, given its `wait` and the client's `timeout`. `None`
@@ -119,7 +120,7 @@ impl LockGuard {
     /// Releases all locks of this guard. When this call succeeds, other clients can acquire them.
     pub async fn release(mut self) -> Result<()> {
         // If this future is dropped, the release still completes in the background, so `drop` must
-        // not send another.
+        // not send a second release.
         self.held = false;
         self.session.release(self.name().clone(), self.token).await
     }
@@ -187,7 +188,7 @@ impl Client {
     }
 }
 
-/// The wait budget of one lock acquisition, which may span several sessions.
+/// The total time that one lock acquisition may wait, even if it has to open several sessions.
 struct WaitBudget {
     wait: Wait,
     began: Instant,

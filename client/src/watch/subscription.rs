@@ -13,8 +13,8 @@ use crate::core::{WatchId, WatchOutput, WatchSpec};
 use crate::driver::Command;
 use crate::{Error, Result};
 
-/// How many consumed bytes accumulate before the driver is notified. The core requires at most half
-/// of the buffer.
+/// How many bytes of events the consumer reads before it notifies the driver task. This must be at
+/// most half of the watch's buffer, or a paused watch might never resume.
 const REPORT_BYTES: usize = WatchSpec::BUFFER_BYTES_DEFAULT / 4;
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
@@ -24,28 +24,33 @@ pub(super) struct Subscription {
     client: Client,
     id: WatchId,
     outputs: mpsc::UnboundedReceiver<WatchOutput>,
-    /// An output that was taken from `outputs` but did not fit in the previous delivery.
+    /// An output that was taken from `outputs` but could not be merged into the previous batch. It
+    /// is returned next.
     held: Option<WatchOutput>,
-    /// The consumed bytes that the driver has not been notified of.
+    /// The size of the consumed events that have not been reported to the driver task yet, in
+    /// bytes.
     unreported_bytes: usize,
     /// Whether a progress request has no result yet.
     awaits_progress: bool,
-    /// Whether the consumer has waited for an output since it last got events or progress.
+    /// Whether the consumer has blocked in `next` since it last got events or progress. A failure
+    /// is reported as an error only in that case.
     is_awaited: bool,
 }
 
 /// A result of [`Subscription::next`].
 pub(super) enum Delivery {
-    /// All events up to `upto`, possibly none.
+    /// The next events, possibly none. The watch has delivered everything up to `upto`.
     Events { upto: ChangePosition, events: Vec<Event> },
-    /// The result of a progress request.
+    /// The answer to a progress request: the watch has caught up, at position `upto`.
     Progress { upto: ChangePosition },
-    /// The watch failed while the consumer was busy. The cause may have passed, so the consumer
+    /// The watch failed while the consumer was busy. The cause may be gone by now, so the consumer
     /// should subscribe again instead of reporting an old error.
     Interrupted,
 }
 
 impl Subscription {
+    /// Opens a background watch that starts after `watch.after`.
+    ///
     /// Requires: `watch.after` is set.
     pub(super) fn open(client: &Client, watch: &Watch) -> Result<Subscription> {
         let after = watch.after.expect("the first response has set the position");
@@ -76,7 +81,8 @@ impl Subscription {
         Ok(true)
     }
 
-    /// Waits for the next delivery. Cancel safe. An error ends the subscription.
+    /// Waits for the next events or progress result. This method is cancel safe. An error ends the
+    /// subscription.
     pub(super) async fn next(&mut self) -> Result<Delivery> {
         let output = if let Some(output) = self.try_recv() {
             output

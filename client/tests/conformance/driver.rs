@@ -29,7 +29,8 @@ enum Object {
 #[derive(Clone)]
 struct Handle {
     object: Object,
-    /// Shared by a client and everything created from it. Each call in flight holds a receiver.
+    /// Signals that the client was closed. A client shares it with every object created from the
+    /// client, and each call in flight holds a receiver.
     closed: watch::Sender<bool>,
 }
 

@@ -19,7 +19,8 @@ const BYTES_MAX: usize = 4_096;
 /// The maximum number of consecutive wake-ups without the clock advancing. More mean that the core
 /// is spinning.
 const WAKES_MAX: usize = 1_000;
-/// A watch buffer that a few batches fill.
+/// The buffer limit of each watch, in bytes. It is small enough that a few batches of events fill
+/// it.
 const WATCH_BUFFER_BYTES: usize = 600;
 
 /// Runs one fuzz input: a list of records, each with an action byte, a length byte, and up to that
@@ -43,7 +44,7 @@ struct Link {
     to_client: BytesMut,
     /// The IDs of the unanswered requests.
     unanswered: Vec<u64>,
-    /// The IDs of the requests that opened a stream.
+    /// The IDs of the requests that opened a watch stream.
     streams: BTreeSet<u64>,
 }
 
@@ -308,7 +309,8 @@ impl World {
         assert!(bytes.is_empty(), "only complete frames are sent");
     }
 
-    /// Stops responding, and checks that every call completes and every watch fails by its deadline.
+    /// Leaves all further requests unanswered, and checks that every call completes and every watch
+    /// fails by its deadline.
     fn finish(&mut self) {
         for (id, consumer) in &mut self.watches {
             self.core.watch_consumed(self.now, *id, std::mem::take(&mut consumer.buffered_bytes));

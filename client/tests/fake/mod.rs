@@ -27,7 +27,7 @@ const CLUSTER: u128 = 7;
 pub(crate) enum Fault {
     /// The node applies the next write, then closes the connection without responding.
     ApplyAndDisconnect,
-    /// The node responds to the next hello with bytes that are not a frame.
+    /// The node responds to the next handshake with bytes that are not a valid protocol frame.
     GarbageHandshake,
 }
 
@@ -216,7 +216,7 @@ async fn serve(shared: Arc<Shared>, mut stream: TcpStream) {
     writer.abort();
 }
 
-/// Answers the hello, and returns the negotiated version.
+/// Responds to the client's `Hello`, and returns the negotiated protocol version.
 async fn handshake(shared: &Shared, stream: &mut TcpStream, input: &mut BytesMut) -> Option<u16> {
     let frame = loop {
         if let Some(frame) = frame::decode(input, HANDSHAKE_BODY_BYTES_MAX).unwrap() {

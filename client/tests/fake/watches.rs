@@ -10,7 +10,7 @@ use super::history::History;
 #[derive(Default)]
 pub(crate) struct Watches {
     waiting: Vec<Waiting>,
-    /// The number of streams that were ever opened.
+    /// The number of watch streams that were ever opened.
     pub(crate) streams_opened: usize,
 }
 
@@ -26,7 +26,8 @@ impl Watches {
         self.waiting.len()
     }
 
-    /// Adds a poll, which the next [`Watches::notify`] answers if it can.
+    /// Registers a long poll. [`Watches::notify`] answers it once there are events, or at its next
+    /// call if the watch does not wait.
     pub(super) fn poll(&mut self, id: u64, watch: Watch, to: &UnboundedSender<BytesMut>) {
         self.waiting.push(Waiting { id, watch, is_stream: false, to: to.clone() });
     }

@@ -386,9 +386,9 @@ fn unknown_extensions_of_hello_welcome_and_error_are_ignored() {
 #[test]
 fn declared_item_count_does_not_allocate() {
     let mut body = BytesMut::new();
-    body.put_u64_le(1); // revision
-    body.put_u8(0); // more
-    body.put_u32_le(u32::MAX); // count
+    body.put_u64_le(1); // The revision.
+    body.put_u8(0); // The `more` flag.
+    body.put_u32_le(u32::MAX); // The item count.
     let decoded = Response::decode(kind::RANGE_PAGE, body.freeze());
     assert!(matches!(decoded, Err(DecodeError::Truncated { .. })), "{decoded:?}");
     let decoded = Response::decode(kind::FIGURE_LIST, Bytes::from_static(&[0xff; 4]));

@@ -1,4 +1,5 @@
-//! The public names that applications may already use. Removing or renaming one fails to compile.
+//! The public names that applications may already use. This test fails to compile if one is removed
+//! or renamed.
 //!
 //! Add new names to these lists; never remove one.
 #![expect(unused_imports, reason = "the test is that the imports resolve")]

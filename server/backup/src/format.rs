@@ -45,7 +45,7 @@ pub(crate) struct Header {
 pub(crate) struct Totals {
     /// The number of keys.
     pub(crate) keys: u64,
-    /// The total size of all keys and values.
+    /// The total size of all keys and values, in bytes.
     pub(crate) bytes: u64,
 }
 

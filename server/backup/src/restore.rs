@@ -21,10 +21,10 @@ use crate::format::{BackupError, Header, Reader, Record, Totals};
 use crate::progress::Progress;
 use crate::{FileArgs, RETRY_TIMEOUT, Source, format_key_count};
 
-/// Maximum number of puts in flight. A session allows twice this number.
+/// Maximum number of puts in flight. A session allows twice as many unanswered requests.
 const REQUESTS_MAX: usize = 512;
 const REQUESTS_BYTES_MAX: usize = 8 << 20;
-/// Number of blocks that the reader thread may buffer.
+/// Number of backup blocks that the reader thread may read ahead of the puts.
 const BLOCKS_AHEAD: usize = 2;
 
 /// Number of grant, role and token keys per transaction. This count fits the smallest request size
@@ -99,15 +99,15 @@ fn seekable_offset(mut file: &File) -> Result<Option<u64>, BackupError> {
     Ok(if is_file { Some(file.stream_position()?) } else { None })
 }
 
-/// Advances the revision and the fencing token past any value that the source cluster may have
-/// issued after the backup. Returns the new revision.
+/// Advances the new cluster's revision and fencing token counters past any value that the source
+/// cluster may have issued after the backup. Returns the new revision.
 async fn bump_revision(header: &Header, client: &Client) -> Result<u64, Failure> {
     let number = bump_counter(header.revision.max(header.token), Clock::start().wall_ms() / 1_000);
     let begun = Instant::now();
     let error = loop {
         match client.jump_ahead(number).await {
             Ok(revision) => return Ok(revision),
-            // A new cluster rejects the request until all its members have connected.
+            // A new cluster rejects the counter advance until all its members have connected.
             Err(error) if is_cluster_forming(&error) && begun.elapsed() < client.timeout() => {
                 sleep(RETRY_DELAY).await;
             }
@@ -183,7 +183,8 @@ struct Restorer {
     reserved_keys: u64,
     /// Whether to skip users, roles and tokens (`--without-users`).
     skip_reserved: bool,
-    /// Describes the cluster's users once those of the backup are restored.
+    /// A note for the operator that describes the cluster's users after the backup's users have
+    /// been restored.
     users_note: Option<String>,
     /// The highest revision seen in a response.
     revision: u64,
@@ -251,9 +252,9 @@ impl Restorer {
         Ok(())
     }
 
-    /// Restores the reserved keys. All user records go last, in one transaction, because the first
-    /// user can enable authentication and lock this client out. Existing users remain, but the
-    /// backup overwrites users of the same name.
+    /// Restores the reserved keys, which store users, roles and tokens. All user records go last,
+    /// in one transaction, because the first user can enable authentication and lock this client
+    /// out. Existing users remain, but the backup overwrites users of the same name.
     async fn put_reserved(&mut self, records: Vec<Record>) -> Result<(), Failure> {
         self.reserved_keys = records.len() as u64;
         if records.is_empty() {

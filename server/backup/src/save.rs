@@ -42,7 +42,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
-    // Prompt before the temporary file exists and signals are caught, so that ctrl-C works.
+    // Prompt for a password before the temporary file exists and signals are caught, so that ctrl-C
+    // ends the prompt.
     args.connect.target()?;
     let mut target = Target::open(&args.file.file, args.force)?;
     let is_file = target.is_file();
@@ -81,15 +82,16 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Writes the backup. Returns its header, its totals and the number of reserved keys.
+/// Writes the backup. Returns its header, its totals and the number of reserved keys, which store
+/// users and roles.
 async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u64), Failure> {
     let status = match client.call(Request::Status).await? {
         Response::Status(status) => *status,
         other => return Err(unexpected(&other)),
     };
     let token = highest_fencing_token(client).await?;
-    // The count is a linearizable read, so it fails early without a quorum, before the longer
-    // timeout applies.
+    // Counting the keys is a linearizable read with the user's timeout. Without a quorum, the
+    // backup therefore fails here, before the longer retry timeout applies.
     let keys = client.count(0, KeyRange::all()).await.map_err(Failure::from);
     let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, PERMISSION_HINT))?.count;
     let retrying = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
@@ -122,7 +124,7 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
                 writeln!(io::stderr().lock(), "{USERS_OMITTED_WARNING}").ok();
                 break;
             }
-            // A cluster that is too old for this request has no users or roles.
+            // A cluster whose release is too old to scan the reserved keys has no users or roles.
             Err(error) if needs_upgrade(&error) => break,
             Err(error) => return Err(scan_failure(revision, error)),
         }
@@ -136,7 +138,7 @@ fn push(writer: &mut Writer<&mut Target>, items: Vec<RangeItem>) -> io::Result<(
         let expires_ms = match item.end() {
             Expiry::Never => 0,
             Expiry::Time(ms) => ms,
-            // Skip ephemeral keys: their sessions do not outlive the cluster.
+            // Skip ephemeral keys, because their sessions will not exist in a restored cluster.
             Expiry::Session(_) => continue,
         };
         writer.push(&Record { key, value: item.value, expires_ms })?;

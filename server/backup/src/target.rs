@@ -20,7 +20,8 @@ pub(crate) struct Target {
 enum Destination {
     /// Stdout, a device or a named pipe.
     Stream(File),
-    /// A temporary file that is renamed to `path` on commit, possibly replacing an existing file.
+    /// A temporary file that is renamed to `path` once the backup is complete, possibly replacing
+    /// an existing file.
     File { temporary: NamedTempFile, path: PathBuf, replaces: bool },
 }
 

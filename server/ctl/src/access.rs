@@ -22,7 +22,7 @@ const READ_PERMISSION_HINT: &str = "\
 reading users and roles requires the `admin` or `backup` permission; `holdfast can-i` checks your \
 permissions";
 
-/// All reserved keys of the cluster, with their values.
+/// All reserved keys of the cluster: the records of its users, roles, permissions and tokens.
 struct Records(Vec<RangeItem>);
 
 /// The metadata of an authentication token. The cluster stores only a hash of the token itself.
@@ -100,8 +100,8 @@ impl Records {
         tokens.collect()
     }
 
-    /// The keys of a user, its role memberships and its tokens. `user add` deletes them too: a
-    /// token created concurrently with an earlier removal would otherwise be valid for a new user
+    /// The keys of a user, its role memberships and its tokens. `user add` also deletes these keys:
+    /// a token created concurrently with an earlier removal would otherwise be valid for a new user
     /// of the same name.
     fn keys_of_user(&self, name: &str) -> Vec<Bytes> {
         self.keys_of(|record| match record {
@@ -147,8 +147,8 @@ fn check_name(what: &str, name: &str) -> Result<(), Failure> {
         .hint("a name has 1 to 255 bytes and no whitespace"))
 }
 
-/// Applies `changes` in one transaction, on condition that `record` exists or is absent, as
-/// specified.
+/// Applies `changes` in one transaction, which fails unless `record` exists (if `must_exist` is
+/// true) or is absent (if it is false).
 async fn change(
     client: &Client,
     record: Record<'_>,

@@ -95,8 +95,8 @@ impl ConnectArgs {
         self.endpoints.is_some()
     }
 
-    /// The endpoints and credentials. Only the first call reads files or prompts, because a pipe
-    /// can be read only once.
+    /// The endpoints and credentials. Only the first call reads files or prompts for a password,
+    /// because a pipe can be read only once.
     ///
     /// A command that catches signals calls this first, so that ctrl-C still ends the prompt.
     pub fn target(&self) -> Result<&Target, Failure> {

@@ -10,7 +10,8 @@ fn status(node: u64, role: Role) -> Response {
     Response::Status(status)
 }
 
-/// Sends `request` to node 1, which stays silent until the client probes the follower, node 2.
+/// Sends `request` to the leader, node 1, which does not respond. Advances the clock until the
+/// client has connected to node 2 to look for a new leader.
 fn unanswered(request: Request) -> (World, Ticket) {
     let mut world = World::new(&["a:1", "b:1"]);
     let ticket = world.call(request, 5_000 * MS);

@@ -1,4 +1,5 @@
-//! Tests that blocking acquires never block a release, and are withdrawn when abandoned.
+//! Tests that blocking lock acquisitions never delay a release, and are canceled when their caller
+//! stops waiting.
 
 use super::*;
 
@@ -31,9 +32,9 @@ fn blocking_acquires_leave_slots_for_release() {
     assert_eq!(others, 2, "the release and the put are sent");
 }
 
-/// Regression: a session that was waiting for one lock and had filled its window with writes could
-/// not release another lock. The release was rejected like the writes, and the error was not
-/// reported.
+/// Regression: a session that was waiting for one lock and had used up its sequence numbers with
+/// writes could not release another lock. The release was rejected like the writes, and the error
+/// was not reported.
 #[test]
 fn releases_are_sent_when_window_is_full_behind_blocking_acquire() {
     let (mut world, session) = World::with_session();

@@ -58,7 +58,8 @@ fn dead_node_times_out_within_seconds_for_any_request_size() {
     }
 }
 
-/// Even without progress reports, each retry gets a longer timeout than the previous attempt.
+/// Even if the driver never reports partial transfers, each retry gets a longer timeout than the
+/// previous attempt.
 #[test]
 fn slow_link_gets_longer_timeout_on_retry() {
     let (mut world, session) = World::with_session();

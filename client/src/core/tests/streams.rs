@@ -8,10 +8,10 @@ use crate::core::{WatchId, WatchOutput, WatchSpec};
 const ID: WatchId = WatchId(1);
 const TIMEOUT_MS: u64 = 5_000;
 
-/// A watch output, reduced to revisions.
+/// A `WatchOutput` reduced to its revisions or error code, for comparison.
 #[derive(PartialEq, Eq, Debug)]
 enum Seen {
-    /// The revisions of the events, and the position after them.
+    /// The revisions of a batch's events, and the revision that the watch has reached after them.
     Events(Vec<u64>, u64),
     Progress(u64),
     Failed(ErrorCode),
@@ -43,7 +43,7 @@ fn error(code: ErrorCode) -> Response {
 }
 
 impl World {
-    /// Creates a client of two nodes, with a watch that was sent to the first one.
+    /// Creates a client of a two-node cluster, and opens a watch on node 1.
     fn with_watch(version: u16, spec: WatchSpec) -> World {
         let mut world = World::new(&["a:1", "b:1"]);
         world.version = version;
@@ -215,7 +215,7 @@ fn failed_cancel_closes_the_connection() {
 
 #[test]
 fn full_buffer_cancels_the_stream_until_half_of_it_is_consumed() {
-    // Each batch counts as 283 bytes, so the third one exceeds the limit.
+    // Each batch of events counts as 283 bytes, so the third batch exceeds the 600-byte buffer.
     let mut world = World::with_watch(4, WatchSpec { buffer_bytes_max: 600, ..spec() });
     let stream = world.expect_open("a:1", 5);
     for revision in 6..=9 {

@@ -6,7 +6,8 @@ use super::{
 };
 
 /// Decodes arbitrary bytes as a backup, and checks that an accepted backup survives a round trip.
-/// If the first byte is odd, the checksums are fixed up first.
+/// If the first byte is odd, the checksums are recomputed first, so that the input gets past the
+/// checksum tests.
 pub fn backup_decode(data: &[u8]) {
     let Some((first, backup)) = data.split_first() else { return };
     let mut backup = backup.to_vec();

@@ -29,11 +29,12 @@ pub struct ReservedKeys(BTreeSet<Bytes>);
 #[derive(Debug, Default)]
 pub(super) struct Removal {
     pub(super) deleted: Vec<Bytes>,
-    /// Grants that replace deleted ones, with fewer verbs.
+    /// The keys of the grants that replace deleted grants and allow fewer operations.
     pub(super) added: Vec<Bytes>,
 }
 
-/// The protection that a removal would end.
+/// The safeguard that the cluster would lose through a removal: authentication itself, or its last
+/// administrator.
 #[derive(Clone, Copy, Debug)]
 enum Loss {
     Authentication,
@@ -50,7 +51,7 @@ impl ReservedKeys {
         ReservedKeys(records.0.iter().map(|item| item.key.clone()).collect())
     }
 
-    /// Whether the cluster has no reserved keys.
+    /// Whether the cluster has no records of users, roles or tokens.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -70,7 +71,8 @@ impl ReservedKeys {
     }
 
     fn rights(&self) -> AccessControl {
-        // The revision only affects user ids.
+        // Pass 0 as each key's revision: revisions only determine user ids, which do not matter
+        // here.
         AccessControl::of(self.0.iter().map(|key| (&key[..], 0)))
     }
 
@@ -84,8 +86,8 @@ impl ReservedKeys {
     }
 
     /// The records that make one user an administrator, or any user's record if there is no
-    /// administrator. A removal requires them to exist when it is applied, so that two concurrent
-    /// removals cannot each rely on the user that the other one removes.
+    /// administrator. The removal's transaction requires these records to exist, so that two
+    /// concurrent removals cannot each rely on the user that the other one removes.
     fn remaining_admin_records(&self) -> Vec<Record<'_>> {
         let admins = self.administrators();
         let mut by_role = admins.iter().map(|user| Record::Member { user, role: ADMIN_ROLE });

@@ -58,8 +58,8 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         };
         match asked {
             Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(false),
-            // The lock probe names a nonexistent session, so this error means that the permission
-            // check passed.
+            // The test request for a lock names a nonexistent session, so this error means that the
+            // permission check passed.
             Err(error) if error.code() == ErrorCode::SessionUnknown => Ok(true),
             Err(error) => Err(error.into()),
             Ok(()) => Ok(true),
@@ -96,7 +96,7 @@ async fn probe_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(
 
 async fn probe_locks(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(), Error> {
     let request = if let VerbArg::Write = verb {
-        // This session does not exist, so the claim cannot acquire the lock.
+        // This session does not exist, so the request cannot actually acquire the lock.
         let origin = Origin { session: u64::MAX >> 1, sequence: 1, lowest_unanswered: 1 };
         let (names, wait) = (vec![range.start], Wait::Try);
         Request::LockClaim { origin, names, mode: LockMode::Exclusive, delay_ms: 0, wait }

@@ -133,7 +133,8 @@ pub(super) struct SelectionArgs {
     #[arg(long, value_name = "TEXT", group = "names")]
     prefix: Option<String>,
     /// The inclusive start of a range; requires --to
-    // clap waives `requires` if the required flag conflicts with another one that is given.
+    // The conflicts are listed explicitly, because clap waives `requires` if the required flag
+    // conflicts with another flag that is given.
     #[arg(long, value_name = "NAME", requires = "to")]
     #[arg(conflicts_with_all = ["one", "prefix", "all"])]
     from: Option<String>,
@@ -157,8 +158,8 @@ impl SelectionArgs {
         self.one.is_some()
     }
 
-    /// The range to which `verbs` apply. Cluster-wide verbs accept no selection and get the
-    /// unbounded range.
+    /// The range of names to which the permissions `verbs` apply. Cluster-wide permissions accept
+    /// no selection flags and get the unbounded range.
     pub(super) fn range_of(&self, verbs: &[Verb]) -> Result<Range, Failure> {
         let Some(whole) = verbs.iter().find(|verb| !verb.is_scoped()) else { return self.range() };
         let is_named = self.one.is_some() || self.prefix.is_some() || self.to.is_some();
@@ -268,7 +269,8 @@ fn grant(
     confirm(*output, &json!({ "role": name, "verbs": verb_names(verbs), "granted": true }))
 }
 
-/// Removes the verbs from each of the role's grants that covers exactly the selected range.
+/// Removes the given operations (verbs) from each of the role's grants that covers exactly the
+/// selected range.
 fn revoke(
     Change { named: NameArgs { name, connect, output }, verbs, names }: &Change,
     last_admin: LastAdminArgs,

@@ -161,8 +161,8 @@ impl PasswordArgs {
             }
             first
         };
-        // Control characters suggest a UTF-16 file. Without a byte-order mark, this check detects
-        // UTF-16 only if the text starts with a Latin-1 character.
+        // Control characters suggest that the file is UTF-16. Without a byte-order mark, the file
+        // reader detects UTF-16 only if the text starts with a Latin-1 character.
         if password.contains(char::is_control) {
             warn("the new password contains control characters; check its encoding");
         }
@@ -260,7 +260,8 @@ fn auth_switch_operations(
     if is_admin {
         return vec![Operation::delete(key)];
     }
-    // Another client may be adding the first administrator concurrently.
+    // Another client may be adding the first administrator concurrently, so require that the marker
+    // key that keeps authentication disabled still exists.
     if records.users().next().is_some() {
         return vec![Operation::Require(Condition::exists(key))];
     }

@@ -84,8 +84,8 @@ impl Authority {
     /// Signs a certificate for `key`.
     ///
     /// Verifiers compare the issuer with the CA's subject byte by byte, and rcgen cannot represent
-    /// a name with a repeated attribute such as `DC=com, DC=example`. So rcgen writes a draft,
-    /// whose issuer is replaced before it is signed again.
+    /// a name with a repeated attribute such as `DC=com, DC=example`. This function therefore has
+    /// rcgen write a draft certificate, replaces the draft's issuer, and signs the result again.
     pub(super) fn sign(
         &self,
         params: &CertificateParams,

@@ -34,8 +34,8 @@ const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN_FILE";
 
 /// The endpoints of a cluster and the credentials for it, with the secret already read.
 ///
-/// A target is serialized for the session supervisor process. Paths are `OsString`s, since serde
-/// rejects a `PathBuf` that is not UTF-8.
+/// A target is serialized and passed to the supervisor, a separate process that keeps a command's
+/// session alive. Paths are `OsString`s, since serde rejects a `PathBuf` that is not UTF-8.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Target {
     endpoints: Vec<String>,
@@ -51,7 +51,7 @@ struct TlsFiles {
 
 #[derive(Serialize, Deserialize)]
 struct Credentials {
-    /// `None` if the secret is a token.
+    /// The user name; `None` if the secret is a token.
     user: Option<String>,
     secret: String,
     /// The file from which the client reloads the secret when it reconnects.
@@ -106,7 +106,7 @@ impl Target {
     }
 }
 
-/// Omits the secret.
+/// Omits the password or token, to keep it out of logs.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("user", &self.user).finish_non_exhaustive()
@@ -114,7 +114,8 @@ impl fmt::Debug for Credentials {
 }
 
 impl Identity {
-    /// A user takes precedence over a token file from the same source.
+    /// Picks the identity from a user name and a token file that come from one source, such as the
+    /// flags. The user name takes precedence.
     fn of(user: Option<String>, token_file: Option<PathBuf>) -> Option<Identity> {
         user.map(Identity::User).or_else(|| token_file.map(Identity::TokenFile))
     }
@@ -137,7 +138,8 @@ fn endpoints(flags: &ConnectArgs, context: &Context) -> Result<Vec<String>, Fail
     let inherited =
         variable(ENDPOINTS_VARIABLE).map(|list| parse_endpoints(ENDPOINTS_VARIABLE, &list));
     match (configured.transpose()?, inherited.transpose()?) {
-        // A subset of the context's nodes is the same cluster.
+        // The variable may list a subset of the context's endpoints. Any other endpoint may belong
+        // to another cluster.
         (Some(configured), Some(inherited))
             if !inherited.iter().all(|endpoint| configured.contains(endpoint)) =>
         {
@@ -212,7 +214,8 @@ fn identity(flags: &ConnectArgs, context: &Context) -> Result<Option<Identity>, 
     }
 }
 
-/// Resolves a path from its flag, the context's `key` and the variable `name`.
+/// Resolves a path setting from `flag`, the context's setting `key` and the environment variable
+/// `name`.
 fn file(
     flag: Option<&Path>,
     context: &Context,
