@@ -167,7 +167,8 @@ pub enum Response {
     SessionOpened {
         /// The session ID, which is never reused.
         session: u64,
-        /// The session's generation, which is never reused.
+        /// A counter that grows with each open request for this session, including retries. Clients
+        /// can ignore it.
         generation: u64,
         /// The session's TTL, in milliseconds.
         ttl_ms: u64,

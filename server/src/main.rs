@@ -6,8 +6,9 @@ use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
 
-/// The index's small, long-lived nodes are interleaved with short-lived 1 MiB buffers. With the
-/// system allocator, the resulting fragmentation adds about 50 % to the memory use.
+/// The process uses mimalloc. The key index's small, long-lived allocations are interleaved with
+/// short-lived 1 MiB buffers. With the system allocator, the resulting fragmentation adds about 50
+/// % to the memory use.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -50,7 +50,8 @@ pub struct Args {
 pub fn run(args: Args) -> Result<Exit, Failure> {
     if args.range.has_bare_prefix() {
         let prefix = args.key.map_or_else(|| "P".to_owned(), |key| shell::word(key.display()));
-        // A value that begins with a dash is only accepted after an equals sign.
+        // Suggest `--prefix=P` if the prefix begins with a dash, because clap accepts such a value
+        // only after an equals sign.
         let separator = if prefix.trim_start_matches('\'').starts_with('-') { '=' } else { ' ' };
         return Err(Failure::usage("a value is required for --prefix; nothing was deleted").hint(
             format!("to delete by prefix, put the prefix after the flag: `holdfast del --prefix{separator}{prefix}`"),

@@ -79,7 +79,8 @@ pub fn object(event: &Event, values: Values) -> Value {
 /// A watch that keeps retrying while the cluster is unavailable.
 pub struct RetryingWatch {
     watcher: Watcher,
-    /// Buffered events of a revision or initial snapshot that has not fully arrived yet.
+    /// Buffered events of a revision, or of the initial listing of keys, that has not fully arrived
+    /// yet.
     partial: Vec<Event>,
     /// Whether the cluster has responded at least once.
     has_connected: bool,
@@ -99,7 +100,7 @@ impl RetryingWatch {
         })
     }
 
-    /// Starts a watch whose first events are a snapshot of the keys in `range`.
+    /// Starts a watch that first reports every existing key in `range`, and then all changes.
     pub fn mirror(client: &Client, range: KeyRange) -> RetryingWatch {
         let watcher = client.mirror(range);
         RetryingWatch { watcher, partial: Vec::new(), has_connected: false, is_logged_out: false }
@@ -124,9 +125,9 @@ impl RetryingWatch {
         }
     }
 
-    /// Returns the next complete revisions, each with all its events. The initial snapshot counts
-    /// as one revision, even if it is empty. The result is empty once a non-waiting watch has
-    /// caught up.
+    /// Returns the next complete revisions, each with all its events. The initial listing of
+    /// existing keys counts as one revision, even if it is empty. The result is empty once a
+    /// non-waiting watch has caught up.
     pub async fn next_revisions(&mut self) -> Result<Vec<Vec<Event>>, Failure> {
         loop {
             let is_snapshot = self.watcher.upto().is_none();

@@ -1,8 +1,9 @@
 //! Starts child processes that must not outlive their parent.
 //!
 //! The kernel kills a process when its parent exits only if the process itself has set a
-//! parent-death signal. A `dev` node sets the signal when it gets a hidden flag. An external
-//! command is started through a hidden subcommand, which sets the signal and then calls `exec`.
+//! parent-death signal. A node started by `holdfast dev` sets the signal when it gets a hidden
+//! flag. An external command is started through a hidden subcommand, which sets the signal and then
+//! calls `exec`.
 
 use std::ffi::{CStr, OsString};
 use std::io;
@@ -42,8 +43,8 @@ pub struct ParentArgs {
 }
 
 impl ParentArgs {
-    /// If the flag was given, asks the kernel to kill this process when the parent exits. Fails if
-    /// the parent has already exited.
+    /// If `--die-with-parent` was given, asks the kernel to kill this process when the parent
+    /// exits. Fails if the parent has already exited.
     pub fn die_with_parent(self) -> Result<(), Failure> {
         let Some(parent) = self.parent else { return Ok(()) };
         show_name(PROCESS_NAME);
@@ -52,7 +53,7 @@ impl ParentArgs {
                 "cannot set the parent-death signal for process {parent}: {error}"
             ))
         })?;
-        // The parent may have exited before the signal was set.
+        // The parent may have exited before the parent-death signal was set.
         if getppid().map(Pid::as_raw_nonzero).is_some_and(|pid| pid.get() == parent) {
             return Ok(());
         }
@@ -89,7 +90,7 @@ pub fn own_program() -> Result<Command, Failure> {
 /// Sets the process name for `ps` and `pkill`. A process started through `CURRENT_EXE` would otherwise
 /// be named `exe`.
 pub fn show_name(name: &CStr) {
-    // Ignore errors: the name is only cosmetic.
+    // Ignore errors: the process name is only cosmetic.
     set_name(name).ok();
 }
 

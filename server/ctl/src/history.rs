@@ -117,8 +117,7 @@ struct Pages {
     before: u64,
     /// The number of changes that `--limit` still allows.
     left: u64,
-    /// The store revision at which the last page was read. `compacted` is the oldest revision that
-    /// was readable then.
+    /// The store revision at which the last page was read.
     revision: u64,
     compacted: u64,
     /// Whether older changes remain.

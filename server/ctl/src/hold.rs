@@ -1,7 +1,7 @@
 //! Shared code of `lock`, `elect` and `session`: holds a resource in a session while a child
 //! command runs, or until this process is signaled.
 //!
-//! A separate supervisor process, shown as `session-supervisor`, owns the session.
+//! A separate supervisor process, which `ps` shows as `session-keeper`, owns the session.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -34,15 +34,16 @@ const FENCE_VARIABLE: &str = "HOLDFAST_FENCE";
 /// The environment variable that passes the session id to the child command.
 pub(crate) const SESSION_VARIABLE: &str = "HOLDFAST_SESSION";
 
-/// The variables whose values are unique to one run. They identify the descendants of the child
-/// command.
+/// The environment variables whose values are unique to one run of the child command. They identify
+/// the command's descendants.
 const MARKER_VARIABLES: [&str; 2] = [FENCE_VARIABLE, SESSION_VARIABLE];
 
-/// The reason reported when a resource held without a command is released because stdout was
-/// closed.
+/// The reason reported for releasing a lock, leadership or session when there is no child command
+/// and stdout has been closed.
 const STDOUT_CLOSED: &str = "the reader closed stdout";
 
-/// The hidden flag that runs this program as the supervisor process.
+/// The hidden flag that runs this program as the supervisor, the helper process that owns the
+/// session.
 const SUPERVISOR_FLAG: &str = "--keeper";
 
 /// Signals that terminate a process by default. They are caught and forwarded to the child command.
@@ -75,7 +76,8 @@ pub(crate) trait Resource {
     /// The names of the locks behind this resource.
     fn locks(&self) -> Vec<Bytes>;
 
-    /// Whether a lock delay keeps the resource closed after its holder crashes or is disconnected.
+    /// Whether a lock delay keeps the resource unavailable for a while after its holder crashes or
+    /// is disconnected.
     fn has_delay(&self) -> bool {
         false
     }
@@ -91,7 +93,7 @@ pub(crate) trait Resource {
     /// The session label, which lock listings show.
     fn label(&self) -> String;
 
-    /// The JSON field for the number that [`Resource::take`] returns.
+    /// The name of the JSON output field for the fencing token or session id.
     fn number_field(&self) -> &'static str {
         "token"
     }
@@ -153,7 +155,7 @@ fn wait_arg(text: &str) -> Result<Duration, String> {
 }
 
 impl WaitArgs {
-    /// The remaining wait after `waited` has already elapsed.
+    /// The part of `--wait` that remains after `waited` has elapsed.
     fn after(self, waited: Duration) -> Wait {
         match self.wait {
             _ if self.try_once => Wait::Try,
@@ -180,8 +182,8 @@ pub(crate) fn run(
         return Err(Failure::usage("no command after `--`; is a variable not set?")
             .hint("omit `--` to run without a command until ctrl-C or SIGTERM"));
     }
-    // The supervisor has neither the standard input nor the terminal, so this process reads the
-    // secret.
+    // The supervisor process has neither standard input nor the terminal, so this process reads the
+    // password or token for it.
     let target = args.connect.target()?;
     block_on(hold_and_run(resource, args, target))
 }
@@ -218,8 +220,8 @@ async fn hold_and_run(
     };
     supervisor.guard(job.group()).await;
     let exit = job.wait(&mut signals, supervisor.exited()).await?;
-    // If the session was lost, the supervisor has already stopped the command and reported the
-    // loss.
+    // If the session was lost, the supervisor process has already stopped the command and reported
+    // the loss.
     let problem = supervisor.end().await;
     if problem.is_none() && job.was_interrupted() {
         // Only the command's group received the ctrl-C. Forward it to this process group, which may
@@ -252,7 +254,8 @@ async fn hold_for_reader(
     tokio::select! {
         _ = signals.next() => {}
         () = supervisor.exited() => {}
-        // Otherwise the resource would be held forever for a script that has exited.
+        // Release when stdout is closed. Otherwise the resource would be held forever for a script
+        // that has exited.
         () = reader_gone() => notice(&format!("releasing {title}: {STDOUT_CLOSED}")),
     }
     Ok(supervisor.end().await.unwrap_or(Exit::Done))

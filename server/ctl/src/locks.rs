@@ -188,12 +188,13 @@ fn not_in_use(name: &[u8]) -> Failure {
     Failure::new(Exit::NotFound, message)
 }
 
-/// Explains a failed acquire whose cause is not a holder: either a lock delay has closed one of the
-/// locks, or no lock is held but one has waiters.
+/// Explains a failed acquire whose cause is not a holder: either one of the locks is in its lock
+/// delay after a holder failed, or no lock is held but one has waiters.
 pub(crate) async fn blocked_without_holder(client: &Client, names: Vec<Bytes>) -> Option<Failure> {
     let mut locks = Vec::new();
     for name in names {
-        // The lookup only improves a message, and nodes of the first release do not support it.
+        // Ignore a failed lookup: it only improves an error message, and nodes of the first release
+        // do not support it.
         locks.extend(find(client, &name).await.ok()?);
     }
     if let Some(closed) = locks.iter().find(|lock| lock.closed_until_ms > 0) {
@@ -209,7 +210,7 @@ pub(crate) async fn blocked_without_holder(client: &Client, names: Vec<Bytes>) -
     Some(Failure::new(Exit::ConditionFalse, message).hint(hint))
 }
 
-/// Describes the lock delay of a lock, which must be closed.
+/// Describes a lock that is unavailable during the lock delay after its holder failed.
 fn describe_closed(lock: &LockStatus) -> String {
     format!("the lock `{}` is {}", escaped(&lock.name), claims::closed(lock))
 }
@@ -236,7 +237,7 @@ struct Pages {
     client: Client,
     /// The range that remains to be read, or `None` at the end.
     rest: Option<KeyRange>,
-    /// The cluster time at which the last page was read.
+    /// The cluster time at which the last page was read, in milliseconds since the Unix epoch.
     now_ms: u64,
 }
 

@@ -128,9 +128,9 @@ impl<W: Write> Output<W> {
 /// How plain output writes keys and values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Escaping {
-    /// Byte for byte, for files and pipes.
+    /// Write the data byte for byte, as files and pipes need.
     Off,
-    /// Escaped, because a terminal would execute control sequences.
+    /// Escape control characters, because a terminal would interpret them.
     Terminal,
 }
 
@@ -191,7 +191,8 @@ pub fn notice(text: &str) {
 /// Completes when the reader closes stdout. Never completes if that cannot be detected, as when
 /// stdout is a file.
 pub async fn reader_gone() {
-    // The descriptor is only polled, so it stays in blocking mode for writers.
+    // The duplicate of stdout is only polled and never made non-blocking, so writes to stdout still
+    // block.
     let pipe = dup(rustix::stdio::stdout()).map_err(Into::into);
     if let Ok(pipe) = pipe.and_then(Sender::from_owned_fd_unchecked)
         && pipe.ready(Interest::ERROR).await.is_ok()

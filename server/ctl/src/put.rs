@@ -190,8 +190,8 @@ async fn put_for_if(
     Ok(CompareAndSetReply { revision, swapped: *swapped, mod_revision })
 }
 
-/// Converts the error of a put. The only condition that can fail is that the key's session is
-/// alive.
+/// Converts the error of a put. A failed condition can only mean that the session given with
+/// `--session` has ended.
 fn put_failure(error: Error, life: Lifetime) -> Failure {
     match life {
         Lifetime::Session(session) if error.code() == ErrorCode::ConditionFailed => {

@@ -21,7 +21,8 @@ pub fn from_file(path: &Path) -> Result<String, Failure> {
         return secret_in(path)
             .map_err(|error| Failure::usage(format!("{}: {error}", path.display())));
     }
-    // Unbuffered, so that the command of `holdfast lock` gets the remaining input.
+    // Read one byte at a time, so that the rest of standard input is left for the child command of
+    // `holdfast lock`.
     let secret = duplicate(io::stdin()).and_then(|it| secret_of(BufReader::with_capacity(1, it)));
     secret.map_err(|error| {
         Failure::usage(format!("standard input: {error}")).hint(
@@ -39,7 +40,8 @@ pub fn token_from_file(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// The file to read again on each reconnect. Standard input can be read only once.
+/// Returns `path` if the secret in it can be read again on each reconnect, or `None` for standard
+/// input, which can be read only once.
 pub fn reloadable_path(path: PathBuf) -> Option<PathBuf> {
     (path != Path::new(STDIN)).then_some(path)
 }

@@ -22,20 +22,21 @@ use crate::outcome::{Exit, Failure};
 use crate::output::{Output, OutputArgs, json_text, notice, reader_gone, unread_bytes};
 use crate::signals::{Signals, exit_of};
 
-/// Interval at which a named reader's position is committed to the cluster.
+/// Interval at which `tail --as NAME` saves its position in the change feed to the cluster.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval for polling whether the stdout pipe is empty. The kernel has no notification for that.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// After a signal, `tail` stops waiting for a reader that reads nothing for this long.
+/// After a signal, `tail` stops waiting for the process that reads its stdout if that process reads
+/// nothing for this long.
 const READER_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// `PIPE_BUF`: a writable pipe accepts this many bytes without blocking.
 const CHUNK_BYTES: usize = 4096;
 
-/// How long to wait for stdout to become writable before handling signals and committing the
-/// position.
+/// How long to wait for stdout to become writable before handling signals and saving the position
+/// in the change feed.
 const WRITABLE_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 const LONG_ABOUT: &str = "\
@@ -155,7 +156,8 @@ struct Tail {
     output: Output,
     /// The number of revisions that `--limit` still allows.
     left: u64,
-    /// The last revision to write: with `--no-wait`, the newest one at the start.
+    /// The last revision to print: with `--no-wait`, the newest revision when the command started,
+    /// and otherwise `u64::MAX`.
     last: u64,
     /// The line that is being written.
     line: Option<Line>,
@@ -170,7 +172,8 @@ struct Line {
     written: usize,
 }
 
-/// The background work of `tail` during every wait: handling signals and committing the position.
+/// The work that `tail` does whenever it waits: handling signals, and saving its position in the
+/// change feed to the cluster.
 struct PeriodicTasks {
     signals: Signals,
     commit_timer: Interval,
@@ -189,13 +192,13 @@ impl From<Failure> for Stop {
     }
 }
 
-/// Tracks the revision up to which the consumer has read the output, and commits it to the cluster.
+/// Tracks the revision up to which the consumer has read the output, and saves it in the cluster.
 struct Position {
     client: Client,
-    /// The reader name from `--as`. Without a name, nothing is committed.
+    /// The reader name from `--as`. Without a name, the position is not saved in the cluster.
     reader: Option<Bytes>,
     revision: u64,
-    /// The revision last committed to the cluster.
+    /// The revision last saved in the cluster as this reader's position.
     committed: u64,
     /// The total number of bytes written to stdout.
     written: u64,
@@ -239,7 +242,8 @@ impl Tail {
             () = reader_gone() => Ok(()),
             written = self.write_all(&mut tasks) => written,
         };
-        // After a failed write the line cannot be continued, and a closed pipe cannot drain.
+        // Do not wait for the consumer to empty the pipe if a failed write has left a line
+        // incomplete, or if the pipe is closed.
         let can_drain = match &written {
             Ok(()) | Err(Stop::Requested(Exit::Done)) => false,
             Err(Stop::Requested(_)) => true,
@@ -322,8 +326,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Drains the pipe after a signal or an error, until another signal arrives or the consumer
-    /// stalls.
+    /// After a signal or an error, waits for the consumer to empty the stdout pipe. Gives up when
+    /// another signal arrives or the consumer stalls.
     async fn drain_after_stop(&mut self, tasks: &mut PeriodicTasks) {
         self.line.take_if(|line| line.written == 0);
         if unread_bytes() > 0 {
@@ -344,7 +348,8 @@ impl Tail {
 }
 
 impl PeriodicTasks {
-    /// Awaits a future while handling signals and periodically committing the position.
+    /// Awaits a future while handling signals and periodically saving the reader's position in the
+    /// cluster.
     async fn during<T>(
         &mut self,
         awaited: impl Future<Output = T>,
@@ -359,11 +364,12 @@ impl PeriodicTasks {
                 outcome = &mut awaited => return Ok(outcome),
             }
             match position.commit().await {
-                // The next tick retries the commit.
+                // The cluster is unavailable. The next timer tick tries again to save the position.
                 Err(failure) if failure.exit == Exit::Unavailable => {}
                 committed => committed?,
             }
-            // Restart the interval, so that a slow commit cannot starve the awaited future.
+            // Restart the interval, so that a slow request to save the position cannot starve the
+            // awaited future.
             self.commit_timer.reset();
         }
     }
@@ -375,7 +381,7 @@ impl Position {
         self.unread.push_back((self.written, revision));
     }
 
-    /// How many of the written bytes have left the pipe.
+    /// How many of the bytes written to stdout the consumer has read from the pipe.
     fn bytes_read(&self) -> u64 {
         self.written.saturating_sub(unread_bytes())
     }

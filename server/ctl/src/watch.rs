@@ -187,7 +187,8 @@ impl Args {
                     () = yield_now() => {}
                 }
                 left -= 1;
-                // The keys of the initial state carry the revisions of their own last changes.
+                // With `--now`, the first events are the existing keys, each with the revision of
+                // its own last change. Use the revision at which they were read instead.
                 let change = events.first().filter(|_| !is_snapshot);
                 let revision = change.map_or_else(|| watcher.revision(), |event| event.revision);
                 let exit = match self.run_for(revision, &events, &mut signals).await? {

@@ -1,5 +1,5 @@
-//! Checks that the command line of release 0.1.1 is still accepted. `interface-0.1.1.txt` lists
-//! that interface and explains its own format.
+//! Checks that the command line of release 0.1.1 is still accepted.
+//! `server/src/cli/interface-0.1.1.txt` lists that interface and explains its own format.
 
 use std::fs;
 use std::path::Path;

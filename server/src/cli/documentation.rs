@@ -111,7 +111,7 @@ fn every_documented_flag_exists() {
     }
     let mut flags = BTreeSet::new();
     collect(&Cli::command(), &mut flags);
-    // This flag belongs to another program.
+    // The documentation also mentions this flag, which belongs to another program.
     flags.insert("no-healthcheck".to_owned());
     for name in PAGES {
         for span in spans(&page(name)) {

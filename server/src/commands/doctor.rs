@@ -109,7 +109,8 @@ fn of_issue(Issue { check, severity, message, hint }: &Issue) -> Finding {
     }
 }
 
-/// A finding for each certificate that handshakes depend on. Verification reports expired ones.
+/// Reports the remaining validity of each certificate that TLS handshakes depend on. Invalid and
+/// expired certificates are skipped, because the configuration check already reports them.
 fn expiry(ports: &Ports) -> Vec<Finding> {
     const ADVICE: &str =
         "renew it, for example with `holdfast cert node`; the node reloads it without a restart";

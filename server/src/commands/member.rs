@@ -327,10 +327,12 @@ async fn remove(client: &Client, node: u64) -> Result<Report, Failure> {
     })
 }
 
-/// Replaces a member. A node with a new id is added first, so that the number of voters never
-/// drops; it joins as a learner if the voter limit is reached. A node that reuses the id is added
-/// last, because the old vote must be gone before the new one counts. The replacement of a
-/// learner is a learner.
+/// Replaces a member.
+///
+/// A replacement with a new id is added before the old member is removed, so that the number of
+/// voters never drops. It joins as a learner if the cluster already has the maximum number of
+/// voters. A replacement that reuses the id is added after the removal, because the old vote must
+/// be gone before the new one counts. The replacement of a learner is a learner.
 async fn replace(
     client: &Client,
     old: u64,

@@ -157,7 +157,8 @@ pub(super) fn failure(error: &NodeError) -> Failure {
                    `holdfast member replace`"),
         NodeError::CutOff { path } => Failure::failed(error.to_string())
             .hint(format!("no data is lost: run `holdfast member force-new-cluster --yes {}` again", shell::word(path.display()))),
-        // The local log cannot be recovered, but the other members have its contents.
+        // These errors mean that the local log cannot be recovered. The other members still have
+        // its contents.
         NodeError::Open(
             OpenError::Damaged { .. }
             | OpenError::SlotMissing { .. }

@@ -136,7 +136,8 @@ fn kind_name(kind: SegmentKind) -> &'static str {
     }
 }
 
-/// Whether a hole still matters. A hole is harmless once later frames contain its entries.
+/// Whether a hole, a corrupt stretch in the middle of the log, still needs repair. A hole is
+/// harmless once later writes to the log contain copies of its entries.
 fn is_unrepaired((_, fate): &(Hole, HoleFate)) -> bool {
     *fate != HoleFate::Repaired
 }

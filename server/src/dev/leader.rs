@@ -14,11 +14,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A local node that does not respond within this time counts as down.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The key of the test write, whose condition ensures that the key is never set.
+/// The key of the test write that checks readiness. The write's condition is never true, so the key
+/// is never set.
 const PROBE_KEY: &str = "holdfast/dev/probe";
 
-/// How many consecutive disk-full errors are tolerated. A node that has just started rejects writes
-/// while it still creates its log files.
+/// How many consecutive disk-full errors the readiness check tolerates. A node that has just
+/// started rejects writes while it is still creating its log files.
 const FULL_ROUNDS_MAX: usize = 50;
 
 /// A leader and its term.

@@ -21,8 +21,8 @@ use super::plan::Plan;
 /// The total time that the nodes get for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The log file size. It is small, because an empty node has seven such files and a temporary
-/// directory may be in memory.
+/// The size of each write-ahead log file. It is small, because an empty node has seven such files
+/// and a temporary directory may be in memory.
 const SLOT_BYTES: &str = "8MiB";
 
 /// Error reports show at most this many bytes, and `TAIL_LINES` lines, from the end of a node's
@@ -51,7 +51,7 @@ pub(super) struct NodeExit {
 }
 
 impl Nodes {
-    /// Starts every node of the plan.
+    /// Starts one `holdfast serve` process for each node of the cluster.
     pub(super) fn start(plan: &Plan, cluster_dir: &ClusterDir) -> Result<Nodes, Failure> {
         plan.ids().map(|id| Node::start(id, plan, cluster_dir)).collect::<Result<_, _>>().map(Nodes)
     }
@@ -127,7 +127,8 @@ impl Node {
             .args(["--io", &plan.io.to_string()])
             .args(exec::parent_flag())
             .env_remove("HOLDFAST_CONFIG")
-            // Otherwise all nodes would try to bind the same metrics address.
+            // Do not pass this variable on, or all nodes would try to bind the same metrics
+            // address.
             .env_remove("HOLDFAST_METRICS_LISTEN")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -139,8 +140,9 @@ impl Node {
         if !is_set("HOLDFAST_CHECKPOINT_INTERVAL_BYTES") {
             command.args(["--checkpoint-interval-bytes", "256MiB"]);
         }
-        // An existing data directory keeps its file size, and a custom value size limit may need
-        // larger files.
+        // Use small log files only for a new data directory without custom size settings. An
+        // existing directory keeps its file size, and a custom value size limit may need larger
+        // files.
         let others = ["HOLDFAST_SLOT_BYTES", "HOLDFAST_VALUE_BYTES_MAX"];
         if !cluster_dir.has_data(id) && !others.into_iter().any(is_set) {
             command.args(["--slot-bytes", SLOT_BYTES]);

@@ -124,7 +124,8 @@ fn users_have_exactly_the_permissions_of_their_roles() {
     assert_eq!(root(&["user", "list"]).expect(0, &[]).text(), "root admin\n");
 }
 
-/// Triggers only one denial, because the log may suppress some of a rapid series.
+/// The test triggers only one denial, because the audit log may suppress lines in a rapid series of
+/// denials.
 #[test]
 fn denied_request_is_audited_with_its_user() {
     let dir = tempfile::tempdir().unwrap();
@@ -148,8 +149,8 @@ fn denied_request_is_audited_with_its_user() {
     assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{log}");
 }
 
-/// Regression test: the first user enabled authentication, so no application could get its login in
-/// advance and all were disconnected.
+/// Regression test: adding the first user enabled authentication, so no application could get its
+/// credentials in advance, and all applications were disconnected.
 #[test]
 fn users_can_log_in_before_authentication_is_enabled() {
     let cluster = AuthCluster { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
@@ -203,8 +204,8 @@ fn running_command_reloads_its_password_file() {
     watch.read_until(|line| line.ends_with("after"));
 }
 
-/// Regression test: a malformed login was treated as a hello without a login, so the client was
-/// told to log in.
+/// Regression test: a handshake with malformed credentials was treated as one without credentials,
+/// so the client was told to log in.
 #[test]
 fn malformed_login_is_distinguished_from_a_missing_login() {
     let node = Node::start();
@@ -337,8 +338,8 @@ fn backup_restores_users_and_roles() {
     restored.run_as("root", &["put", "app/a", "2"]).expect(0, &[]);
 }
 
-/// Regression test: after the permission was revoked, the lock could not be released until its
-/// session ended.
+/// Regression test: after a holder's permission on a lock was revoked, the holder could not release
+/// the lock until its session ended.
 #[test]
 fn lock_can_be_released_after_its_permission_is_revoked() {
     let secured = AuthCluster::start();
@@ -425,8 +426,8 @@ fn range_without_from_starts_at_the_first_key() {
     node.run(&["role", "grant", "r", "backup", "--to", "m"]).expect(2, &["without --name"]);
 }
 
-/// Regression test: the note listed only the backup's administrators, although the cluster's own
-/// remain.
+/// Regression test: the note printed after a restore listed only the backup's administrators,
+/// although the cluster's own administrators remain.
 #[test]
 fn restore_reports_the_administrators_of_the_merged_users() {
     let secured = AuthCluster::start();

@@ -64,8 +64,8 @@ fn healthy_node_passes_health_checks_and_exports_metrics() {
     assert_eq!(get(&metrics, "/status").0, 404);
 }
 
-/// Regression test: the alert had a fixed threshold of 7 days, so it fired permanently for
-/// short-lived certificates.
+/// Regression test: the certificate expiry alert had a fixed threshold of 7 days, so it fired
+/// permanently for short-lived certificates.
 #[test]
 fn certificate_renewal_time_scales_with_the_lifetime() {
     const DAY: u64 = 86_400;

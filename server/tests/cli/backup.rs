@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::support::{Node, dead_endpoint, holdfast, run, run_with_input};
 
-/// The golden backup file, which contains the keys `city`, `empty` and `ff 00`.
+/// The golden backup file, which contains the keys `city` and `empty` and one binary key.
 const GOLDEN: &[u8] = include_bytes!("../../backup/tests/golden_backup/backup.hfb");
 
 fn path(dir: &TempDir, name: &str) -> String {

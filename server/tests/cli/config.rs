@@ -127,7 +127,8 @@ fn check_and_doctor_reject_what_serve_rejects() {
         let [serve, check, doctor] =
             [&["serve"][..], &["config", "check"], &["doctor"]].map(|name| {
                 let mut command = holdfast(name);
-                // `doctor` cannot write to this directory, which skips the slow disk measurement.
+                // Use a data directory that `doctor` cannot write to, so that it skips the slow
+                // disk measurement.
                 command.args(["--data", "/proc/holdfast", "--peer-listen", &peers]).args(flags);
                 run(command.env("HOLDFAST_LOG", filter).current_dir(&dir))
             });

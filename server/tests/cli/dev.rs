@@ -98,7 +98,8 @@ fn cluster_serves_at_every_endpoint_shows_its_leader_and_survives_its_loss() {
         status.json().as_array().unwrap().iter().map(|it| it["role"].clone()).collect();
     assert_eq!(roles.len(), 3, "one endpoint is enough to find all: {roles:?}");
 
-    // Simulate a closed terminal. The signal is ignored, as under `nohup`.
+    // Send SIGHUP, as a closed terminal would. `dev` was started with that signal ignored, as under
+    // `nohup`.
     cluster.process.signal(Signal::HUP);
     let (old, address) = leader_of(&leader);
     kill_process(process_of(dir.path(), old), Signal::KILL).unwrap();

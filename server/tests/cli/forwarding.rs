@@ -7,8 +7,8 @@ use std::thread;
 use crate::machines::Machines;
 use crate::support::Process;
 
-/// Returns an address that closes every connection. The nodes advertise it, so that clients cannot
-/// follow redirects.
+/// Returns an address that closes every connection. The test's nodes advertise it, so that clients
+/// cannot follow redirects to the leader.
 fn closing_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();

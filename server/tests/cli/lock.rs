@@ -94,8 +94,8 @@ fn without_a_command_a_lost_lock_is_reported() {
     assert!(stderr.contains("error: the lock `job` was lost\nhint: "), "{stderr}");
 }
 
-/// Regression test: `holdfast lock job | { read token; … }` never exited, so the `lock` of a dead
-/// script renewed its lock forever, or acquired it later.
+/// Regression test: `holdfast lock job | { read token; … }` never exited. After the script had
+/// died, `holdfast lock` kept renewing its lock forever, or still acquired it later.
 #[test]
 fn without_a_command_the_lock_is_released_when_stdout_is_closed() {
     let node = Node::start();
@@ -213,7 +213,8 @@ fn signal_while_waiting_leaves_the_queue() {
     let mut holder = hold(&node, &[], &LONG_RUNNING);
     holder.read_until(|line| line.starts_with("runs"));
     let mut waiter = hold(&node, &[], &LONG_RUNNING);
-    // The second session exists once the waiter is queued, or is about to be.
+    // Wait for the waiter's session to exist, which means that the waiter is queued or is about to
+    // be.
     while node.run(&["status", "-o", "json"]).json()[0]["sessions"] != 2 {}
     waiter.signal(Signal::INT);
     assert_eq!(waiter.wait().code(), Some(130));
@@ -274,8 +275,8 @@ fn killing_lock_kills_the_command_in_a_pid_namespace() {
         eprintln!("skipped: cannot create a PID namespace");
         return;
     }
-    // The shell must be PID 1 in the container, because killing PID 1 would kill all other
-    // processes.
+    // The shell, and not `holdfast lock`, must be PID 1 in the container, because killing PID 1
+    // would kill all other processes.
     assert!(works_in_container(
         r#"mkfifo "$PIPE.out"
         "$H" lock job --ttl 24h -- sh -c "$SPREAD" >"$PIPE.out" &
@@ -320,7 +321,7 @@ fn command_at_a_terminal_supports_job_control() {
     terminal.type_keys("a line\n");
     terminal.until("has read a line");
     terminal.type_keys(CTRL_C);
-    // Wait for the prompt: earlier input is discarded with the interrupted line.
+    // Wait for the prompt before typing, because the shell discards earlier input after ctrl-C.
     terminal.until("$ ");
     terminal.expect_code(130);
     // Ctrl-C also aborts a shell loop around `holdfast lock`.
@@ -329,13 +330,14 @@ fn command_at_a_terminal_supports_job_control() {
     );
     terminal.until("runs 1");
     terminal.type_keys(CTRL_C);
-    // Wait for the prompt: earlier input is discarded with the interrupted line.
+    // Wait for the prompt before typing, because the shell discards earlier input after ctrl-C.
     terminal.until("$ ");
     terminal.expect_code(130);
     terminal.expect("$H lock job --try -- true", 0);
 }
 
-/// `… | less` reads keys from the terminal, so `lock` must not take the terminal away from it.
+/// In `holdfast lock … | less`, the pager reads keys from the terminal, so `lock` must not take the
+/// terminal away from the pager.
 #[test]
 fn command_in_a_pipeline_leaves_the_terminal_to_its_neighbour_until_it_reads_from_it() {
     let node = Node::start();

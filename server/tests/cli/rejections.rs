@@ -221,7 +221,8 @@ fn assert_all_rejected(node: &Node, rows: &[Row<'_>]) {
     assert_eq!(node.run(&["range"]).expect(0, &[]).text(), "city\tRome\n");
 }
 
-/// Matches etcd and the first release. Clients that paginate rely on an inverted range being empty.
+/// A range whose end precedes its start is empty, as in etcd and in the first release. Clients that
+/// paginate rely on this.
 #[test]
 fn inverted_range_is_empty() {
     let node = node_with_history();

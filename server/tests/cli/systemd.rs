@@ -65,11 +65,12 @@ fn first_node_of_a_new_cluster_reports_ready_before_its_peers_start() {
     assert!(node.wait().success());
 }
 
-/// The package collects files from across the repository, so moving any of them can break it.
+/// The Debian package collects files from across the repository, so moving any of those files can
+/// break its build.
 #[test]
 fn debian_package_builds_with_all_its_files() {
     if Command::new("dpkg-deb").arg("--version").output().is_err() {
-        return; // Not a Debian-based system.
+        return; // Skip the test on a system without `dpkg-deb`.
     }
     let target = tempfile::tempdir().unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/deb");

@@ -7,8 +7,8 @@ use crate::support::{Node, Run, holdfast, run_with_input};
 /// Starts a node that accepts transactions, with `city` set at revision 2.
 fn ready() -> Node {
     let node = Node::start();
-    // The cluster enables transactions by raising its feature level shortly after it starts
-    // serving.
+    // Retry: a new cluster enables transactions only shortly after it starts serving, once it knows
+    // that all members support them.
     let is_ready = (0..1_000).any(|_| txn(&node, &[], b"{\"if\": []}").code == Some(0));
     assert!(is_ready, "the node should accept transactions");
     node.run(&["put", "city", "Bonn"]).expect(0, &[]);

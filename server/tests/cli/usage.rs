@@ -266,8 +266,8 @@ fn unsupported_protocol_version_fails_immediately() {
     let endpoint = listener.local_addr().unwrap().to_string();
     let node = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
-        // Read the whole hello: closing a socket with unread data resets the connection and
-        // discards the reply.
+        // Read the client's handshake before replying, and the rest of it before closing: closing a
+        // socket with unread data resets the connection and discards the reply.
         stream.read_exact(&mut [0; 24]).unwrap();
         let mut output = BytesMut::new();
         let message = "the client speaks protocol versions 1 to 1, this server 9";

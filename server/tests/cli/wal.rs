@@ -41,7 +41,7 @@ fn flip_byte(path: &Path, at: u64) {
     file.write_all(&[byte[0] ^ 1]).unwrap();
 }
 
-/// The offsets of all frames, according to `wal dump`.
+/// The file offsets of all frames (one per durable write) in a node's log, according to `wal dump`.
 fn frames(node: &Node) -> Vec<u64> {
     let dumped = wal(&["dump", "-o", "json"], node.directory());
     let lines = dumped.text().lines().map(|line| serde_json::from_str(line).unwrap());
@@ -145,8 +145,8 @@ fn repaired_corruption_is_reported_and_passes_verification() {
     assert!(dumped.text().contains(&format!("repair {}", faulty.after)), "{dumped:?}");
 }
 
-/// Writes two frames to a value segment, and a checkpoint that references that segment. Returns the
-/// segment's slot.
+/// Writes two batches of values to a value segment, and a checkpoint that references that segment.
+/// Returns the number of the segment's file.
 fn write_values(engine: &mut Engine<AnyDisk>, at: Position) -> u32 {
     let mut placed = || {
         let mut batch = ValueBatch::default();
@@ -199,7 +199,8 @@ fn value_segments_are_labeled_and_listed_after_log_segments() {
         "{text:?}"
     );
 
-    // Corrupt the first frame, which the second frame records as durable.
+    // Corrupt the first write in the value segment. The second write records the first as durable,
+    // so this is corruption and not a torn tail.
     flip_byte(&node.directory().join(format!("seg/{values:08x}.seg")), 4_096 + 200);
     let found = wal(&["verify", "-o", "json"], node.directory()).expect(2, &[]).json();
     assert_eq!(

@@ -49,7 +49,8 @@ fn watch_from_a_future_revision_fails_immediately() {
     assert!(begun.now().0 < 20_000_000, "{:?}", begun.now());
 }
 
-/// The command runs once per revision, in order, and the error says where to resume.
+/// `watch` runs its child command once per revision, in order. If the command fails, the error
+/// names the revision at which to resume.
 #[test]
 fn command_runs_for_each_revision_until_it_fails() {
     let node = node_with_history();
@@ -116,8 +117,8 @@ fn tail_prints_the_same_lines_with_json_output() {
     assert_eq!(revisions(&node, &["--from", "1", "--no-wait", "-o", "json"]), [2, 3, 4, 5]);
 }
 
-/// Regression test: the position advanced with the written output, so a consumer that crashed never
-/// saw the lines that were still in the pipe.
+/// Regression test: `tail` saved its position according to the output it had written, so a consumer
+/// that crashed never saw the lines that were still in the pipe.
 #[test]
 fn tail_repeats_lines_left_unread_in_the_pipe() {
     let node = node_with_history();
@@ -176,8 +177,8 @@ fn bounded_tail_does_not_commit_unread_lines() {
     }
 }
 
-/// Regression test: a restored cluster has no readers, and a known reader silently restarted at the
-/// current revision.
+/// Regression test: a restored cluster has no saved `tail` positions, and `tail --as` with a
+/// previously used name silently restarted at the current revision.
 #[test]
 fn tail_reports_the_start_revision_of_a_new_reader() {
     let node = node_with_history();
@@ -187,16 +188,16 @@ fn tail_reports_the_start_revision_of_a_new_reader() {
     assert!(!again.stderr.contains("is new"), "{again:?}");
 }
 
-/// Regression test: the hint named the revision of the newest key, so a restart from it delivered
-/// only that key.
+/// Regression test: when the first run of `watch --now -- COMMAND` failed, the hint suggested
+/// restarting at the revision of the newest key, which delivered only that key.
 #[test]
 fn failed_initial_run_suggests_restarting_with_now() {
     let node = node_with_history();
     node.run(&["watch", "--now", "--", "sh", "-c", "exit 3"]).expect(3, &["hint: `--now`"]);
 }
 
-/// Regression test: after the last key was deleted, `--now` did not run the command, so its derived
-/// state stayed stale.
+/// Regression test: after the last key was deleted, `watch --now` did not run its command, so the
+/// state that the command derives from the keys stayed stale.
 #[test]
 fn command_runs_for_an_empty_initial_state() {
     let node = node_with_history();
@@ -219,8 +220,8 @@ fn watch_forwards_a_signal_and_waits_for_the_command() {
     assert_eq!(watch.wait().code(), Some(143));
 }
 
-/// Regression test: the command got the newest revision among the remaining keys, at which a
-/// deleted key still existed.
+/// Regression test: with `watch --now`, the command got the newest revision among the remaining
+/// keys. At that revision, a key that was deleted later still existed.
 #[test]
 fn command_for_the_initial_state_gets_the_revision_of_the_read() {
     let node = node_with_history();
@@ -231,7 +232,8 @@ fn command_for_the_initial_state_gets_the_revision_of_the_read() {
     assert_eq!(node.run(&arguments).expect(0, &[]).text(), "7\n");
 }
 
-/// Starts `tail` at revision 5, and returns when it is blocked in the long line of revision 6.
+/// Starts `tail` at revision 5, and returns once `tail` is blocked on a full pipe while writing the
+/// 1 MiB value of revision 6.
 fn blocked_tail(node: &Node, flags: &[&str]) -> Process {
     run_with_input(&mut node.client(&["put", "long", "-"]), &vec![b'v'; 1 << 20]).expect(0, &[]);
     let mut tail = node.client(&["tail", "--as", "slow", "--from", "5"]);
@@ -241,7 +243,8 @@ fn blocked_tail(node: &Node, flags: &[&str]) -> Process {
     tail
 }
 
-/// Sends SIGTERM, and returns when `tail` waits for its reader.
+/// Sends SIGTERM to `tail`, and returns once it reports that it is waiting for its stdout to be
+/// read.
 fn terminate(tail: &mut Process) {
     tail.signal(Signal::TERM);
     let mut stderr_text = String::new();

@@ -29,7 +29,7 @@ impl Descendants {
         Descendants { group, markers: markers.collect() }
     }
 
-    /// Whether any of the command's processes is still running.
+    /// Whether the child command or any of its descendants is still running.
     pub(super) fn is_running(&self) -> bool {
         !self.groups().is_empty()
     }

@@ -77,7 +77,8 @@ impl Job {
     }
 
     /// Waits for the child to exit, and forwards signals to it. Kills the child and its descendants
-    /// if `unguarded` completes.
+    /// if `unguarded` completes, which means that the process that kept the session alive has
+    /// exited.
     pub(super) async fn wait(
         &mut self,
         signals: &mut Signals,

@@ -15,12 +15,12 @@ use tokio::time::sleep;
 /// Number of keep-alives per session TTL.
 const KEEP_ALIVES_PER_TTL: u32 = 6;
 
-/// The command receives SIGTERM when the remaining session lifetime falls to the TTL divided by
-/// this value.
+/// The child command receives SIGTERM when the remaining session lifetime falls to the TTL divided
+/// by this value.
 const SIGTERM_TTL_DIVISOR: u32 = 3;
 
-/// The command receives SIGKILL when the remaining session lifetime falls to the TTL divided by
-/// this value.
+/// The child command receives SIGKILL when the remaining session lifetime falls to the TTL divided
+/// by this value.
 const SIGKILL_TTL_DIVISOR: u32 = 20;
 
 pub(super) struct KeepAlive {
@@ -34,8 +34,8 @@ pub(super) struct KeepAlive {
 }
 
 impl KeepAlive {
-    /// Sends the first keep-alive. The wait for the lock may have lasted until the session had
-    /// almost expired.
+    /// Sends the first keep-alive immediately, because the session may have almost expired during
+    /// the wait for the lock.
     pub(super) async fn start(session: &Session) -> Result<KeepAlive, Error> {
         let mut keep_alive = KeepAlive {
             client: session.client().clone(),
@@ -48,7 +48,7 @@ impl KeepAlive {
         Ok(keep_alive)
     }
 
-    /// Sends keep-alives until they have failed for so long that the command must be stopped.
+    /// Sends keep-alives until they have failed for so long that the child command must be stopped.
     /// Returns the reason.
     pub(super) async fn until_failing(&mut self) -> String {
         let mut problem = "no keep-alive was acknowledged in time".to_owned();
@@ -73,7 +73,8 @@ impl KeepAlive {
         }
     }
 
-    /// The time that the command may still run before it must be killed.
+    /// How long the child command may still run before it must be killed, because the session may
+    /// expire.
     pub(super) fn grace_period(&self) -> Duration {
         self.left().saturating_sub(self.ttl / SIGKILL_TTL_DIVISOR)
     }

@@ -29,7 +29,7 @@ use crate::outcome::{Exit, Failure};
 use crate::output::{Output, notice};
 use crate::signals::Signals;
 
-/// Interval between checks whether the command has exited.
+/// Interval between checks whether the child command's processes have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long to wait for killed processes after the session is lost. A process that is blocked in
@@ -58,7 +58,7 @@ pub(super) fn run(
         })?;
         let mut parent_pipe = ParentPipe(BufReader::new(stdin).lines());
         let Some(target) = parent_pipe.next().await else { return Ok(Exit::Done) };
-        // The parser's error could quote the secret.
+        // Discard the JSON parser's error, because it could quote the password or token.
         let target: Target = serde_json::from_str(&target).map_err(|_| {
             Failure::failed("the session keeper received invalid connection settings")
         })?;
@@ -70,7 +70,8 @@ pub(super) fn run(
     })
 }
 
-/// An acquired resource, with its session and its token or session id.
+/// An acquired lock, leadership or session, with the session that holds it and its fencing token or
+/// session id.
 struct Held<G> {
     session: Session,
     number: u64,
@@ -141,8 +142,8 @@ async fn take<H: Resource>(
     }
 }
 
-/// Holds the resource until the parent releases it. If the session is about to expire, stops the
-/// command first.
+/// Holds the resource until the parent process releases it. If the session is about to expire,
+/// stops the child command first.
 async fn hold<H: Resource>(
     held: Held<H::Guard>,
     resource: &H,
@@ -184,14 +185,15 @@ async fn hold<H: Resource>(
             let title = resource.title();
             notice(&format!("warning: {title} is lost: {reason}"));
             let Some(descendants) = &descendants else {
-                // Without a command, the caller has until the session expires to stop its work.
+                // There is no child command to stop. The calling script has until the session
+                // expires to stop its own work.
                 return Err(Failure::new(Exit::Unavailable, format!("{title} was lost"))
                     .hint(format!("{}: stop any work that depends on it", resource.loss())));
             };
             stop(descendants, keep_alive.grace_period()).await;
             if descendants.is_running() {
-                // Dropping the session would close it, and the next holder would run concurrently
-                // with the surviving processes.
+                // Leak the session. Dropping it would close it, and the next lock holder would then
+                // run concurrently with the surviving processes.
                 mem::forget(held);
                 let message =
                     format!("{title} was lost, and the command's processes did not exit after \
@@ -227,18 +229,19 @@ async fn abandon<H: Resource>(held: Held<H::Guard>, resource: &H) {
     }
 }
 
-/// Returns `held` if a failed holder may close its session. With a lock delay the session is leaked
-/// instead, because only expiry triggers the delay.
+/// Returns `held` if its session may be closed after the holder has failed. If the lock has a lock
+/// delay, leaks the session and returns `None`, because the delay applies only when a session
+/// expires.
 fn unless_delayed<H: Resource>(held: Held<H::Guard>, resource: &H) -> Option<Held<H::Guard>> {
     if resource.has_delay() {
-        // Dropping the session would close it.
+        // Leak the session, because dropping it would close it.
         mem::forget(held);
         return None;
     }
     Some(held)
 }
 
-/// Renews the session, and then sends the token or session id to the parent.
+/// Renews the session, and then sends the fencing token or session id to the parent process.
 async fn announce<G>(held: &Held<G>) -> Result<KeepAlive, Failure> {
     let keep_alive = KeepAlive::start(&held.session).await?;
     Output::stdout().line(&held.number.to_string())?;

@@ -28,8 +28,9 @@ pub(super) struct SupervisorHandle {
 }
 
 impl SupervisorHandle {
-    /// Starts the supervisor with the arguments of this process. The target contains the secret, so
-    /// it goes through the pipe: other processes can read arguments and the environment.
+    /// Starts the supervisor process with the arguments of this process. `target` contains the
+    /// password or token, so it is sent through a pipe: other processes can read arguments and the
+    /// environment.
     pub(super) async fn start(target: &Target) -> Result<SupervisorHandle, Failure> {
         let mut command = Command::from(exec::own_program()?);
         let mut arguments: Vec<_> = std::env::args_os().skip(1).collect();
@@ -42,8 +43,9 @@ impl SupervisorHandle {
             .stdout(Stdio::piped())
             // Use a separate process group, so that terminal signals do not reach the supervisor.
             .process_group(0);
-        // With nested locks, the outer supervisor must not kill this supervisor, which has to
-        // outlive the command.
+        // If this command runs under another `holdfast lock`, that lock's supervisor kills all
+        // processes that have these variables. Remove them, because the new supervisor must outlive
+        // the command.
         for variable in MARKER_VARIABLES {
             command.env_remove(variable);
         }
@@ -69,8 +71,8 @@ impl SupervisorHandle {
         self.send(&group.as_raw_pid().to_string()).await;
     }
 
-    /// Waits for the supervisor to exit, which it does not do on its own while it still holds the
-    /// resource.
+    /// Waits for the supervisor process to exit. Unless it is told to exit or is killed, that
+    /// happens only after it has lost the resource.
     pub(super) async fn exited(&mut self) {
         while let Ok(Some(_)) = self.replies.next_line().await {}
     }

@@ -31,12 +31,13 @@ pub(super) fn summary(lock: &LockStatus) -> String {
     format!("{}\t{how}{waiting}", escaped(&lock.name))
 }
 
-/// Describes the lock delay that follows the failure of a holder. The lock must be closed.
+/// Describes until when a lock is unavailable after its holder failed. The lock's delay must be
+/// active.
 pub(super) fn closed(lock: &LockStatus) -> String {
     format!("closed until {}: lock delay after a holder failed", utc(lock.closed_until_ms))
 }
 
-/// Describes a claim: its session, start time, fencing token and mode.
+/// Describes a holder or waiter of a lock: its session, start time, fencing token and mode.
 pub(super) fn describe(claim: &LockClaimant) -> String {
     let since = match claim.since_ms {
         0 => String::new(),
@@ -54,12 +55,12 @@ pub(super) fn describe(claim: &LockClaimant) -> String {
     owner(claim) + &since + &token + &mode
 }
 
-/// Names the session that owns a claim.
+/// Names the session of a lock's holder or waiter.
 pub(super) fn owner(claim: &LockClaimant) -> String {
     format!("session {} ({})", claim.session, escaped(&claim.label))
 }
 
-/// Returns an `and N more` line if only `named` of `count` claims are listed.
+/// Returns an `and N more` line if only `named` of `count` holders or waiters are listed.
 pub(super) fn more(count: u32, named: usize) -> Option<String> {
     let left = (count as usize).saturating_sub(named);
     (left > 0).then(|| format!("and {left} more"))

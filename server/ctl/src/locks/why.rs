@@ -21,7 +21,8 @@ struct Obstacle {
     because: String,
 }
 
-/// The obstacles of each waiting claim, keyed by session and sequence number.
+/// The other locks that block each waiter, keyed by the session and sequence number of the waiter's
+/// request.
 type Obstacles = BTreeMap<(u64, u64), Vec<Obstacle>>;
 
 pub(super) async fn explain(
@@ -38,8 +39,8 @@ pub(super) async fn explain(
     Ok(())
 }
 
-/// Finds the other locks that block the waiters of `lock`, on a best-effort basis. A claim does not
-/// list its other locks, so this scans all locks.
+/// Finds the other locks that block the waiters of `lock`, on a best-effort basis. A waiter's entry
+/// does not list the other locks that it requested, so this scans all locks.
 async fn obstacles_elsewhere(client: &Client, lock: &LockStatus) -> Obstacles {
     let mut obstacles: Obstacles = waiters(lock).map(|claim| (id(claim), Vec::new())).collect();
     if obstacles.is_empty() {
@@ -73,8 +74,8 @@ fn id(claim: &LockClaimant) -> (u64, u64) {
     (claim.session, claim.sequence)
 }
 
-/// The reason why `lock` cannot be granted to the waiting `claim`, or `None` if this lock does not
-/// block the claim.
+/// The reason why `lock` cannot be granted to the waiter `claim`, or `None` if this lock does not
+/// block that waiter.
 fn obstacle(lock: &LockStatus, claim: &LockClaimant) -> Option<String> {
     if lock.closed_until_ms > 0 {
         return Some(closed(lock));

@@ -1,4 +1,4 @@
-//! Nodes as JSON for programs.
+//! Renders node status as JSON, for `holdfast status -o json`.
 
 use serde_json::Value;
 use support::json::node_json;

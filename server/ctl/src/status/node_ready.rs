@@ -14,7 +14,8 @@ use crate::outcome::{Exit, Failure};
 
 const VARIABLE: &str = "HOLDFAST_METRICS_LISTEN";
 
-/// A full disk does not make a node unready: it still serves reads and deletes.
+/// The HTTP path of the readiness check. It excludes the disk check, because a node with a full
+/// disk still serves reads and deletes.
 const PATH: &str = "/readyz?exclude=disk";
 
 const RESPONSE_BYTES_MAX: u64 = 16 << 10;

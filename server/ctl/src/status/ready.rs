@@ -2,7 +2,8 @@
 //!
 //! The test write opens a session and closes it again. Opening a session needs no permission and
 //! changes no key, but it is committed like any other write, and rejected when the disks are full.
-//! An unauthenticated client cannot open a session, so it retries as a [`probe`].
+//! An unauthenticated client cannot open a session, so it falls back to the readiness request of
+//! [`probe`], which needs no login.
 
 use std::time::Duration;
 
@@ -16,10 +17,11 @@ use crate::outcome::{Exit, Failure};
 
 const SESSION_LABEL: &str = "holdfast status --ready";
 
-/// The pause between attempts.
+/// The pause between attempts to commit the test write.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// If an attempt had less time than this, its timeout does not override an earlier disk-full error.
+/// The time that an attempt needs for its timeout to be meaningful. If a shorter attempt times out
+/// after a disk-full error, the command still reports the full disk.
 const ATTEMPT_MIN: Duration = Duration::from_secs(2);
 
 /// Waits until the cluster commits a write, for at most `--timeout`.

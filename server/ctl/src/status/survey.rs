@@ -31,7 +31,7 @@ pub(crate) struct ProbeFailure {
 }
 
 impl ProbeFailure {
-    /// The text that tables show in the role column.
+    /// The text that tables show in place of the role of a node that did not report its status.
     pub(crate) fn word(&self) -> &'static str {
         if self.is_access_denied { "no access" } else { "unreachable" }
     }
@@ -231,7 +231,8 @@ pub(crate) mod tests {
         ]
     }
 
-    /// A sample survey in which node 2 runs an older release and reports no statistics.
+    /// Sample status results for three nodes. Node 2 runs an older release and reports no
+    /// statistics.
     pub(crate) fn nodes() -> Vec<Node> {
         let mut nodes = assemble(probes());
         let figures = [("history_revision", 12), ("history_ms", 150_000), ("history_changes", 60)];

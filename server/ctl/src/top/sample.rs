@@ -67,8 +67,8 @@ impl Rate {
         };
         let mut counts_now = counts(now);
         let counts_before = before.map(counts).unwrap_or_default();
-        // If any counter has decreased, the node has restarted, and its counters are used as they
-        // are.
+        // Subtract the previous sample, unless a counter has decreased. In that case the node has
+        // restarted, and its counters began at zero.
         if counts_before.iter().zip(&counts_now).all(|(before, now)| before <= now) {
             counts_now.iter_mut().zip(&counts_before).for_each(|(now, before)| *now -= before);
         }

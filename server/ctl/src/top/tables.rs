@@ -36,7 +36,7 @@ fn summary(nodes: &[Rates]) -> String {
     let leader =
         reported.iter().filter(|status| status.role == Role::Leader).max_by_key(|it| it.term);
     let led = leader.map_or("no leader".to_owned(), |it| format!("leader: node {}", it.node));
-    // Take the counts from the node that has applied the most entries.
+    // Take the key, session and lock counts from the node that has applied the most entries.
     let Some(status) = reported.iter().max_by_key(|status| status.applied_index) else {
         return led;
     };

@@ -23,7 +23,8 @@ pub(super) struct SyntaxError {
 /// A cursor over one line of input.
 #[derive(Clone, Debug)]
 pub(super) struct Line<'a> {
-    /// The unread input. Whitespace is skipped together with the token that precedes it.
+    /// The unread input. It does not start with whitespace between tokens, which is consumed with
+    /// the preceding token.
     rest: &'a str,
     /// The column at which `rest` starts.
     column: usize,

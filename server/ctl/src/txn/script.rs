@@ -10,7 +10,7 @@ use super::super::outcome::Failure;
 use super::expected;
 use super::line::{Line, SyntaxError, Word};
 
-/// The prompt for each block in interactive mode.
+/// The interactive prompt for each of the three blocks of a transaction.
 const BLOCKS: [&str; 3] =
     ["compares:", "success requests (get, put, del):", "failure requests (get, put, del):"];
 
@@ -28,8 +28,8 @@ pub(super) struct Script<'a, L> {
 }
 
 impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
-    /// Parses the three blocks without reading past the third. `prompt` is called with the prompt
-    /// before each block.
+    /// Parses the compares, success requests and failure requests without reading further input.
+    /// `prompt` is called with the prompt text before each of these blocks.
     pub(super) fn read(&mut self, mut prompt: impl FnMut(&str)) -> Result<Operation, Failure> {
         let [compares, success, failure] = BLOCKS;
         prompt(compares);
@@ -50,7 +50,7 @@ impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
         Ok(Operation::If { conditions, then, otherwise })
     }
 
-    /// Fails if any input follows the third block.
+    /// Fails if any input follows the last block, the failure requests.
     pub(super) fn end(&mut self) -> Result<(), Failure> {
         let rest = self.block(|line| {
             Err(line.expected("nothing after the third block (each empty line ends a block)"))

@@ -23,7 +23,8 @@ const SLOW_US: u64 = 10_000;
 /// The locked memory that the `io_uring` queues need before Linux 5.12.
 const MEMLOCK_BYTES_MIN: u64 = 8 << 20;
 
-/// The log is retained across two checkpoints, so it can grow to four checkpoint intervals.
+/// The expected maximum size of the log, in checkpoint intervals. The log is retained across two
+/// checkpoints, so it can grow to four intervals.
 const LOG_CHECKPOINT_INTERVALS: u64 = 4;
 
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(5);

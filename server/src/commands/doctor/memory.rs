@@ -7,8 +7,8 @@ use node::config::NodeConfig;
 
 use super::finding::Finding;
 
-/// The memory that a node needs besides its configurable buffers and its keys: the 768 MiB of the
-/// manual's sizing guide, less the default sizes of the two caches.
+/// The memory that a node needs besides its configurable buffers and its keys: the 768 MiB that the
+/// documentation's sizing guide gives, less the default sizes of the node's two caches.
 const BASE_BYTES: u64 = 480 << 20;
 
 /// Checks the cgroup memory limit of this process. A node that runs as a service may have a

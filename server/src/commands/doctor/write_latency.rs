@@ -16,7 +16,8 @@ use support::clock::Clock;
 const BLOCK_BYTES: usize = 4096;
 const WRITES: usize = 400;
 
-/// Time limit of the measurement. A disk that reaches it has already proved slow.
+/// Time limit of the latency measurement. A disk that needs this long for the test writes has
+/// already proved slow.
 const TIME_MAX: Micros = Micros(3_000_000);
 
 /// Name prefix of the temporary directories that hold the test file.

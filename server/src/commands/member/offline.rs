@@ -193,7 +193,8 @@ pub(super) fn force_vote(args: &ForceVoteArgs) -> Result<Exit, Failure> {
     Report { plain: done.to_owned(), json: json!({ "changed": was_recovering }) }.print(args.output)
 }
 
-/// Reads `META` and the membership record in it, without modifying the directory.
+/// Reads the data directory's `META` file and the membership record in it, without modifying the
+/// directory.
 fn read_membership(dir: &Path) -> Result<(Meta, LocalMembership), Failure> {
     let _lock = InspectLock::acquire_with(dir, &mut lock_wait::print_wait)
         .map_err(|error| Failure::failed(error.to_string()))?;
@@ -224,7 +225,7 @@ fn lock(dir: &Path) -> Result<DirLock, Failure> {
         .map_err(|error| Failure::failed(error.to_string()))
 }
 
-/// Atomically updates `META` and the membership record in it.
+/// Atomically updates the data directory's `META` file and the membership record in it.
 fn change(
     dir: &Path,
     _lock: &DirLock,

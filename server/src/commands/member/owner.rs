@@ -1,6 +1,7 @@
 //! Makes offline commands create files as the user that runs the node.
 //!
-//! A node's files are private to their owner. If root replaced `META`, the node could not start.
+//! A node's files are private to their owner. If root replaced the `META` file of a data directory,
+//! the node could not start.
 
 use std::fs;
 use std::io;
@@ -67,9 +68,9 @@ impl Owner {
         Ok(Owner { uid: Uid::from_raw(file.uid()), gid: Gid::from_raw(file.gid()) })
     }
 
-    /// Sets the effective ids, which new files get. Root's capabilities are kept, because the owner
-    /// may be unable to traverse the path, as with systemd's `DynamicUser=` or a container's
-    /// volume.
+    /// Sets this thread's effective user and group ids, so that new files belong to the owner.
+    /// Root's capabilities are kept, because the owner may be unable to traverse the path, as with
+    /// systemd's `DynamicUser=` or a container's volume.
     fn assume(self) -> io::Result<()> {
         let held = capabilities(None)?;
         set_thread_res_gid(None, self.gid, None)?;

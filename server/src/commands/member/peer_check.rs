@@ -47,8 +47,8 @@ pub(super) async fn check(
     }
 }
 
-/// Fetches the status of every reachable node. The leader goes first, so that a caught-up follower
-/// has applied the leader's reported commit index when its turn comes.
+/// Fetches the status of every reachable node. The leader is queried first, so that a caught-up
+/// follower has applied the leader's reported commit index by the time it is queried.
 async fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
     let mut nodes = find(cluster).await;
     nodes.sort_by_key(|(_, role)| *role != Role::Leader);

@@ -103,7 +103,8 @@ fn shortfall(members: &Members, change: Change) -> Option<String> {
         }
         Change::Transfer(_) => (voters.len(), current, "cannot transfer leadership".to_owned()),
     };
-    // The leader itself waits for the target of a transfer, and for a new voter.
+    // Do not count the target of a leadership transfer as missing. The leader itself waits for that
+    // node, as it does for a new voter.
     let is_awaited = |node| matches!(change, Change::Transfer(Some(target)) if target == node);
     let missing: Vec<String> = voters
         .iter()

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// Describes a completed change.
 pub(super) struct Report {
-    /// One or more lines, without the final newline.
+    /// The result as plain text: one or more lines, without the final newline.
     pub(super) plain: String,
     pub(super) json: Value,
 }

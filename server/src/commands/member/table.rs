@@ -68,7 +68,8 @@ pub(super) fn json(members: &Members) -> Value {
             "peer_address": member.peer_addr,
             "match": member.peer.match_index,
             "lag": member.peer.lag_entries,
-            // Older names of the four fields above, kept for compatibility.
+            // Older names of the fields `address`, `peer_address`, `match` and `lag`, kept for
+            // compatibility.
             "addr": member.peer.addr,
             "peer_addr": member.peer_addr,
             "match_index": member.peer.match_index,

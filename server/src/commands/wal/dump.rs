@@ -1,4 +1,5 @@
-//! `holdfast wal dump`: prints the checkpoints, segments, frames and records of a data directory.
+//! `holdfast wal dump`: prints the checkpoints and log segments of a data directory, with each
+//! segment's frames (one per durable write) and their records.
 
 use std::ops::ControlFlow;
 

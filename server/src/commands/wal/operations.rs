@@ -87,7 +87,8 @@ fn describe_range_end(start: &[u8], end: Option<&[u8]>) -> Option<String> {
     }
 }
 
-/// The non-empty condition, `then` and `else` lists of an `if`. Other operations have none.
+/// Returns the condition, `then` and `else` lists of an `if` operation, omitting empty ones. Other
+/// operations have no lists.
 fn lists<'a>(operation: &Operation<'a>) -> impl Iterator<Item = (&'static str, Operations<'a>)> {
     let lists = match *operation {
         Operation::If { conditions, then, otherwise } => {

@@ -21,8 +21,8 @@ fn removing_the_last_user_needs_a_flag_and_warns() {
     secured.node.run(&["get", "app/a"]).expect(0, &[]);
 }
 
-/// Regression test: only the role `admin` counted, and `role revoke` and `role remove` checked
-/// nothing.
+/// Regression test: the last-administrator check counted only users with the role `admin`, and
+/// `role revoke` and `role remove` did not run the check.
 #[test]
 fn every_way_to_remove_the_last_administrator_needs_the_flag() {
     let secured = AuthCluster { node: Node::start(), secrets: tempfile::tempdir().unwrap() };

@@ -1,4 +1,5 @@
-//! Tests of contexts, and of how they combine with flags and environment variables.
+//! Tests of the named clusters (contexts) in `contexts.toml`, and of how they combine with flags
+//! and environment variables.
 
 use std::fs;
 
@@ -23,7 +24,7 @@ fn context_that_conflicts_with_the_endpoints_variable_is_rejected() {
     run(&mut client(&["del", "--all", "--context", "test"])).expect(2, &parts);
     run(client(&["del", "--all"]).env("HOLDFAST_CONTEXT", "test")).expect(2, &parts);
     run(&mut client(&["get", "precious", "--context", "test", "--endpoints", live])).expect(0, &[]);
-    // The variable may select some of the context's nodes.
+    // `HOLDFAST_ENDPOINTS` may list a subset of the context's endpoints.
     run(&mut client(&["get", "precious", "--context", "same"])).expect(0, &[]);
     run(client(&["get", "precious", "--context", "same"]).env_remove("HOLDFAST_ENDPOINTS"))
         .expect(0, &[]);
@@ -48,7 +49,8 @@ fn credentials_that_conflict_with_the_context_are_rejected() {
         let mut get = holdfast(&["get", "k", "--context", "prod"]);
         get.env("HOLDFAST_CONTEXTS", &file).env(variable, "other").current_dir(dir.path());
         run(&mut get).expect(2, &[&format!("conflicts with {variable}=other"), flag]);
-        // With the flag, the command gets as far as reading the secret.
+        // An explicit flag resolves the conflict, so the command gets as far as reading the missing
+        // secret file.
         run(get.args([flag, "explicit"])).expect(2, &["No such file"]);
     }
 }

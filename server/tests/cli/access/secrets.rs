@@ -11,15 +11,15 @@ use crate::support::{Process, run};
 
 const PASSWORD: &str = "correct horse";
 
-/// Regression test: the supervisor process and each further connection read the secret again, from
-/// a drained pipe.
+/// Regression test: `lock`'s supervisor process and each further connection read the password or
+/// token again, from a pipe that was already empty.
 #[test]
 fn secret_from_a_pipe_is_read_once() {
     let secured = AuthCluster::start();
     let output = |script: &str| run(&mut secured.shell(script)).expect(0, &[]).text().to_owned();
     output("$H user token root --user root --password-file root >token");
     for hold in ["lock job", "elect job me", "session"] {
-        // The rest of the input belongs to the command.
+        // The input after the token's line must reach the child command.
         let script = format!("(cat token; echo rest) | $H {hold} --token-file - -- cat");
         assert_eq!(output(&script), "rest\n");
     }

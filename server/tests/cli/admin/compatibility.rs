@@ -1,7 +1,8 @@
 //! Dashboards, probes and scripts that were written for release 0.1.1 keep working.
 //!
-//! `interface-0.1.1.txt` lists the names that the release exposed over HTTP and in its alert
-//! rules. The test collects the same kinds of names from running nodes, and compares the two.
+//! `server/tests/cli/admin/interface-0.1.1.txt` lists the names that the release exposed over HTTP
+//! and in its alert rules. The test collects the same kinds of names from running nodes, and
+//! compares the two.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -18,12 +19,13 @@ use crate::support::{Process, free_port, holdfast, run};
 const INTERFACE: &str = include_str!("interface-0.1.1.txt");
 const ALERTS: &str = include_str!("../../../../deploy/prometheus/alerts.yml");
 
-/// Names in the format of [`INTERFACE`].
+/// The HTTP paths, metrics, health checks, alerts and JSON fields found so far, in the line format
+/// of [`INTERFACE`].
 #[derive(Default)]
 struct Names(BTreeSet<String>);
 
 impl Names {
-    /// Requests every path of [`INTERFACE`].
+    /// Requests every HTTP path listed in [`INTERFACE`], and records the names in the responses.
     fn add_pages(&mut self, address: &str) {
         for target in INTERFACE.lines().filter_map(|line| line.strip_prefix("path ")) {
             let (status, body) = get(address, target);
@@ -93,7 +95,8 @@ fn tls_metrics() -> String {
     get(&metrics, "/metrics").1
 }
 
-/// Prints the missing names if the wait for them fails.
+/// Prints the names of release 0.1.1 that are still missing when it is dropped, so that a timed-out
+/// test shows them.
 struct Report<'a>(&'a RefCell<Names>);
 
 impl Drop for Report<'_> {

@@ -33,12 +33,14 @@ impl Cluster {
         cluster
     }
 
-    /// Transfers leadership to node 1, which a busy host can make it lose at any time.
+    /// Transfers leadership to node 1, and returns whether that succeeded. On a busy host, node 1
+    /// can lose the leadership again at any time.
     pub(super) fn elect_first(&self) -> bool {
         self.machines.run(0, &["member", "transfer", "1"]).code == Some(0)
     }
 
-    /// The source of a node's member list, and one field of every member.
+    /// Fetches the console's member list from the node at `index`. Returns where the list came from
+    /// (`leader` or `local`), and `field` of every member.
     fn members(&self, index: usize, field: &str) -> (Value, Value) {
         let (_, page) = get_console(&self.admins[index], "members", "");
         let members = page["members"].as_array().into_iter().flatten();
@@ -46,7 +48,7 @@ impl Cluster {
     }
 }
 
-/// Regression test: the plots started empty, because only the browser kept samples.
+/// Regression test: the console's plots started empty, because only the browser kept samples.
 #[test]
 fn history_has_requests_from_before_the_console_was_opened() {
     let (node, admin, metrics) = start_with_http();

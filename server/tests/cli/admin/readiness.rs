@@ -31,7 +31,7 @@ pub(super) fn wait_until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// A node with a metrics port, and with small slots so that its disk fills quickly.
+/// A node with a metrics port, and with small log files so that its disk fills quickly.
 struct Probed {
     _process: Process,
     _data: TempDir,

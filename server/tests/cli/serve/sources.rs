@@ -12,9 +12,9 @@ const CRATES: [&str; 5] = ["client", "engine", "protocol", "raft", "tls"];
 /// The keys that the JSON log format writes itself.
 const RESERVED: [&str; 6] = ["timestamp", "level", "target", "message", "span", "spans"];
 
-/// `Debug` output that is accepted, by file and expression.
+/// The uses of `Debug` formatting that are allowed in log lines and errors, by file and expression.
 const DEBUG_ALLOWED: &[(&str, &str)] = &[
-    // A reply of the wrong type, which only a bug in the server causes.
+    // These messages describe a reply of the wrong type, which only a bug in the server causes.
     ("client/src/client.rs", "{response:?}"),
     ("client/src/core/sessions.rs", "{other:?}"),
     ("client/src/transaction.rs", "reply.results"),

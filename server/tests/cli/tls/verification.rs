@@ -117,7 +117,7 @@ impl Site {
         (node, log)
     }
 
-    /// Waits until the expiry metric is the start of `year`.
+    /// Waits until the node's metric reports that its certificate expires at the start of `year`.
     fn await_expiry(&self, year: i32) {
         let seconds = date_time_ymd(year, 1, 1).unix_timestamp();
         let line = format!("\nholdfast_certificate_end_time_seconds {seconds}");
@@ -177,12 +177,14 @@ fn certificate_that_no_client_accepts_fails_check_and_first_start_alike() {
     rejected("CA:FALSE");
 }
 
-/// Regression test: `doctor` checked only dates, and passed a wrong key and a missing CA file.
+/// Regression test: `doctor` checked only the dates of certificates, and accepted a wrong private
+/// key and a missing CA file.
 #[test]
 fn doctor_reports_what_check_reports() {
     let site = Site::new();
     let bad = |why: &str| {
-        // `doctor` cannot write to this directory, which skips the slow disk measurement.
+        // Use a data directory that `doctor` cannot write to, so that it skips the slow disk
+        // measurement.
         let report = run(site.command(&["doctor"]).args(["--data", "/proc/holdfast"]));
         let mut lines = report.text().lines().filter(|line| line.contains(" certificate "));
         assert!(lines.all(|line| line.starts_with("bad ")), "{}", report.text());
@@ -211,8 +213,8 @@ fn certificate_from_another_ca_is_an_error_only_for_peers() {
     }
 }
 
-/// Regression test: a leftover expired certificate in the file failed `config check`, although
-/// handshakes succeeded.
+/// Regression test: a leftover expired certificate in the node's certificate file failed
+/// `config check`, although handshakes succeeded.
 #[test]
 fn expired_certificate_that_the_chain_does_not_need_is_ignored() {
     let site = Site::new();
@@ -239,8 +241,8 @@ fn node_with_data_starts_despite_an_invalid_certificate() {
     site.check(&["--tls-allow-invalid", "--id", "2"]).expect(2, &["belongs to node 1"]);
 }
 
-/// Regression test: after a rejected renewal the metric showed the expiry of the file, which
-/// silenced the alert.
+/// Regression test: after the node rejected a renewed certificate, the expiry metric described the
+/// new file instead of the certificate in use, which silenced the alert.
 #[test]
 fn expiry_metric_follows_the_certificates_in_use() {
     let site = Site::new();
