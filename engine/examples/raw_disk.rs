@@ -94,7 +94,7 @@ fn run(disk: &mut AnyDisk, op: Op) -> std::io::Result<Done> {
     Ok(collect(disk, 1)?.remove(0))
 }
 
-/// Returns a frame of pseudo-random bytes, which the device cannot compress.
+/// Returns a write buffer filled with pseudo-random bytes, which the device cannot compress.
 fn frame(pool: &FramePool, bytes: usize) -> Arc<Frame> {
     let mut buf = pool.take(bytes);
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;

@@ -111,12 +111,12 @@ impl Map {
         Ok(())
     }
 
-    /// Writes a checkpoint of the map as of the last entry.
+    /// Writes a checkpoint of the map that covers every entry appended so far.
     fn checkpoint(&mut self) -> Result<(), Box<dyn Error>> {
         let origin = CheckpointOrigin::Local;
         let lines = self.state.iter().map(|(key, value)| format!("{key}\t{value}\n"));
         let body = lines.collect::<String>().into_bytes();
-        // The checkpoint contains all values, so it references no log slots.
+        // The checkpoint body contains all values, so it references no values in log files (slots).
         let (bytes, slots) = (body.len() as u64, ValueSlots::default());
         self.engine.checkpoint_begin(self.last, origin, bytes, slots)?;
         let ends = |event: &Event| {
@@ -136,7 +136,8 @@ impl Map {
         Ok(())
     }
 
-    /// Shuts down once all writes are durable and covered by a durability watermark.
+    /// Shuts down once all writes are durable and a later record in the log confirms that they are
+    /// (the durability watermark).
     fn close(mut self) -> Result<(), Box<dyn Error>> {
         while !self.engine.is_idle() {
             self.turn()?;
@@ -157,8 +158,8 @@ impl Map {
     fn turn(&mut self) -> Result<(), Box<dyn Error>> {
         let now_us = u64::try_from(self.started.elapsed().as_micros())?;
         self.engine.turn(now_us, &mut self.events)?;
-        // Wait for a disk completion. The timeout is needed because NOTE frames are triggered by a
-        // timer.
+        // Wait for a disk completion. The timeout is needed because an idle engine writes its
+        // durability watermark (a NOTE frame) on a timer.
         self.engine.wait(Some(Duration::from_millis(1)));
         Ok(())
     }

@@ -21,10 +21,12 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
 /// `io_uring_setup`, `_enter` and `_register` have these numbers on every architecture.
 const IO_URING_CALLS: [i64; 3] = [425, 426, 427];
-/// Environment variable that tells the child process which errno the filter returns.
+/// Environment variable that tells the child process which errno its seccomp filter returns for
+/// io_uring calls.
 const ERRNO_VARIABLE: &str = "HOLDFAST_TEST_IO_URING_REFUSAL";
 
-/// The errnos that common seccomp profiles return, and the text expected in the fallback reason.
+/// The errnos that common seccomp profiles return for io_uring calls, each with the text that the
+/// engine's explanation must contain.
 const ERRNOS: [(Errno, &str); 2] =
     [(Errno::PERM, "a seccomp profile forbids it"), (Errno::NOSYS, "a seccomp profile hides it")];
 
@@ -56,7 +58,8 @@ fn run_forbidden(test: &'static str) {
     }
 }
 
-/// The text expected in the fallback reason, or `None` if this process is not under the filter.
+/// The text that the engine must give as the reason why io_uring is unavailable, or `None` if this
+/// process was not started under the seccomp filter.
 fn expected() -> Option<&'static str> {
     let errno: i32 = std::env::var(ERRNO_VARIABLE).ok()?.parse().unwrap();
     Some(ERRNOS.iter().find(|(refusal, _)| refusal.raw_os_error() == errno).unwrap().1)
@@ -89,8 +92,8 @@ fn under_seccomp_auto_backend_falls_back() {
     assert_eq!(why, None, "an explicit backend has no fallback reason");
 }
 
-/// Opens the engine, checks that each earlier round's entry is present, and appends one. Returns
-/// the backend's name.
+/// Opens the engine, checks that the log holds one entry for each earlier `round`, and appends
+/// another. Returns the disk backend's name.
 fn append<D: engine::disk::Disk>(disk: D, dir: &Path, round: u64) -> &'static str {
     let options = Options { slot_bytes: 1 << 20, seed: [round, 1], ..Options::default() };
     let identity = Identity { node: 1, incarnation: 1, log_id: 1 };

@@ -1,5 +1,6 @@
 //! Fuzzes checkpoint files: decodes arbitrary bytes, or opens a directory whose newest checkpoint
-//! is patched. Nothing may panic, and a corrupt checkpoint must be quarantined or rejected.
+//! is patched. Nothing may panic, and a corrupt checkpoint must be set aside (quarantined) or fail
+//! the open.
 //!
 //! `engine/tests/log/corpus.rs` replays the committed corpus.
 

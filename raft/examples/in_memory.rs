@@ -143,7 +143,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Connects two nodes. A link number must never be reused.
+    /// Connects nodes `a` and `b`. `link` identifies the connection and must never be reused.
     fn connect(&mut self, a: usize, b: usize, link: Link) {
         // 3. Report the connection to both ends before its first message. Report a broken
         //    connection with `peer_lost`.

@@ -21,15 +21,17 @@ pub enum Kind {
     Noop,
     /// A [`Membership`](crate::Membership), encoded. Always alone in its batch.
     Membership,
-    /// Ends one member's recovery from possible data loss. The payload is the node ID and the
+    /// Ends one member's recovery from possible data loss: the member votes again once it durably
+    /// holds this entry and the entry is committed. The payload is the node ID and the
     /// [`RecoveryId`], each a little-endian u64. Always alone in its batch.
     Barrier,
 }
 
-/// The length of a barrier's payload.
+/// The payload length of a [`Kind::Barrier`] entry: a node ID and a recovery ID.
 const BARRIER_BYTES: usize = 16;
 
-/// Encodes the payload of a barrier entry.
+/// Encodes the payload of the [`Kind::Barrier`] entry that ends node `id`'s recovery from data
+/// loss.
 pub(crate) fn barrier_for(id: NodeId, recovery_id: RecoveryId) -> Bytes {
     let mut payload = BytesMut::with_capacity(BARRIER_BYTES);
     payload.put_u64_le(id.0);
@@ -47,7 +49,8 @@ pub struct Batch {
     /// The end offset of each payload in `body`, before slicing. `None` if `body` is a single
     /// payload.
     ends: Option<Arc<[u32]>>,
-    /// The range of `ends` that this slice covers.
+    /// The positions in `ends` of this batch's entries. A slice shares `ends` and `body` with the
+    /// original batch and narrows only this range.
     view: Range<u32>,
     body: Bytes,
 }
@@ -360,8 +363,8 @@ mod tests {
         assert_eq!(taken, [batches[0].slice(LogIndex(5), LogIndex(5))]);
     }
 
-    // Regression: after an oversized entry had used up the limit, an empty entry still appeared to
-    // fit.
+    // Regression: after an oversized entry had used up the byte limit, a following empty entry
+    // still appeared to fit.
     #[test]
     fn take_front_takes_nothing_after_an_entry_that_is_too_large() {
         let whole = batch(&["aaaa", ""]);

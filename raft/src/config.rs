@@ -31,8 +31,8 @@ pub struct Config {
     /// The size of the entry cache, which serves slow peers and the state machine. Entries that are
     /// not durable yet, and a leader's uncommitted entries, are kept beyond this limit.
     pub cache_bytes_max: u64,
-    /// The limit on a leader's uncommitted entries, including bookkeeping overhead. Above it,
-    /// proposals are rejected.
+    /// The limit on a leader's uncommitted entries in bytes, including bookkeeping overhead. The
+    /// leader rejects proposals that would exceed the limit.
     pub uncommitted_bytes_max: u64,
     /// The largest payload of one entry. Must be equal on all members: a follower cannot store a
     /// larger entry, and closes the connection that delivers one.
@@ -45,16 +45,16 @@ pub struct Config {
     pub reads_max: u32,
     /// The limit on payload bytes requested in one [`Load`](crate::Load). At least 1.
     pub load_bytes_max: u32,
-    /// The leader lease: how long the leader may serve reads without a read round, counted from
-    /// sending a heartbeat that a commit quorum has acknowledged. With `None`, every read waits for
-    /// a round. Must be equal on all members.
+    /// The leader lease: how long the leader may serve reads without confirming its leadership by a
+    /// round of heartbeats, counted from sending a heartbeat that a commit quorum has acknowledged.
+    /// With `None`, every read waits for such a round. Must be equal on all members.
     ///
     /// Lease reads depend on clocks. A member that has acknowledged a heartbeat votes for no other
     /// leader for `election_ticks - 1` ticks of its own clock. The lease must be shorter than that
     /// period by more than the clocks of any two members can drift apart during it, and may be at
     /// most 90% of the period.
     pub lease: Option<Micros>,
-    /// The deliberate bug to run with.
+    /// The deliberate bug to inject, for checking that the tests catch it.
     #[cfg(feature = "mutants")]
     pub mutant: Option<crate::Mutant>,
 }

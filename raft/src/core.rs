@@ -44,9 +44,11 @@ pub(crate) struct Core {
     replay: Replay,
     install: Option<Install>,
     recovering: Option<Recovering>,
-    /// Whether an unreadable entry may contain a newer membership.
+    /// Whether an unreadable entry in this node's log may contain a newer membership. If so, the
+    /// node must not lead or campaign.
     pub(crate) lacks_members: bool,
-    /// How many bytes of entries this node has space for.
+    /// How many bytes of entries this node has space for. Replies report this value to the leader
+    /// for flow control.
     pub(crate) credit_bytes: u32,
 
     rng: Rng,
@@ -59,21 +61,24 @@ pub(crate) struct Core {
     failover: Option<FastFailover>,
     /// With leases enabled, the node grants no vote to a new leader before this tick.
     vote_withheld_until: u64,
-    /// The tick since which this node has known no leader. It is in the future while a leader is
-    /// alive.
+    /// The tick since which this node has known no leader. While a leader is alive, this is the
+    /// future tick at which its last heartbeat times out.
     leaderless_since: u64,
     /// The tick at which the disk last made progress.
     disk_progress_at: u64,
 
     /// The open connections, to members and non-members, sorted by node ID.
     links: Vec<(NodeId, Link)>,
-    /// The newest read round.
+    /// The number of the newest read round: a round of heartbeats that confirms leadership for
+    /// pending reads.
     round: Round,
-    /// The last ID assigned to a load, a snapshot send or install, or a read request.
+    /// The last ID assigned to a log read (`Load`), a snapshot send or install, or a read-index
+    /// request.
     last_assigned_id: u64,
     /// Output collected for the next `ready` call.
     out: Ready,
-    /// The role, term and leader in the last `RoleChanged` event.
+    /// The role, term and leader in the most recent `RoleChanged` event, kept to detect the next
+    /// change.
     reported: (RoleKind, Term, Option<NodeId>),
 }
 
@@ -146,8 +151,8 @@ impl Core {
         self.change_log(|log| log.truncate(from, bugs));
     }
 
-    /// Rewrites the faulty entries for which `batches` has copies. Returns whether the membership
-    /// changed as a result.
+    /// Rewrites the unreadable (faulty) log entries for which `batches` has copies. Returns whether
+    /// the membership changed as a result.
     pub(crate) fn repair(&mut self, batches: &[Batch]) -> bool {
         let valid: Vec<&Batch> =
             batches.iter().filter(|b| self.check_contents(b).is_ok()).collect();
@@ -166,8 +171,8 @@ impl Core {
         changes_members
     }
 
-    /// Records that the writes up to `upto` are durable. Returns the first entry that became
-    /// readable again, if any.
+    /// Records that the writes up to `upto` are durable. If they repaired unreadable entries,
+    /// returns the first index that became readable.
     pub(crate) fn wrote(&mut self, upto: WriteNumber) -> Option<LogIndex> {
         self.disk_progressed();
         let readable = self.log.readable_upto();
@@ -175,7 +180,8 @@ impl Core {
         (self.log.readable_upto() > readable).then(|| readable.next())
     }
 
-    /// See `docs/internals/raft.md`, section 2, for the watermarks.
+    /// Asserts, among other things, that log start <= applied <= applying <= commit <= last index.
+    /// `docs/internals/raft.md`, section 2, defines these indices.
     pub(crate) fn assert_invariants(&self) {
         assert!(self.log.start().index <= self.applied_index);
         assert!(self.applied_index <= self.applying_index);
@@ -236,7 +242,8 @@ impl Core {
         Message::HeartbeatReply { term: self.term, round, sent_at, report: self.report() }
     }
 
-    /// Replies to a request from an older term with the current term. Stale replies are ignored.
+    /// Replies to a request from an older term with the current term. If `message` is itself a
+    /// reply, nothing is sent.
     pub(crate) fn reply_to_stale(&mut self, from: NodeId, message: &Message) {
         let term = self.term;
         let reply = match message {

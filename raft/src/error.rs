@@ -12,7 +12,7 @@ pub enum RecoverError {
     /// The log does not continue where the snapshot ends.
     #[error("the log starts at index {first}, but the snapshot ends at index {snapshot}")]
     Gap { first: LogIndex, snapshot: LogIndex },
-    /// An entry has a term above the stored one, or terms go backwards.
+    /// A log entry has a term above the stored current term, or the log's terms decrease.
     #[error("entry {index} has term {term}, which is inconsistent with the stored terms")]
     TermOutOfOrder { index: LogIndex, term: Term },
     /// The log ends before the snapshot does; such a log must be dropped before recovery.
@@ -26,13 +26,13 @@ pub enum RecoverError {
         "entry {applied} is applied, but the log ends at index {last} and the snapshot at index {snapshot}"
     )]
     Applied { applied: LogIndex, last: LogIndex, snapshot: LogIndex },
-    /// The list of term runs does not describe a log.
+    /// `Stored::terms` and `Stored::last_index` do not describe a contiguous log.
     #[error("the stored term runs are invalid: {0}")]
     Runs(&'static str),
     /// A stored membership is invalid.
     #[error("the stored membership is invalid: {0}")]
     Membership(&'static str),
-    /// The list of faulty entries is inconsistent with the log.
+    /// The list of unreadable entries (`Stored::faulty`) is inconsistent with the log.
     #[error("the stored list of corrupt entries does not match the log")]
     Faulty,
     /// A limit of the configuration is out of range.
@@ -65,7 +65,7 @@ pub enum StepError {
     /// A term or index is impossibly large, or a snapshot has a newer term than its sender.
     #[error("node {from} sent a term or an index that is out of range")]
     OutOfRange { from: NodeId },
-    /// A peer replied to a read round that has not started.
+    /// A heartbeat reply echoes a round number or send time that this node has not sent yet.
     #[error("node {from} responded to a read round that has not started")]
     UnknownRound { from: NodeId },
     /// A snapshot's membership differs from the log's membership at the same entry.
@@ -118,7 +118,7 @@ pub enum TransferError {
     /// The target is not one of the other voters.
     #[error("node {target} is not one of the other voters")]
     NotEligible { target: NodeId },
-    /// The target is unreachable or recovering; retry shortly.
+    /// The transfer target is unreachable, or is recovering from data loss; retry shortly.
     #[error("node {target} is unreachable or cannot vote yet")]
     Unheard { target: NodeId },
     /// There is no other voter.

@@ -11,10 +11,11 @@ use crate::{
 };
 
 /// Whether the leader may base a lease on this node's replies, judging by its heartbeats. The value
-/// only moves to later variants.
+/// only changes in declaration order, from `Unknown` towards `Possible`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum LeaderLease {
-    /// No heartbeat has arrived. The node may have replied to one before it restarted.
+    /// No heartbeat has arrived yet. The leader may still hold a lease based on a reply that this
+    /// node sent before it restarted.
     Unknown,
     /// No heartbeat has carried a send time, so the leader does not use leases.
     Waived,
@@ -84,10 +85,10 @@ impl Follower {
         }
     }
 
-    /// Starts fast failover if the leader's connection broke and was not replaced. There is no
-    /// point in waiting an election timeout for a dead leader, and a live one is protected by the
-    /// followers that still hear it. If the leader may hold a lease, the node must wait regardless
-    /// of the connection.
+    /// Starts an early election (fast failover) if `peer` is the leader and its connection broke
+    /// without being replaced. Waiting an election timeout for a dead leader is pointless, and a
+    /// live leader is protected by the followers that still hear it. If the leader may hold a
+    /// lease, the node must wait regardless of the connection.
     pub(crate) fn suspect(&mut self, core: &mut Core, peer: NodeId) {
         let is_free = self.leader_lease == LeaderLease::Waived && !core.withholds_vote();
         if self.leader == Some(peer) && (is_free || core.bugs().lease_ends_with_link()) {
@@ -151,7 +152,8 @@ impl Follower {
     fn reject(&self, core: &mut Core, prev: LogId) {
         let committed = core.log.id(core.commit_index());
         let committed = committed.expect("the log never starts above the commit index");
-        // The hint never goes below the commit index: the leader has every committed entry.
+        // The hint tells the leader where the logs may still agree. It never goes below the commit
+        // index, because the leader has every committed entry.
         let agrees = core.log.terms.last_at_most(prev);
         let hint = agrees.map_or(committed, |hint| hint.max(committed));
         self.reply(core, core.append_reply(AppendOutcome::Rejected { prev, hint }));
@@ -229,7 +231,8 @@ impl Follower {
     }
 }
 
-/// Truncates the log at `conflict`, appends the missing entries, and repairs faulty ones.
+/// Merges the leader's `batches` into the log: truncates at `conflict`, appends the missing
+/// entries, and repairs unreadable ones.
 fn merge(core: &mut Core, conflict: Option<LogIndex>, batches: &[Batch]) {
     if let Some(from) = conflict {
         core.truncate_suffix(from);
@@ -245,7 +248,7 @@ fn merge(core: &mut Core, conflict: Option<LogIndex>, batches: &[Batch]) {
     }
 }
 
-// Decisions that a deliberate bug changes.
+// Follower decisions that mutation tests can alter; see `raft/src/mutant.rs`.
 impl Follower {
     /// The highest index that may be committed. Entries after `matched` may be from another leader.
     fn committable_index(&self, core: &Core) -> LogIndex {
@@ -265,8 +268,8 @@ fn term_is_durable(core: &Core) -> bool {
     core.log.durable().hard_state.term == core.term() || core.bugs().ack_without_durable_term()
 }
 
-/// The index at which a deliberate bug truncates entries that do not conflict. `None` without the
-/// bug.
+/// For mutation tests: the index at which an injected bug truncates entries that do not conflict.
+/// `None` if no such bug is enabled.
 fn injected_truncation(core: &Core, upto: LogIndex, batches: &[Batch]) -> Option<LogIndex> {
     let bugs = core.bugs();
     let cuts = if batches.is_empty() {
@@ -279,10 +282,12 @@ fn injected_truncation(core: &Core, upto: LogIndex, batches: &[Batch]) -> Option
 
 #[cfg(feature = "explore")]
 impl Follower {
-    /// Normalizes the follower for the model checker (`raft/explore.rs`).
+    /// Resets the follower's timing and acknowledgement state, so that equivalent states compare
+    /// equal in the model checker (`raft/src/raft/explore.rs`).
     pub(crate) fn normalize(&mut self, core: &Core) {
         if self.leader.is_some() {
-            // Let the follower take part in elections: a refusal is equivalent to a lost request.
+            // Treat the leader as timed out, so that the follower grants votes. Refusing a vote is
+            // equivalent to losing the request, which the model checker already covers.
             (self.heard, self.leader_lease) = (Some(core.long_ago()), LeaderLease::Unknown);
             // Schedule an acknowledgement, as if the leader had probed again.
             (self.acknowledged, self.ack_due_at) = (None, Some(LogIndex(0)));

@@ -31,13 +31,15 @@ pub(crate) struct Leader {
     progress: Vec<Progress>,
     reads: Reads,
     transfer: Option<Transfer>,
-    /// Whether this leader has sent `TimeoutNow` in its term.
+    /// Whether this leader has sent `TimeoutNow` in its term. If so, it may no longer serve reads
+    /// from its lease.
     has_sent_timeout_now: bool,
-    /// The first entry of this term.
+    /// The index of the no-op that this leader appended as the first entry of its term.
     noop: LogIndex,
-    /// This term's slow-to-apply entries that the leader has not applied yet.
+    /// The indices of entries proposed with `propose_long` (slow to apply) that the leader has not
+    /// applied yet.
     long: VecDeque<LogIndex>,
-    /// The tick of the next heartbeats.
+    /// The tick at which the leader next sends heartbeats.
     heartbeat_at: u64,
 }
 
@@ -68,7 +70,8 @@ impl Leader {
         }
         self.reprobe_silent_peers(core);
         self.append_barriers(core);
-        // The quorum may have shrunk to peers that already replied.
+        // A membership change may have shrunk the quorum to peers that already confirmed the
+        // pending reads.
         self.maybe_complete_rounds(core);
         if core.ticks() >= self.heartbeat_at {
             self.send_heartbeats(core);
@@ -76,7 +79,8 @@ impl Leader {
         None
     }
 
-    /// Sends all pending read rounds, appends and transfer requests.
+    /// Sends everything that is due: heartbeats that confirm pending reads, appends, and
+    /// `TimeoutNow` for a leadership transfer.
     pub(crate) fn ready(&mut self, core: &mut Core) {
         while self.long.pop_front_if(|long| *long <= core.applied_index()).is_some() {}
         self.begin_round(core);
@@ -133,7 +137,7 @@ impl Leader {
         self.peer(id).map(|progress| progress.status(core))
     }
 
-    /// The last index of the oldest snapshot being sent.
+    /// The lowest last index among the snapshots that are being sent to peers, if any.
     pub(crate) fn oldest_offer(&self) -> Option<LogIndex> {
         let offers = self.progress.iter().filter_map(|progress| match progress.state {
             State::Snapshot { offered, .. } => offered,
@@ -149,7 +153,7 @@ impl Leader {
     }
 
     /// The largest value that a commit quorum has reached. The leader contributes `own`, and each
-    /// peer that is not recovering contributes the result of `of`.
+    /// peer contributes the result of `of`, unless it is recovering from data loss.
     fn reached_by_quorum<T: Ord + Copy + Default>(
         &self,
         core: &Core,
@@ -250,8 +254,8 @@ fn append(core: &mut Core, kind: Kind, payload: Bytes) -> LogId {
 
 // Stepping down.
 impl Leader {
-    /// Why the leader must step down now, if it must. It lets a transfer in progress finish unless
-    /// it has lost its quorum.
+    /// Why the leader must step down now, if it must. A leadership transfer in progress may finish
+    /// first, unless the leader has lost its quorum.
     fn step_down_cause(&self, core: &Core) -> Option<StepDownCause> {
         if !self.has_quorum(core) {
             return Some(StepDownCause::QuorumSilent);
@@ -281,7 +285,7 @@ fn reason_to_resign(core: &Core) -> Option<StepDownCause> {
     }
 }
 
-// Decisions that a deliberate bug changes.
+// Leader decisions that mutation tests can alter; see `raft/src/mutant.rs`.
 
 /// The index up to which the leader counts itself towards a quorum.
 fn own_match_index(core: &Core) -> LogIndex {
@@ -295,7 +299,8 @@ fn is_countable(core: &Core, index: LogIndex) -> bool {
 
 #[cfg(feature = "explore")]
 impl Leader {
-    /// Normalizes the leader for the model checker (`raft/explore.rs`).
+    /// Resets the leader's timers and peer progress to canonical values, so that equivalent states
+    /// compare equal in the model checker (`raft/src/raft/explore.rs`).
     pub(crate) fn normalize(&mut self, core: &Core) {
         self.heartbeat_at = core.ticks();
         self.progress.iter_mut().for_each(|progress| progress.normalize(core));

@@ -19,7 +19,7 @@ pub const CONTEXT_BYTES_MAX: usize = 16 << 10;
 /// A set of voters and its quorum sizes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Voters {
-    /// The voters; sorted.
+    /// The IDs of the voters, sorted.
     pub ids: Vec<NodeId>,
     /// The election and commit quorum sizes.
     pub quorums: Quorums,
@@ -50,7 +50,8 @@ impl Voters {
         Voters { quorums: Quorums::majority(ids.len()), ids }
     }
 
-    /// The largest value that a quorum of this size has reached.
+    /// The largest value that at least `quorum` voters have reached, where `value` gives each
+    /// voter's value.
     fn reached<T: Ord + Copy + Default>(&self, quorum: u8, value: &impl Fn(NodeId) -> T) -> T {
         let mut values = [T::default(); VOTERS_MAX];
         let values = &mut values[..self.ids.len()];

@@ -14,15 +14,17 @@ pub enum Message {
         /// The entry before the first of `batches`.
         prev: LogId,
         commit: LogIndex,
-        /// The entries. Empty in a probe or a commit notice.
+        /// The entries. Empty if the leader only probes for a log match or announces a new commit
+        /// index.
         batches: Vec<Batch>,
     },
     /// The follower's reply to an append.
     AppendReply { term: Term, outcome: AppendOutcome, report: PeerReport },
-    /// The leader's heartbeat, also used for read rounds and leases.
+    /// The leader's heartbeat. Replies to it also confirm read-index requests and extend the
+    /// leader's lease.
     Heartbeat {
         term: Term,
-        /// The commit index, but at most `match_index`.
+        /// The leader's commit index, capped at the last index that the follower has acknowledged.
         commit: LogIndex,
         /// The last index that the follower has acknowledged.
         match_index: LogIndex,
@@ -71,7 +73,7 @@ pub enum Message {
     ReadReply {
         term: Term,
         request: u64,
-        /// The read index; `None` if too many reads are pending.
+        /// The read index; `None` if the leader has too many pending reads.
         index: Option<LogIndex>,
     },
 }
@@ -102,12 +104,12 @@ pub struct PeerReport {
 pub enum AppendOutcome {
     /// The entries up to `match_index` match the leader's log and are durable on the follower.
     Accepted { match_index: LogIndex },
-    /// `prev` is not in the follower's log.
+    /// The follower's log does not contain the entry that precedes the appended ones (`prev`).
     Rejected {
         /// The `prev` of the rejected append, which lets the leader detect a stale rejection.
         prev: LogId,
         /// Where the logs may still agree: the follower's last entry with index and term at most
-        /// those of `prev`, never below its commit index.
+        /// those of the rejected append's `prev`, never below the follower's commit index.
         hint: LogId,
     },
 }

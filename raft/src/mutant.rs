@@ -42,17 +42,18 @@ macro_rules! mutants {
 }
 
 mutants! {
-    /// A truncation does not clamp the last indices of writes in flight.
+    /// A truncation does not lower the last index of writes in flight, so their completion marks
+    /// the replacement entries as durable.
     NoClampOnTruncate no_clamp_on_truncate
     /// An append is acknowledged although the term it was accepted in is not durable.
     AckWithoutDurableTerm ack_without_durable_term
     /// An append is acknowledged although its entries are not durable.
     AckWithoutDurableEntries ack_without_durable_entries
-    /// A vote is requested although the candidate's own is not durable.
+    /// A candidate requests votes before its vote for itself is durable.
     VoteRequestAtOnce vote_request_at_once
-    /// A vote is granted although it is not durable.
+    /// A node sends a vote before that vote is durable.
     VoteGrantAtOnce vote_grant_at_once
-    /// A leader counts its last index instead of its durable one.
+    /// A leader counts itself towards a commit quorum for entries that are not durable locally.
     LeaderCountsLastIndex leader_counts_last_index
     /// A leader commits an entry of an earlier term by counting replicas.
     CommitsPriorTerm commits_prior_term
@@ -66,7 +67,7 @@ mutants! {
     VotesTwice votes_twice
     /// A vote is granted to a candidate with an older log.
     VotesForOldLog votes_for_old_log
-    /// Votes are considered although a leader is alive.
+    /// A node grants votes although it still hears from a leader.
     NoStickiness no_stickiness
     /// A leader without a quorum keeps leading.
     NoCheckQuorum no_check_quorum
@@ -74,13 +75,14 @@ mutants! {
     NoStallStepDown no_stall_step_down
     /// A read is served before an entry of the leader's own term has committed.
     ReadBeforeNoop read_before_noop
-    /// A read is served without a read round.
+    /// A leader serves a read without confirming its leadership with a round of heartbeats.
     ReadWithoutRound read_without_round
-    /// Losing a connection does not empty the window.
+    /// After losing a connection, the leader still counts the appends sent on it as in flight.
     WindowKeptOnPeerLost window_kept_on_peer_lost
     /// Installing a snapshot keeps later entries that conflict with it.
     InstallKeepsConflictingTail install_keeps_conflicting_tail
-    /// A load that was requested for an earlier connection is used.
+    /// The leader uses entries from a disk read that it requested for an earlier connection to the
+    /// peer.
     StaleLoadAccepted stale_load_accepted
     /// Voters change in one step, without joint consensus.
     ChangeInOneStep change_in_one_step
@@ -88,9 +90,10 @@ mutants! {
     TransferNeverEnds transfer_never_ends
     /// A leader keeps using its lease after sending `TimeoutNow`.
     LeaseKeptInTransfer lease_kept_in_transfer
-    /// A recovering node grants votes.
+    /// A node grants votes while it is recovering from data loss.
     VotesInDoubt votes_in_doubt
-    /// A node stops recovering as soon as it hears from a leader.
+    /// A node ends its recovery from data loss as soon as it hears from a leader, without waiting
+    /// for its barrier entry.
     DoubtEndsAtOnce doubt_ends_at_once
     /// A change of voters is completed before its joint step has committed.
     LeavesJointEarly leaves_joint_early
@@ -110,11 +113,11 @@ mutants! {
     PreVoteRaisesTerm pre_vote_raises_term
     /// A stale rejection lowers the leader's next index.
     StaleRejectionLowers stale_rejection_lowers
-    /// A reply to a read round also confirms the next round.
+    /// A heartbeat reply also confirms the reads that arrived after the heartbeat was sent.
     EarlierRoundConfirms earlier_round_confirms
-    /// A lease starts when the heartbeat reply arrives.
+    /// A leader's lease starts when the heartbeat reply arrives, not when the heartbeat was sent.
     LeaseFromReceipt lease_from_receipt
-    /// The replies of a recovering member count towards quorums.
+    /// The replies of a member that is recovering from data loss count towards quorums.
     DoubtfulCounted doubtful_counted
     /// Entries are acknowledged although an earlier entry is unreadable.
     FaultyAcknowledged faulty_acknowledged
@@ -122,12 +125,14 @@ mutants! {
     HandsOutUnapplied hands_out_unapplied
     /// Entries stay in memory until they are handed out for applying.
     UnappliedKept unapplied_kept
-    /// A node ignores that the leader's match index is beyond the end of its log.
+    /// A node does not detect data loss when the leader's match index for it is beyond the end of
+    /// its log.
     LossIgnored loss_ignored
     /// A peer's acknowledgements still count after its connection is lost.
     LostPeerCounts lost_peer_counts
     /// A leader announces the commit of a slow-to-apply entry before it has applied the entry.
     LongEntryTold long_entry_told
-    /// A follower whose connection breaks starts failover although the leader may hold a lease.
+    /// A follower whose connection to the leader breaks starts an early election although the
+    /// leader may hold a lease.
     LeaseEndsWithLink lease_ends_with_link
 }

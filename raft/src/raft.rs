@@ -36,8 +36,9 @@ enum Role {
 }
 
 impl Raft {
-    /// Builds a node from its stored state. There is no default membership. `seed` only determines
-    /// election timeouts and recovery IDs; use a different seed for every node and every start.
+    /// Builds a node from its stored state, which must include a membership. `seed` only determines
+    /// election timeouts and the IDs of recoveries from data loss; use a different seed for every
+    /// node and every start.
     pub fn recover(config: Config, stored: Stored, seed: u64) -> Result<Raft, RecoverError> {
         let core = Core::recover(config, stored, seed)?;
         Ok(Raft { role: Role::Follower(Follower::new(&core)), core })
@@ -61,8 +62,9 @@ impl Raft {
         self.change_role(next);
     }
 
-    /// Updates the clock between ticks. For reads that a lease may serve ([`Config::lease`]), call
-    /// it after they have arrived and as late as possible before they are answered.
+    /// Updates the clock between ticks. With lease reads ([`Config::lease`]), call this after the
+    /// reads have arrived and as late as possible before answering them, so that an expired lease
+    /// is noticed.
     pub fn set_now(&mut self, now: Micros) {
         self.core.set_now(now);
     }
@@ -128,7 +130,9 @@ impl Raft {
         }
         if term > self.core.term() {
             if is_vote && self.hears_a_leader() {
-                return false; // A member that cannot reach the leader must not unseat it.
+                // A candidate that cannot reach the leader must not unseat a leader that this node
+                // still hears.
+                return false;
             }
             self.change_role(Some(Next::Follower { term }));
         }
@@ -188,7 +192,8 @@ impl Raft {
                 let hears_a_leader = self.hears_a_leader();
                 next = self.core.handle_pre_vote(from, (term, last), hears_a_leader);
             }
-            // A late reply to an earlier role, or a request that this role does not serve.
+            // Ignore a late reply to a request from this node's earlier role, or a request that the
+            // current role does not serve.
             (
                 _,
                 Message::Append { .. }
@@ -230,10 +235,10 @@ impl Raft {
         }
     }
 
-    /// Sets whether a peer reports a membership that differs from this log's at the same entry,
-    /// which means that an unreadable entry changed the membership. The node neither leads nor
-    /// campaigns until that entry is repaired or a snapshot arrives. Call this before
-    /// [`Raft::peer_up`] for that peer.
+    /// Sets whether this node's membership is known to be outdated: a peer reports a different
+    /// membership at the same entry, so an entry that is unreadable here must have changed it. The
+    /// node neither leads nor campaigns until that entry is repaired or a snapshot arrives. Call
+    /// this before [`Raft::peer_up`] for that peer.
     pub fn set_lacks_members(&mut self, lacks: bool) {
         self.core.lacks_members = lacks;
         if lacks && !matches!(self.role, Role::Follower(_)) {
@@ -257,8 +262,9 @@ impl Raft {
         if let Role::Follower(follower) = &mut self.role {
             follower.hear(&self.core, from);
             if was_pre_candidate {
-                // Becoming a pre-candidate discarded any pending acknowledgement, and after a
-                // snapshot transfer the leader does nothing but wait for one.
+                // Becoming a pre-candidate discarded any pending acknowledgement. Schedule a new
+                // one, because a leader that has sent a snapshot sends nothing more until it is
+                // acknowledged.
                 follower.schedule_ack(self.core.commit_index());
             }
         }
@@ -400,8 +406,8 @@ impl Raft {
         }
     }
 
-    /// Repairs the log with entries from a peer. Entries that are faulty locally and have the same
-    /// term are rewritten ([`Write::repairs`](crate::Write::repairs)); all others are ignored.
+    /// Repairs the log with entries from a peer. Entries that are unreadable locally and have the
+    /// same term are rewritten ([`Write::repairs`](crate::Write::repairs)); all others are ignored.
     pub fn repair(&mut self, batches: &[Batch]) {
         if self.core.repair(batches)
             && let Ok((leader, core)) = self.leading()
@@ -410,14 +416,16 @@ impl Raft {
         }
     }
 
-    /// Ends this node's recovery, so that it counts towards quorums from its next message on.
+    /// Ends this node's recovery from possible data loss, so that it counts towards quorums from
+    /// its next message on.
     ///
     /// Requires: [`Raft::can_end_recovery`], and the caller has durably removed the recovery ID.
     /// Other nodes rely on this one from now on, so a crash must not restart the recovery.
     pub fn end_recovery(&mut self) {
         assert!(self.can_end_recovery());
         self.core.end_recovery();
-        self.schedule_ack(LogIndex(0)); // Send the first acknowledgement that counts.
+        // The leader did not count the acknowledgements sent during recovery, so send a new one.
+        self.schedule_ack(LogIndex(0));
     }
 
     /// Reports that the snapshot is durable and loaded into the state machine, or that the install
@@ -503,8 +511,8 @@ impl Raft {
         }
     }
 
-    /// Reports that the caller will stream the snapshot `meta` for `send`. Ignored if `send` was
-    /// cancelled.
+    /// Reports that the caller will stream the snapshot `meta` for the transfer `send`. Ignored if
+    /// that transfer was cancelled.
     ///
     /// Requires: the snapshot is durable and reaches the start of the log.
     pub fn snapshot_offered(&mut self, send: SendId, meta: SnapshotMeta) {

@@ -61,7 +61,8 @@ pub struct Write {
     pub reset: Option<SnapshotMeta>,
     /// Removes the entries from this index on. `batches` then start exactly at this index.
     pub truncate_from: Option<LogIndex>,
-    /// Faulty entries to rewrite, in any order. A repair does not change the log's contents.
+    /// Good copies of unreadable entries, to be written in any order. A repair does not change the
+    /// log's logical contents.
     pub repairs: Vec<Batch>,
     /// Entries to append.
     pub batches: Vec<Batch>,
@@ -102,7 +103,7 @@ pub struct Load {
     pub id: LoadId,
     pub first: LogIndex,
     pub last: LogIndex,
-    /// Stop after this many payload bytes, but read at least one entry.
+    /// Stop reading entries after this many payload bytes, but read at least one entry.
     pub bytes_max: u32,
 }
 
@@ -121,7 +122,7 @@ pub enum SnapshotOrder {
         id: InstallId,
         meta: SnapshotMeta,
         from: NodeId,
-        /// The sender's ID for the transfer.
+        /// The ID that the sending leader gave to this snapshot transfer.
         send: SendId,
     },
     /// The leader changed or the snapshot is no longer needed: discard the received bytes.
@@ -135,7 +136,7 @@ pub enum Event {
     RoleChanged {
         role: RoleKind,
         term: Term,
-        /// The leader of that term, if known.
+        /// The leader of the current term, if known.
         leader: Option<NodeId>,
     },
     /// The leader has committed an entry of its own term, so reads and membership changes can
@@ -164,7 +165,7 @@ pub enum Event {
         /// The index at which the peer's log now ends.
         last: LogIndex,
     },
-    /// This node has finished recovering, and counts as a voter again.
+    /// This node has finished recovering from possible data loss, and counts as a voter again.
     DoubtEnded { doubt: RecoveryId },
 }
 
@@ -181,7 +182,7 @@ pub enum StepDownCause {
     Damaged,
 }
 
-/// A role without its data.
+/// A node's Raft role, without the role-specific state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum RoleKind {
     /// Follows a leader, or waits for one.
@@ -213,8 +214,8 @@ pub struct PeerStatus {
     /// Whether the peer is connected and, if this node is the leader, has replied within the
     /// election timeout.
     pub active: bool,
-    /// Whether the peer is recovering and so counts towards no quorum; `false` unless this node is
-    /// the leader.
+    /// Whether the peer is recovering from possible data loss and so counts towards no quorum;
+    /// `false` unless this node is the leader.
     pub is_in_doubt: bool,
 }
 

@@ -63,7 +63,8 @@ pub struct HardState {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct WriteNumber(pub u64);
 
-/// The number of a read round; strictly increasing until the node restarts.
+/// The number of a read round: a round of heartbeats that confirms leadership for pending reads.
+/// Strictly increasing until the node restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Round(pub u64);
 

@@ -70,7 +70,8 @@ fn lagging_follower_delays_failover_by_one_attempt() {
     expect_leader(&mut world, 3, 2);
 }
 
-/// The first pre-vote of the only node that can win is rejected.
+/// Only node 3 can win, but node 2 has not noticed the leader's failure yet and rejects its first
+/// pre-vote. Node 3 must retry without waiting for an election timeout.
 #[test]
 fn pre_vote_is_retried_for_a_follower_that_detects_the_failure_late() {
     let mut world = with_node_2_behind();

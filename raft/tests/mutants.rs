@@ -8,10 +8,12 @@ use crate::common::model::run;
 use crate::common::scripted::{self, ScriptedCase};
 use raft::{Config, Mutant};
 
-/// A mutant that passes this many seeds has survived. The unmodified core passes as many.
+/// The number of random seeds to try on each injected bug (mutant) before reporting it as not
+/// caught. The unmodified core passes this many seeds.
 const SEEDS_MAX: u64 = 6_000;
 
-/// The mutants that random histories rarely catch, each with its scripted case.
+/// The injected bugs (mutants) that randomized tests rarely catch, each with a hand-written test
+/// that does.
 const SCRIPTED_CASES: [(Mutant, ScriptedCase); 9] = [
     (Mutant::LeaseEndsWithLink, scripted::lease_outlasts_the_connections_of_its_leader),
     (Mutant::StaleRejectionLowers, scripted::stale_rejection_does_not_lower_next_index),

@@ -1,9 +1,9 @@
-//! Golden tests. Each file in `scenarios/` has commands, and the nodes' expected actions below each
-//! command. A mismatch fails with a diff. If the change is intended, regenerate the files with
-//! `UPDATE=1 cargo test -p holdfast-raft scenario_files` and review the diff.
+//! Golden tests. Each file in `raft/tests/scenarios/` has commands, and the nodes' expected actions
+//! below each command. A mismatch fails with a diff. If the change is intended, regenerate the
+//! files with `UPDATE=1 cargo test -p holdfast-raft scenario_files` and review the diff.
 //!
-//! `SCENARIO=lease` plays only the files with that word in their name. `scenarios/README.md`
-//! explains the commands and traces.
+//! `SCENARIO=lease` plays only the files with that word in their name.
+//! `raft/tests/scenarios/README.md` explains the commands and traces.
 
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};

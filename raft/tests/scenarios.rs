@@ -145,8 +145,9 @@ fn a3_vote_is_granted_only_when_it_is_durable() {
     assert_eq!(sent_messages(&world, 1, 2), [Message::VoteReply { term: Term(4), granted: true }]);
 }
 
-/// The probed entries are durable, but the term in which they were accepted is not. After a
-/// restart, a deposed leader could overwrite them.
+/// A follower's entries are durable, but the new leader's term is not yet. If the follower
+/// acknowledged the entries now, a restart could lose the term and let a deposed leader overwrite
+/// them.
 #[test]
 fn a4_acknowledgement_waits_for_its_term_to_be_durable() {
     let mut world = world(3);
@@ -166,7 +167,7 @@ fn a4_many_appends_covered_by_one_write_make_one_acknowledgement() {
         let prev = id(u64::from(index > 1), index - 1);
         step(&mut world, 2, 1, append(1, prev, 0, vec![batch(1, index, 1)])).unwrap();
         world.ready(1);
-        // Complete only the first write, which has the term.
+        // Complete only the first write, which persists the new term.
         world.sync(1, usize::from(index == 1));
         world.ready(1);
     }
@@ -287,8 +288,8 @@ fn c1_read_waits_until_an_entry_of_the_leaders_own_term_has_committed() {
     assert_eq!(world.node(1).read[0].outcome, Ok(LogIndex(3)));
 }
 
-/// A reply to an earlier round predates the read, and its sender may have elected another leader
-/// since.
+/// A reply to a heartbeat that was sent before a read arrived must not confirm that read, because
+/// the follower may have elected another leader since.
 #[test]
 fn c2_answer_to_an_earlier_round_confirms_no_later_read() {
     let mut world = with_leader();
@@ -356,9 +357,9 @@ fn c5_leadership_transfer_revokes_the_lease() {
     scripted::leadership_transfer_revokes_the_lease(&|_| {});
 }
 
-/// Regression: a late vote rejection raised the term of a member that backed a lease. The member
-/// forgot the leader and immediately voted for another, while reads were still served under the
-/// lease.
+/// Regression: a late vote rejection raised the term of a follower on whose heartbeat reply the
+/// leader's lease depended. The follower forgot the leader and immediately voted for another, while
+/// reads were still served under the lease.
 #[test]
 fn c5_follower_honours_a_lease_across_a_term_change() {
     let mut world = with_leader_and(|config| config.lease = Some(config.lease_max()));
@@ -381,8 +382,9 @@ fn c5_follower_honours_a_lease_across_a_term_change() {
     assert!(asks(&mut world));
 }
 
-/// A sole voter may have been one of two just before it restarted, and may have acknowledged the
-/// other's heartbeat.
+/// Just before it restarted, a sole voter may have been one of two voters and acknowledged the
+/// other's heartbeat. With leases enabled, it must wait for that lease to expire before it
+/// campaigns.
 #[test]
 fn c5_restarted_sole_voter_waits_for_leases_to_expire() {
     for lease in [None, Some(Config::new(NodeId(1)).lease_max())] {
@@ -394,9 +396,9 @@ fn c5_restarted_sole_voter_waits_for_leases_to_expire() {
     }
 }
 
-/// Regression: node 1 bootstrapped a cluster alone, and node 2 joined. Node 1 was rebuilt, and
-/// trusted because node 2 could not lead without it. It started with the initial membership and an
-/// empty log, elected itself, and served an empty database.
+/// Regression: node 1 bootstrapped a cluster alone, and node 2 joined. Node 1 was rebuilt with an
+/// empty log, and was allowed to vote because node 2 could not be elected without it. Node 1
+/// started with the initial membership, elected itself, and served an empty database.
 #[test]
 fn a11_rebuilt_node_does_not_lead_with_an_empty_log() {
     for (stands_from, role) in [(0, RoleKind::Leader), (1, RoleKind::Follower)] {
@@ -414,8 +416,8 @@ fn a11_rebuilt_node_does_not_lead_with_an_empty_log() {
 }
 
 /// Regression: a cluster grew from three members to five, and the membership entry was unreadable
-/// on one of the original three. That node campaigned as a last resort, won with two votes of
-/// three, and led while a majority of the five had another leader.
+/// on one of the original three. After a long time without a leader that node campaigned, won with
+/// two votes of three, and led while a majority of the five had another leader.
 #[test]
 fn a12_node_with_an_unreadable_membership_does_not_campaign() {
     for told_at in [None, Some(1), Some(999)] {
@@ -945,8 +947,8 @@ fn e6_entries_that_are_not_in_memory_are_read_back_one_request_at_a_time() {
     assert_eq!(world.raft(3).applied_index(), LogIndex(12));
 }
 
-/// Regression: the log had been purged further than the core knew. The leader requested the same
-/// purged entries again in every iteration.
+/// Regression: the caller had purged the log further than the core knew. The leader asked to read
+/// the same purged entries again in every event-loop iteration.
 #[test]
 fn e6_peer_whose_entries_are_gone_from_the_log_is_sent_a_snapshot() {
     let mut world = lagging();
@@ -1064,8 +1066,8 @@ fn e6_cache_without_a_limit_keeps_everything() {
     assert!(world.raft(1).cached_bytes() > 10 * 400);
 }
 
-/// Regression: a load slightly larger than the per-`Ready` limit was handed out in two parts, and
-/// no new load started in the meantime.
+/// Regression: entries read back from disk that slightly exceeded the per-`Ready` limit were handed
+/// out in two parts, and the next disk read did not start in the meantime.
 #[test]
 fn e6_next_entries_are_read_back_while_others_are_applied() {
     let mut world = with_leader_and(|config| {
@@ -1100,8 +1102,8 @@ fn offer(term: u64, meta: SnapshotMeta) -> Message {
     Message::Snapshot { term: Term(term), meta, send: SendId(1) }
 }
 
-/// A node with the given log that node 2 has offered a snapshot, and the ID of the resulting
-/// install.
+/// Creates a node whose log has the terms in `log`, and has node 2 offer it the snapshot `meta`.
+/// Returns the node, the ID of the resulting install and the node's output.
 fn offered(log: &[u64], meta: &SnapshotMeta) -> (Raft, InstallId, Ready) {
     let terms = (1..).zip(log).fold(Vec::new(), |mut runs: Vec<(Term, LogIndex)>, (at, &term)| {
         if runs.last().is_none_or(|run| run.0.0 < term) {
@@ -1177,8 +1179,9 @@ fn offered_then_leader_silent() -> (Raft, InstallId, Ready) {
     (raft, install, out)
 }
 
-/// Regression: the leader sends no probes while it waits for a transfer to end. The follower
-/// withheld its rejection because it knew no leader, so the leader waited forever.
+/// Regression: a follower failed to install a snapshot, but withheld its rejection because it knew
+/// no leader at that moment. The leader sends no probes during a snapshot transfer, so it waited
+/// forever.
 #[test]
 fn f1_failed_install_is_reported_while_the_leader_is_silent() {
     let (mut raft, install, mut out) = offered_then_leader_silent();

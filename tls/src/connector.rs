@@ -26,7 +26,8 @@ impl Connector {
         Credentials::from_sources(sources).map(Connector)
     }
 
-    /// Creates a connector that shares `credentials`, including their reloads, with a port.
+    /// Creates a connector that shares `credentials`, including their reloads from disk, with a
+    /// listening port.
     pub fn with_credentials(credentials: &Credentials) -> Connector {
         Connector(credentials.clone())
     }

@@ -30,9 +30,11 @@ struct Shared {
 
 struct State {
     material: Arc<Material>,
-    /// The files' metadata when `material` was loaded.
+    /// The metadata of the certificate, key and CA files when `material` was loaded. A difference
+    /// triggers a reload.
     loaded: Vec<Option<Stamp>>,
-    /// The files' metadata at the last rejected reload, so that each rejection is logged only once.
+    /// The metadata of the certificate, key and CA files at the last rejected reload, so that each
+    /// rejection is logged only once.
     rejected: Vec<Option<Stamp>>,
     polled: Instant,
 }
@@ -42,8 +44,8 @@ struct State {
 type Stamp = (u64, u64, i64, i64, u64);
 
 impl Credentials {
-    /// Loads and verifies the files. Fails only if they cannot be used at all; the caller decides
-    /// how to handle [`Credentials::problems`].
+    /// Loads and verifies the certificate, key and CA files. Fails only if they cannot be used at
+    /// all; the caller decides how to handle [`Credentials::problems`].
     ///
     /// With `allows_invalid`, a reload accepts a certificate that fails verification, unless it has
     /// expired or is not valid yet.
@@ -80,14 +82,15 @@ impl Credentials {
         self.0.material().path.clone()
     }
 
-    /// Reloads the files if they have changed, checking at most once per second. Every handshake
-    /// also calls this.
+    /// Reloads the certificate, key and CA files if they have changed, checking at most once per
+    /// second. Every handshake also calls this.
     pub async fn refresh(&self) {
         let is_due = {
             let mut state = self.0.state();
             let is_due = state.polled.elapsed() >= POLL_INTERVAL;
             if is_due {
-                // Concurrent handshakes use the current files instead of waiting.
+                // Record the check before reading the files, so that concurrent handshakes use the
+                // loaded credentials instead of waiting.
                 state.polled = Instant::now();
             }
             is_due
@@ -130,7 +133,8 @@ impl Shared {
                 }
                 (state.material, state.loaded) = (Arc::new(next), stamps);
             }
-            // The next poll retries: a certificate can become valid without a change to its file.
+            // Keep `loaded` unchanged, so that the next check retries the reload: a certificate can
+            // become valid without a change to its file.
             Err(error) if state.rejected != stamps => {
                 tracing::warn!(%error, "cannot reload certificates; the previous ones remain in use");
                 state.rejected = stamps;

@@ -41,7 +41,7 @@ pub enum Severity {
     OutOfDate,
 }
 
-/// A problem in a file that was nevertheless loaded.
+/// A problem in a certificate or CA file that did not prevent loading the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
     /// The problem's severity.
@@ -80,7 +80,8 @@ impl IdentityFiles {
             let problem = "unsupported private key: use RSA with at least 2048 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
             return file_error(&self.key, problem);
         }
-        // rustls has no variant for this error, so match the name that its parser reports.
+        // rustls has no error variant for an old X.509 version, so match the name that its
+        // certificate parser reports.
         if error.to_string().contains("UnsupportedCertVersion") {
             return file_error(&self.cert, OLD_VERSION);
         }
@@ -91,7 +92,7 @@ impl IdentityFiles {
 /// The contents of a certificate file.
 #[derive(Clone, Debug, Default)]
 pub struct Bundle {
-    /// The certificates, in file order. A bundle that was read has at least one.
+    /// The certificates, in file order. [`Bundle::read`] returns at least one.
     pub certificates: Vec<CertificateDer<'static>>,
     /// The parts of the file that were skipped, although the operator probably expects them to take
     /// effect.

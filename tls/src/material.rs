@@ -27,11 +27,12 @@ pub enum ClientAuth {
     Optional,
     /// Every client must present a valid certificate.
     Required,
-    /// Like `Required`, but a certificate that is only valid for servers is accepted too.
+    /// Every client must present a valid certificate, which may be one that is only valid for
+    /// servers. For connections from peers.
     Peer,
 }
 
-/// The files to load, and how to verify them.
+/// The certificate, key and CA files to load, and how to verify them.
 #[derive(Debug)]
 pub(crate) struct Sources {
     pub(crate) identity: Option<IdentityFiles>,
@@ -41,7 +42,7 @@ pub(crate) struct Sources {
     pub(crate) allows_invalid: bool,
 }
 
-/// The loaded files, and the rustls configurations built from them.
+/// The loaded certificate, key and CA roots, and the rustls configurations built from them.
 pub(crate) struct Material {
     identity: Option<Arc<CertifiedKey>>,
     roots: Arc<RootCertStore>,
@@ -58,7 +59,8 @@ impl Sources {
         self.identity.iter().flat_map(|files| [&files.cert, &files.key]).chain(&self.ca)
     }
 
-    /// Reads and verifies the files. Fails only if rustls cannot use them at all.
+    /// Reads and verifies the certificate, key and CA files. Fails only if rustls cannot use them
+    /// at all.
     pub(crate) fn load(&self) -> Result<Material, FileError> {
         let mut problems = Vec::new();
         let mut identity = None;

@@ -19,8 +19,8 @@ pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     verify_server_name(&certificate, &name).is_ok()
 }
 
-/// A client certificate verifier that also accepts server-only certificates, because many CAs issue
-/// no others.
+/// A client certificate verifier that also accepts server-only certificates, because many CAs do
+/// not issue certificates for client use.
 #[derive(Debug)]
 pub(crate) struct PeerVerifier {
     clients: Arc<dyn ClientCertVerifier>,

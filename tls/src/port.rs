@@ -12,8 +12,8 @@ use crate::material::{ClientAuth, Sources};
 use crate::stream::Stream;
 use crate::verify::Role;
 
-/// The first bytes of a TLS handshake record. No plaintext holdfast connection starts with them:
-/// read as the length of a peer's first frame, they would exceed the limit.
+/// The first bytes of a TLS handshake record. No plaintext holdfast connection starts with these
+/// bytes: as the length prefix of a peer's first message, they would exceed the size limit.
 const HANDSHAKE: [u8; 3] = [0x16, 3, 3];
 
 /// A port's client certificate policy.

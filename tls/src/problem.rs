@@ -86,7 +86,8 @@ fn describe_certificate(why: &CertificateError) -> String {
             "has a signature that the trusted CA's key type cannot verify".to_owned()
         }
         CertificateError::BadEncoding => "is malformed".to_owned(),
-        // rustls passes the remaining errors on under the names that its parser gives them.
+        // rustls has no variants for the remaining errors, so match the names that its certificate
+        // parser reports.
         CertificateError::Other(other) => match other.to_string().as_str() {
             "CaUsedAsEndEntity" => CA_AS_LEAF.to_owned(),
             "EndEntityUsedAsCa" => "has an issuer that is not a CA".to_owned(),

@@ -35,7 +35,8 @@ pub enum Role {
     Peer {
         /// The host at which peers reach the node, if it is known.
         host: Option<String>,
-        /// Whether the node has peers. Only then must the CA file verify the certificate.
+        /// Whether the node has peers. Only a node with peers needs a certificate that its own CA
+        /// file verifies.
         has_peers: bool,
     },
 }
@@ -47,7 +48,8 @@ pub(crate) struct Chain<'a> {
     roots: &'a RootCertStore,
     /// The leaf certificate and its issuers, in order and without root certificates.
     path: Vec<Certificate>,
-    /// Whether the CA file has a certificate with the name of the path's last issuer.
+    /// Whether the CA file has a certificate whose subject is the issuer of the last certificate in
+    /// `path`.
     is_anchored: bool,
 }
 

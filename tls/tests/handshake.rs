@@ -293,7 +293,8 @@ async fn reload_rejects_new_errors_unless_they_are_allowed() {
     let is_reloaded = async |old: &IdentityFiles, new: &IdentityFiles, role: &Role, allows| {
         let files = ours.sign("slot", |_| {});
         let install = |from: &IdentityFiles, padding: &str| {
-            // The padding changes the size, in case the file system's clock has not advanced.
+            // The padding changes the file size, so that the reload notices the change even if the
+            // modification time is unchanged.
             fs::write(&files.cert, fs::read_to_string(&from.cert).unwrap() + padding).unwrap();
             fs::write(&files.key, fs::read_to_string(&from.key).unwrap() + padding).unwrap();
         };

@@ -1,4 +1,5 @@
-//! Checks that one workload produces identical files on every backend.
+//! Checks that one workload produces identical files on every disk backend: simulated, system calls
+//! and io_uring.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +18,8 @@ const ROUNDS: u64 = 7;
 const ROUND_ENTRIES: u64 = 21;
 const ORIGIN: CheckpointOrigin = CheckpointOrigin::Local;
 
-/// Allows only one frame in flight, so that watermarks do not depend on the device's timing.
+/// Options that allow only one log write in flight, so that the durability watermarks stored in the
+/// log do not depend on the device's timing.
 fn options(open: u64) -> Options {
     Options { seed: [77, open], inflight_frames_max: 1, ..engine::fuzzing::small_options() }
 }
@@ -54,8 +56,8 @@ impl<D: Disk> Node<D> {
         Some(self.events.remove(at))
     }
 
-    /// Waits for a ready slot, so that the slot of the next segment does not depend on the device's
-    /// timing.
+    /// Waits until a preallocated log file (slot) is ready, so that the choice of file for the next
+    /// segment does not depend on the device's timing.
     fn wait_for_slots(&mut self) {
         self.turn_until(|node| node.engine.status().slots_ready > 0);
     }
@@ -68,7 +70,8 @@ impl<D: Disk> Node<D> {
         self.turn_until(|node| node.take(is_match).is_some());
     }
 
-    /// Advances the clock until a NOTE frame covers the durable frames.
+    /// Advances the clock and runs the engine until it is idle, which includes writing a NOTE
+    /// frame: a record that all earlier writes are durable.
     fn rest(&mut self) {
         self.now_us += 10_000;
         self.wait_for_slots();
@@ -109,8 +112,8 @@ impl<D: Disk> Node<D> {
     }
 }
 
-/// Runs the workload. Each round opens the engine, writes sequentially with NOTE frames in between,
-/// and takes a checkpoint. Later rounds reuse slots.
+/// Runs the workload. Each round opens the engine, appends entries with idle pauses in between, and
+/// takes a checkpoint. Later rounds reuse log files.
 fn work<D: Disk>(mut disk: impl FnMut() -> D) {
     for round in 1..=ROUNDS {
         let Opened { engine, recovered } =
@@ -158,7 +161,8 @@ fn files_of(dir: &Path) -> Files {
     files
 }
 
-/// Checks that the workload covered NOTE frames, slot reuse, checkpoints and the spare file.
+/// Checks that the workload left NOTE (watermark-only) frames, reused log files, checkpoints and
+/// the spare file that reserves space for the next checkpoint.
 fn check_coverage(files: &Files) {
     let slots = || files.iter().filter(|(path, _)| path.starts_with("seg/")).map(|(_, file)| file);
     let number = |slot: &Vec<u8>| u64::from_le_bytes(slot[40..48].try_into().unwrap());

@@ -1,5 +1,5 @@
-//! Tests that checkpoints are written concurrently with the log, verified, retained in pairs, and
-//! quarantined when corrupt.
+//! Tests that checkpoints are written concurrently with the log and verified, that the newest two
+//! are retained, and that a corrupt one is renamed and kept (quarantined).
 
 use engine::disk::simulated::{Fate, OpKind, Unsynced};
 use engine::fuzzing::{World, body_of};
@@ -12,7 +12,8 @@ fn path_of(at: Position) -> String {
     format!("ckpt/{:016x}.ckpt", at.index)
 }
 
-/// A world with checkpoints at indices 3 and 6 and a log that ends at 9.
+/// A simulated engine with checkpoints at indices 3 and 6 and a log that ends at 9. Also returns
+/// the positions of the older and the newer checkpoint.
 fn with_two_checkpoints() -> (World, Position, Position) {
     let mut world = World::opened(31);
     let mut at = Vec::new();
@@ -57,17 +58,17 @@ fn corrupt_newest_checkpoint_falls_back_to_older() {
     }
 }
 
-/// Regression: a snapshot became corrupt after recovery had used it, and the log that it had
-/// replaced came back.
+/// Regression: an installed snapshot became corrupt after recovery had used it, and the next
+/// recovery restored the log that the snapshot had replaced.
 #[test]
 fn log_replaced_by_snapshot_is_not_resurrected() {
     let mut world = World::opened(34);
     world.append_entries(1, 5, 300);
     world.settle();
-    // The log has a different term at this index.
+    // The snapshot conflicts with the log, whose entry 3 has term 1.
     let at = Position { index: 3, term: 4 };
     world.checkpoint(at, CheckpointOrigin::Installed, 500).unwrap();
-    // Kill the process before the reset is appended.
+    // Kill the process before it appends the reset record that discards the old log.
     world.disk.kill();
     assert!(world.open_and_check("after the install").report.was_reset);
     world.settle();
@@ -116,8 +117,9 @@ fn two_corrupt_checkpoints_with_reused_slots_fail_open_without_deleting() {
     assert_eq!(world.disk.files(), files);
 }
 
-/// The exception described in `docs/internals/durability.md`: only an older segment header records
-/// the log start.
+/// A power loss tears the first write to a reused log file, and the newest checkpoint is also
+/// corrupt. Only an older segment header then records the log start, so the open fails.
+/// `docs/internals/durability.md` describes this exception.
 #[test]
 fn torn_roll_into_reused_slot_with_corrupt_checkpoint_fails_open() {
     let mut world = World::opened(51);
@@ -257,8 +259,8 @@ fn begin_small(world: &mut World, at: Position, origin: CheckpointOrigin) {
     world.engine().checkpoint_push(origin, &body_of(at, 100));
 }
 
-/// Aborts the checkpoint and checks that exactly `files` remain and the newest checkpoint is
-/// unchanged.
+/// Aborts the checkpoint in progress, then checks that exactly `files` remain and that the newest
+/// durable checkpoint is unchanged.
 fn abort(world: &mut World, origin: CheckpointOrigin, files: &[String]) {
     let newest = world.engine().checkpoints()[0];
     world.engine().checkpoint_abort(origin);
@@ -291,8 +293,8 @@ fn aborted_checkpoint_leaves_no_file() {
     }
 }
 
-/// Regression: an abort was ignored once the rename had been submitted. The aborted checkpoint
-/// became durable, and checkpoints at lower indices were then rejected.
+/// Regression: aborting a checkpoint had no effect once the rename of its file had been submitted.
+/// The aborted checkpoint became durable, and checkpoints at lower indices were then rejected.
 #[test]
 fn checkpoint_aborted_after_rename_can_be_retried() {
     for origin in [LOCAL, CheckpointOrigin::Installed] {
@@ -436,9 +438,9 @@ fn pinned_checkpoint_is_retained_until_unpinned() {
     world.turn_until("removal", |world| !world.disk.files().contains(&path_of(older)));
 }
 
-/// Regression: the log was purged up to the second-newest checkpoint despite a pin. A peer catches
-/// up from the log after the checkpoint that it receives, so a slow peer needed one snapshot after
-/// another.
+/// Regression: the log was purged up to the second-newest checkpoint, although an older checkpoint
+/// was pinned for transfer to a peer. The peer needs the log after the checkpoint that it receives,
+/// so a slow peer needed one snapshot after another.
 #[test]
 fn log_after_pinned_checkpoint_is_retained_until_unpinned() {
     let (mut world, older, newer) = with_two_checkpoints();

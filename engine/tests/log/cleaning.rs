@@ -1,5 +1,5 @@
-//! Tests that garbage collection frees slots and never loses or changes a value, even across power
-//! loss.
+//! Tests that garbage collection frees log files (slots) and never loses or changes a value, even
+//! across power loss.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +70,8 @@ impl Store {
         (self.random >> 33) % bound
     }
 
-    /// Runs one engine turn and one garbage collection step.
+    /// Runs one iteration of the engine's event loop, then one garbage collection step if one is
+    /// due.
     fn turn(&mut self, world: &mut World) {
         world.turn().unwrap();
         let now_us = world.disk.now_us();
@@ -138,8 +139,8 @@ impl Store {
         self.apply(world);
     }
 
-    /// Checkpoints the applied state, with `turns_between` turns between capturing the state and
-    /// beginning the file.
+    /// Checkpoints the applied state. The engine runs `turns_between` event-loop iterations between
+    /// capturing the state and beginning the checkpoint file.
     fn checkpoint(&mut self, world: &mut World, turns_between: u64) {
         self.settle(world);
         let Position { index, term } = world.engine().status().durable;
@@ -188,7 +189,7 @@ impl Store {
         }
     }
 
-    /// Runs one random step: a write, a delete, a checkpoint or some turns.
+    /// Runs one random step: a write, a delete, a checkpoint or some event-loop iterations.
     fn step(&mut self, world: &mut World) {
         match self.below(8) {
             0..4 => {
@@ -248,8 +249,9 @@ fn cold_values_do_not_each_retain_a_slot() {
     assert!(with <= 12 && without >= 30, "{with} with the cleaner, {without} without");
 }
 
-/// The values of repaired entries are in repair frames, which the garbage collector scans like any
-/// other. It also moves the live values after the corrupt frame, so no slot is skipped.
+/// A corrupt entry is repaired by appending a good copy to the log. The garbage collector must move
+/// the values of that copy, and also the live values after the corrupt original, so that both log
+/// files can be freed.
 #[test]
 fn values_of_repaired_entries_are_moved() {
     let (mut world, mut store) = (eager(), Store::default());
@@ -288,8 +290,9 @@ fn values_of_repaired_entries_are_moved() {
     store.check(&mut world, "after a power cut");
 }
 
-/// Regression: a full node took checkpoints endlessly while its oldest one was being sent, because
-/// values moved since that checkpoint counted as freeable.
+/// Regression: a node with a full disk took checkpoints endlessly while its oldest checkpoint was
+/// pinned for transfer to a peer. Values that garbage collection had moved since that checkpoint
+/// wrongly counted as freeable space.
 #[test]
 fn slots_retained_by_pinned_checkpoint_are_not_counted_as_freeable() {
     let (mut world, mut store) = (eager(), Store::default());
@@ -309,7 +312,7 @@ fn slots_retained_by_pinned_checkpoint_are_not_counted_as_freeable() {
     }
     store.clean(&mut world);
     assert!(world.engine().status().slots_values > 2, "{:?}", world.engine().status());
-    // Delete all the moved values.
+    // Delete every key, including those whose values the garbage collector moved.
     let all: Vec<u64> = (0..2_000).collect();
     store.put(&mut world, &all, 0);
     let freeable = |world: &mut World, store: &mut Store| {
@@ -457,8 +460,9 @@ fn zero_base_rate_copies_only_during_writes() {
     assert!(world.engine().status().values_moved > moved, "writes earn copy credit");
 }
 
-/// Regression: with a single queue, snapshot values waited for a slot that only the garbage
-/// collector's writes behind them could free, which deadlocked both.
+/// Regression: the values of an incoming snapshot and the garbage collector's copies shared one
+/// write queue. On a full disk, the snapshot waited for a free log file, which only the copies
+/// queued behind it could provide.
 #[test]
 fn snapshot_does_not_block_cleaner() {
     let (mut world, mut store) = (eager(), Store::default());
@@ -482,7 +486,7 @@ fn snapshot_does_not_block_cleaner() {
         })
         .collect();
     world.turn_until("no slot", |world| world.engine().snapshot_values_are_blocked());
-    // A collected slot becomes free only after two checkpoints.
+    // A garbage-collected log file becomes free only after two more checkpoints.
     for _ in 0..4 {
         (0..2_000).for_each(|_| store.turn(&mut world));
         store.put(&mut world, &[500], 100);

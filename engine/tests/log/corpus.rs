@@ -4,7 +4,8 @@ use std::path::Path;
 
 use engine::fuzzing::{checkpoint_decode, log_recover, store_ops};
 
-/// Runs a target over its corpus.
+/// Runs a fuzz target on every input in `fuzz/corpus/<name>`, which must hold at least `inputs_min`
+/// inputs.
 fn replay(name: &str, inputs_min: usize, target: fn(&[u8])) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(name);
     let mut inputs: Vec<_> =

@@ -12,8 +12,9 @@ use engine::disk::{Class, Completion, Disk, Done, FileId, Op, Tag, Wake};
 use engine::fuzzing::{Oracle, World, small_options};
 use engine::{HardState, Position};
 
-/// Prepares a world with ready slots and three acknowledged entries, runs `work`, and returns the
-/// disk image and oracle at that point.
+/// Prepares a simulated engine with a preallocated log file and three acknowledged entries, and
+/// runs `work`. Returns the engine, its disk image and the oracle (the model of what recovery may
+/// find).
 fn image_after(work: impl FnOnce(&mut World)) -> (World, SimImage, Oracle) {
     let mut world = World::opened(7);
     world.vote(2, 3);
@@ -29,8 +30,9 @@ fn image_after(work: impl FnOnce(&mut World)) -> (World, SimImage, Oracle) {
     (world, image, oracle)
 }
 
-/// Cuts the power with the fates from `choose` and opens twice. Both opens must satisfy the oracle
-/// and agree.
+/// Restores `image` and cuts the power; `choose` decides what becomes of each unsynced change. Then
+/// opens the log twice. Both opens must satisfy the oracle and agree. Returns the last log
+/// position.
 fn crash_with(
     world: &mut World,
     image: &SimImage,
@@ -101,8 +103,8 @@ fn in_flight_frames_are_truncated_at_first_torn_frame() {
     }
 }
 
-/// A segment header records where the previous segment ends, so no earlier frame may be in flight
-/// when the header is written.
+/// A segment header records where the previous segment ends, so no write to the previous segment
+/// may be in flight when the header is written.
 #[test]
 fn segment_opens_only_after_previous_is_durable() {
     let (mut world, _, _) = image_after(|world| {
@@ -127,9 +129,9 @@ fn segment_opens_only_after_previous_is_durable() {
     world.open_and_check("after the crash");
 }
 
-/// Regression: a power loss left garbage in a segment header's padding, so the header was invalid,
-/// the log was empty and the slot was rewritten. A second power loss kept only the padding of that
-/// write, which made the old header valid again and resurrected a discarded entry.
+/// Regression: a power loss left garbage in a segment header's padding, so recovery rejected the
+/// header and found an empty log. The file was rewritten, and a second power loss kept only the
+/// padding of that write. This made the old header valid again and resurrected a discarded entry.
 #[test]
 fn torn_first_write_is_not_resurrected_by_slot_rewrite() {
     let mut world = World::opened(24);
@@ -295,7 +297,7 @@ fn recovered_state_survives_next_power_loss() {
     }
 }
 
-/// A disk wrapper that asserts that each slot is synced before it is read.
+/// A disk wrapper that asserts that each log file (slot) is synced before it is read.
 struct SyncCheckingDisk {
     disk: SimHandle,
     slots: BTreeMap<Tag, String>,

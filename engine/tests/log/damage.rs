@@ -1,6 +1,6 @@
 //! Exhaustively truncates and flips the bits of a small log. Each open must recover the original
-//! state, reject the directory with the location of the corruption, or report and truncate a last
-//! frame that no watermark covers.
+//! state, reject the directory with the location of the corruption, or report and truncate the last
+//! write (frame) if no later record proves that it was durable.
 
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -12,7 +12,7 @@ use engine::{
 };
 
 const BLOCK: u64 = 4096;
-/// Small slots keep the many opens cheap.
+/// Size of each log file. Small files keep the many opens cheap.
 const SLOT_BYTES: u64 = 64 << 10;
 /// A timeout that these tests never reach.
 const NEVER_US: u64 = 1 << 50;
@@ -49,7 +49,7 @@ impl IntactLog {
         world.disk.kill();
         let image = world.disk.snapshot();
         let segments = segments(&image);
-        // A full device cannot create slots, which keeps each open fast.
+        // On a full device the engine cannot preallocate log files, which keeps each open fast.
         world.disk.set_capacity(Some(world.disk.used_bytes()));
         let recovered = world.open_and_check("the intact log");
         assert!(recovered.report.torn.is_none());
@@ -112,12 +112,12 @@ fn segments(image: &SimImage) -> Vec<Segment> {
     segments
 }
 
-/// The kind of a log's newest frame.
+/// The kind of the newest frame (one durable write) in a test log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Last {
-    /// A frame with entries that no watermark covers.
+    /// A frame with entries. No later frame proves that it was durable.
     Data,
-    /// A NOTE frame, whose watermark covers all earlier frames.
+    /// A NOTE frame, which has no entries and only records that all earlier frames are durable.
     Note,
 }
 
@@ -163,7 +163,8 @@ fn three_segments(last: Last) -> IntactLog {
     intact
 }
 
-/// A log of two segments in 1 MiB slots. The last segment has single-block and multi-block frames.
+/// A log of two segments in 1 MiB files. The last segment has writes (frames) of one block and of
+/// several blocks.
 fn several_frames() -> IntactLog {
     let mut world = World::opened(82);
     world.append_entries(1, 2, 200);
@@ -341,8 +342,9 @@ fn flip_segment(intact: &mut IntactLog, at: usize, bytes: Range<u64>) -> (u32, u
     (refused, cut)
 }
 
-/// Number of significant bits in a segment: the header, table and payloads of each frame with
-/// records. Excludes padding, and NOTE frames, which are redundant within the log.
+/// Number of bits in segment `at` whose corruption must be detected: the header, record table and
+/// payloads of each frame. Excludes padding, and NOTE frames, which hold only a durability
+/// watermark.
 fn content_bits(intact: &IntactLog, at: usize) -> u32 {
     intact.world.disk.restore(&intact.image);
     let file = intact.world.disk.read_file(&intact.segments[at].path()).unwrap();
@@ -371,8 +373,8 @@ fn bit_flip_in_middle_segment_is_harmless_or_located() {
     assert_eq!(cut, 0);
 }
 
-/// An idle log ends with a NOTE frame. Corruption of the data before it is therefore always
-/// detected, and the NOTE itself holds no data.
+/// An idle log ends with a NOTE frame, which holds no data and records that all earlier frames are
+/// durable. Corruption of an earlier frame is therefore never mistaken for a torn write.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn bit_flip_in_idle_log_tail_loses_nothing_silently() {
@@ -443,7 +445,7 @@ fn bit_flip_in_checkpoint_is_reported_and_keeps_log() {
     }
 }
 
-/// Samples the bits of `META`. The unit tests of `META` flip every bit.
+/// Flips every 61st bit of the `META` file. The unit tests of that file's format flip every bit.
 #[test]
 fn bit_flip_in_meta_is_reported_and_keeps_log() {
     let mut intact = three_segments(Last::Note);

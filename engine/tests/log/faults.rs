@@ -79,7 +79,7 @@ fn any_io_error_halts_engine_and_loses_nothing() {
     }
 }
 
-/// Appends entries across several slots, with periodic checkpoints. Returns the acknowledged
+/// Appends entries across several log files, with periodic checkpoints. Returns the acknowledged
 /// content if the engine halted.
 fn work_until_halted(world: &mut World) -> Option<Content> {
     let origin = engine::CheckpointOrigin::Local;
@@ -126,7 +126,8 @@ fn completions_in_same_turn_as_failure_are_not_reported() {
             || world.checkpoint_push(at, engine::CheckpointOrigin::Local, &mut pushed, 100);
         world.turn().unwrap();
     }
-    // The checkpoint's last sync and the next frame's failure complete in the same turn.
+    // Make the checkpoint's last sync and a failing log write complete in the same event-loop
+    // iteration.
     world.disk.fail_next(OpKind::Write, ErrorKind::Other);
     world.disk.set_faults(SimFaults { write_us: 10_000..=10_000, ..SimFaults::none() });
     world.append_entries(1, 1, 100);
@@ -284,8 +285,8 @@ fn unreadable_block_is_not_treated_as_log_end() {
     assert!(refused > 0);
 }
 
-/// Regression: a read error was treated as corruption, so an intact newest checkpoint was
-/// quarantined and the node fell back to the older one.
+/// Regression: a read error was treated as corruption, so an intact newest checkpoint was renamed
+/// as corrupt (quarantined) and the node fell back to the older one.
 #[test]
 fn unreadable_checkpoint_or_meta_fails_open_without_quarantine() {
     let mut world = World::opened(40);

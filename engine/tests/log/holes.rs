@@ -1,5 +1,5 @@
-//! Tests corrupt frames: which entries are reported as faulty, that all others are unaffected, and
-//! how faulty entries are repaired.
+//! Tests holes: corrupt writes (frames) in the middle of the log. Covers which entries recovery
+//! reports as faulty, that all other entries are unaffected, and how faulty entries are repaired.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use engine::{
     verify,
 };
 
-/// The location and content of a frame on disk.
+/// The location and content of one durable log write (a frame) on disk.
 #[derive(Clone, Debug)]
 struct DiskFrame {
     slot: u32,
@@ -37,7 +37,7 @@ struct TestLog {
     content: Content,
     hard_state: engine::HardState,
     frames: Vec<DiskFrame>,
-    /// Sequence number of each live entry's frame, by entry index.
+    /// For each entry index in the log, the sequence number of the frame that stores the entry.
     owners: BTreeMap<u64, u64>,
     /// Indices of the live entries corrupted since the last restore.
     lost: RefCell<BTreeSet<u64>>,
@@ -95,7 +95,8 @@ fn frames_of(world: &World) -> Vec<DiskFrame> {
 }
 
 impl TestLog {
-    /// Captures a world whose writes are all durable, and kills its process.
+    /// Kills the process of `world`, whose writes must all be durable, and records its intact disk
+    /// image, content and frames.
     fn new(mut world: World) -> TestLog {
         world.options.tail_bytes_max = 0;
         world.options.on_damage = OnDamage::HandUp;
@@ -163,8 +164,8 @@ impl TestLog {
         self.content.entries[&index].clone()
     }
 
-    /// Opens the directory and checks that exactly the corrupted entries are faulty and all else is
-    /// unchanged.
+    /// Opens the directory and checks that recovery reports exactly the corrupted entries as
+    /// faulty, and that all other entries and the hard state are unchanged.
     fn open_with_faulty(&mut self, what: &str) -> Recovered {
         let recovered = match self.world.try_open() {
             Ok(recovered) => recovered,
@@ -221,8 +222,8 @@ fn term_of(recovered: &Recovered, index: u64) -> u64 {
     run.unwrap().0
 }
 
-/// An append-only log of three segments, with single- and multi-entry frames of one or more blocks,
-/// and votes and NOTE frames in between.
+/// A log of three segments in which no entry is replaced. Its writes (frames) vary in entry count
+/// and size, with votes and watermark-only NOTE frames in between.
 fn append_only_log() -> TestLog {
     let mut world = World::opened(81);
     for (segment, term) in [1, 2, 4].into_iter().enumerate() {
@@ -309,8 +310,9 @@ fn consecutive_corrupt_frames_form_one_hole_per_segment() {
     for count in 2..=6 {
         for row in all.windows(count) {
             if row.contains(all.last().unwrap()) {
-                // Without the final NOTE, no watermark covers the last data frame, which makes it a
-                // torn tail.
+                // Skip ranges that include the final NOTE frame. Without it, nothing proves that
+                // the last data frame was durable, so recovery would truncate that frame as a torn
+                // tail.
                 continue;
             }
             for lose in [false, true] {
@@ -376,8 +378,8 @@ fn hole_that_replaced_entries_requires_intact_record_table() {
         let damage = log.expect_rejected(&format!("byte {byte}"));
         assert_eq!((damage.offset, damage.seq), (replacing.offset, replacing.seq));
     }
-    // Also corrupt the next two frames. Accepting this hole would resurrect the first leader's
-    // entry 8.
+    // Corrupt the frame that replaced entries and the two frames after it. If recovery skipped
+    // these frames, it would resurrect the first leader's entry 8.
     let after: Vec<u64> =
         log.frames.iter().map(|frame| frame.seq).filter(|seq| *seq > replacing.seq).collect();
     log.restore();
@@ -456,12 +458,13 @@ fn corruption_without_later_description_fails_open() {
     world.checkpoint(at, engine::CheckpointOrigin::Local, 10).unwrap();
     let image = world.disk.snapshot();
     let mut log = TestLog::new(world);
-    // Use the image from before a NOTE frame was written.
+    // Use the disk image from before the reopen, which has no NOTE frame to prove that the entries
+    // were durable.
     log.intact = image;
     log.restore();
     let [seq] = data_seqs(&log)[..] else { panic!("one frame") };
-    // Only the checkpoint's watermark covers the frame, and it could refer to a frame with the same
-    // number in a lost segment.
+    // Only the checkpoint's durability watermark covers the corrupt frame. That watermark could
+    // also refer to a frame with the same sequence number in a lost segment, so the open must fail.
     for byte in [4, 20, 130, 200] {
         log.restore();
         log.flip(seq, byte);
@@ -474,8 +477,9 @@ fn corruption_without_later_description_fails_open() {
     assert!(log.world.try_open().is_err());
 }
 
-/// Frame s had been durable, s + 1 is torn, and s + 2 is intact with a watermark of s. The hole's
-/// description in s + 2 also includes s + 1, which was never durable.
+/// Of three consecutive log writes (frames), the first was durable and is now corrupt, the second
+/// is torn, and the third is intact. The third proves only that the first was durable, so recovery
+/// cannot treat the first two as one repairable gap (a hole).
 #[test]
 fn partly_covered_hole_fails_open() {
     let mut world = World::opened(86);
@@ -503,8 +507,8 @@ fn partly_covered_hole_fails_open() {
             other => panic!("byte {byte}: {:?}", other.map(|recovered| recovered.faulty)),
         }
     }
-    // If the corrupt frame's header is intact, it is a hole of its own, followed by an ordinary
-    // torn tail.
+    // If the corrupt frame's header is intact, recovery knows where the frame ends. It reports that
+    // frame's entry as faulty and truncates the torn tail after it.
     world.disk.restore(&image);
     world.disk.flip_bit("seg/00000000.seg", (4096 + 300) * 8);
     let recovered = world.try_open().unwrap();
@@ -512,9 +516,10 @@ fn partly_covered_hole_fails_open() {
     assert_eq!(recovered.report.torn.map(|torn| torn.seq), Some(2));
 }
 
-/// A torn frame and the intact frame after it were truncated, and then the write that opened the
-/// next segment was lost. The watermark that covers the lost frame has the torn frame's sequence
-/// number. Treating the torn frame as a hole would resurrect the truncated frames.
+/// Recovery truncated a torn write (frame) and the intact frame after it. Then the device lost the
+/// first frame of the next segment, which reused the torn frame's sequence number. A durability
+/// watermark for that number must not make recovery treat the torn frame as repairable corruption
+/// (a hole), which would resurrect the truncated frames.
 #[test]
 fn watermark_of_other_segment_does_not_turn_torn_tail_into_hole() {
     for (votes, checkpoint) in [(false, false), (true, false), (false, true), (true, true)] {
@@ -544,7 +549,8 @@ fn watermark_of_other_segment_does_not_turn_torn_tail_into_hole() {
             (recovered.last.index, recovered.report.torn.map(|torn| torn.seq)),
             (1, Some(2))
         );
-        // Go back to the image from before a NOTE frame was written.
+        // Go back to the disk image from just after the crash, before the previous open wrote a
+        // NOTE frame.
         world.disk.restore(&image);
         world.options.note_after_us = 1 << 50;
         world.try_open().unwrap();
@@ -574,9 +580,9 @@ fn watermark_of_other_segment_does_not_turn_torn_tail_into_hole() {
     }
 }
 
-/// Regression: one flipped bit made all entries of its frame faulty. With a flip in a different
-/// entry on each of three nodes, all entries of the frame were lost, although each was intact on
-/// two nodes.
+/// Regression: one flipped bit made all entries of the same log write (frame) faulty. With a flip
+/// in a different entry on each of three nodes, all these entries were lost, although each was
+/// intact on two nodes.
 #[test]
 fn corrupt_payload_affects_only_its_entry() {
     let mut log = append_only_log();
@@ -654,8 +660,8 @@ fn repaired_entries_are_readable_before_and_after_restart() {
     assert!(inspected.rotten.is_empty());
 }
 
-/// A repair is readable before it is durable, so a caller that needs durability must wait for
-/// `Event::Repaired`.
+/// A repaired entry is readable before the repair is durable, so a caller that needs durability
+/// must wait for `Event::Repaired`.
 #[test]
 fn repair_is_readable_early_and_reported_when_durable() {
     let (mut log, faulty) = damaged();
@@ -891,7 +897,8 @@ fn checkpoints_purge_faulty_and_repaired_entries() {
     }
 }
 
-/// A block was unreadable, and becomes readable again after its entries have been repaired.
+/// A corrupt disk block reads correctly again after its entries have been repaired. Recovery must
+/// use the original entries.
 #[test]
 fn repair_is_ignored_if_original_is_intact() {
     let mut log = append_only_log();
@@ -912,8 +919,8 @@ fn repair_is_ignored_if_original_is_intact() {
     assert!((frame.offset..frame.offset + frame.bytes).contains(&place.offset()));
 }
 
-/// Covers many large repairs that span several frames, are out of order and are interleaved with
-/// new entries.
+/// Repairs many large entries out of order, with new entries appended in between. The repairs need
+/// several log writes.
 #[test]
 fn repairs_are_batched_in_any_order() {
     let mut world = World::opened(87);
@@ -942,7 +949,8 @@ fn repairs_are_batched_in_any_order() {
     log.world.open_and_check("repaired");
 }
 
-/// An unreadable block must not be treated as absent.
+/// Recovery must not mistake a block that fails with a read error for a block that was never
+/// written.
 #[test]
 fn unreadable_blocks_make_entries_faulty() {
     let mut log = append_only_log();
@@ -1015,7 +1023,8 @@ fn transient_read_error_makes_no_entry_faulty() {
     assert!(opened > 100 && refused > 5, "{opened} {refused}");
 }
 
-/// Corrupts a durable frame after a power loss has torn the frames in flight.
+/// Corrupts a durable log write (frame) after a power loss has torn the later writes that were in
+/// flight.
 #[test]
 fn corruption_before_torn_tail_does_not_change_log_end() {
     let (mut opened, mut refused) = (0, 0);
@@ -1064,8 +1073,8 @@ fn corruption_before_torn_tail_does_not_change_log_end() {
                     }
                     opened += 1;
                 }
-                // No watermark covered the corrupt frame, because the covering frame was still in
-                // flight.
+                // Recovery truncated the corrupt frame as a torn tail. The later frame that would
+                // have proved it durable was still in flight at the power loss.
                 Ok(found) => {
                     assert!(found.last.index < frame.entries[0].index, "seed {seed}");
                     assert!(frames.iter().all(|other| other.durable_seq < frame.seq));
@@ -1099,8 +1108,8 @@ fn repair_of_entry_being_replaced_panics() {
     repair(&mut log, &faulty);
 }
 
-/// Corrupts random frames of random logs. An accepted log must differ from the intact one in
-/// exactly the corrupted entries.
+/// Corrupts random writes (frames) of random logs. If the open succeeds, the log must differ from
+/// the intact one in exactly the corrupted entries.
 #[test]
 fn random_corruption_is_reported_exactly_or_fails_open() {
     let (mut opened, mut refused) = (0, 0);

@@ -1,10 +1,11 @@
-//! Checks a sample of crash images. `cargo run --example crash_images` checks millions.
+//! Checks recovery on a sample of crash images: the disk states that a power loss can leave. The
+//! example `engine/examples/crash_images.rs` checks millions.
 
 use engine::fuzzing::{Counters, crash_images};
 
 const IMAGES_PER_SCENARIO_MAX: u64 = 500;
 
-/// Images per test. `HOLDFAST_CRASH_IMAGES` overrides the default.
+/// The number of crash images that each test checks. `HOLDFAST_CRASH_IMAGES` overrides the default.
 fn images() -> u64 {
     let asked = std::env::var("HOLDFAST_CRASH_IMAGES").ok();
     asked.and_then(|count| count.parse().ok()).unwrap_or(12_000)
@@ -43,7 +44,7 @@ fn more_crash_images_keep_acknowledged_writes() {
     assert!(counters.torn > 1_000, "{counters:?}");
 }
 
-/// Runs every fourth scenario: those that garbage-collect and reuse slots.
+/// Runs every fourth crash scenario, because those scenarios garbage-collect and reuse log files.
 #[test]
 fn crash_images_with_cleaner_keep_all_checkpoint_values() {
     let counters = try_images_of((3_003..).step_by(4), images() / 2);

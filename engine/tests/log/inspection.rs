@@ -8,7 +8,7 @@ use engine::disk::simulated::{SimDisk, SimFaults};
 use engine::fuzzing::World;
 use engine::{Dumped, Inspection, OpenError, Position, dump, verify};
 
-/// A copy of the world's disk in its current state.
+/// An independent copy of the simulated disk in its current state.
 fn copy(world: &World) -> SimDisk {
     let copy = SimDisk::new(1, SimFaults::none());
     copy.restore(&world.disk.snapshot());
@@ -86,7 +86,7 @@ fn verify_matches_open_after_crashes() {
     }
 }
 
-/// Only `verify` reads all of the older checkpoint.
+/// An open does not read the body of the older checkpoint, so only `verify` finds corruption there.
 #[test]
 fn verify_reports_corrupt_older_checkpoint() {
     let mut world = World::opened(72);
@@ -102,7 +102,8 @@ fn verify_reports_corrupt_older_checkpoint() {
     assert_eq!(found.checkpoints.len(), 2);
 }
 
-/// An open reads just two blocks of a slot that only a checkpoint needs.
+/// A log file that is kept only for values that a checkpoint references is not scanned on open,
+/// beyond its first two blocks. Only `verify` finds corruption further in.
 #[test]
 fn verify_reports_corruption_in_checkpoint_only_slot() {
     let mut world = World::opened(73);

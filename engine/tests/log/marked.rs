@@ -1,5 +1,5 @@
-//! Tests that an open returns exactly the entries of the marked kind that follow the newest
-//! checkpoint.
+//! Tests that an open returns exactly the marked entries after the newest checkpoint. An entry is
+//! marked if its kind is `Options::marked_kind`.
 
 use bytes::Bytes;
 use engine::fuzzing::{MARKED_KIND, World};
@@ -16,7 +16,7 @@ fn append(world: &mut World, after: u64, term: u64, entries: &[(u8, &'static str
     world.append(None, None, entries.collect());
 }
 
-/// The index, term and payload of each recovered marked entry.
+/// The index, term and payload of each entry of kind `MARKED_KIND` that recovery returned.
 fn marked(recovered: &Recovered) -> Vec<(u64, u64, &str)> {
     assert!(recovered.marked.iter().all(|entry| entry.kind == MARKED_KIND));
     let shown = recovered.marked.iter().map(|entry| {
@@ -26,7 +26,7 @@ fn marked(recovered: &Recovered) -> Vec<(u64, u64, &str)> {
     shown.collect()
 }
 
-/// Entries 1 to 6 of term 1, of which the second, the fourth and the sixth are marked.
+/// A log with entries 1 to 6 of term 1, of which entries 2, 4 and 6 have the kind `MARKED_KIND`.
 fn every_second() -> World {
     let mut world = World::opened(101);
     append(&mut world, 0, 1, &[(PLAIN, "a"), (MARKED_KIND, "b"), (PLAIN, "c")]);
@@ -71,8 +71,8 @@ fn marked_entries_replaced_by_snapshot_are_not_returned() {
     let at = Position { index: 3, term: 7 };
     for is_told in [false, true] {
         let mut world = every_second();
-        // The log has a different term at the snapshot's index. Test with and without the reset
-        // record, which a power loss may prevent.
+        // Install a snapshot that conflicts with the log's term at its index. Test with and without
+        // the reset record that discards the old log, because a power loss may prevent that record.
         world.checkpoint(at, CheckpointOrigin::Installed, 100).unwrap();
         if is_told {
             world.append(None, Some(at), Vec::new());
@@ -109,8 +109,8 @@ fn faulty_marked_entry_is_not_returned_from_older_frame() {
     assert_eq!(marked(&recovered), [(2, 1, "b"), (4, 1, "d")]);
 }
 
-/// An empty payload has the same location as the next payload, which may belong to the entry that
-/// replaces it.
+/// An empty payload has the same disk location as the next entry's payload, and that next entry may
+/// be its replacement. Recovery must not identify entries by location alone.
 #[test]
 fn empty_marked_entry_is_distinguished_from_its_replacement() {
     let mut world = World::opened(102);

@@ -1,5 +1,5 @@
-//! Checks that a named test catches each mutant. Run `cargo test -p holdfast-engine --features
-//! mutants mutants`.
+//! Checks that a named test catches each mutant: a deliberate bug that `HOLDFAST_MUTANT` enables.
+//! Run `cargo test -p holdfast-engine --features mutants mutants`.
 //!
 //! A mutant applies to a whole process, so each one runs in a child process.
 
@@ -7,8 +7,8 @@ use std::process::{Command, Output};
 
 use engine::Mutant;
 
-/// The test that catches `mutant`, or `None` if that needs two processes, which the cluster
-/// simulator covers.
+/// The test that catches `mutant`. Returns `None` for a mutant that shows only with two processes;
+/// the cluster simulator covers that case.
 #[expect(clippy::too_many_lines, reason = "one arm per mutant")]
 fn catching_test(mutant: Mutant) -> Option<&'static str> {
     Some(match mutant {
@@ -97,7 +97,8 @@ fn run(test: &str, mutant: Mutant) -> Output {
     command.output().unwrap()
 }
 
-/// The named tests are in this binary, so the same run shows that they pass without a mutant.
+/// Runs each mutant's catching test with the mutant enabled and expects it to fail. The catching
+/// tests are in this binary, so the same run shows that they pass without a mutant.
 
 #[test]
 fn all_mutants_are_caught() {

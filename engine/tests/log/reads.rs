@@ -4,7 +4,8 @@ use engine::disk::simulated::SimFaults;
 use engine::fuzzing::World;
 use engine::{Event, Position, ReadError};
 
-/// A log with several segments and a recent-frame cache of `tail_bytes_max`.
+/// A log with several segments, and an in-memory cache of recent writes limited to
+/// `tail_bytes_max`.
 fn world(tail_bytes_max: usize) -> World {
     let mut world = World::opened(51);
     world.options.tail_bytes_max = tail_bytes_max;

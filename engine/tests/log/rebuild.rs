@@ -1,11 +1,12 @@
-//! Tests that a directory opens after its log is discarded, whatever it contained.
+//! Tests that a directory opens as an empty log after a rebuild assigns it a new log ID, whatever
+//! it contained before.
 
 use std::path::Path;
 
 use engine::fuzzing::World;
 use engine::{OpenError, Position, change_meta};
 
-/// A world with two checkpoints and at least two slots.
+/// A killed simulated engine whose directory has two checkpoints and at least two log files.
 fn with_checkpoints(seed: u64) -> World {
     let mut world = World::opened(seed);
     for _ in 0..3 {
@@ -21,8 +22,8 @@ fn rebuild(world: &World) {
     change_meta(world.disk.handle(), Path::new("given up"), |meta| meta.log_id += 1).unwrap();
 }
 
-/// Regression: the old log's checkpoints were treated as lost checkpoints of the new log, so a node
-/// that had ever taken one could not be rebuilt.
+/// Regression: after a rebuild, the old log's checkpoints were treated as lost checkpoints of the
+/// new log, so a node that had ever taken a checkpoint could not be rebuilt.
 #[test]
 fn directory_with_checkpoints_is_empty_after_log_id_change() {
     let mut world = with_checkpoints(71);
@@ -33,7 +34,8 @@ fn directory_with_checkpoints_is_empty_after_log_id_change() {
     assert_eq!(world.try_open().unwrap().last, Position::default());
 }
 
-/// Each of these faults fails the open with the advice to rebuild the node.
+/// Each injected fault fails the open with the advice to rebuild the node, so the rebuild must
+/// succeed despite the fault.
 #[test]
 fn rejected_directory_opens_after_log_id_change() {
     type Fault = fn(&World);

@@ -1,4 +1,5 @@
-//! Tests short-lived processes: each one continues in the space that its predecessor left unused.
+//! Tests frequent restarts: each process continues the log in the space that the previous process
+//! left unused.
 
 use engine::HardState;
 use engine::disk::simulated::{Fate, Unsynced};
@@ -11,7 +12,7 @@ fn lead_term(world: &mut World, term: u64) {
     world.settle();
 }
 
-/// If each open began a new slot, that slot would hold an entry and be needed for two more
+/// If each open began a new log file, that file would hold an entry and be needed for two more
 /// checkpoints. A small disk would fill up after a few restarts, and the node could never lead
 /// again.
 #[test]
@@ -34,7 +35,8 @@ fn restarts_do_not_grow_directory() {
     }
 }
 
-/// An earlier release filled disks this way, with only one or two entries per slot.
+/// An earlier release began a new log file on every open, and filled disks with files of one or two
+/// entries. Such a directory must still accept writes.
 #[test]
 fn full_directory_continues_in_newest_segment() {
     let mut world = World::opened(92);

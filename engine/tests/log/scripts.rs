@@ -3,7 +3,7 @@
 
 use engine::fuzzing::{run_script, run_script_cleaned, run_script_scrubbed};
 
-/// Scripts per test. `HOLDFAST_LOG_SCRIPTS` overrides the default.
+/// The number of random scripts that each test runs. `HOLDFAST_LOG_SCRIPTS` overrides the default.
 fn rounds() -> u64 {
     let asked = std::env::var("HOLDFAST_LOG_SCRIPTS").ok();
     asked.and_then(|count| count.parse().ok()).unwrap_or(50)

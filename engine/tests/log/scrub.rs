@@ -1,5 +1,5 @@
 //! Tests that the scrubber finds and locates corruption in cold data, and never mistakes a reused
-//! slot for corruption.
+//! log file (slot) for corruption.
 
 use std::io::ErrorKind;
 
@@ -10,7 +10,7 @@ use engine::{Check, Corruption, Damage, Event, Location, ScrubPlace, ScrubStatus
 const SLOT_BYTES: u64 = 1 << 20;
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// A world whose scrubber runs at `bytes_per_second` from the next open on.
+/// A simulated engine whose scrubber runs at `bytes_per_second` from the next open on.
 fn scrubbed(seed: u64, bytes_per_second: u64) -> World {
     let mut world = World::opened(seed);
     world.options.scrub_bytes_per_second = bytes_per_second;
@@ -21,7 +21,8 @@ fn status(world: &mut World) -> ScrubStatus {
     world.engine().status().scrub
 }
 
-/// Runs the engine until a pass ends, and returns the corruption reported.
+/// Runs the engine until the scrubber completes a pass over the directory, and returns the
+/// corruption reported.
 fn pass(world: &mut World) -> Vec<Corruption> {
     let before = status(world).passes;
     world.turn_until("a pass", |world| status(world).passes > before);
@@ -39,8 +40,8 @@ fn slot_path(slot: u32) -> String {
     format!("seg/{slot:08x}.seg")
 }
 
-/// A world with one slot that only checkpoints need, several sealed log segments and two
-/// checkpoints. Nothing has been scrubbed yet.
+/// A simulated engine with several sealed log segments, two checkpoints, and one log file that is
+/// kept only for values that the checkpoints reference. Nothing has been scrubbed yet.
 fn aged(seed: u64, bytes_per_second: u64) -> World {
     let mut world = scrubbed(seed, 0);
     world.append_entries(1, 4, 50_000);
@@ -65,7 +66,7 @@ fn aged(seed: u64, bytes_per_second: u64) -> World {
     world
 }
 
-/// Restores `image`, opens it, applies `damage` and returns the findings of one pass.
+/// Restores `image`, opens it, applies `damage` and returns the findings of one scrubber pass.
 fn reopened(
     world: &mut World,
     image: &SimImage,
@@ -87,7 +88,8 @@ fn pass_over_intact_directory_reads_everything_and_finds_nothing() {
     let ScrubStatus { passes, bytes, damaged, at } = status(&mut world);
     assert_eq!((passes, damaged, at), (1, 0, None));
     assert_eq!(world.disk.counters().bytes_read - read_before, bytes);
-    // The pass reads most of each sealed slot, and all of the slot whose end is unknown.
+    // The scrubber reads each sealed log file up to the end of its segment, or completely if that
+    // end is unknown.
     let sealed = (slots.slots_live + slots.slots_held - 1) as u64;
     assert!(bytes > (sealed - 2) * SLOT_BYTES && bytes < (sealed + 1) * SLOT_BYTES, "{bytes}");
     let writes = world.disk.counters().writes;
@@ -95,7 +97,8 @@ fn pass_over_intact_directory_reads_everything_and_finds_nothing() {
     assert_eq!(world.disk.counters().writes, writes, "a pass changes nothing");
 }
 
-/// Flips one checksummed bit at a time. One pass must report it exactly once, with its location.
+/// Flips one checksummed bit at a time. One scrubber pass must report each flip exactly once, with
+/// its location.
 #[test]
 fn bit_flip_in_sealed_segment_is_found_in_one_pass() {
     let mut world = aged(91, u64::MAX);
@@ -134,7 +137,7 @@ fn bit_flip_in_sealed_segment_is_found_in_one_pass() {
     assert!(found_in.len() > 2, "{found_in:?}");
 }
 
-/// Whether `slot` does not hold the active segment.
+/// Whether the log file `slot` is sealed, that is, the newest entry is in another file.
 fn sealed(world: &mut World, slot: u32) -> bool {
     let last = world.engine().status().last.index;
     world.engine().location(last).is_some_and(|at| at.slot() != slot)
@@ -212,8 +215,8 @@ fn pass_continues_after_corruption() {
     assert_eq!(status(&mut world).damaged, 2 * found.len() as u64);
 }
 
-/// Slots are freed, reused and sealed again, and checkpoints are deleted, while a slow scrubber
-/// runs.
+/// Log files (slots) are freed, reused and sealed again, and checkpoints are deleted, while a slow
+/// scrubber runs.
 #[test]
 fn slot_reused_during_pass_is_not_reported() {
     let rates = [4 << 20, 40 << 20, 200 << 20, 10 << 20, 80 << 20, 400 << 20];
@@ -253,8 +256,8 @@ fn place_large_values(world: &mut World) -> Vec<Location> {
     batches.collect()
 }
 
-/// Regression: a value segment in a former log slot was checked against the old log segment's end,
-/// and reported as corrupt.
+/// Regression: a file that had held a log segment was reused for values. The scrubber checked it
+/// against the old log segment's end and reported it as corrupt.
 #[test]
 fn log_slot_reused_for_values_is_scrubbed_as_value_segment() {
     let mut world = scrubbed(104, 1 << 40);
@@ -319,7 +322,8 @@ fn unreadable_checkpoint_block_is_reported() {
     assert_eq!(found, [expected]);
 }
 
-/// Number of reads in a pass before it reads the first checkpoint's header.
+/// The number of disk reads that a scrubber pass issues before it reads the first checkpoint's
+/// header.
 fn reads_until_checkpoint(world: &mut World, image: &SimImage) -> u64 {
     world.engine = None;
     world.disk.restore(image);
@@ -332,8 +336,8 @@ fn reads_until_checkpoint(world: &mut World, image: &SimImage) -> u64 {
     world.disk.counters().reads - before - 1
 }
 
-/// No watermark covers the last frame of a value segment, but the process that sealed the segment
-/// knows where it ends.
+/// No later write proves that the last write (frame) of a value segment was durable. The process
+/// that sealed the segment knows where it ends, so its scrubber can still check that frame.
 #[test]
 fn last_frame_of_value_segment_sealed_since_open_is_scrubbed() {
     let mut world = scrubbed(105, 1 << 40);

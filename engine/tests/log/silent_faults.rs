@@ -1,5 +1,5 @@
 //! Tests devices that silently lose or misdirect writes and reads, or fail a sync and keep
-//! arbitrary pages, and reused slots whose new data resembles the old.
+//! arbitrary pages. Also tests reused log files whose new data resembles the old.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -29,7 +29,8 @@ fn value(number: u64) -> Bytes {
     number.to_le_bytes().repeat(VALUE_BYTES / 8).into()
 }
 
-/// Writes `value` under `KEY` and returns the key's location.
+/// Appends an entry that holds `KEY` followed by `value`, waits until it is durable, and returns
+/// the key's location on disk.
 fn put(world: &mut World, value: &Bytes) -> Location {
     let index = world.engine().status().last.index + 1;
     let payload = [KEY, value].concat().into();
@@ -48,8 +49,8 @@ fn wanted(location: Location, value: &Bytes) -> ValueRequest {
     }
 }
 
-/// A stale location in a reused slot points to another value with the same key and length. The read
-/// must not return that value.
+/// After a log file is reused, a stale value location can point to another value with the same key
+/// and length. A read must not return that other value.
 #[test]
 fn stale_location_never_returns_another_value() {
     let mut world = small_slots(91);
@@ -76,9 +77,9 @@ fn stale_location_never_returns_another_value() {
     assert!(gone >= at_same_place, "{gone} of {at_same_place}");
 }
 
-/// The device reverts a slot to older content, possibly from an earlier use. The open fails because
-/// a later segment refers to the missing data. The newest segment is excluded: nothing refers to
-/// it, so its loss is undetectable.
+/// The device reverts a log file (slot) to older content, possibly from an earlier use of the file.
+/// The open fails because a later segment refers to the missing data. The newest segment is
+/// excluded: nothing refers to it, so its loss is undetectable.
 #[test]
 fn slot_reverted_to_older_content_fails_open() {
     let mut world = small_slots(92);
@@ -142,7 +143,8 @@ fn lost_or_misdirected_write_is_always_detected() {
         put(&mut world, &value(1_001));
         let intact = world.oracle.certain();
         match world.try_open() {
-            // The lost write may have been part of a slot's preallocation instead of a frame.
+            // The open may succeed if the fault hit a write that preallocated a log file, not a
+            // write of entries.
             Ok(recovered) => {
                 let content = world.read_content(&recovered);
                 assert!(content.entries == intact.entries, "seed {seed}");
@@ -159,14 +161,16 @@ fn found(world: &mut World, recovered: &Recovered) -> (Content, Option<Checkpoin
     (world.read_content(recovered), recovered.checkpoint)
 }
 
-/// The device returns misdirected or bit-flipped data once, without an error. The disk is intact,
-/// so nothing may be truncated. Only a second read distinguishes this from a torn tail.
+/// During an open, one read returns misdirected or bit-flipped data without an error. The disk is
+/// intact, so nothing may be truncated. Only a second read distinguishes such a fault from a torn
+/// tail.
 #[test]
 fn one_bad_read_during_open_loses_nothing() {
     let (mut same, mut refused) = (0, 0);
     for seed in 0..24 {
         let mut world = small_slots(9_800 + seed);
-        // No watermark covers the newest frame, which may be the only one in its segment.
+        // Disable NOTE frames, so that nothing proves that the newest frame was durable. That frame
+        // may be the only one in its segment.
         world.options.note_after_us = 1 << 50;
         world.open_and_check("without notes");
         for number in 0..seed % 12 {
@@ -209,8 +213,8 @@ fn one_bad_read_during_open_loses_nothing() {
 }
 
 /// Regression: a directory was rejected for a corrupt segment header. On a later start, one read
-/// was misdirected while the slot was searched for watermarks, and the log opened without that
-/// segment.
+/// was misdirected while recovery searched that segment's file for proof of durable writes, and the
+/// log opened without the segment.
 #[test]
 fn one_bad_read_does_not_hide_segment_with_corrupt_header() {
     let mut world = small_slots(9_900);
@@ -237,10 +241,10 @@ fn one_bad_read_does_not_hide_segment_with_corrupt_header() {
     }
 }
 
-/// Regression: the device lost the first write to a reused slot, which therefore still began with
-/// its old segment. Recovery detected this unless the older checkpoint, which determines the log
-/// start, was also corrupt. The log then reached back into the old segment and silently ended
-/// before the lost one.
+/// Regression: the device lost the first write to a reused log file, which therefore still began
+/// with its old segment. Recovery detected the loss unless the older checkpoint, which determines
+/// the log start, was also corrupt. The log then reached back into the old segment and silently
+/// ended before the lost one.
 #[test]
 fn lost_first_write_is_detected_despite_other_corruption() {
     let mut world = small_slots(9_901);
@@ -268,8 +272,8 @@ fn lost_first_write_is_detected_despite_other_corruption() {
 /// Size of a segment's first write: its header and a frame with one value.
 const FIRST_WRITE_BYTES: usize = 2 * 4096;
 
-/// Appends three values and reverts the first write of the slot at `path`. Then opens with each
-/// other file corrupted in turn, and returns how many opens failed.
+/// Appends three values and reverts the first write of the log file at `path` to `old`. Then opens
+/// the directory with each other file corrupted in turn, and returns how many opens failed.
 fn open_without_first_write(world: &mut World, (path, old): (&str, &[u8])) -> u64 {
     for number in 0..3 {
         put(world, &value(number));
@@ -297,7 +301,8 @@ fn open_without_first_write(world: &mut World, (path, old): (&str, &[u8])) -> u6
     noticed
 }
 
-/// Writes a value and returns once it is durable, before a watermark covers it.
+/// Writes a value and returns once it is durable, but before a later log write records that fact in
+/// its durability watermark.
 fn put_durable(world: &mut World, value: &Bytes) {
     let index = world.engine().status().last.index + 1;
     let payload = [KEY, value].concat().into();

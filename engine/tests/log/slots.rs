@@ -1,4 +1,5 @@
-//! Tests that slots are preallocated and reused, and are freed only when no longer needed.
+//! Tests that slots (fixed-size log files) are preallocated and reused, and are freed only when no
+//! longer needed.
 
 use engine::fuzzing::World;
 use engine::{CheckpointOrigin, Event, HardState, Position, SpaceLevel};
@@ -113,8 +114,8 @@ fn checkpoints_free_space_in_full_directory() {
     world.open_and_check("after much recycling");
 }
 
-/// Regression: an open read every slot completely, so a directory with hundreds of value slots took
-/// minutes to open.
+/// Regression: an open read every log file (slot) completely, so a directory with hundreds of files
+/// that held only values took minutes to open.
 #[test]
 fn open_reads_little_of_slots_outside_log() {
     const HELD: u32 = 10;

@@ -12,15 +12,17 @@ use engine::{
 const LOCAL: CheckpointOrigin = CheckpointOrigin::Local;
 const SPARE: &str = "ckpt/spare.tmp";
 const SLOT_BYTES: u64 = 1 << 20;
-/// Size of `META`, which is not preallocated and does not count toward the limit.
+/// Size of the `META` file, which is not preallocated and does not count toward `space_bytes_max`.
 const META_BYTES: u64 = 2 * 4096;
 
-/// Options with the production reserve and one ready slot.
+/// Options that hold back as many empty log files for a full disk as production does, and
+/// preallocate one more for normal writes.
 fn options() -> Options {
     Options { slots_to_free: 2, slots_to_keep: 2, ..small_options() }
 }
 
-/// A directory with enough slots for its reserve to be complete.
+/// A simulated engine whose log has grown enough that its whole reserve of empty log files is
+/// preallocated.
 fn with_reserve(seed: u64) -> World {
     let mut world = World::new(seed, options(), SimFaults::none());
     world.open_and_check("first open");
@@ -133,8 +135,8 @@ fn low_space_limits_appends_between_checkpoints() {
         world.events.iter().any(|event| matches!(event, Event::RoomChanged(r) if *r == room))
     };
     assert!(has(&world, SpaceLevel::Low));
-    // Alternate between half a slot of entries and a checkpoint. The reserve must last even if the
-    // entries free nothing.
+    // Alternate between half a log file of entries and a checkpoint. The reserve of empty log files
+    // must last even if the checkpoints free no older file.
     world.slots = freeable(&mut world);
     for _ in 0..40 {
         let mut count = 0;
@@ -160,7 +162,7 @@ fn two_checkpoints_free_unneeded_slots_on_full_disk() {
     world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
     full(&world);
     fill(&mut world);
-    // All slots are live.
+    // Treat every log file as holding live values.
     let mut live = freeable(&mut world);
     world.slots.clone_from(&live);
     let at = world.oracle.certain().last();
@@ -168,7 +170,7 @@ fn two_checkpoints_free_unneeded_slots_on_full_disk() {
     checkpoint(&mut world).unwrap();
     world.open_and_check("full");
     full(&world);
-    // Half of the slots become dead.
+    // Half of the log files no longer hold live values.
     live.truncate(live.len() / 2);
     world.slots.clone_from(&live);
     for is_last in [false, true] {
@@ -190,13 +192,14 @@ fn two_checkpoints_free_unneeded_slots_on_full_disk() {
     world.open_and_check("with free space again");
 }
 
-/// Bytes that checkpoints would free if exactly the slots in `live` were live.
+/// The bytes that checkpoints at index `at` would free if only the log files (slots) in `live` held
+/// live values.
 fn freeable_bytes(world: &mut World, at: u64, live: &[u32]) -> u64 {
     let live_bytes = |slot| if live.contains(&slot) { SLOT_BYTES } else { 0 };
     world.engine().freeable_bytes(at, &live_bytes)
 }
 
-/// The slots that checkpoints would free if they had no live values.
+/// The log files (slots) that checkpoints would free if those files held no live values.
 fn freeable(world: &mut World) -> Vec<u32> {
     let at = world.oracle.certain().last().index;
     let count = u32::try_from(world.engine().status().slots).unwrap();
@@ -232,7 +235,8 @@ fn checkpoint_succeeds_on_full_disk_after_restart() {
         world.settle();
         checkpoint(&mut world).unwrap();
         if round < 2 {
-            // No older checkpoint has been deleted yet, so the next spare file needs new space.
+            // No older checkpoint has been deleted yet, so the spare file that reserves space for
+            // the next checkpoint needs new disk space.
             world.disk.set_capacity(None);
         }
         world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
@@ -247,7 +251,7 @@ fn checkpoint_space_is_reserved_before_slots() {
     let mut world = with_reserve(67);
     checkpoint(&mut world).unwrap();
     world.turn_until("quiet", |world| world.disk.in_flight() == 0);
-    // Leave enough space for a slot, but not for the checkpoint.
+    // Leave enough disk space for a new log file, but not for the checkpoint.
     world.disk.set_capacity(Some(world.disk.used_bytes() + (3 << 20)));
     world.engine().expect_checkpoint(4 << 20);
     world.turn_until("low space", |world| world.engine().space_level() == SpaceLevel::Low);
@@ -346,8 +350,8 @@ fn space_limit_behaves_like_full_disk() {
     }
 }
 
-/// Each row is an operation that fails for lack of space, and the number of its occurrences to try
-/// failing.
+/// The disk operations to fail with `ENOSPC`. Each row has an operation kind and a count N: tests
+/// fail each of its first N occurrences in turn.
 const STEPS: [(OpKind, u64); 3] = [(OpKind::Open, 3), (OpKind::Allocate, 3), (OpKind::Write, 3)];
 
 #[test]
@@ -374,7 +378,8 @@ fn slot_creation_is_retried_after_full_disk_at_any_step() {
 
 #[test]
 fn full_disk_at_any_checkpoint_step_fails_only_that_checkpoint() {
-    // Test with a new file, and with a spare file that is shorter than the announced size.
+    // Test a checkpoint that creates a new file, and one that reuses a preallocated spare file that
+    // is too short for it.
     for with_spare in [false, true] {
         for (kind, count) in STEPS {
             let mut failed = 0;

@@ -1,5 +1,5 @@
-//! Tests values by location: where they are stored, how reads verify them, and what retains their
-//! slots.
+//! Tests reading values by disk location: where values are stored, how reads verify them, and what
+//! keeps their log files (slots) from being reused.
 
 use std::io::ErrorKind;
 
@@ -46,7 +46,8 @@ fn assert_readable(world: &mut World, what: &str) -> usize {
     values.len()
 }
 
-/// Appends until `slot` is full and sealed. Returns one value in that slot.
+/// Appends until the log file `slot` is full and sealed. Returns a read request for one value in
+/// that file, and the value.
 fn fill_slot(world: &mut World, slot: u32) -> (ValueRequest, Bytes) {
     let mut kept = None;
     loop {
@@ -63,7 +64,7 @@ fn fill_slot(world: &mut World, slot: u32) -> (ValueRequest, Bytes) {
     }
 }
 
-/// Takes two checkpoints, so that the slots that they do not need are freed.
+/// Takes two checkpoints, which frees the log files that neither of them needs.
 fn two_checkpoints(world: &mut World) {
     for _ in 0..2 {
         world.append_entries(1, 1, 100);
@@ -72,7 +73,7 @@ fn two_checkpoints(world: &mut World) {
     world.settle();
 }
 
-/// Writes and checkpoints enough data to reuse every free slot.
+/// Writes and checkpoints enough data to reuse every free log file.
 fn churn(world: &mut World) {
     for _ in 0..12 {
         world.append_entries(1, 4, 60_000);
@@ -105,7 +106,7 @@ fn replacing_entry_has_new_location() {
     world.settle();
     let replaced = world.engine().location(6).unwrap();
     world.append_after(5, 2, 3, 3_000);
-    // The old entry is gone, and the new one has no location until it is in a frame.
+    // The old entry is gone, and its replacement has no disk location while it is still queued.
     assert_eq!(world.engine().location(6), None);
     world.settle();
     assert_ne!(world.engine().location(6), Some(replaced));
@@ -197,7 +198,8 @@ fn value_past_slot_end_is_rejected_without_reading() {
     }
 }
 
-/// Regression: the open panicked when a checkpoint referenced a slot without a file.
+/// Regression: the open panicked when a checkpoint referenced values in a log file (slot) that did
+/// not exist.
 #[test]
 fn missing_slot_referenced_by_checkpoint_fails_open_without_deleting() {
     let mut world = World::opened(72);
@@ -305,7 +307,7 @@ fn batch_of(pair: &Bytes) -> ValueBatch {
     batch
 }
 
-/// A large batch that is never read.
+/// A batch with one 200 kB filler value that no test reads back.
 fn large_batch() -> ValueBatch {
     let mut batch = ValueBatch::default();
     batch.push(b"nobody's", &vec![9; 200_000], 0);
@@ -366,8 +368,9 @@ fn snapshot_values_are_retained_for_two_more_checkpoints() {
     fill_segment_of_values(&mut world);
     churn(&mut world);
     assert_eq!(world.read_values(vec![wanted.clone()]).remove(0).unwrap(), pair().slice(16..));
-    // The installed checkpoint's state was captured before the values were committed. Although it
-    // references none of them, two more checkpoints are needed to free them.
+    // The installed checkpoint references none of the snapshot values written above, but its state
+    // was captured before they were committed. Two more checkpoints are therefore needed to free
+    // them.
     world.slots.clear();
     let last = world.engine().status().last;
     world.install(Position { index: last.index + 100, ..last }, 500);
@@ -381,8 +384,8 @@ fn snapshot_values_are_retained_for_two_more_checkpoints() {
     assert!(world.read_values(vec![wanted]).remove(0).is_err());
 }
 
-/// A power loss could restore the superseded checkpoint's file while it is being deleted, so its
-/// values must be retained.
+/// A newer local checkpoint supersedes a snapshot install. A power loss could restore the
+/// snapshot's file while it is being deleted, so the snapshot's values must be retained.
 #[test]
 fn superseded_install_does_not_free_values_immediately() {
     let mut world = World::opened(76);
@@ -414,8 +417,8 @@ fn superseded_install_does_not_free_values_immediately() {
     assert_eq!(world.engine().status().slots_values, 0);
 }
 
-/// Regression: aborting an install while its last values were queued retained their slot, and all
-/// later ones, until a restart.
+/// Regression: a snapshot install was aborted while its last values were still queued. The log file
+/// (slot) for those values, and all later files, were then retained until a restart.
 #[test]
 fn values_dropped_while_queued_retain_no_slot() {
     let mut world = World::opened(70);
@@ -432,8 +435,9 @@ fn values_dropped_while_queued_retain_no_slot() {
     assert_eq!(world.engine().status().slots, slots);
 }
 
-/// Regression: dropped values were retained for two checkpoints, which a node that needs a snapshot
-/// may be unable to take. Every failed transfer leaked the slots that it had filled.
+/// Regression: the values of an aborted snapshot transfer were retained for two checkpoints, which
+/// a node that needs a snapshot may be unable to take. Every failed transfer leaked the log files
+/// that it had filled.
 #[test]
 fn dropped_values_free_their_slots_immediately() {
     let mut world = World::opened(74);
@@ -504,8 +508,8 @@ fn crash_during_install_leaves_readable_values() {
     assert!(installed > 1 && operations > installed + 5, "{installed} of {operations}");
 }
 
-/// Aborts an install after `turns` turns, then writes and drops enough snapshot values to reuse
-/// several slots.
+/// Aborts a snapshot install after `turns` event-loop iterations, then writes and drops enough
+/// snapshot values to reuse several log files.
 fn abort_and_reuse_slots(world: &mut World, at: Position, turns: usize) {
     assert!(world.checkpoint_begin(at, INSTALLED).is_ok());
     let mut pushed = 0;
@@ -522,8 +526,8 @@ fn abort_and_reuse_slots(world: &mut World, at: Position, turns: usize) {
     }
 }
 
-/// Regression: an aborted install's values were freed while its file was still being deleted. A
-/// power loss restored the file without its values.
+/// Regression: the values of an aborted snapshot install were freed while its checkpoint file was
+/// still being deleted. A power loss restored the file without its values.
 #[test]
 fn aborted_install_restored_by_power_loss_keeps_its_values() {
     let mut brought_back = 0;

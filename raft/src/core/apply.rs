@@ -1,5 +1,5 @@
 //! Hands committed entries to the state machine in bounded chunks, each after the previous one is
-//! applied. The remaining entries wait in the log, where they use no memory.
+//! applied. The remaining entries wait in the log on disk, so they need no memory.
 
 use std::collections::VecDeque;
 
@@ -35,7 +35,8 @@ impl Core {
         self.commit_index.min(self.log.readable_upto())
     }
 
-    /// Adds committed entries to the output, from the cache or from a completed load.
+    /// Adds committed entries to the next `Ready`, from the entry cache or from entries that the
+    /// caller has read back from disk.
     pub(super) fn emit_committed(&mut self) -> More {
         if self.applied_index < self.applying_index && !self.bugs().hands_out_unapplied() {
             return More::No;
@@ -49,8 +50,8 @@ impl Core {
             let bytes = if let Some(newest) = self.replay.loaded.back() {
                 let upto = upto.min(newest.last());
                 let loaded = self.replay.loaded.iter().filter(|batch| batch.last() >= next);
-                // A load is already bounded, so hand it out whole. The next load is read while this
-                // one is applied.
+                // Entries read back from disk are already limited by `load_bytes_max`, so hand them
+                // all out. The caller can then read the next entries while it applies these.
                 crate::batch::take_front(loaded, next, upto, u64::MAX, out)
             } else if self.log.cached_from() <= next {
                 self.log.cache.take(next, upto, available_bytes, out)

@@ -36,8 +36,9 @@ impl Core {
         }
     }
 
-    /// Checks that the payload is valid for its kind and within the size limit. The log cannot
-    /// store a larger entry, now or later: the operator must give this node the leader's limits.
+    /// Checks that each payload in `batch` is valid for its kind and within `entry_bytes_max`. The
+    /// log can never store a larger entry, so the operator must configure this node with the
+    /// leader's limits.
     pub(crate) fn check_contents(&self, batch: &Batch) -> Result<(), StepError> {
         if !batch.is_valid() {
             return Err(StepError::Malformed { index: batch.first() });

@@ -16,7 +16,7 @@ pub(super) struct Install {
     pub(super) meta: SnapshotMeta,
     from: NodeId,
     send: SendId,
-    /// Whether the term has changed since the install began. The next `Ready` then cancels the
+    /// Whether the term has changed since the install began. If so, the next `Ready` cancels the
     /// install.
     pub(super) is_outdated: bool,
 }
@@ -84,7 +84,8 @@ impl Core {
             let was = self.log.membership().clone();
             self.log.covered_by_snapshot(meta);
             if *self.log.membership() != was {
-                self.emit(Event::MembershipChanged); // The change was in an unreadable entry.
+                // The snapshot covers a membership entry that was unreadable in the log.
+                self.emit(Event::MembershipChanged);
             }
         } else {
             if self.log.last_index() > self.commit_index {
@@ -103,7 +104,8 @@ impl Core {
         self.log.contains(last) || (reaches_it && self.bugs().install_keeps_conflicting_tail())
     }
 
-    /// Cancels an install that began in an earlier term, or that the log has overtaken.
+    /// Cancels a snapshot install that began in an earlier term, or whose last entry the node can
+    /// now apply from its own log.
     pub(crate) fn stop_outdated_install(&mut self) {
         let reached = self.appliable_index();
         let is_over = |i: &Install| i.is_outdated || i.meta.last.index <= reached;

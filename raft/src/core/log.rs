@@ -84,7 +84,8 @@ impl Log {
         self.faulty().first().map_or(self.last_index(), LogIndex::prev)
     }
 
-    /// The faulty entries that have no repair yet, as (term, first index, last index) runs.
+    /// The unreadable entries for which no repair has been queued, as (term, first index, last
+    /// index) runs.
     pub(crate) fn unrepaired(&self) -> Vec<(Term, LogIndex, LogIndex)> {
         let mut runs = Vec::new();
         for (first, last) in self.writes.unrepaired_within(LogIndex(0), self.last_index()) {
@@ -104,8 +105,9 @@ impl Log {
         self.cache.first().unwrap_or(self.last_index().next())
     }
 
-    /// Validates entries that the caller read back for index `next`. The storage layer verifies its
-    /// own bytes, so a mismatch is a bug in the caller and panics.
+    /// Validates entries that the caller read back from disk, which must be contiguous, start at or
+    /// before `next`, and match the log's terms. The storage layer verifies its own bytes, so a
+    /// mismatch is a bug in the caller and panics.
     pub(crate) fn checked_load(&self, next: LogIndex, batches: Option<Vec<Batch>>) -> Vec<Batch> {
         let batches = batches.unwrap_or_default();
         let mut expected = batches.first().map_or(next, Batch::first);
@@ -151,7 +153,8 @@ impl Log {
         self.writes.append(batch);
     }
 
-    /// Repairs the faulty entries that `batch` covers, if their terms match the log's.
+    /// Queues a rewrite of the unreadable entries that `batch` covers, if their terms match the
+    /// log's.
     pub(super) fn repair(&mut self, batch: &Batch) {
         for (first, last) in self.writes.unrepaired_within(batch.first(), batch.last()) {
             if self.terms.conflict(batch.term(), first, last).is_none() {
@@ -175,8 +178,8 @@ impl Log {
         }
     }
 
-    /// Discards the log and restarts it after a durable snapshot. Until the reset is written,
-    /// writes in flight make nothing above `committed` durable.
+    /// Discards the log and restarts it after a durable snapshot. Writes that are still in flight
+    /// hold entries of the old log, so their completion marks nothing above `committed` as durable.
     pub(super) fn reset(&mut self, meta: SnapshotMeta, committed: LogIndex) {
         self.terms = TermRuns::new(meta.last);
         self.memberships.install((meta.last.index, meta.membership.clone()), false);
@@ -205,7 +208,7 @@ impl Log {
 
 #[cfg(feature = "explore")]
 impl Log {
-    /// Adds a recovered batch to the cache, for the model checker (`raft/explore.rs`).
+    /// Adds a recovered batch to the cache, for the model checker (`raft/src/raft/explore.rs`).
     pub(crate) fn fill_cache(&mut self, batch: Batch) {
         self.cache.push(batch);
     }

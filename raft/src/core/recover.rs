@@ -24,13 +24,15 @@ pub struct Stored {
     pub hard_state: HardState,
     /// The newest snapshot. If there is none yet, it has index 0 and the initial membership.
     pub snapshot: SnapshotMeta,
-    /// The entry before the first one of the log; at or before the snapshot's last.
+    /// The entry before the first one of the log. It must be at or before the snapshot's last
+    /// entry.
     pub log_start: LogId,
     /// Each term in the log with the first index that has it, in order.
     pub terms: Vec<(Term, LogIndex)>,
     /// The last entry of the log; `log_start.index` when it is empty.
     pub last_index: LogIndex,
-    /// The last entry that the state machine has applied; at or after the snapshot's last.
+    /// The last entry that the state machine has applied. It must be at or after the snapshot's
+    /// last entry.
     pub applied: LogIndex,
     /// The readable [`Kind::Membership`](crate::Kind::Membership) entries after the snapshot, in
     /// order.
@@ -132,8 +134,9 @@ impl Core {
     pub(crate) fn recover(config: Config, stored: Stored, seed: u64) -> Result<Core, RecoverError> {
         config.validate()?;
         let runs = stored.validate()?;
-        // A snapshot may become durable before the term of the leader that sent it. This node
-        // promised nothing in such a term, so it can enter the term without a vote.
+        // A received snapshot may become durable before the hard state with its sender's term. This
+        // node has cast no vote and acknowledged nothing in that term, so it can enter the term
+        // without a vote.
         let known = stored.hard_state.term.max(runs.last_id().term);
         let is_behind = known > stored.hard_state.term;
         let snapshot = (stored.snapshot.last.index, stored.snapshot.membership);

@@ -19,7 +19,8 @@ use crate::{Batch, Event, Kind, LogIndex, RecoveryId};
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Recovering {
     id: RecoveryId,
-    /// The index of this recovery's barrier, if it is in the log.
+    /// The index of the barrier entry that the leader appended to end this recovery, once that
+    /// entry is in the log.
     barrier: Option<LogIndex>,
 }
 
@@ -45,7 +46,8 @@ impl Core {
         }
     }
 
-    /// Records the barrier's index if the newly appended `batch` is this member's barrier.
+    /// Records the index of the newly appended `batch` if it is the barrier entry that ends this
+    /// member's recovery.
     pub(super) fn track_barrier(&mut self, batch: &Batch) {
         let Some(recovering) = &mut self.recovering else { return };
         if batch.kind() == Kind::Barrier
@@ -55,14 +57,15 @@ impl Core {
         }
     }
 
-    /// Forgets the barrier if it was among the entries removed from `from` on.
+    /// Forgets the barrier entry that would end this member's recovery, if a truncation from index
+    /// `from` on removes it.
     pub(super) fn forget_barrier(&mut self, from: LogIndex) {
         if let Some(recovering) = &mut self.recovering {
             recovering.barrier = recovering.barrier.filter(|&barrier| barrier < from);
         }
     }
 
-    /// Whether this node's barrier is committed, durable and readable.
+    /// Whether the barrier entry that ends this node's recovery is committed, durable and readable.
     pub(crate) fn holds_barrier(&self) -> bool {
         let barrier = self.recovering.as_ref().and_then(|recovering| recovering.barrier);
         barrier.is_some_and(|barrier| barrier <= self.commit_index.min(self.log.intact_index()))

@@ -7,9 +7,10 @@ use crate::core::{Core, Next};
 /// turns to start a pre-vote.
 #[derive(Clone, Copy, Hash, Debug)]
 pub(super) struct FastFailover {
-    /// The tick at which the connection broke. The schedule ends one election timeout later.
+    /// The tick at which the connection to the leader broke. Fast failover ends one election
+    /// timeout later.
     since: u64,
-    /// The ticks between two attempts of this node.
+    /// The number of ticks between two pre-vote attempts of this node.
     round_ticks: u64,
 }
 
@@ -46,8 +47,8 @@ impl Core {
         self.failover = None;
     }
 
-    /// Restarts the election timer after contact with the leader. Clients wait for the first
-    /// attempt to replace a leader, so its jitter is half of that used after a split vote.
+    /// Restarts the election timer after contact with the leader. The jitter is half of that used
+    /// after a split vote, because clients are blocked until a failed leader is replaced.
     pub(crate) fn wait_for_leader(&mut self) {
         let timeout = self.election_timeout();
         self.election_at = self.ticks + self.rng.within(timeout, timeout.div_ceil(2));
@@ -55,9 +56,9 @@ impl Core {
     }
 
     /// Schedules a pre-vote without waiting for the election timeout. All followers of a killed
-    /// leader get here at the same moment, so they start in order of node ID, one heartbeat
-    /// interval apart. They retry, because a voter rejects pre-votes until it sees its own
-    /// connection break.
+    /// leader call this at the same moment, so they start in order of node ID, one heartbeat
+    /// interval apart. They retry, because a voter rejects pre-votes until its own connection to
+    /// the leader breaks.
     pub(crate) fn start_fast_failover(&mut self) {
         let (own, stagger_ticks) = (self.config.id, u64::from(self.config.heartbeat_ticks));
         let linked = self.links.iter().map(|known| known.0);
@@ -68,8 +69,8 @@ impl Core {
         self.failover = Some(FastFailover { since: self.ticks, round_ticks });
     }
 
-    /// Cancels the fast-failover schedule once an election has begun, which another attempt would
-    /// only disturb.
+    /// Cancels the rapid pre-vote retries that follow a broken leader connection. Called once an
+    /// election has begun, which another attempt would only disturb.
     pub(super) fn end_fast_failover(&mut self) {
         if self.failover.is_some() {
             self.reset_election_timer();
@@ -95,7 +96,8 @@ impl Core {
         self.vote_withheld_until = self.leaderless_since;
     }
 
-    /// Records that this node stepped down, which restarts its wait before a last-resort campaign.
+    /// Records that this node stepped down. This restarts the leaderless period after which a node
+    /// with unreadable entries may campaign.
     pub(crate) fn stepped_down(&mut self) {
         self.leaderless_since = self.leaderless_since.max(self.ticks);
     }
@@ -116,7 +118,8 @@ impl Core {
 
 #[cfg(feature = "explore")]
 impl Core {
-    /// Normalizes the clock, timers and random generator for the model checker (`raft/explore.rs`).
+    /// Resets the clock, timers and random generator to canonical values, so that equivalent states
+    /// compare equal in the model checker (`raft/src/raft/explore.rs`).
     pub(crate) fn normalize(&mut self, now: u64, election_at: u64) {
         self.rng = crate::rng::Rng::new(0);
         (self.ticks, self.election_at, self.disk_progress_at) = (now, election_at, 0);

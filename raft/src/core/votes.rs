@@ -3,14 +3,14 @@
 use crate::core::{Core, Next};
 use crate::{LogId, Membership, Message, NodeId, Term};
 
-/// After this many election timeouts without a leader, a node campaigns even if its log has faulty
-/// entries.
+/// After this many election timeouts without a leader, a node campaigns even if its log has
+/// unreadable entries.
 const LAST_RESORT_TIMEOUTS: u64 = 5;
 
 impl Core {
-    /// Whether this node may campaign. It must be able to lead, and be a voter in the last
-    /// committed membership or a later one, because the entry that removes it may exist only in its
-    /// own log.
+    /// Whether this node may campaign. The node must be able to lead, and be a voter in the last
+    /// committed membership or a later one. An uncommitted removal does not disqualify the node,
+    /// because that entry may exist only in its own log.
     pub(crate) fn may_campaign(&self) -> bool {
         let has_vote = |membership: &Membership| membership.is_voter(self.config.id);
         self.log.memberships.since(self.commit_index).any(has_vote)
@@ -83,9 +83,9 @@ impl Core {
         last >= self.log.last_id() || self.bugs().votes_for_old_log()
     }
 
-    /// Whether there has been no leader for so long that a node with faulty entries should
-    /// campaign. Its longer log may be what stops an intact node from winning, so it leads, brings
-    /// that node up to date, and transfers leadership.
+    /// Whether there has been no leader for so long that this node should campaign despite its
+    /// unreadable entries. Its longer log may be what stops an intact node from winning. This node
+    /// then leads, brings the intact node up to date, and transfers leadership.
     ///
     /// Two cases are excluded. A node that is a quorum on its own has no successor. A node that
     /// cannot read the latest membership would count votes by an old membership while others commit

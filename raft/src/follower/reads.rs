@@ -29,7 +29,8 @@ impl PendingReads {
             + self.in_flight.iter().map(|pending| pending.tokens.len()).sum::<usize>()
     }
 
-    /// Removes the requests that match `is_over` and returns their tokens.
+    /// Removes the in-flight read-index requests that match `is_over`, and returns the tokens of
+    /// their reads.
     fn take(&mut self, is_over: impl Fn(&ReadRequest) -> bool) -> Vec<ReadToken> {
         let mut taken = Vec::new();
         self.in_flight.retain_mut(|pending| {

@@ -1,4 +1,5 @@
-//! Appends the barrier entries that end a member's recovery; see `core/recovering.rs`.
+//! Appends barrier entries. A member that may have lost data votes again only once it holds a
+//! committed barrier; see `raft/src/core/recovering.rs`.
 
 use crate::Kind;
 use crate::batch::barrier_for;
@@ -7,12 +8,13 @@ use crate::leader::progress::Barrier;
 use crate::leader::{Leader, append};
 
 impl Leader {
-    /// Appends a barrier for each recovering member that has none. A member that holds its barrier
-    /// but is still recovering after an election timeout gets a new one: it missed the first
-    /// because a snapshot covered it or the member restarted.
+    /// Appends a barrier entry for each member that is recovering from data loss and has none yet.
+    /// Once committed and durable on the member, the barrier ends its recovery. A member that has
+    /// the entry but is still recovering after an election timeout gets a new barrier: the member
+    /// overlooked the first one because a snapshot covered it or the member restarted.
     pub(super) fn append_barriers(&mut self, core: &mut Core) {
-        // Append nothing during a transfer: the target must have the whole log, and will append its
-        // own barriers.
+        // Append nothing during a leadership transfer: the target must catch up with the whole log,
+        // and will append the barrier entries itself once it leads.
         if !self.is_ready(core) || self.transfer.is_some() {
             return;
         }

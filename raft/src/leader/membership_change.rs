@@ -83,7 +83,7 @@ impl Leader {
     }
 }
 
-// Decisions that a deliberate bug changes.
+// Membership decisions that mutation tests can alter; see `raft/src/mutant.rs`.
 
 /// The first membership to append on the way from `current` to `target`.
 fn first_step(core: &Core, current: &Membership, target: Membership) -> Membership {

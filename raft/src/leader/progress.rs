@@ -23,24 +23,25 @@ pub(super) struct Progress {
     /// The next entry to send.
     pub(super) next_index: LogIndex,
     pub(super) state: State,
-    /// The peer's latest report on its own state.
+    /// The last index, free space and recovery state from the peer's latest reply.
     pub(super) report: PeerReport,
     /// The tick of the peer's latest message.
     pub(super) heard: u64,
-    /// The newest read round that the peer acknowledged.
+    /// The newest heartbeat round that the peer acknowledged. Rounds confirm leadership for reads.
     pub(super) round: Round,
     /// The send time of the newest heartbeat that the peer acknowledged.
     pub(super) acked_heartbeat_at: Micros,
     /// The newest commit index sent to the peer.
     pub(super) commit_sent: LogIndex,
-    /// The barrier appended for the peer's recovery.
+    /// The barrier entry that this leader appended to end the peer's recovery from data loss, if
+    /// any.
     pub(super) barrier: Option<Barrier>,
     /// The index of the entry that removed the peer. Replication continues until the peer learns of
     /// its removal.
     pub(super) removed: Option<LogIndex>,
 }
 
-/// A barrier entry appended for a recovering member.
+/// A barrier entry in the leader's log. Its commit ends one member's recovery from data loss.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Barrier {
     pub(super) recovery_id: RecoveryId,
@@ -61,7 +62,8 @@ pub(super) enum State {
     /// The peer needs entries from before the start of the log.
     Snapshot {
         send: SendId,
-        /// The last index of the snapshot that was offered.
+        /// The last index of the snapshot offered to the peer; `None` until the caller has chosen a
+        /// snapshot.
         offered: Option<LogIndex>,
     },
 }
@@ -74,7 +76,8 @@ pub(super) struct Replicate {
     pub(super) waiting_since: u64,
     /// Whether to send an empty append that requests an acknowledgement again.
     pub(super) needs_reprobe: bool,
-    /// The outstanding request for entries that are not in memory.
+    /// The outstanding request to read this peer's next entries from disk, because they are not in
+    /// memory.
     pub(super) load: Option<LoadId>,
     /// Entries read back from the log and waiting to be sent.
     pub(super) loaded: VecDeque<Batch>,
@@ -110,8 +113,8 @@ impl Progress {
         self.report.doubt.is_some()
     }
 
-    /// Records a message from the peer. If the peer has started a new recovery, its earlier
-    /// acknowledgements are void and probing restarts at the end of the log.
+    /// Records a message from the peer. If the peer reports a new recovery from data loss, its
+    /// earlier acknowledgements are void and probing restarts at the end of the log.
     pub(super) fn hear(&mut self, core: &mut Core, report: PeerReport) {
         let has_lost = report.doubt.is_some() && report.doubt != self.report.doubt;
         self.heard = core.ticks();
@@ -206,18 +209,20 @@ impl Progress {
 
 #[cfg(feature = "explore")]
 impl Progress {
-    /// Normalizes the progress for the model checker (`raft/explore.rs`).
+    /// Resets the peer's timers and window to canonical values, so that equivalent states compare
+    /// equal in the model checker (`raft/src/raft/explore.rs`).
     pub(super) fn normalize(&mut self, core: &Core) {
         let sent = self.next_index.prev();
         self.heard = core.ticks();
         self.report.last_index = LogIndex(0);
-        self.commit_sent = LogIndex(0); // Equivalent to a duplicated commit notice.
+        // The leader resends the commit index, which is equivalent to a duplicated message.
+        self.commit_sent = LogIndex(0);
         match &mut self.state {
             State::Probe { probed_at } => *probed_at = probed_at.map(|_| core.ticks()),
             State::Replicate(replicate) => {
                 replicate.waiting_since = core.long_ago();
-                // The search never reaches a window limit, so only whether the window is empty
-                // matters.
+                // The model checker never reaches a limit on appends in flight, so only whether the
+                // window is empty matters.
                 if !replicate.window.is_empty() {
                     replicate.window = Window::default();
                     replicate.window.push(sent, 0);

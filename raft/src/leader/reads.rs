@@ -19,8 +19,8 @@ use crate::{Link, LogIndex, Message, Micros, NodeId, ReadError, ReadToken, Round
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Requester {
     Caller(ReadToken),
-    /// A follower's request. It is tied to its connection, because on another connection the same
-    /// number may identify a different request.
+    /// A follower's read-index request. The reply must use the same connection, because after a
+    /// reconnect the same request number may identify a different request.
     Follower {
         id: NodeId,
         link: Link,
@@ -31,9 +31,10 @@ pub(crate) enum Requester {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct ReadRound {
     round: Round,
-    /// The commit index when the round began.
+    /// The commit index when this round of heartbeats began.
     index: LogIndex,
-    /// The last entry whose effects may have been visible on another node when the round began.
+    /// The last entry whose effects may have been visible on another node when this round of
+    /// heartbeats began.
     visible: LogIndex,
     requesters: Vec<Requester>,
 }
@@ -60,8 +61,8 @@ impl Reads {
         Ok(())
     }
 
-    /// Assigns all waiting reads to `round`. Local reads will get the read index `visible`, and
-    /// followers' reads `index`.
+    /// Assigns all waiting reads to the heartbeat round `round`. Local reads will get the read
+    /// index `visible`, and followers' reads `index`.
     fn begin(&mut self, round: Round, index: LogIndex, visible: LogIndex) {
         assert!(self.rounds.back().is_none_or(|newest| newest.round < round));
         let requesters = std::mem::take(&mut self.waiting);
@@ -76,8 +77,8 @@ impl Reads {
             let ReadRound { index, visible, requesters, .. } = round;
             answered.extend(requesters.into_iter().map(|requester| match requester {
                 Requester::Caller(_) => (requester, visible),
-                // The leader may already expose part of a slow-to-apply entry, and a follower's
-                // read must not return older data.
+                // A follower gets the full commit index. The leader may already expose part of a
+                // slow-to-apply entry, and a follower's read must not return older data.
                 Requester::Follower { .. } => (requester, index),
             }));
         }
@@ -107,8 +108,8 @@ impl Leader {
         }
     }
 
-    /// Starts a round: one heartbeat per peer confirms every read that has arrived since the last
-    /// `Ready`.
+    /// Starts a read-index round: one heartbeat per peer confirms every read that has arrived since
+    /// the last `Ready`.
     pub(super) fn begin_round(&mut self, core: &mut Core) {
         if self.reads.waiting.is_empty() || !(self.is_ready(core) || core.bugs().read_before_noop())
         {
@@ -153,7 +154,8 @@ impl Leader {
     }
 }
 
-/// The newest round that a reply to `round` confirms. A deliberate bug confirms the next round too.
+/// The newest read round that a reply to `round` confirms. That is `round` itself, unless a
+/// mutation test injects a bug that confirms the next round too.
 fn confirmed_by(core: &Core, round: Round) -> Round {
     Round(round.0 + u64::from(core.bugs().earlier_round_confirms()))
 }

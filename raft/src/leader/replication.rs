@@ -45,8 +45,8 @@ impl Leader {
         self.maybe_complete_rounds(core);
     }
 
-    /// Records that a peer is alive, and stores its report. Returns `None` if the leader does not
-    /// track the node.
+    /// Records that a peer is alive, and stores the status from its reply. Returns `None` if the
+    /// leader does not track the peer.
     fn hear(
         &mut self,
         core: &mut Core,
@@ -95,14 +95,14 @@ impl Leader {
         progress.become_probe(core, next, None);
     }
 
-    /// The first entry of `load` that a peer is still waiting for.
+    /// The next index of the peer that is waiting for the disk read `load`, if any.
     pub(crate) fn awaited(&self, load: LoadId) -> Option<LogIndex> {
         let waiting = self.progress.iter().find(|progress| progress.awaits(load))?;
         Some(waiting.next_index)
     }
 
-    /// Accepts entries that were read back for a peer. The load is ignored if the leader, the
-    /// connection or the peer's state has changed since the request.
+    /// Accepts entries that the caller read from disk for a peer. They are ignored if the leader,
+    /// the connection or the peer's state has changed since the request.
     pub(crate) fn loaded(&mut self, core: &mut Core, load: LoadId, batches: Option<Vec<Batch>>) {
         let bugs = core.bugs();
         let waits = |peer: &&mut Progress| peer.awaits(load) || bugs.stale_load_accepted();
@@ -133,7 +133,8 @@ impl Leader {
     pub(crate) fn snapshot_sent(&mut self, core: &mut Core, peer: NodeId, send: SendId, ok: bool) {
         let Some(progress) = self.peer_mut(peer) else { return };
         if !ok && matches!(progress.state, State::Snapshot { send: id, .. } if id == send) {
-            // The caller has already stopped sending.
+            // The caller has already stopped sending the snapshot. Leave the snapshot state first,
+            // so that `become_probe` does not order it to stop again.
             progress.state = State::Probe { probed_at: None };
             progress.become_probe(core, core.log.last_index().next(), Some(core.ticks()));
         }
@@ -152,7 +153,8 @@ impl Progress {
                 self.become_probe(core, match_index.next(), Some(core.ticks()));
             }
             State::Probe { .. } => self.become_replicate(core),
-            // Any acknowledgement at or after the log's start makes the snapshot unnecessary.
+            // The peer has everything before the leader's log start, so it no longer needs the
+            // snapshot.
             State::Snapshot { .. } if self.match_index >= core.log.start().index => {
                 self.become_replicate(core);
             }
@@ -187,7 +189,8 @@ impl Progress {
 
     // Messages to one peer.
 
-    /// Sends the peer what its state allows, announcing `commit` as the commit index.
+    /// Sends the peer a probe, entries or a snapshot, depending on its replication state. Appends
+    /// announce `commit` as the commit index.
     pub(super) fn replicate(&mut self, core: &mut Core, commit: LogIndex) {
         if core.link_to(self.id).is_none() {
             return;
@@ -221,8 +224,9 @@ impl Progress {
         }
     }
 
-    /// Sends appends until the window is full. Every append carries the commit index; if none is
-    /// sent, an empty append announces a new commit index.
+    /// Sends appends until the limit on unacknowledged appends (the window) is reached. Every
+    /// append carries the commit index; if there are no entries to send, an empty append announces
+    /// a new commit index.
     fn fill_window(&mut self, core: &mut Core, commit: LogIndex) {
         let mut has_sent = false;
         while let Some(batches) = self.next_entries(core) {
@@ -232,7 +236,9 @@ impl Progress {
             self.send_append(core, (prev, commit), batches);
             has_sent = true;
             if core.log.term(last).is_none() {
-                return; // These entries were loaded before the log was purged.
+                // The log was purged past these entries after they were read, so the next append
+                // would have no `prev`.
+                return;
             }
         }
         let (known, sent) = (self.match_index, self.next_index.prev());
@@ -245,8 +251,8 @@ impl Progress {
         }
     }
 
-    /// Returns the next entries for the peer, if there are any and the window has space. Requests a
-    /// load if they are not in memory.
+    /// Returns the next entries for the peer, if there are any and flow control allows sending
+    /// them. Asks the caller to read them from disk if they are not in memory.
     fn next_entries(&mut self, core: &mut Core) -> Option<Vec<Batch>> {
         let (next, last) = (self.next_index, core.log.last_index());
         let State::Replicate(replicate) = &mut self.state else { return None };
@@ -272,7 +278,8 @@ impl Progress {
             return None;
         };
         if bytes > available_bytes && !replicate.window.is_empty() {
-            return None; // An oversized entry is sent only when the window is empty.
+            // An entry that exceeds the byte budget is sent only when no other append is in flight.
+            return None;
         }
         let sent = batches.last().expect("at least one entry is always taken").last();
         if replicate.window.is_empty() {
@@ -312,8 +319,9 @@ fn agreement_upto(core: &Core, hint: LogId) -> LogIndex {
     core.log.terms.last_at_most(hint).map_or(before_start.min(hint.index), |id| id.index)
 }
 
-/// How many more bytes may be sent, within both the window and the peer's credit. A peer without
-/// credit gets nothing; a peer with any credit always gets one message.
+/// How many more bytes may be sent, within both the limit on unacknowledged appends and the free
+/// space that the peer reported (`credit_bytes`). A peer without space gets nothing; a peer with
+/// any space can always get one message.
 fn send_budget(config: &Config, window: &Window, credit_bytes: u32) -> u64 {
     let limit = config.window_bytes_max.min(u64::from(credit_bytes));
     if window.count() >= config.window_count_max as usize {
@@ -322,7 +330,8 @@ fn send_budget(config: &Config, window: &Window, credit_bytes: u32) -> u64 {
     limit.saturating_sub(window.bytes())
 }
 
-/// A lease starts when the heartbeat is sent. A deliberate bug starts it when the reply arrives.
+/// The time from which a heartbeat reply extends the leader's lease: when the heartbeat was sent. A
+/// bug injected by mutation tests uses the time of the reply instead.
 fn lease_start(core: &Core, sent_at: Micros) -> Micros {
     if core.bugs().lease_from_receipt() { core.now() } else { sent_at }
 }

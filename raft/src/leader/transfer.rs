@@ -49,7 +49,8 @@ impl Leader {
         self.transfer.map(|transfer| transfer.target)
     }
 
-    /// Whether a peer is a voter that is connected, responsive and not recovering.
+    /// Whether a peer can become leader: it is a voter that is connected, responsive and not
+    /// recovering from data loss.
     fn can_take_over(&self, core: &Core, id: NodeId) -> bool {
         let is_heard =
             self.peer(id).is_some_and(|peer| !peer.is_recovering() && core.is_recent(peer.heard));
@@ -69,8 +70,8 @@ impl Leader {
     pub(super) fn maybe_send_timeout_now(&mut self, core: &mut Core) {
         let Some(Transfer { target, has_requested: false, .. }) = self.transfer else { return };
         let last = core.log.last_index();
-        // A leader with faulty entries may be unable to reach a quorum, so it leaves the commit to
-        // its successor.
+        // A leader with unreadable entries may be unable to replicate them to a quorum, so it
+        // leaves the commit to its successor.
         let is_committed = core.commit_index() == last || !core.log.faulty().is_empty();
         let holds_all = |progress: &Progress| progress.id == target && progress.match_index == last;
         if is_committed && self.progress.iter().any(holds_all) {

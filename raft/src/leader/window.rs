@@ -15,7 +15,7 @@ struct Sent {
 /// The appends in flight to one peer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Window {
-    /// Sorted by index.
+    /// The unacknowledged appends, sorted by their last index.
     sent: VecDeque<Sent>,
 }
 

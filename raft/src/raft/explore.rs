@@ -11,7 +11,8 @@
 use crate::raft::{Raft, Role};
 use crate::{Batch, Micros};
 
-/// The tick of every normalized node, large enough to subtract an election timeout from.
+/// The tick count that normalization gives every node, large enough to subtract an election timeout
+/// from.
 const NOW: u64 = 1 << 32;
 
 /// A timeout that the model checker can trigger.
@@ -26,7 +27,7 @@ pub enum Timer {
 }
 
 impl Raft {
-    /// Fires a timer. Requires: the node is normalized.
+    /// Makes `timer` expire now. Requires: [`Raft::normalize`] was called after the last input.
     pub fn fire(&mut self, timer: Timer) {
         match timer {
             Timer::Election => self.core.normalize(NOW, NOW),
@@ -43,7 +44,8 @@ impl Raft {
         self.tick(Micros(0));
     }
 
-    /// Normalizes the node's clocks and counters.
+    /// Resets the node's clocks and counters to canonical values, so that equivalent states compare
+    /// equal.
     ///
     /// Requires: [`Raft::ready`] has no more output, and no read, load or snapshot is pending.
     pub fn normalize(&mut self) {

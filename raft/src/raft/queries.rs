@@ -106,14 +106,15 @@ impl Raft {
         self.core.log.memberships.at(index)
     }
 
-    /// Set while this node is recovering from possible loss of votes or acknowledgements. Recovery
-    /// can start at any time; the caller must then persist the ID before the next
-    /// [`Ready::write`](crate::Ready::write).
+    /// The ID of this node's recovery from possible loss of votes or acknowledgements; `None` if
+    /// the node is not recovering. Recovery can start at any time; the caller must then persist the
+    /// ID before the next [`Ready::write`](crate::Ready::write).
     pub fn recovery_id(&self) -> Option<RecoveryId> {
         self.core.recovery_id()
     }
 
-    /// Whether this node durably holds the committed barrier that ends its recovery.
+    /// Whether this node may end its recovery from data loss: the barrier entry that the leader
+    /// appended for the recovery is committed, and durable on this node.
     pub fn can_end_recovery(&self) -> bool {
         self.core.holds_barrier()
             || (self.core.bugs().doubt_ends_at_once()
@@ -156,7 +157,8 @@ impl Raft {
         offer.map_or(own, |offer| own.min(offer))
     }
 
-    /// See [`Raft::set_lacks_members`].
+    /// Whether an unreadable entry is known to have changed the membership; see
+    /// [`Raft::set_lacks_members`].
     pub fn lacks_members(&self) -> bool {
         self.core.lacks_members
     }

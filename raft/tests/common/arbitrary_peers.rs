@@ -1,5 +1,6 @@
-//! One node receives arbitrary messages from its peers. It may reject them, accept them, or make no
-//! progress, but it must not panic and its writes must follow the write-stream contract.
+//! One node receives arbitrary messages from its peers. The node may reject them, accept them, or
+//! make no progress. It must not panic, and its writes must be consecutively numbered and leave no
+//! gap in the log.
 
 use bytes::Bytes;
 use raft::{
@@ -16,7 +17,7 @@ struct Harness {
     random: Random,
     raft: Raft,
     disk: Disk,
-    /// The current link number of both peers.
+    /// The number of the current connection, which is the same for both peers.
     last_link: u64,
     ticks: u64,
     out: Ready,

@@ -20,7 +20,7 @@ pub(crate) struct Checker {
     pub(crate) committed: Vec<LogId>,
     /// For each committed entry, the term of the leader that committed it.
     committed_in: Vec<Term>,
-    /// The state after each applied entry, from index 0 on.
+    /// A hash of the state machine after each applied entry, from index 0 on.
     states: Vec<u64>,
     /// Whether a test has injected forged messages. Entries committed on forged acknowledgements
     /// need not be stored on a quorum.
@@ -84,8 +84,8 @@ impl Checker {
         self.identity.insert(id, (entry.kind, entry.payload.clone(), prev));
     }
 
-    /// Checks that a message is backed by the sender's disk and implies no second vote or second
-    /// leader in its term.
+    /// Checks that everything a message promises is durable on the sender's disk, and that the
+    /// message implies no second vote or second leader in its term.
     pub(crate) fn check_sent(&mut self, from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
         assert_promise(from, to, message, disk);
         let term = message.term();

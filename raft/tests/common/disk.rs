@@ -1,4 +1,4 @@
-//! A simulated disk that guarantees the write-stream contract and nothing more.
+//! A simulated disk that guarantees only the ordering of writes that the Raft core requires.
 //!
 //! Fault model: a crash leaves the state after some write at or above the last acknowledged one,
 //! plus any prefix of the next write's steps (hard state, reset, truncation, entries). A snapshot
@@ -73,7 +73,8 @@ impl Image {
         self.damaged.split_off(&from);
     }
 
-    /// Applies at most `steps` steps of `write` and returns how many it applied.
+    /// Applies at most `steps` steps of `write` and returns how many it applied. The hard state,
+    /// the reset, the truncation and each entry are one step each.
     fn apply(&mut self, write: &Write, steps: usize) -> usize {
         let mut left = steps;
         let mut step = || {
@@ -136,7 +137,7 @@ pub(crate) struct Disk {
     pub(crate) unacknowledged: VecDeque<Write>,
     /// Entries up to this one may have been purged.
     pub(crate) purged: LogId,
-    /// The persisted recovery ID, if the node is recovering.
+    /// The persisted recovery ID, if the node is recovering from data loss.
     pub(crate) recovery_id: Option<RecoveryId>,
     /// The durable state before the last injected data loss.
     lost: Image,
@@ -227,8 +228,8 @@ impl Disk {
         }
     }
 
-    /// Simulates a crash that keeps the first `writes` unacknowledged writes and `steps` steps of
-    /// the next one.
+    /// Simulates a crash that keeps the first `writes` unacknowledged writes and the first `steps`
+    /// parts (hard state, reset, truncation, single entries) of the next one.
     pub(crate) fn crash(&mut self, writes: usize, steps: usize) {
         let kept: Vec<Write> = self.unacknowledged.drain(..).collect();
         for write in kept.iter().take(writes) {

@@ -46,7 +46,8 @@ pub(crate) fn append(term: u64, prev: LogId, commit: u64, batches: Vec<Batch>) -
     Message::Append { term: Term(term), prev, commit: LogIndex(commit), batches }
 }
 
-/// The report of a healthy follower with 1 MiB of credit.
+/// The status that a healthy follower reports: its log ends at `last`, and it has space for 1 MiB
+/// of entries.
 pub(crate) fn report(last: u64) -> PeerReport {
     PeerReport { last_index: LogIndex(last), credit_bytes: 1 << 20, doubt: None }
 }

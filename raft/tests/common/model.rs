@@ -102,7 +102,7 @@ struct Model {
     /// For each node, which side of the partition it is on.
     apart: Vec<bool>,
     hangs: Vec<bool>,
-    /// Whether crashes may corrupt entries. `loses` also lets them drop durable data.
+    /// Whether simulated crashes may make log entries unreadable.
     damages: bool,
     loses: bool,
     counts: Counts,
@@ -652,7 +652,8 @@ fn draw_membership(random: &mut Random, nodes: u64, voters: u64, spares_one: boo
     Membership { voters, learners, ..Membership::default() }
 }
 
-/// Draws the action weights. With `same_clocks`, all nodes tick at the same rate.
+/// Draws how often each action and fault occurs in a run. With `same_clocks`, all nodes tick at the
+/// same rate.
 fn draw_mix(random: &mut Random, same_clocks: bool) -> Mix {
     let mut mix = vec![
         (Action::Deliver, 60 + random.below(120)),

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-/// Returns the input bytes first, then falls back to splitmix64.
+/// A source of random choices that consumes the fuzzer's input bytes first, then falls back to
+/// splitmix64.
 #[derive(Clone, Debug)]
 pub(crate) struct Random {
     state: u64,
@@ -20,7 +21,7 @@ impl Random {
         Random { bytes: bytes.iter().copied().collect(), ..Random::new(0) }
     }
 
-    /// Whether no bytes are left.
+    /// Whether all of the fuzzer's input bytes have been consumed.
     pub(crate) fn is_over(&self) -> bool {
         self.bytes.is_empty()
     }

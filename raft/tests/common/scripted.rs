@@ -8,7 +8,8 @@ use super::id;
 use super::messages::{hard_state, rejected, step};
 use super::world::World;
 
-/// A scripted case. Its argument adjusts each node's configuration.
+/// A hand-written test that catches a deliberate bug. Its argument adjusts each node's
+/// configuration, for example to inject the bug.
 pub(crate) type ScriptedCase = fn(&dyn Fn(&mut Config));
 
 fn world(count: u64, configure: &dyn Fn(&mut Config), change: impl Fn(&mut Config)) -> World {
@@ -20,8 +21,9 @@ fn world(count: u64, configure: &dyn Fn(&mut Config), change: impl Fn(&mut Confi
     })
 }
 
-/// The new leader commits while the old leader's lease has not expired. The old leader must not use
-/// the lease, because voters in a transfer do not wait for leases to expire.
+/// After a leadership transfer, the new leader commits while the old leader's lease has not
+/// expired. The old leader must not use the lease, because voters in a transfer do not wait for
+/// leases to expire.
 pub(crate) fn leadership_transfer_revokes_the_lease(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |config| config.lease = Some(config.lease_max()));
     world.elect(1);
@@ -47,7 +49,7 @@ pub(crate) fn leadership_transfer_revokes_the_lease(configure: &dyn Fn(&mut Conf
 }
 
 /// Node 2 votes for node 1, loses that vote with the tail of its log, and gets a vote request from
-/// node 3 in the same term.
+/// node 3 in the same term. Node 2 must not vote again.
 pub(crate) fn recovering_member_does_not_vote(configure: &dyn Fn(&mut Config)) {
     let mut world = world(3, configure, |_| {});
     world.elect_among(1, &[1, 2]);
@@ -56,7 +58,7 @@ pub(crate) fn recovering_member_does_not_vote(configure: &dyn Fn(&mut Config)) {
     world.start(2);
     world.connect(2, 3);
     world.campaign(3);
-    // A delayed pre-vote, granted before the data loss.
+    // Deliver a delayed pre-vote that node 2 granted before it lost data.
     step(&mut world, 2, 3, Message::PreVoteReply { term: Term(1), granted: true }).unwrap();
     world.settle_among(&[2, 3]);
     assert_eq!(world.node(3).role(), RoleKind::Candidate);
@@ -103,8 +105,8 @@ pub(crate) fn apply_backlog_is_not_kept_in_memory(configure: &dyn Fn(&mut Config
     assert!((1..=3).all(|id| world.raft(id).applied_index() == LogIndex(51)));
 }
 
-/// While the leader applies a slow entry, no peer learns of its commit, and the leader serves reads
-/// from the state before it.
+/// While the leader applies an entry proposed as slow to apply, no peer learns of the entry's
+/// commit, and the leader serves reads from the state before that entry.
 pub(crate) fn slow_entry_is_not_visible_before_the_leader_applies_it(
     configure: &dyn Fn(&mut Config),
 ) {
@@ -149,7 +151,8 @@ pub(crate) fn node_restored_from_an_old_copy_recovers_and_catches_up(
     let forgot =
         Event::PeerForgot { peer: NodeId(3), acknowledged: LogIndex(5), last: LogIndex(2) };
     assert!(world.node(1).events.contains(&forgot));
-    // Node 3's entries do not count, so nothing commits without node 2.
+    // Node 3 is recovering from data loss and counts towards no quorum, so nothing commits while
+    // node 2 is down.
     world.propose(1).unwrap();
     world.settle();
     assert_eq!(world.raft(1).commit_index(), LogIndex(5));

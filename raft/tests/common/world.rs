@@ -14,7 +14,8 @@ use raft::{
 use super::checker::{Checker, commits};
 use super::disk::{Disk, Entry, Image, Snapshot};
 
-/// An upper bound on entry size. A membership entry can exceed the model's limit for commands.
+/// An upper bound on the size of any entry in these tests. A membership entry can exceed the small
+/// `entry_bytes_max` that randomized tests configure.
 const LARGEST_ENTRY_BYTES: u64 = 1 << 10;
 
 /// A message in flight.
@@ -29,7 +30,7 @@ pub(crate) struct InFlight {
 pub(crate) struct SnapshotSend {
     pub(crate) id: SendId,
     pub(crate) peer: NodeId,
-    /// The snapshot that was offered, if any yet.
+    /// The snapshot that the sender offered; `None` until it has made the offer.
     pub(crate) snapshot: Option<Snapshot>,
 }
 
@@ -145,13 +146,16 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) wire: Vec<InFlight>,
     pub(crate) checker: Checker,
-    /// Whether committed entries are applied, and loads completed, as soon as they appear.
+    /// Whether nodes apply committed entries and complete log reads as soon as the core asks,
+    /// instead of when the test says so.
     pub(crate) applies_immediately: bool,
-    /// Whether all disks are too full to persist the end of a recovery.
+    /// Whether all disks are full, so that no node can persist the end of its recovery from data
+    /// loss.
     pub(crate) is_full: bool,
     /// The shared clock. A node that has ticked more often is ahead of it.
     pub(crate) now: Micros,
-    /// The actions since the scenario player last took them; `None` if recording is off.
+    /// The nodes' actions since the scenario player last collected them for its trace; `None` if
+    /// recording is off.
     pub(crate) seen: Option<Vec<Recorded>>,
     /// Whether to print every step, for replaying a seed (`RAFT_TRACE`).
     is_tracing: bool,
@@ -307,8 +311,8 @@ impl World {
         node.raft = Some(raft);
     }
 
-    /// Crashes a node. Its disk keeps `writes` unacknowledged writes and `steps` steps of the next
-    /// one.
+    /// Crashes a node. Its disk keeps `writes` unacknowledged writes and the first `steps` parts
+    /// (hard state, reset, truncation, single entries) of the next one.
     pub(crate) fn crash(&mut self, id: u64, writes: usize, steps: usize) {
         self.print_trace(|| format!("{id} crashes, keeps {writes} writes and {steps} steps"));
         for peer in self.ids() {
@@ -477,7 +481,8 @@ impl World {
             node.heard.insert(from, node.ticks);
         }
         node.note_role();
-        // A vote in the leader's own term cannot unseat it.
+        // Check only requests for a newer term: a vote in the leader's own term cannot unseat the
+        // leader.
         if asks && is_sticky && message_term > term {
             assert_eq!(self.raft(to.0).term(), term, "node {to} lets a candidate depose a leader");
             self.ready(to.0);
@@ -568,8 +573,8 @@ impl World {
     }
 
     /// The lowest read index that is linearizable for a read that starts now on this node. This is
-    /// the cluster's commit index, except that a leader may stop before a slow entry that no node
-    /// has applied.
+    /// the cluster's commit index, except that a leader may stop before a slow-to-apply entry that
+    /// no node has applied.
     fn least_index(&mut self, id: u64) -> LogIndex {
         let committed = self.checker.commit_index();
         let long = self.long.range(self.visible.next()..).next().copied();
@@ -592,7 +597,7 @@ impl World {
         }
     }
 
-    /// Completes the oldest load of a node.
+    /// Completes a node's oldest request to read entries from its disk.
     pub(crate) fn answer_load(&mut self, id: u64) {
         let node = self.node(id);
         if node.loads.is_empty() {
@@ -623,7 +628,8 @@ impl World {
         }
     }
 
-    /// Offers the newest snapshot for each pending send order.
+    /// Offers the node's newest snapshot for each transfer that its core has ordered and that has
+    /// no offer yet.
     pub(crate) fn offer_snapshots(&mut self, id: u64) {
         let node = self.node(id);
         let snapshot = node.disk.snapshot.clone();
@@ -636,7 +642,8 @@ impl World {
         }
     }
 
-    /// Finishes a node's install. It succeeds if `ok` is set and the sender still has the snapshot.
+    /// Finishes a node's snapshot install. The install succeeds if `ok` is set and the sender still
+    /// has the snapshot.
     pub(crate) fn finish_install(&mut self, id: u64, ok: bool) {
         let Some(install) = self.node(id).installing.take() else { return };
         let sender = self.node(install.from.0);
@@ -753,7 +760,7 @@ impl World {
         }
     }
 
-    /// Persists the node's recovery ID, and ends the recovery when possible.
+    /// Persists whether the node is recovering from data loss, and ends the recovery when possible.
     fn persist_recovery_state(&mut self, id: u64) {
         self.node(id).disk.recovery_id = self.raft(id).recovery_id();
         if !self.is_full && self.raft(id).can_end_recovery() {
@@ -762,7 +769,7 @@ impl World {
         }
     }
 
-    /// Whether the node has more output, for example after a completed load.
+    /// Whether the node's core has more output, for example after entries were read back from disk.
     fn has_more(&mut self, id: u64) -> bool {
         let mut copy = self.raft(id).clone();
         let mut out = Ready::default();
@@ -931,7 +938,8 @@ impl World {
     pub(crate) fn elect_among(&mut self, id: u64, ids: &[u64]) {
         self.forget_leader(id, ids);
         for _ in 0..3 {
-            self.campaign(id); // Retried if an attempt only learns of a newer term.
+            // Campaign up to three times, because an attempt may only teach the node a newer term.
+            self.campaign(id);
             self.settle_among(ids);
             if self.node(id).role() == RoleKind::Leader {
                 return;

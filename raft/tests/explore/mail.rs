@@ -1,5 +1,5 @@
-//! The messages that may reach a member. The set only grows, because a message may arrive late and
-//! any number of times.
+//! The sets of messages that may reach each member in the model checker. A set only grows, because
+//! a message may arrive late and any number of times.
 
 use raft::{Message, NodeId};
 

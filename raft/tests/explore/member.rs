@@ -36,9 +36,10 @@ pub(crate) enum Input {
     },
     Fire(Timer),
     Propose,
-    /// This many of the oldest writes become durable.
+    /// The member's oldest unacknowledged writes, as many as given, become durable.
     Sync(usize),
-    /// A crash that keeps `writes` writes and `steps` steps of the next one, followed by a restart.
+    /// A crash followed by a restart. The disk keeps `writes` unacknowledged writes and the first
+    /// `steps` parts of the next one.
     Crash {
         writes: usize,
         steps: usize,
@@ -63,7 +64,7 @@ pub(crate) struct Facts {
     pub(crate) possible: Vec<Terms>,
     pub(crate) proposed: usize,
     pub(crate) writes: usize,
-    /// The message of the failed check, if any.
+    /// The panic message, if an assertion failed on the way to this state.
     pub(crate) broken: Option<String>,
 }
 
@@ -106,7 +107,8 @@ impl Member {
         self.settle()
     }
 
-    /// Collects all of the core's output, then normalizes the core.
+    /// Collects all of the core's output, then resets its clocks and counters so that equivalent
+    /// states compare equal. Returns the messages sent.
     fn settle(&mut self) -> Vec<(NodeId, Message)> {
         let mut sent = Vec::new();
         let mut out = Ready::default();
@@ -184,7 +186,8 @@ impl Member {
         }
     }
 
-    /// Every point at which a crash may cut the write stream, as (writes, steps).
+    /// Every possible crash outcome, as the number of unacknowledged writes that survive and the
+    /// number of surviving parts of the next write.
     pub(crate) fn crashes(&self) -> Vec<(usize, usize)> {
         let mut cuts = vec![(self.disk.unacknowledged.len(), 0)];
         for (at, write) in self.disk.unacknowledged.iter().enumerate() {

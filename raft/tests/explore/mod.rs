@@ -48,8 +48,9 @@ fn three_members_keep_every_invariant_within_small_bounds() {
     assert!(counters.states > 100_000, "the search visits too few states");
 }
 
-/// Verifies the partial-order reduction. With a second term the check would fail spuriously: before
-/// an eager step a node can acknowledge less than is durable, which only a normalized node does.
+/// Verifies the partial-order reduction in `raft/tests/explore/reduction.rs`, within one term. With
+/// a second term the check would fail spuriously: the model checker's state normalization lets a
+/// node acknowledge less than is durable before an eager step, which a real node does not do.
 #[test]
 fn partial_order_reduction_is_sound_within_one_term() {
     let bounds = Bounds { reconnects: 1, ..ONE_TERM };
@@ -60,7 +61,8 @@ fn partial_order_reduction_is_sound_within_one_term() {
     assert!(counters.states > 30_000, "the search visits too few states");
 }
 
-/// The search's reductions must not hide bugs.
+/// The model checker must find each of these injected bugs, which shows that its state-space
+/// reductions do not hide bugs.
 #[cfg(feature = "mutants")]
 #[test]
 fn deliberate_bugs_are_found_within_small_bounds() {

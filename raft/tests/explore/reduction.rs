@@ -14,7 +14,8 @@ use super::space::{Cause, MEMBERS, MemberId, Move, Space, at_of};
 pub(crate) type LocalState = (MemberId, [MailId; MEMBERS]);
 
 impl Space {
-    /// The member's next eager step, if any.
+    /// The next step, if any, that the member can take immediately (eagerly) because it disables no
+    /// other step.
     pub(crate) fn eager_step(
         &mut self,
         at: MemberId,
@@ -26,13 +27,16 @@ impl Space {
         let cause = if facts.broken.is_some() {
             return None;
         } else if facts.writes > 0 && facts.role != RoleKind::Leader && !may_crash {
-            // A slow write only delays messages, and any message may be delayed anyway.
+            // Completing a write early hides nothing: a slow write only delays messages, and any
+            // message may be delayed anyway.
             Cause::Sync
         } else if is_idle && facts.term < self.bounds.terms {
-            // Starting a pre-vote commits the member to nothing.
+            // Starting a pre-vote early hides nothing, because it changes neither the member's term
+            // nor its vote.
             Cause::Silence
         } else if is_idle {
-            // The member can no longer campaign, so learning the leader disables no other step.
+            // The member is in the last term that the search allows and cannot campaign, so
+            // learning the leader disables no other step.
             let (id, now) = (self.id(at), facts.term);
             let says_who_leads = |number: &usize| {
                 let message = self.mails.message(id, *number).1;

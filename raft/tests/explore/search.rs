@@ -24,7 +24,7 @@ pub(crate) struct State {
     pub(crate) faults: Faults,
 }
 
-/// The remaining fault budget.
+/// How many more crashes and reconnects the search may inject.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Faults {
     crashes: u8,
@@ -35,7 +35,8 @@ struct Found {
     state: State,
     /// The index of the predecessor state.
     before: u32,
-    /// The next state with the same members and history.
+    /// The index of the next state in the linked list of states that differ only in messages and
+    /// fault budget.
     next: Option<u32>,
     is_covered: bool,
 }
@@ -46,7 +47,8 @@ pub(crate) struct Search {
     pub(crate) histories: Vec<History>,
     history_ids: Map<History, u32>,
     found: Vec<Found>,
-    /// For each combination of members and history, the newest state found.
+    /// For each combination of member states and history, the index of the newest state found,
+    /// which heads a linked list of the others.
     heads: Map<([MemberId; MEMBERS], u32), u32>,
     /// Pending states, ordered by largest fault budget and then by least progress. Most states that
     /// subsume a given state are then known before it is visited.
@@ -159,9 +161,9 @@ impl Search {
         state
     }
 
-    /// Takes all eager steps, adds the messages that members can send without changing state, and
-    /// drops messages that can have no further effect. `before` is already settled, so only the
-    /// differences from it are examined.
+    /// Reduces `state`: takes the steps that disable no other step (eager steps), adds the messages
+    /// that members can send without changing state, and drops messages that can have no further
+    /// effect. `before` is already reduced, so only the differences from it are examined.
     fn settle(&mut self, before: Option<&State>, mut state: State) -> State {
         let mut done = self.done(&state);
         let may_crash = state.faults.crashes > 0;
@@ -204,7 +206,7 @@ impl Search {
     }
 
     /// A bit set of the members that cannot learn anything from a reply to an old request: they are
-    /// in the last term, and neither lead it nor can win it.
+    /// in the highest term that the search allows, and neither lead that term nor can win it.
     fn done(&self, state: &State) -> u64 {
         let is_done = |id: MemberId| {
             let facts = self.space.facts(id);
@@ -225,7 +227,8 @@ impl Search {
         id
     }
 
-    /// Records a state, unless a known state subsumes it.
+    /// Records and queues a newly reached state and checks its invariants, unless a known state
+    /// already allows all of its behaviours.
     fn arrive(&mut self, state: State, before: u32) -> Result<(), Box<Violation>> {
         let same = self.renamed(state);
         let state = same[0];
@@ -256,7 +259,8 @@ impl Search {
         Ok(())
     }
 
-    /// Unlinks the states that `same` subsumes from a list, and returns the new head.
+    /// Removes from the linked list at `head` the states that any state in `same` subsumes, and
+    /// returns the new head.
     fn drop_covered(&mut self, head: Option<u32>, same: &[State]) -> Option<u32> {
         let at = head?;
         let next = self.drop_covered(self.found[at as usize].next, same);

@@ -13,10 +13,10 @@ use super::map::{Map, Set};
 use super::member::{Facts, Input, Member, fingerprint};
 use super::reduction::LocalState;
 
-/// How many members there are.
+/// The number of members in the cluster that the model checker explores.
 pub(crate) const MEMBERS: usize = 3;
 
-/// The bounds of the search. Messages are unbounded.
+/// The bounds of the model checker's search. The number of messages is not bounded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     /// No member campaigns for a term above this one.
@@ -56,7 +56,7 @@ struct Known {
     member: Member,
     /// The predecessor and the input that first led to this state.
     origin: Option<(MemberId, Input)>,
-    /// The cached steps that need no incoming message.
+    /// The cached transitions from this state that need no incoming message.
     alone: Option<Rc<[Move]>>,
 }
 
@@ -74,12 +74,13 @@ pub(crate) struct Space {
     settled: Map<u128, (MailId, [MailId; MEMBERS])>,
     /// The states for which the partial-order reduction has been verified.
     pub(crate) confirmed: Set<(LocalState, bool)>,
-    /// How often the core was run.
+    /// How often the Raft core was run on an input, rather than served from the memoized results.
     pub(crate) runs: u64,
 }
 
 impl Space {
-    /// Creates the space. The members' initial states have IDs from 0.
+    /// Creates the state space with each member's initial state. Those states get the IDs
+    /// `0..MEMBERS`.
     pub(crate) fn new(bounds: Bounds, change: impl Fn(&mut Config)) -> Space {
         let mut space = Space {
             bounds,
@@ -319,8 +320,8 @@ fn matters(message: &Message, to: &Facts, sender_is_done: bool) -> bool {
     }
 }
 
-/// Whether a message that changes nothing now will never change anything, assuming the last term
-/// and no more crashes. One reply to it is then enough.
+/// Whether a message that has no effect on its receiver now can never have one, given that the term
+/// cannot rise and no more crashes occur. The search then needs to deliver the message only once.
 fn has_no_future(message: &Message, to: &Facts) -> bool {
     let is_known = |commit: LogIndex| commit.0 <= u64::from(to.committed.count());
     match message {

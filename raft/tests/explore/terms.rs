@@ -5,14 +5,15 @@ use raft::LogId;
 use crate::common::disk::Image;
 
 /// The terms of a log's entries, four bits each, with the first entry in the lowest bits. The terms
-/// are enough to identify a log, because payloads derive from term and index; see `member.rs`.
+/// are enough to identify a log, because payloads derive from term and index; see
+/// `raft/tests/explore/member.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Terms(u128);
 
 impl Terms {
-    /// The largest term that fits.
+    /// The largest term that fits into the four bits of an entry.
     pub(crate) const TERM_MAX: u64 = 15;
-    /// The largest number of entries that fits.
+    /// The largest number of four-bit entries that fit into a `u128`.
     pub(crate) const COUNT_MAX: usize = 32;
 
     pub(crate) fn of(image: &Image) -> Terms {

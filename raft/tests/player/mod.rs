@@ -1,8 +1,9 @@
 //! Plays scenario files: executes each command and writes the nodes' resulting actions below it.
 //!
-//! `scenarios/README.md` lists the commands. After each command, the player collects the output of
-//! every running node in ID order. Disks and the network advance only when a command says so. The
-//! harness checks all invariants at every step, including those that the scenario is not about.
+//! `raft/tests/scenarios/README.md` lists the commands. After each command, the player collects the
+//! output of every running node in ID order. Disks and the network advance only when a command says
+//! so. The harness checks all invariants at every step, including those that the scenario is not
+//! about.
 
 mod command;
 mod trace;

@@ -13,7 +13,7 @@ use crate::common::world::Recorded;
 /// The verbosity of a trace. Each level includes the ones before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Detail {
-    /// Read results, membership changes and failures.
+    /// Only the results of reads, membership changes and failures.
     Facts,
     /// Everything but heartbeats.
     News,
@@ -251,7 +251,7 @@ fn outcome_of(outcome: AppendOutcome) -> String {
     }
 }
 
-/// Formats a follower's credit and recovery state, unless they are the defaults.
+/// Formats the free space and recovery state that a follower reports, unless they are the defaults.
 fn limits(report: &PeerReport) -> String {
     let credit = match report.credit_bytes {
         u32::MAX => String::new(),

@@ -8,13 +8,14 @@ use std::collections::VecDeque;
 use crate::batch::take_front;
 use crate::{Batch, LogIndex};
 
-/// The approximate memory overhead of a batch. It keeps empty entries from counting as free.
+/// The approximate memory overhead of a cached batch, so that empty entries also count towards the
+/// cache limit.
 const BATCH_OVERHEAD_BYTES: u64 = 128;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Cached {
     batch: Batch,
-    /// The cost of everything ever cached, up to and including this batch.
+    /// The running total of bytes ever cached, including overhead, up to and including this batch.
     total: u64,
 }
 
@@ -22,9 +23,9 @@ struct Cached {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Cache {
     batches: VecDeque<Cached>,
-    /// The running total before the first batch.
+    /// The running total of bytes ever cached before the first batch that is still in the cache.
     base: u64,
-    /// The running total up to the commit index.
+    /// The running total of bytes ever cached, up to the commit index.
     committed: u64,
 }
 

@@ -1,13 +1,13 @@
 //! Faulty entries: entries that are present in the log but unreadable.
 //!
 //! They count as present in elections and in the last index. The node acknowledges nothing from the
-//! first faulty entry on. It also avoids campaigning, because as leader it could neither send nor
-//! skip that entry. Index and term identify an entry permanently, so any member that has the entry
-//! can supply the repair.
+//! first faulty entry on. The node also avoids campaigning, because as leader it could neither send
+//! nor skip that entry. Index and term identify an entry permanently, so any member that has the
+//! entry can supply the repair.
 
 use crate::LogIndex;
 
-/// A set of entries, as sorted inclusive index ranges.
+/// A set of unreadable log entries, as sorted inclusive index ranges.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Faulty {
     ranges: Vec<(LogIndex, LogIndex)>,
@@ -26,7 +26,7 @@ impl Faulty {
         self.ranges.iter().copied()
     }
 
-    /// The ranges within `first..=last`.
+    /// The ranges of unreadable entries, clipped to `first..=last`.
     pub(crate) fn within(&self, first: LogIndex, last: LogIndex) -> Vec<(LogIndex, LogIndex)> {
         let cut = self.ranges().map(|range| (range.0.max(first), range.1.min(last)));
         cut.filter(|range| range.0 <= range.1).collect()
@@ -64,7 +64,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Compares the ranges with a plain list of indices.
+        /// Applies the same removals to a `Faulty` set and to a plain list of indices, and compares
+        /// the results.
         #[test]
         fn ranges_match_a_list_of_indices(
             removals in prop::collection::vec((1_u64..30, 0_u64..8), 0..8),

@@ -6,7 +6,7 @@ use crate::{Batch, Kind, LogIndex, Membership};
 /// The known memberships, each with the index at which it took effect.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Memberships {
-    /// Sorted by index; never empty.
+    /// Each membership with the log index at which it took effect, sorted by index. Never empty.
     known: Vec<(LogIndex, Membership)>,
 }
 

@@ -11,7 +11,7 @@ use crate::{LogId, LogIndex, Term};
 pub(crate) struct TermRuns {
     /// The entry before the log's first entry. Its term is known, but its payload is purged.
     start: LogId,
-    /// Each term with the first index that has it.
+    /// Each term in the log with the index of its first entry, in ascending order.
     runs: Vec<(Term, LogIndex)>,
     last: LogIndex,
 }
@@ -100,13 +100,13 @@ impl TermRuns {
         Some(LogId { term, index })
     }
 
-    /// The last index of the run that contains `index`. The log's `start` counts as a run of its
-    /// own.
+    /// The last index of the run of equal-term entries that contains `index`. The log's `start`
+    /// counts as a run of its own.
     pub(super) fn run_last(&self, index: LogIndex) -> LogIndex {
         self.runs.get(self.runs_upto(index)).map_or(self.last, |next| next.1.prev())
     }
 
-    /// How many runs begin at or before `index`.
+    /// How many runs of equal-term entries begin at or before `index`.
     fn runs_upto(&self, index: LogIndex) -> usize {
         self.runs.partition_point(|run| run.1 <= index)
     }

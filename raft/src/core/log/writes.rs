@@ -34,7 +34,7 @@ struct InFlight {
     last: LogIndex,
     /// The tick at which the write was handed to the caller.
     issued: u64,
-    /// The faulty entries that the write repairs.
+    /// The unreadable entries that this write rewrites with good copies.
     repaired: Faulty,
 }
 
@@ -47,11 +47,12 @@ pub(crate) struct WriteStream {
     pending: Write,
     /// Entries that have no durable, readable copy.
     faulty: Faulty,
-    /// The faulty entries for which no repair has been queued.
+    /// The unreadable entries for which no repair has been queued.
     unrepaired: Faulty,
-    /// The hard state once all sealed writes complete.
+    /// The hard state on disk once all writes already handed to the caller (sealed) complete.
     sealed_hard_state: HardState,
-    /// The last index on disk once all sealed writes and any pending truncation complete.
+    /// The last index on disk once all writes already handed to the caller (sealed), and any
+    /// pending truncation, complete.
     sealed_last: LogIndex,
     newest: WriteNumber,
 }
@@ -85,7 +86,7 @@ impl WriteStream {
         &self.faulty
     }
 
-    /// The faulty entries in `first..=last` that must still be fetched from a peer.
+    /// The unreadable entries in `first..=last` that must still be fetched from a peer.
     pub(super) fn unrepaired_within(
         &self,
         first: LogIndex,
@@ -103,7 +104,7 @@ impl WriteStream {
         self.pending.batches.push(batch);
     }
 
-    /// Queues a repair of faulty entries.
+    /// Queues a rewrite of unreadable entries with the good copies in `batch`.
     ///
     /// Requires: all entries of `batch` are [unrepaired](WriteStream::unrepaired_within).
     pub(super) fn repair(&mut self, batch: Batch) {
@@ -111,7 +112,8 @@ impl WriteStream {
         self.pending.repairs.push(batch);
     }
 
-    /// Removes the entries from `from` on, and queues a truncation if any were already sealed.
+    /// Removes the entries from `from` on. Queues a truncation if any of them were in a write
+    /// already handed to the caller.
     pub(super) fn truncate(&mut self, from: LogIndex) {
         for batches in [&mut self.pending.batches, &mut self.pending.repairs] {
             batches.retain(|batch| batch.first() < from);
@@ -127,7 +129,8 @@ impl WriteStream {
         }
     }
 
-    /// Ensures that no write sealed so far marks an entry above `index` as durable.
+    /// Lowers the durable index to at most `index`, and ensures that no write already in flight
+    /// marks a higher entry as durable.
     pub(super) fn clamp(&mut self, index: LogIndex) {
         self.durable.index = self.durable.index.min(index);
         for write in &mut self.in_flight {
@@ -174,7 +177,7 @@ impl WriteStream {
 
     /// Records that the writes up to `upto` are durable.
     ///
-    /// Requires: `upto` was sealed, and is above every write acknowledged earlier.
+    /// Requires: `upto` was returned by `seal`, and is above every write acknowledged earlier.
     pub(in crate::core) fn wrote(&mut self, upto: WriteNumber) {
         assert!(upto <= self.newest);
         assert!(self.in_flight.front().is_some_and(|oldest| oldest.number <= upto));
@@ -196,7 +199,8 @@ impl WriteStream {
 
 #[cfg(feature = "explore")]
 impl WriteStream {
-    /// Normalizes write numbers and ticks for the model checker (`raft/explore.rs`).
+    /// Resets write numbers and ticks to canonical values, so that equivalent states compare equal
+    /// in the model checker (`raft/src/raft/explore.rs`).
     pub(crate) fn normalize(&mut self, now: u64) {
         for (write, number) in self.in_flight.iter_mut().zip(1..) {
             (write.number, write.issued) = (WriteNumber(number), now);
@@ -304,7 +308,7 @@ mod tests {
         assert_eq!(stream.intact_index(), LogIndex(5));
     }
 
-    /// A log as a plain list.
+    /// A reference log for tests: its start, and the term of each entry in a plain list.
     #[derive(Clone, PartialEq, Eq, Debug, Default)]
     struct Plain {
         start: LogId,
