@@ -1,4 +1,4 @@
-"""Key-value operations of clients and sessions, implemented as flows."""
+"""Key-value operations of clients and sessions, implemented as flows: generators that yield their I/O to a runner."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Reads:
         self._core = core
 
     def get(self, key: Text, revision: int, consistency: Consistency, timeout: Optional[float]) -> Flow[Optional[Item]]:
-        # Nodes of release 0.1.0 support only `Get`, which reads the newest revision.
+        # Nodes of release 0.1.0 lack `GetAt`, so send a plain `Get` unless the caller asked for a past revision.
         get = messages.GetAt(consistency, revision, key) if revision else messages.Get(consistency, key)
         got = yield from self._core.call(lambda: get, self._core.until(timeout), messages.Got)
         return got.item
@@ -89,7 +89,7 @@ class Writes:
         return (yield from self.write(lambda origin: messages.CompareAndSet(origin, key, expect, value), timeout, Compared))
 
     def _compare_and_put(self, expected: Expected, put: Put, timeout: Optional[float]) -> Flow[Compared]:
-        """The protocol's compare-and-set carries no TTL, so this is a transaction."""
+        """Performs a compare-and-set as a transaction, because the protocol's compare-and-set request carries no TTL."""
         until = self._core.until(timeout)
         try:
             done = yield from self.transaction([Require(_condition(put.key, expected)), put], timeout)
@@ -132,7 +132,7 @@ class Stream(Generic[T]):
         self._timeout = timeout
 
     def pop(self) -> list[T]:
-        """Takes the next item that is ready, as a list of at most one."""
+        """Removes the next item that has already been fetched, and returns it as a list of at most one."""
         return [self.ready.popleft()] if self.ready else []
 
     def fetch(self) -> Flow[bool]:

@@ -157,7 +157,7 @@ class OptimisticTxn(OptimisticTxnHandle):
 
 
 class LockContext(LockHandle):
-    """The `with` block of a lock or a leadership. An interrupt at any point leaves nothing held."""
+    """Implements the `with` block of a lock or a leadership. An interrupt such as `KeyboardInterrupt` leaves nothing held."""
 
     _runner: Runner
 
@@ -174,7 +174,7 @@ class LockContext(LockHandle):
             raise
 
     def _guard(self, abandon: Callable[[], None]) -> object:
-        """An interrupt can arrive before the first statement of `__exit__`. The lock is then released when this object is dropped."""
+        """Arranges to call `abandon` when this object is dropped, which releases the lock if an interrupt has skipped `__exit__`."""
         runner = self._runner
         return weakref.ref(self, lambda _: runner.call_soon(abandon))
 

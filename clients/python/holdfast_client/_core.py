@@ -23,7 +23,7 @@ T = TypeVar("T")
 DISCOVERY_SECONDS = 3.0
 """How long a call waits for the addresses of the other nodes."""
 CLOSE_SECONDS_MIN = 1.0
-"""The shortest default timeout for closing one session when the client is closed."""
+"""The lower bound on the default timeout for closing one session while the client shuts down."""
 CLOSE_CONCURRENCY = 16
 """The number of sessions that are closed at the same time."""
 BACKOFF_SECONDS_MIN = 0.02
@@ -32,7 +32,7 @@ BACKOFF_SECONDS_MAX = 0.5
 RETRYABLE = range(Code.NOT_LEADER, Code.TOO_MANY_REQUESTS + 1)
 """A request that certainly did not take effect is retried after these errors."""
 TRY_ELSEWHERE = (Code.UNSUPPORTED_VERSION, Code.WRONG_CLUSTER, Code.UNAUTHENTICATED)
-"""These errors are final only once every node has returned one."""
+"""Errors that may be specific to one node. A call fails with them only after every known node has returned one."""
 EXECUTION_ERRORS = (Code.NOT_HOLDER, Code.TOKEN_PASSED, Code.LIMIT_DIFFERS, Code.CONDITION_FAILED, Code.NOT_A_COUNTER)
 """Errors that result from executing the request. They prove that no earlier attempt took effect either."""
 FORWARDING_SECONDS = 60.0
@@ -64,12 +64,12 @@ WITHOUT_EFFECT = (
 
 
 def then(flow: Flow[S], make: Callable[[S], T]) -> Flow[T]:
-    """A flow that applies `make` to the result of another flow."""
+    """Runs `flow`, and returns `make` applied to its result."""
     return make((yield from flow))
 
 
 def immediately(function: Callable[[], T]) -> Flow[T]:
-    """A flow that calls `function` and has no steps."""
+    """Wraps `function` as a flow (a generator for the runner) that returns its result without any I/O or waiting."""
     yield from ()
     return function()
 
@@ -116,7 +116,7 @@ class Core:
 
     def __init__(self, endpoints: Sequence[str], timeout: float, cluster_id: Optional[int], random: Random) -> None:
         self.now = 0.0
-        """The time of the current step, set by the runner."""
+        """The monotonic time in seconds. The runner sets it before it resumes a call, because the core reads no clock."""
         self.timeout = timeout
         self.cluster_id = cluster_id
         """The cluster that this client accepts: the configured one, or the first one that responded."""
@@ -124,21 +124,21 @@ class Core:
         self.caller: Callable[[], object] = lambda: None
         """Identifies the current thread or task. Set by the runner."""
         self.closed = False
-        """Set when `end` begins. From then on the client sends nothing except requests that close sessions."""
+        """Set when the client starts to close. From then on it sends nothing except requests that close sessions."""
         self.stopped = False
-        """Set when `end` is complete."""
+        """Set when the client has finished closing. From then on it sends nothing."""
         self.closing = Signal()
-        """Wakes every `Wait` when the client closes."""
+        """Wakes every waiting call when the client closes."""
         self.sessions: dict[SessionState, None] = {}
         """The sessions that may still exist in the cluster, oldest first."""
         self.guards: dict[object, object] = {}
-        """Keeps the weak references alive that detect abandoned locks."""
+        """Weak references whose callbacks release a lock that the application has dropped. Stored here so that they stay alive."""
         self.spawned: list[Flow[None]] = []
-        """Flows that the runner has yet to start in the background."""
+        """Background work (flows), such as keep-alives, that the runner has yet to start."""
         self.can_spawn = True
-        """False while the runner cannot start background flows."""
+        """False while the runner cannot start background work, for example because no new thread can be created."""
         self._unreachable: dict[str, float] = {}
-        """The time until which each address is avoided."""
+        """For each address at which connecting timed out, the time until which the client avoids it."""
         self._endpoints = tuple(endpoints)
         self._nodes = list(endpoints)
         """All known node addresses."""
@@ -147,7 +147,7 @@ class Core:
         self._forwarding_until = 0.0
         """Until this time, requests ask the node to forward them to the leader, whose own address was unreachable."""
         self._discovered_from: Optional[str] = None
-        """The node from which the addresses were last requested."""
+        """The node that the client last asked for the addresses of the other nodes."""
 
     def until(self, timeout: Optional[float]) -> float:
         """The deadline of a call that starts now."""
@@ -170,7 +170,7 @@ class Core:
         return max(self.timeout, CLOSE_SECONDS_MIN)
 
     def end(self, timeout: Optional[float]) -> Flow[None]:
-        """Closes the client. New requests are refused first, so that no call can react to the loss of its session."""
+        """Closes the client. New requests are refused before the sessions close, so that no call can open a replacement session."""
         self.closed = True
         self.closing.notify()
         if not self.stopped:
@@ -188,14 +188,14 @@ class Core:
         def work() -> Flow[None]:
             try:
                 while queue and not failures:
-                    # Newest first: waiters usually leave their queues before the holder releases the lock.
+                    # Close the newest session first, so that lock waiters usually leave their queues before the holder releases the lock.
                     yield from queue.pop().send_close(self.now + timeout)
             except HoldfastError as error:
                 failures.append(error)
 
         self.spawned.extend([work() for _ in range(min(len(queue), CLOSE_CONCURRENCY) - 1)])
         while self.sessions and not failures:
-            # Closing is idempotent. Repeating the requests in flight avoids any dependency on background flows.
+            # Resend closes that are already in flight in the background. Closing is idempotent, and background work may not run.
             queue[:] = queue or self.sessions
             yield from work()
         if self.sessions and not self.stopped:
@@ -222,7 +222,7 @@ class Core:
             self._check_allowed(message, attempts)
             if self.now >= until:
                 if attempts.login_rejection:
-                    # The other nodes were unreachable. A timeout would hide the cause.
+                    # One node rejected the credentials and no other served the call. Report the rejection, which a timeout would hide.
                     raise _failure(message, attempts.login_rejection, attempts.may_have_applied)
                 problem = f"request timed out after {until - began:.3g} s; last error: {answer.message}"
                 raise _failure(message, answer._replace(code=Code.TIMEOUT, message=problem), attempts.may_have_applied)
@@ -243,7 +243,7 @@ class Core:
                 raise HoldfastError("the request was cancelled", Code.SHUTTING_DOWN)
 
             attempts.note(address, answer)
-            # A quick failure, such as that of a node that restarts, is cheap to repeat in the next call.
+            # Avoid an address only if connecting was slow. A quick failure, such as a node restart, is cheap to repeat.
             if isinstance(answer, Unreachable) and self.now >= min(attempt_until, sent + SLOW_CONNECT_SECONDS):
                 self._unreachable[address] = self.now + UNREACHABLE_SECONDS
             if self._is_final(message, answer, attempts):
@@ -275,7 +275,10 @@ class Core:
         )
 
     def _attempt_deadline(self, message: Any, attempts: Attempts, until: float) -> float:
-        """An acquire may leave little time to open its session, so one silent node must not use all of it."""
+        """Returns the deadline of one attempt. Opening a session gets half of the remaining time while untried nodes are left.
+
+        A lock acquire may allow little time to open its session, so one silent node must not use all of it.
+        """
         if isinstance(message, messages.SessionOpen) and set(self._nodes) - attempts.tried - {self._target}:
             return self.now + (until - self.now) / 2
         return until
@@ -318,7 +321,7 @@ class Core:
         if self._discovered_from == address or self.closed:
             return
         self._discovered_from = address
-        # The call already has its reply, and a keep-alive must deliver that before its deadline.
+        # Use at most half of the remaining time: the call already has its reply, which must be returned before the deadline.
         status = yield Send(address, encode_body(messages.Status()), self.now + min((until - self.now) / 2, DISCOVERY_SECONDS))
         if isinstance(status, Error) and status.code in RETRYABLE:
             self._discovered_from = None  # The next call asks again: without the other addresses there is no failover.

@@ -33,7 +33,7 @@ class _Token(NamedTuple):
 
 
 class Credentials:
-    """A client's PEM files and login. Changed files are reloaded for new connections."""
+    """A client's TLS files and its password or token. Changed files are reloaded for new connections."""
 
     def __init__(self, cacert: Path, cert: Path, key: Path, user: Optional[str], password: Optional[str], token: Optional[str]) -> None:
         """Missing arguments default to the same environment variables as in the CLI."""
@@ -60,7 +60,7 @@ class Credentials:
             if self._context is None or stamp != self._stamp:
                 self._context, self._stamp = self._read(), stamp
         except OSError:
-            # The files are replaced one by one, so keep the old context until they match. `SSLError` is an `OSError`.
+            # A renewal replaces the certificate and key one by one; keep the old context until they match. `SSLError` is an `OSError`.
             if self._context is None:
                 raise
         return self._context

@@ -43,7 +43,7 @@ class LeadershipState(LockState):
         self._revision = 0
         """The revision of this leader's last update of the election key."""
         self._is_update_pending = False
-        """Whether the last update has an unknown outcome and is being retried in the background."""
+        """Whether the last update of the election key has an unknown outcome and is being retried in the background."""
         self._update_done = Signal()
         self._resigned: set[object] = set()
         """The threads or tasks that resigned before the end of their `with` block."""
@@ -63,7 +63,7 @@ class LeadershipState(LockState):
         yield from self.release(timeout)
 
     def exit(self) -> Flow[None]:
-        # After an early resignation, the current leadership may be that of another user of this object.
+        # If this caller has already resigned, another thread or task may now lead through this object. Leave that leadership alone.
         if self._core.caller() in self._resigned:
             self._resigned.discard(self._core.caller())
         elif self._granted():

@@ -29,11 +29,11 @@ def _close_sessions() -> None:
 
 
 def _has_crashed() -> bool:
-    """After an uncaught exception, locks expire as after any crash, including their lock delay."""
+    """Whether the program ends with an uncaught exception. Its locks must then expire as after a crash, with their lock delay."""
     return hasattr(sys, "last_value") and not hasattr(sys, "ps1")
 
 
 def _has_daemon_threads() -> bool:
-    """A daemon thread still runs during exit handlers, and may be inside a critical section."""
+    """Whether the application has a daemon thread. Such a thread runs during exit handlers and may still rely on a lock."""
     # The client's own threads are either not listed or listed as dummy threads.
     return any(thread.daemon and not thread.name.startswith("Dummy-") for thread in threading.enumerate())

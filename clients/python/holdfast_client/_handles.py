@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class Handle(Generic[S]):
-    """An object that the application holds: a piece of state, and the runner that executes its flows."""
+    """The base of all objects that the application holds: their state, and the threaded or asyncio runner that does their I/O."""
 
     def __init__(self, runner: Any, state: S) -> None:
         self._runner = runner
@@ -33,7 +33,7 @@ class Handle(Generic[S]):
 
 
 class ClientHandle(Handle[Writes]):
-    """The constructor of both clients."""
+    """Provides the constructor that the threaded and asyncio clients share."""
 
     _runner_class: Any
     """The runner class: threaded or asyncio."""
@@ -95,7 +95,7 @@ class WatcherHandle(ItemsHandle[Event]):
 
     def __init__(self, runner: Any, state: WatchStream) -> None:
         super().__init__(runner, state)
-        # A dropped watcher must not keep its background flow and its watch on the node.
+        # Cancel the watch, locally and on the node, when the application drops the watcher without closing it.
         weakref.finalize(self, state.close).atexit = False
 
     @property

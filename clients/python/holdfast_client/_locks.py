@@ -1,4 +1,4 @@
-"""Lock state and flows, shared by the threaded and asyncio clients."""
+"""Acquiring and releasing locks, without I/O. Shared by the threaded and asyncio clients."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ LABEL_BYTES_MAX = 255
 LIMIT_MAX = 100_000
 DELAY_SECONDS_MAX = 3600.0
 REPLY_GRACE_SECONDS = 2.0
-"""How long after the timeout of an acquire the node's reply may arrive."""
+"""How long the client keeps waiting for the node's reply after the timeout of a lock acquire has passed."""
 OPEN_SECONDS_MIN = 1.0
-"""The time for opening a private session if the timeout of the acquire is shorter."""
+"""The minimum time that `Client.lock` allows for opening the lock's own session, even if the acquire's timeout is shorter."""
 
 
 class Claim(NamedTuple):
@@ -57,7 +57,7 @@ class Hold(Request):
         self.session: Optional[SessionState] = None
         self.is_releasing = False
         self.is_finished = False
-        """Whether the locks were released, or a background flow is responsible for them."""
+        """Whether the locks were released, or a background task has taken over releasing them."""
 
 
 Guard = Callable[[Callable[[], None]], object]
@@ -80,12 +80,12 @@ class LockState:
         self._wait = wait
         """How many seconds `enter` waits; `None` for no limit."""
         self._holds: list[Hold] = []
-        """The current user of this object, followed by the waiting users."""
+        """The thread or task that currently uses this lock object, followed by those waiting to use it."""
         self._turn = Signal()
 
     def acquire(self, wait: Optional[float]) -> Flow[bool]:
         if wait is None:
-            # A caller that passes no timeout may ignore the result, so the lock's own timeout raises.
+            # A caller that passes no timeout may ignore the result, so raise instead of returning False when the lock times out.
             yield from self.enter()
             return True
         return (yield from self._acquire(Hold(self._core.caller()), wait))
@@ -108,7 +108,7 @@ class LockState:
         yield Undo(lambda: self._abandon(hold))
         try:
             hold.is_releasing = True
-            # Closing a private session would also release the lock, but would not report that it was revoked.
+            # Release explicitly. Closing the lock's own session would also release the lock, but would not report a revocation.
             yield from self._release(session, token, timeout)
             if not self._uses_given_session:
                 yield from quietly(session.close(until - self._core.now))
@@ -133,7 +133,7 @@ class LockState:
         return self.session
 
     def held(self) -> int:
-        """The fencing token."""
+        """Returns the fencing token of the current grant. Raises if this process does not hold the lock."""
         hold = self._granted()
         if hold is None or hold.token is None:
             raise RuntimeError("the lock is not held; acquire it before you read its token or release it")
@@ -151,7 +151,7 @@ class LockState:
         if self._holds and self._holds[0].owner == hold.owner:
             raise RuntimeError("this thread or task already holds this lock object, which is not reentrant")
         until = core.now + max(0.0, wait)
-        # Without a wait, the timeout of the client applies, as for any other call.
+        # A try-lock (a wait of 0) waits for the node's reply for the client's timeout, like any other call.
         give_up = until + (min(REPLY_GRACE_SECONDS, core.timeout) if wait > 0 else core.timeout)
         yield Undo(lambda: self._abandon(hold))
         try:
@@ -170,7 +170,7 @@ class LockState:
         return False
 
     def _request(self, hold: Hold, until: float, give_up: float) -> Flow[bool]:
-        """Sends the acquire. If a private session expires while it waits, it queues again in a new session."""
+        """Sends the acquire request. If the lock's own session expires during the wait, queues again in a new session."""
         core = self._core
         open_until = min(core.until(None), max(until, core.now + OPEN_SECONDS_MIN) if core.now < until else give_up)
         while True:
@@ -188,7 +188,7 @@ class LockState:
                 open_until = give_up
 
     def _abandon(self, hold: Hold) -> None:
-        """Gives up a use in any state: queued, granted or partly released. Idempotent."""
+        """Gives up `hold`, whether its acquire is queued, granted or partly released. Cleans up in the background. Idempotent."""
         if hold.session and not hold.is_finished and hold.process.is_current():
             if self._uses_given_session:
                 self._core.spawned.append(quietly(self._withdraw(hold.session, hold)))

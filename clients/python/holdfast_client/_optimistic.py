@@ -27,7 +27,7 @@ class OptimisticTxnState:
     _revision: int
     """The revision of all reads; 0 before the first read."""
     _is_invalidated: bool
-    """Whether a failed read discarded part of this round. The commit then fails, in case the application repeated only that read."""
+    """Whether a failed read discarded the buffered writes. The next commit then fails, in case the application retried only the read."""
 
     def __init__(self, core: Core, writes: Writes, timeout: Optional[float]) -> None:
         self._core = core
@@ -39,7 +39,7 @@ class OptimisticTxnState:
         self._retry_operations: list[Operation] = []
         """The transaction of a commit that raised. It is sent again only if the very next call is another commit."""
         self._may_have_applied = False
-        """Whether an earlier attempt may have stored that transaction."""
+        """Whether an earlier commit attempt with `_retry_operations` may have taken effect."""
         self._begin()
 
     def get(self, key: Text) -> Flow[Optional[bytes]]:
@@ -114,7 +114,7 @@ class OptimisticTxnState:
         return True
 
     def _checked(self, read: Flow[T]) -> Flow[T]:
-        """A failed read discards the round: a loop that starts over must not build on its writes."""
+        """Runs a read. If it fails, discards the transaction's work so far, so that a restarted loop does not build on it."""
         try:
             return (yield from read)
         except BaseException as error:

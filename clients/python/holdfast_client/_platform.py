@@ -16,7 +16,7 @@ CONNECT_SECONDS = 3.0
 """The limit on connecting to one node, including the handshake, so that time remains to try other nodes."""
 UNSENT_BYTES = 64 * 1024
 TCP_NOTSENT_LOWAT: Optional[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
-"""Interpreters built against old headers, such as those of conda-forge, lack the constant although the kernel has the option."""
+"""The socket option that limits unsent data. Interpreters built against old headers lack the constant, so Linux gets a fallback."""
 CLIENT_NAME = "holdfast-client-python"
 
 Endpoints = Union[None, str, Sequence[str]]

@@ -12,7 +12,7 @@ class Process:
     def __init__(self, pid: int) -> None:
         self.pid = pid
         self.lock = threading.RLock()
-        """Serializes the reset of inherited state. No thread of the parent can hold it."""
+        """Serializes resetting the client state inherited through a fork. It is new in each process, so it cannot be inherited locked."""
 
     def is_current(self) -> bool:
         return self is current_process()

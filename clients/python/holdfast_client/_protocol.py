@@ -103,7 +103,10 @@ class ConnectionState:
         return self.welcome is not None and request.since <= self.welcome.version
 
     def has_capacity(self, unsent: int = 0) -> bool:
-        """Whether another request fits after `unsent` others. Half of the window stays free: older nodes count blocked acquires."""
+        """Whether another request may be sent after `unsent` queued ones.
+
+        Only half of the node's limit on outstanding requests is used, because older nodes count blocked lock acquires against it.
+        """
         return self.welcome is not None and self.ended is None and self.outstanding() + unsent < self.welcome.inflight_requests_max // 2
 
     def has_streams(self) -> bool:
@@ -183,7 +186,7 @@ class ConnectionState:
 
     def _take(self, request_id: int, message: Any) -> None:
         if request_id == 0 and isinstance(message, Error):
-            # This error applies to all outstanding requests. A node that shuts down cleanly has executed none of them.
+            # An error with request ID 0 applies to all outstanding requests. A node that shuts down cleanly has executed none of them.
             self._end(message)
         elif request_id not in self._outstanding:
             raise Malformed(f"received a response with unknown request ID {request_id}")

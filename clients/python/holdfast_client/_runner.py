@@ -18,7 +18,7 @@ LISTENER_FAILED = "a session listener raised an exception"
 
 
 class BaseRunner:
-    """Advances the flows of one core. The subclass ensures that only one flow executes at a time."""
+    """Executes one client's calls, which are generators (flows) that yield I/O steps. Subclasses run only one flow at a time."""
 
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
         self.core = core
@@ -28,7 +28,7 @@ class BaseRunner:
         """The process that owns the connections, the sessions and the background work."""
 
     def call(self, function: Callable[[], T]) -> T:
-        """Calls a function that accesses the state of flows, while no flow executes."""
+        """Calls a function that accesses the client's shared state, while none of the client's calls is executing."""
         return function()
 
     def _check_process(self) -> None:
@@ -46,11 +46,11 @@ class BaseRunner:
         raise NotImplementedError
 
     def _start_spawned(self) -> None:
-        """Starts the flows of `Core.spawned` in the background."""
+        """Starts the background work, such as keep-alives, that is queued in `Core.spawned`."""
         raise NotImplementedError
 
     def _advance(self, flow: Flow[Any], outcome: Any, cleanups: Cleanups) -> Union[Send, Wait, Callback]:
-        """Executes a flow up to its next step. Raises `StopIteration` with the result at its end."""
+        """Resumes a call's generator until it yields its next I/O or wait step. Raises `StopIteration` with the result at its end."""
         self.core.now = now()
         try:
             step = flow.send(outcome)

@@ -1,4 +1,4 @@
-"""Session state and flows, shared by the threaded and asyncio clients."""
+"""Sessions: keep-alives and deduplicated writes, without I/O. Shared by the threaded and asyncio clients."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 WINDOW = 1024
-"""A sequence number must stay below the lowest unanswered sequence number plus this."""
+"""The deduplication window: a write's sequence number must be less than this far above the session's oldest unanswered one."""
 RESERVED = 64
 """Sequence numbers reserved for releases and deletes, which other clients may be waiting for.
 
@@ -51,7 +51,7 @@ class State(Enum):
 
 
 class Request:
-    """One sequenced request. The caller creates it, so that it can clean up wherever the request was interrupted."""
+    """One numbered request of a session. The caller creates this object, so that it can clean up after an interrupt at any point."""
 
     origin: Optional[Origin] = None
     token: Optional[int] = None
@@ -59,7 +59,7 @@ class Request:
 
 
 class Listener:
-    """Delivers state changes in order, in a background flow, so that it delays neither the keep-alive nor other listeners."""
+    """Calls one application listener with session state changes, in order. Runs in the background, so it delays nothing else."""
 
     def __init__(self, function: Callable[[State], object]) -> None:
         self._function = function
@@ -93,7 +93,7 @@ class SessionState(Writes):
         self._notified_state = State.SAFE
         self._last_sequence = 0
         self._unanswered: dict[Request, int] = {}
-        """The sequence numbers in use, in ascending order."""
+        """The sequence number of each request that has no response yet, in ascending order."""
         self._is_closing = False
         self._changed = Signal()
         """Notified when the state may have changed."""
@@ -159,7 +159,7 @@ class SessionState(Writes):
         self._end(reason)
 
     def send_close(self, until: float) -> Flow[None]:
-        """The session stays in `Core.sessions` until the cluster has confirmed the close or the TTL has expired."""
+        """Sends the close request. The session stays in `Core.sessions` until the cluster confirms the close or the TTL expires."""
         if self._may_exist():
             try:
                 yield from self._call(lambda: messages.SessionClose(self.id), min(until, self.ends_at()), messages.SessionClosed)
@@ -175,7 +175,10 @@ class SessionState(Writes):
         expected: type[T],
         on_unknown_outcome: Optional[Callable[[Flow[T]], object]] = None,
     ) -> Flow[T]:
-        """Sends a deduplicated write. If the call ends with the outcome unknown, passes `on_unknown_outcome` a flow that keeps retrying."""
+        """Sends a deduplicated write.
+
+        If the call ends with an unknown outcome, passes `on_unknown_outcome` a generator (flow) that keeps retrying the write.
+        """
         until, request, write = self._core.until(timeout), Request(), build(NO_SESSION)
         try:
             origin = yield from self._next_origin(request, until, 0 if _is_release(write) else RESERVED)
@@ -344,7 +347,7 @@ def _is_release(write: Any) -> bool:
 
 
 def quietly(flow: Flow[object]) -> Flow[None]:
-    """Runs a background cleanup flow and ignores its errors. Whatever it leaves behind expires with the session."""
+    """Runs a background cleanup and ignores its errors. Locks and keys that it fails to remove expire with the session."""
     try:
         yield from flow
     except HoldfastError:

@@ -98,7 +98,7 @@ class Connection:
         return self.state.ended is not None
 
     def is_idle(self) -> bool:
-        """Whether the connection is open and has no outstanding request. A caller that timed out or was interrupted leaves one."""
+        """Whether the connection is open and has no outstanding request. A call that timed out or was interrupted leaves its request."""
         return self.state.ended is None and not self.state.outstanding()
 
     def is_usable(self) -> bool:
@@ -141,7 +141,7 @@ class Connection:
             socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def close_descriptor(self) -> None:
-        """Has no effect on another process that shares the socket."""
+        """Closes this process's socket descriptor. Has no effect on another process that shares the socket after a fork."""
         self._socket.close()
 
     def close(self) -> None:
@@ -226,7 +226,7 @@ class StreamConnection:
                     self._waker.send(b"\0")
 
     def _execute_actions(self) -> bool:
-        """Returns whether the connection still has an outstanding request."""
+        """Runs the queued requests of this connection's watch streams. Returns whether the connection still has an outstanding request."""
         state = self.connection.state
         with self._lock:
             with suppress(BlockingIOError):

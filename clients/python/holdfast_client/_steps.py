@@ -16,14 +16,14 @@ T = TypeVar("T")
 
 
 class Signal:
-    """Wakes the flows that wait for one piece of state, so that a step costs nothing for unrelated waiters."""
+    """Wakes only the calls that wait for one piece of state, so that the runner need not poll every waiting call."""
 
     def __init__(self) -> None:
         self.waiters: set[Callable[[], object]] = set()
         self.was_notified = False
 
     def notify(self) -> None:
-        """Takes no lock, so it is safe in a finalizer and cannot be left half done by an interrupt and block others."""
+        """Wakes all waiters. Takes no lock, so it is safe in a finalizer, and an interrupt here cannot block other threads."""
         self.was_notified = True
         for wake in list(self.waiters):
             wake()
@@ -42,7 +42,7 @@ class Send(NamedTuple):
 
 
 class Unreachable(Error):
-    """The result of an `Send` for which no connection could be established."""
+    """The result of a `Send` for which no connection could be established."""
 
 
 class Rejected(Unreachable):
@@ -50,12 +50,12 @@ class Rejected(Unreachable):
 
 
 class Wait(NamedTuple):
-    """Waits until the deadline or the signal. It may end early, so the flow checks its condition again."""
+    """Asks the runner to wait until the deadline or the signal. The wait may end early, so the caller must recheck its condition."""
 
     until: float
     signal: Optional[Signal] = None
     latches: tuple[Signal, ...] = ()
-    """Signals that are notified outside of flows. They also end the wait if they were notified before it began."""
+    """Signals that other threads or finalizers may notify at any time. They also end the wait if they were notified before it began."""
 
 
 class Callback(NamedTuple):

@@ -71,7 +71,7 @@ class Connection(asyncio.Protocol):
                 self.retire()
 
     def schedule(self, action: Action) -> None:
-        """Executes an action of a `Subscription`, and sends the requests that result."""
+        """Runs a watch stream's action, such as a cancellation, on this connection's protocol state, and sends the resulting requests."""
         action(self.state, now())
         if self.state.ended is None:
             self._pump_soon()
@@ -86,7 +86,7 @@ class Connection(asyncio.Protocol):
         return not self._is_retired and self.state.has_capacity()
 
     def close(self) -> None:
-        # A stopped event loop never calls `connection_lost`, but the flows that consume streams continue on the next loop.
+        # Fail outstanding requests now: a stopped event loop never calls `connection_lost`, but watchers resume on the next loop.
         self.state.end("the connection was closed")
         try:
             self._transport.abort()
@@ -200,7 +200,7 @@ class Connections:
         return [connection for connections in self._open_connections.values() for connection in connections]
 
     def _retire_silent(self, since: float) -> None:
-        """A firewall or NAT that dropped one connection has probably dropped the other silent ones too."""
+        """Stops using connections that have been silent since `since`. A firewall that dropped one has probably dropped the others."""
         for other in self._all():
             if other.state.welcome and other.state.is_silent_since(since):
                 other.retire()

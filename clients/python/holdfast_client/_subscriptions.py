@@ -44,7 +44,7 @@ class Subscription:
         """Opens the stream. `schedule` passes actions to the owner of the connection, which calls them in order."""
         self.address = address
         self.arrived = Signal()
-        """Wakes the consuming flow."""
+        """Wakes the watcher's background receiver when a reply arrives."""
         self._schedule = schedule
         self._replies: deque[tuple[Any, int]] = deque()
         """Each reply with the size of its events in bytes."""
@@ -54,7 +54,7 @@ class Subscription:
         schedule(lambda state, now: self._open(state, request, now))
 
     def peek(self) -> Optional[Any]:
-        """The next reply, if one has arrived. After `None`, any later reply ends `wait`."""
+        """Returns the next reply without removing it, or `None`. After `None`, any reply that arrives ends the next `wait`."""
         self.arrived.was_notified = False
         return self._replies[0][0] if self._replies else None
 
@@ -84,7 +84,7 @@ class Subscription:
             if self._received_bytes - self._taken_bytes < 2 * BUFFER_BYTES_MAX:
                 self._append(reply)
                 return
-            # The consuming flow enforces the watcher's limit, but that flow is not running.
+            # The watcher's background receiver normally enforces the buffer limit, but it is not keeping up. Cancel the stream here.
             state.cancel_stream(self._stream_id, state.active_at)
             self._append(Error(Code.TOO_MANY_REQUESTS, Certainty.NOT_DONE, f"{self.address}: the client fell behind its watch stream"))
 

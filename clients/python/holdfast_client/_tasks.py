@@ -28,13 +28,13 @@ _INHERITED: list[object] = []
 
 
 class Job:
-    """A background flow. It outlives its task, which is cancelled when its event loop ends."""
+    """Background work, such as a keep-alive. It outlives its asyncio task, so that it can resume on the next event loop."""
 
     def __init__(self, flow: Flow[None]) -> None:
         self.flow = flow
         self.task: Optional[asyncio.Task[None]] = None
         self.outcome: Any = None
-        """What the flow receives if a new task resumes it."""
+        """The value to send into the job's generator when a task on a new event loop resumes it."""
 
 
 class Runner(BaseRunner):
@@ -47,10 +47,10 @@ class Runner(BaseRunner):
         self._connections = Connections(name, credentials)
         self._jobs: set[Job] = set()
         self._listeners: set[asyncio.Task[None]] = set()
-        """The loop itself keeps only weak references to tasks."""
+        """Strong references to the running listener tasks, because the event loop keeps only weak ones."""
 
     async def run(self, flow: Flow[T]) -> T:
-        """Returns the result of the flow. The flow also ends if this task is cancelled."""
+        """Runs one call's generator (flow) to completion and returns its result. Cancelling this task aborts the call."""
         self._check_loop()
         cleanups: Cleanups = []
         outcome = None

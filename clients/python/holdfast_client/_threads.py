@@ -38,12 +38,12 @@ class Runner(BaseRunner):
         core.caller = _thread_id
         self._pool = Pool(name, credentials)
         self._mutex: Any = threading.RLock()
-        """Held while a flow executes, and never during I/O. Reentrant, because a signal handler may use the client."""
+        """Held while the client's logic runs, and never during I/O. Reentrant, because a signal handler may use the client."""
         self._starting = 0
-        """A lower bound for the number of new threads that have not yet taken a flow."""
+        """A lower bound on the number of new background threads that have not yet taken their work from `Core.spawned`."""
 
     def run(self, flow: Flow[T]) -> T:
-        """Returns the result of the flow. The flow also ends if this thread is interrupted."""
+        """Runs one call's generator (flow) to completion and returns its result. Interrupting this thread aborts the call."""
         self._check_process()
         is_nested = self._mutex._is_owned()
         cleanups: Cleanups = []
@@ -67,7 +67,7 @@ class Runner(BaseRunner):
             raise
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        """Like `call`, but in another thread: a finalizer can run in the middle of a flow."""
+        """Like `call`, but in another thread, because a finalizer can run while this thread is in the middle of the client's logic."""
         with suppress(RuntimeError):  # The interpreter is shutting down.
             _thread.start_new_thread(self.call, (function,))
 
@@ -79,7 +79,7 @@ class Runner(BaseRunner):
         outcome = None
         try:
             while True:
-                # Subscribing under the mutex ensures that no notification is missed.
+                # Register for wake-ups while holding the mutex, so that no notification is missed.
                 with self._mutex:
                     execute = self._prepare(self._advance(flow, outcome, cleanups))
                 outcome = execute()
@@ -88,7 +88,7 @@ class Runner(BaseRunner):
             return result
 
     def _repair_mutex(self, is_nested: bool) -> None:
-        """Python 3.9 can deliver an interrupt between the end of a `with` block and its `__exit__`."""
+        """Releases the mutex if an interrupt left it held. Python 3.9 can deliver one between a `with` block and its `__exit__`."""
         if not is_nested and self._mutex._is_owned():
             self._mutex.release()
 
@@ -97,7 +97,7 @@ class Runner(BaseRunner):
         self._pool, self._mutex, self._starting = Pool(self.name, self.credentials), threading.RLock(), 0
 
     def _start_spawned(self) -> None:
-        # The new thread takes its flow from the list, so an interrupt here neither loses a flow nor starts one twice.
+        # Each new thread takes its work from `spawned` itself, so an interrupt here neither loses work nor starts it twice.
         while self._starting < len(self.core.spawned):
             try:
                 _thread.start_new_thread(self._run_spawned, ())

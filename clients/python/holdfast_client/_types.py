@@ -97,7 +97,7 @@ class Scan(NamedTuple):
 
 
 TIMED = 1 << 63
-"""The flag that marks a `life` as a TTL in milliseconds, and an item's `end` as an expiry time."""
+"""The bit that marks a put's `life` field as a TTL in milliseconds, and `Item.end` as an expiry time, instead of a session ID."""
 
 
 def lasting(seconds: float) -> int:

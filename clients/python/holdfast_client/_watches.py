@@ -25,7 +25,7 @@ WAIT_SECONDS = 30.0
 STREAM_SILENCE_SECONDS = 32.0
 """The longest time between two frames of a healthy stream, not counting the network."""
 POLL_SECONDS = 0.1
-"""The polling interval while a caller cannot rely on the background flow."""
+"""How often a waiting caller polls the node itself while no background receiver can be started."""
 
 
 class ProgressRequest:
@@ -38,7 +38,7 @@ class ProgressRequest:
 
 
 class Receiver:
-    """One run of the background flow that receives a watcher's events."""
+    """One run of the background task that receives a watcher's events."""
 
     def __init__(self) -> None:
         self.process = current_process()
@@ -47,7 +47,7 @@ class Receiver:
         self.subscription: Optional[Subscription] = None
         """The open stream, if any."""
         self.progress: Optional[ProgressRequest] = None
-        """The progress request that the flow has yet to send on the stream."""
+        """The progress request that the background receiver has yet to send on the watch stream."""
 
 
 class WatchStream(Stream[Event]):
@@ -176,7 +176,7 @@ class WatchStream(Stream[Event]):
                 receiver = Receiver()
                 core.spawned.append(self._receive(receiver))
                 self._receiver = receiver
-                # The runner now tries to start the flow, and updates `can_spawn`.
+                # Yield once, so that the runner tries to start the background receiver and updates `can_spawn`.
                 yield Wait(core.now)
             elif core.can_spawn:
                 yield Wait(until, self._changed)
@@ -187,13 +187,13 @@ class WatchStream(Stream[Event]):
                 raise receiver.error
 
     def _refresh(self) -> Flow[None]:
-        """Brings the position up to date after a wait has timed out."""
+        """Fetches the watch's current position from a node, after a wait for events has timed out."""
         until = self._core.until(self._timeout)
         if (yield from self._stream_progress(until)) is None and not self.ready and not self._closed.was_notified:
             try:
                 yield from self._read(until)
             except Compacted:
-                # The node may have accepted the background request before the compaction. Its reply decides.
+                # A node may have accepted the background long poll before the compaction, so let that poll's reply decide.
                 if not self._running():
                     raise
 
@@ -217,7 +217,7 @@ class WatchStream(Stream[Event]):
             return None
         request = receiver.progress = receiver.progress or ProgressRequest()
         subscription.arrived.notify()
-        # The other half of the time is left for another node.
+        # Wait only half of the remaining time, so that another node can be tried if this one does not reply.
         until = core.now + (until - core.now) / 2
         while not request.is_done and receiver.subscription is subscription and not self._closed.was_notified and core.now < until:
             core.check_open()
@@ -225,7 +225,7 @@ class WatchStream(Stream[Event]):
         return request.revision
 
     def _receive(self, receiver: Receiver) -> Flow[None]:
-        """The background flow. Ends when the buffer is full or a long poll has returned events; `_wait` then starts a new one."""
+        """Receives events in the background. Ends when the buffer is full or a long poll has returned events; `_wait` restarts it."""
         core, failures = self._core, 0
         try:
             while not self._closed.was_notified and not self._is_full():
@@ -242,7 +242,7 @@ class WatchStream(Stream[Event]):
                 reply.cancel()
                 self._changed.notify()
                 if error:
-                    # The next request repeats any error that is final.
+                    # Retry after any stream error. If the error is permanent, the next request raises it.
                     failures = 1 if frames > 1 else failures + 1
                     yield from core.fail_over(reply.address, error, failures)
         except HoldfastError as error:
@@ -297,7 +297,7 @@ class WatchStream(Stream[Event]):
 
         def build() -> messages.Watch:
             nonlocal after, is_first
-            # Only the first attempt waits: a second node would wait beyond the deadline.
+            # Only the first attempt is a long poll. A retry that waited again at another node would exceed the deadline.
             watch = self._watch._replace(wait=wait and is_first)
             after, is_first = watch.after, False
             return watch
@@ -336,7 +336,7 @@ class WatchStream(Stream[Event]):
         self.ready.extend(events)
 
     def _read_keys(self, keys: RangeStream) -> Flow[bool]:
-        """Reads one page of a mirror's keys. Returns whether this call completed them."""
+        """Reads one page of a mirror's initial keys. Returns whether this call read the last page."""
         yield from keys.fetch()
         if self._keys is not keys:
             return False

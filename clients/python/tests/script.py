@@ -1,4 +1,4 @@
-"""Runs flows against scripted responses, without sockets and with a simulated clock."""
+"""Runs the client's I/O-free logic against scripted responses, without sockets and with a simulated clock."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Answer = Union[Any, Callable[[], Any]]
 
 
 def advance(flow: Flow[Any], outcome: Any = None) -> Any:
-    """Runs a flow up to its next blocking step, and returns that step."""
+    """Resumes a call's generator with `outcome` until it yields its next blocking step, and returns that step."""
     step = flow.send(outcome)
     while isinstance(step, Undo):
         step = flow.send(None)
@@ -42,7 +42,7 @@ class Script:
         self.statuses: Iterator[Any] = iter(())
         """The replies to status requests, which `sent` omits."""
         self.runs_background = False
-        """Whether spawned flows run, to their end, as soon as the played flow waits."""
+        """Whether queued background work runs to completion as soon as the call under test waits."""
 
     def play(self, flow: Flow[T], responses: Iterable[Answer]) -> T:
         """Runs a flow to completion. It must not need more responses than given, and must use all of them if they are a list."""

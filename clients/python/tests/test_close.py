@@ -20,7 +20,7 @@ from holdfast_client import _messages as m
 
 
 class Close(unittest.TestCase):
-    """A fake node that takes `delay` seconds to close a session, or does not reply if that is negative."""
+    """Tests closing against a fake node that takes `delay` seconds to close a session, or never replies if `delay` is negative."""
 
     def setUp(self) -> None:
         self.ids, self.delay = itertools.count(1), 0.0
@@ -111,7 +111,7 @@ class Exit(unittest.TestCase):
         return subprocess.run(command, env=program_environment(), capture_output=True, text=True, timeout=3 * TIMEOUT, check=False).stderr
 
     def held(self, prefix: str) -> list[bytes]:
-        """The names of the held locks. Revokes them, for later tests."""
+        """Returns the names of the held locks under `prefix`, and revokes those locks so that later tests can acquire them."""
         locks = list(self.client.locks(KeyRange.prefix(prefix)))
         for lock in locks:
             self.client.revoke_lock(lock.name, lock.claims[0].token)

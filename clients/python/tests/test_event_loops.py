@@ -48,7 +48,7 @@ class EventLoops(unittest.TestCase):
 
     def test_keep_alive_resumes_in_the_next_loop(self) -> None:
         session = asyncio.run(self.client.session(ttl=600))
-        # The first keep-alive is due now.
+        # Backdate the session, so that its first keep-alive is due now.
         session._state._confirmed_at -= 200
         (job,) = self.client._runner._jobs
         job.flow, job.outcome, confirmed_at = session._state._keep_alive(), None, session._state._confirmed_at

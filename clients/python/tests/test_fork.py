@@ -49,7 +49,7 @@ class Fork(unittest.TestCase):
         self.addCleanup(self.client.close)
 
     def test_inherited_session_refuses_every_use(self) -> None:
-        # Regression: children sent the same sequence numbers: they shared one exclusive lock and lost acknowledged writes.
+        # Regression: forked children reused the session's sequence numbers, so they shared an exclusive lock and lost writes.
         session = self.client.session(ttl=TIMEOUT)
         draft = session.draft()
         draft.put("fork/draft", "1")

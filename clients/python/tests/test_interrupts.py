@@ -17,7 +17,7 @@ from support import TIMEOUT, cluster, wait_for
 from holdfast_client import Client, KeyRange
 
 STRIDE = 23
-"""The distance between the lines that are interrupted here. The stress tests choose lines at random."""
+"""These tests interrupt the client at every `STRIDE`th executed line. The stress tests choose lines at random."""
 
 
 class Interrupts(unittest.TestCase):

@@ -17,7 +17,7 @@ from holdfast_client import _messages as m
 
 
 class Listeners(unittest.TestCase):
-    """The node reports that the session has expired in its reply to any write."""
+    """Tests session listeners against a fake node that answers every put by reporting that the session has expired."""
 
     def setUp(self) -> None:
         replies: dict[type, Any] = {
@@ -44,7 +44,7 @@ class Listeners(unittest.TestCase):
         self.assertIn("SystemExit", logs.output[0])
 
     def test_coroutine_listener_of_the_threaded_client_runs(self) -> None:
-        # Regression: the coroutine was created and dropped.
+        # Regression: an async listener's coroutine was created but never awaited.
         states: queue.SimpleQueue[State] = queue.SimpleQueue()
 
         async def listen(state: State) -> None:
@@ -57,7 +57,7 @@ class Listeners(unittest.TestCase):
             self.assertIs(states.get(timeout=TIMEOUT), State.LOST)
 
     def test_coroutine_listener_runs_and_may_close_the_client(self) -> None:
-        # Regression: the coroutine was created and dropped.
+        # Regression: an async listener's coroutine was created but never awaited.
         async def main() -> None:
             client, heard = aio.Client(self.node.endpoint, timeout=TIMEOUT), asyncio.get_running_loop().create_future()
 

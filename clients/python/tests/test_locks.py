@@ -207,7 +207,7 @@ class Timeouts(unittest.TestCase):
         self.assertLess(time.monotonic() - began, TIMEOUT / 2)
 
     def test_timeout_covers_opening_the_session(self) -> None:
-        # Regression: the private session was opened with the timeout of the client.
+        # Regression: the lock's own session was opened with the client's timeout instead of the acquire's.
         with socket.socket() as deaf:
             deaf.bind(("127.0.0.1", 0))
             with Client(f"127.0.0.1:{deaf.getsockname()[1]}", timeout=TIMEOUT) as client:
@@ -222,7 +222,7 @@ class Timeouts(unittest.TestCase):
             self.assert_ends_early(client.session(ttl=600).lock("a"))
 
     def test_silent_node_leaves_time_to_open_the_session_at_another(self) -> None:
-        # Regression: the first attempt used the whole timeout of the acquire.
+        # Regression: the first attempt to open the lock's session used the whole timeout of the acquire.
         script = Script()
         opening = SessionState.open(script.core, 9.0, "test", 1.0)
         first = advance(opening)

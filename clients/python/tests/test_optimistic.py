@@ -20,7 +20,7 @@ HUNDRED = m.Got(9, Item(2, 9, 3, 0, b"100"))
 
 
 class Errors(unittest.TestCase):
-    """The transaction has read 100 from `sum` and written 90."""
+    """Each test starts with an optimistic transaction that has read 100 from the key `sum` and buffered a write of 90."""
 
     def setUp(self) -> None:
         self.script = Script()
@@ -55,7 +55,7 @@ class Errors(unittest.TestCase):
         self.assertFalse(self.script.play(self.draft.commit(), [CONFLICT]))
 
     def test_failed_read_discards_the_round(self) -> None:
-        # Regression: a loop that restarted after a failed read built on the writes of its aborted round.
+        # Regression: a loop that restarted after a failed read still saw the buffered writes of its aborted attempt.
         self.fail_unavailable(self.draft.get("other"))
         self.assertEqual(self.script.play(self.draft.get("sum"), [HUNDRED]), b"100")
         self.draft.write("other", "10")

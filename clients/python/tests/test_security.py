@@ -118,7 +118,7 @@ class Security(unittest.TestCase):
 
 
 class Logins(unittest.TestCase):
-    """The user `app` may read and write under `app/`, and has no client certificate."""
+    """Tests logins as the user `app`, which may read and write keys under `app/` and has no client certificate."""
 
     secured: TlsNode
     token: str

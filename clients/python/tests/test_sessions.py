@@ -37,7 +37,7 @@ JOB = Claim((b"job",))
 
 
 class Scripted(unittest.TestCase):
-    """Session 5 has a TTL of 9 s and was opened at time 1000."""
+    """Tests against scripted responses. Each starts with session 5, which has a TTL of 9 s and was opened at simulated time 1000."""
 
     def setUp(self) -> None:
         self.script = Script()
@@ -82,7 +82,7 @@ class Scripted(unittest.TestCase):
         with self.assertRaises(Unavailable) as caught:
             self.script.play(self.session.put("a", "2", 1.0), [])
         self.assertEqual(caught.exception.code, Code.TOO_MANY_REQUESTS)
-        # Deletes and releases use the reserved part of the window, because other clients may be waiting for them.
+        # Deletes and releases may use reserved sequence numbers, because other clients may be waiting for them.
         self.script.play(self.session.transaction([Delete("chief")], None), [m.TransactionDone(9, ())])
         self.script.play(self.session.release(b"other", 41, None), [m.LockReleased()])
 

@@ -146,7 +146,7 @@ class ThreadStreams(unittest.TestCase):
         return Client(self.node.endpoint, timeout=TIMEOUT)
 
     def done(self, result: Any) -> Any:
-        """The result of a call of the client."""
+        """Returns the result of a client call. The asyncio subclass overrides this to await the result."""
         return result
 
     def watch(self, **options: Any) -> Any:

@@ -66,7 +66,7 @@ class Scripted(unittest.TestCase):
         return poll
 
     def answer(self, poll: Flow[None], reply: m.Events) -> None:
-        """A long poll ends with the first events, and continues after a reply that only reports progress."""
+        """Delivers `reply` to a long poll. Checks that the poll ends if the reply has events, and continues otherwise."""
         if reply.events:
             self.assertRaises(StopIteration, poll.send, reply)
         else:
@@ -203,7 +203,7 @@ class Watches(unittest.TestCase):
 
 
 class LongPolls(unittest.TestCase):
-    """The node holds each long poll, and reports revision 20 for it when it gets a put."""
+    """Tests against a fake node that holds each long poll until a put arrives, and then reports progress to revision 20."""
 
     def setUp(self) -> None:
         self.polls: list[m.Watch] = []
