@@ -80,7 +80,8 @@ pub struct Admin {
     /// Host names that the admin port accepts in a `Host` header.
     names: Vec<String>,
     history: Mutex<History>,
-    /// Starts the task that fills `history`. The admin port may have several listeners.
+    /// Ensures that only one task samples into `history`, even if the admin port has several
+    /// listeners.
     sampler: Once,
 }
 

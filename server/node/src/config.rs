@@ -150,8 +150,8 @@ pub struct NodeConfig {
     pub io: IoBackend,
     /// Maximum size of a value, from 1 B to 8 MiB.
     pub value_bytes_max: usize,
-    /// Amount of log written between checkpoints. If twice the size of the last checkpoint is
-    /// larger, that is the interval.
+    /// Amount of log written between checkpoints. The effective interval is at least twice the size
+    /// of the last checkpoint.
     pub checkpoint_interval_bytes: u64,
     /// The size of one log file: a multiple of 1 MiB, from 1 MiB to 1 GiB.
     pub slot_bytes: u64,
@@ -161,12 +161,13 @@ pub struct NodeConfig {
     pub history: Option<HistoryLimits>,
     /// Maximum number of concurrent durable writes, from 1 to 64.
     pub inflight_frames_max: usize,
-    /// Size of the cache for the newest frames of the log.
+    /// Size of the cache for the most recently written part of the log.
     pub recent_bytes_max: usize,
     /// Size of the cache for values that were read from disk. 0 disables the cache.
     pub cache_bytes_max: usize,
-    /// Garbage collection runs while live data is below this percentage of the log files that are
-    /// kept only for their values. 0 disables garbage collection.
+    /// Garbage collection threshold. It applies to the log files that are kept only because they
+    /// hold live values: collection runs while live data is below this percentage of their size. 0
+    /// disables garbage collection.
     pub clean_below_percent: u8,
     /// Rate at which garbage collection copies live values on an idle node.
     pub clean_bytes_per_second: u64,
@@ -211,7 +212,7 @@ pub struct TlsConfig {
     pub peer_ca: PathBuf,
     /// Whether the node's ports also accept connections without TLS.
     pub takes_both: bool,
-    /// Whether certificates that fail verification are used anyway.
+    /// Whether the node uses its own certificate files even if they fail verification.
     pub allows_invalid: bool,
 }
 

@@ -5,14 +5,15 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// A quarter of the limit is reserved for the log, peers and rejected connections, clamped to
-/// `RESERVE_MIN..=RESERVE_MAX`.
+/// A quarter of the limit on open files is reserved for the log, peers and rejected connections,
+/// clamped to `RESERVE_MIN..=RESERVE_MAX`.
 const RESERVE_MIN: u64 = 256;
 const RESERVE_MAX: u64 = 4096;
 
-/// Returns `wanted`, reduced with a warning if the limit on open files is too low.
+/// Returns the client connection limit: `wanted`, reduced with a warning if the limit on open files
+/// is too low.
 ///
-/// First raises the soft limit, usually 1,024, to the hard limit.
+/// First raises the soft limit on open files, usually 1,024, to the hard limit.
 pub(crate) fn connections_max(wanted: usize) -> usize {
     let Some(limit) = raised_limit() else { return wanted };
     let allowed = client_share(limit).min(wanted);

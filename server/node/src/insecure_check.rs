@@ -1,15 +1,15 @@
 //! Checks whether a node would be reachable from other machines without TLS.
 //!
 //! Such a node starts only with `--insecure`. Two cases get a warning instead: a data directory
-//! created by a release without TLS, and a node that joins an existing cluster, which has already
-//! made this choice.
+//! created by a release without TLS, and a node that joins an existing cluster, whose operator has
+//! already chosen to run without TLS.
 
 use engine::disk::offline::OfflineDisk;
 use replica::membership::LocalMembership;
 
 use crate::config::{NodeConfig, is_local};
 
-/// The result of the check.
+/// Whether a node may start, given which of its ports are reachable without TLS.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// Every port that needs protection is on loopback or requires TLS.
@@ -20,7 +20,8 @@ pub enum Verdict {
     Refused(String),
 }
 
-/// Checks the listen addresses against the TLS settings and the history of the data directory.
+/// Checks whether any listen address is reachable from other machines without TLS, and whether the
+/// flags or the data directory permit that.
 pub fn check(config: &NodeConfig) -> Verdict {
     // `--metrics-listen` serves only public data.
     let open: Vec<String> = config

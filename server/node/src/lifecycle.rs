@@ -51,7 +51,7 @@ pub fn run_with(config: &NodeConfig, ports: &Ports, stop: Stop) -> Result<(), No
     run_on(config, (ports, listeners), stop, &Arc::new(RwLock::new(Phase::Opening)))
 }
 
-/// Runs a node on bound sockets, and publishes its progress in `phase`.
+/// Runs a node on sockets that are already bound, and publishes its startup progress in `phase`.
 fn run_on(
     config: &NodeConfig,
     (ports, listeners): (&Ports, Listeners),
@@ -164,8 +164,8 @@ mod tests {
         NodeConfig { listen: any.clone(), peer_listen: any, ..config }
     }
 
-    /// A shutdown request during startup was lost, so the main thread waited forever for the
-    /// replica.
+    /// Regression test: a shutdown request during startup was lost, so the main thread waited
+    /// forever for the replica.
     #[test]
     fn shutdown_during_startup_stops_the_node() {
         let data = tempfile::tempdir().unwrap();
@@ -178,7 +178,8 @@ mod tests {
         join(node).unwrap();
     }
 
-    /// Waits until the node serves a state that is not quarantined.
+    /// Waits until the node serves clients from an in-memory state that has not failed
+    /// verification.
     fn serving(phase: &RwLock<Phase>) -> Arc<Service> {
         loop {
             if let Phase::Serving(service) = &*phase.read()
@@ -229,7 +230,8 @@ mod tests {
         join(node).unwrap();
     }
 
-    /// A node without an address for a member started normally and never contacted that member.
+    /// Regression test: a node without an address for a member started normally and never contacted
+    /// that member.
     #[test]
     fn member_does_not_start_if_peers_differ_from_the_membership() {
         let data = tempfile::tempdir().unwrap();
@@ -245,7 +247,8 @@ mod tests {
         run(&config, stopped()).unwrap();
     }
 
-    /// With `--listen localhost:7400` a node listened on `::1` only, and refused IPv4 clients.
+    /// Regression test: with `--listen localhost:7400` a node listened on `::1` only, and refused
+    /// IPv4 clients.
     #[test]
     fn every_listener_accepts_on_every_address_of_its_name() {
         let data = tempfile::tempdir().unwrap();

@@ -112,7 +112,7 @@ impl LogOutput {
     }
 }
 
-/// Writes events of one level.
+/// Queues `tracing` events of one log level for output.
 pub struct EventWriter(LogOutput, Level);
 
 impl MakeWriter<'_> for LogOutput {
@@ -143,8 +143,9 @@ impl Write for EventWriter {
 impl Write for LogOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut queue = self.0.queue.lock();
-        // After one dropped line, drop all until the writer thread has taken the count. The notice
-        // then appears exactly where the lines are missing.
+        // After one dropped line, drop all further lines until the writer thread has taken the
+        // count of dropped lines. The notice about them then appears exactly where they are
+        // missing.
         if queue.dropped > 0 || queue.lines.len() + line.len() > QUEUE_BYTES_MAX {
             queue.dropped += 1;
         } else {
@@ -252,7 +253,7 @@ mod tests {
         format!("{number:0>999}\n")
     }
 
-    /// Logging blocked when stderr was not read, which stalled the whole node.
+    /// Regression test: logging blocked when stderr was not read, which stalled the whole node.
     #[test]
     fn dropped_lines_are_counted_at_the_gap() {
         let (mut output, reader) = output();

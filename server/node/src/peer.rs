@@ -1,7 +1,7 @@
 //! The tokio driver for peer links: sockets, TLS, name resolution, timers and logging.
 //!
-//! [`replica::link`] makes all protocol decisions. This module runs one task per inbound connection
-//! and one per dialled peer, and carries out those decisions.
+//! [`replica::link`] makes all protocol decisions. This module carries them out, with one task per
+//! inbound connection and one per dialled peer.
 
 mod outages;
 mod queue;
@@ -51,7 +51,8 @@ const ACCEPTED_MAX: usize = 64;
 /// Events for the startup code while it waits for this node to become a member.
 #[derive(Debug)]
 pub enum PeerEvent {
-    /// This node has become a member. Make the record durable, then call [`Links::become_member`].
+    /// This node has become a member. The receiver must make the membership record durable, then
+    /// call [`Links::become_member`].
     Found(LocalMembership),
     /// The cluster rejected this node, so it must not run.
     Fatal(Refusal),
@@ -61,8 +62,8 @@ pub enum PeerEvent {
 
 /// The peer links of one node.
 pub struct Links {
-    /// Validates hellos and tracks the membership. Shared with the startup code, which makes the
-    /// membership durable.
+    /// Validates the handshakes of peers and tracks the membership. Shared with the startup code,
+    /// which makes the membership durable.
     pub founder: Arc<Mutex<MembershipGate>>,
     /// The address that this node advertises to clients.
     pub advertise: String,
@@ -75,7 +76,8 @@ pub struct Links {
     port: Port,
     dialler: Dialler,
     resolver: Resolver,
-    /// Locked before `founder`, and never for the traffic of an established link.
+    /// The link protocol's state. Lock it before `founder`. Traffic on an established link never
+    /// takes this lock.
     manager: Mutex<LinkManager>,
     epoch: Epoch,
     outages: Mutex<Outages>,
@@ -116,7 +118,8 @@ impl Links {
         self.changed.notify_one();
     }
 
-    /// See [`MembershipGate::members`].
+    /// Passes the committed and the latest member tables to [`MembershipGate::members`], and wakes
+    /// the task that schedules dials.
     pub fn members(&self, index: LogIndex, committed: &MemberTable, latest: MemberTable) {
         self.founder.lock().members(index, committed, latest);
         self.changed.notify_one();
@@ -162,7 +165,7 @@ impl Links {
         self.manager.lock().retire(peer, link, self.epoch.now());
         let queue = self.queues.to(peer);
         queue.close(link);
-        // The link's task sees that it is no longer current, and closes its socket.
+        // Wake the link's task, which then sees that its link was closed, and closes its socket.
         queue.wake();
     }
 
@@ -170,7 +173,8 @@ impl Links {
         call(&mut self.manager.lock(), &mut self.founder.lock())
     }
 
-    /// Dials one peer repeatedly, until it is no longer a dial target.
+    /// Dials one peer, and redials after each failure or disconnect, until the link manager no
+    /// longer wants a connection to that peer.
     async fn dial(self: Arc<Links>, ScheduledDial { peer, mut at }: ScheduledDial) {
         loop {
             if at > self.epoch.now() {
@@ -249,7 +253,8 @@ impl Links {
         self.run_link(stream, connection, peer, established).await
     }
 
-    /// Exchanges hellos. Succeeds only if both nodes are members of the same cluster.
+    /// Exchanges hello messages with a peer. Succeeds only if both nodes are members of the same
+    /// cluster.
     async fn handshake(
         &self,
         stream: &mut Stream,
@@ -269,7 +274,7 @@ impl Links {
                 break done;
             }
         };
-        // The hello may have revealed members that this node did not know.
+        // The peer's hello message may have named members that this node did not know.
         self.changed.notify_one();
         if let Some(mut reply) = reply {
             transport::write_parts(stream, &mut reply).await?;
@@ -282,7 +287,8 @@ impl Links {
         let (peer, now) = (hello.from.id, self.epoch.now());
         let established =
             self.with(|manager, gate| manager.establish(gate, connection, hello, now));
-        // Opening the queue also ends the task of a replaced link.
+        // Opening the peer's queue for the new link also ends the task of any older link to that
+        // peer.
         self.queues.to(peer).open(established.link);
         (peer, established)
     }
@@ -329,7 +335,8 @@ impl Links {
         }
     }
 
-    /// Logs the end of a connection and delivers its consequences. Returns the next dial, if any.
+    /// Logs the end of a connection, and notifies the replica or the startup code if needed.
+    /// Returns the next dial, if any.
     fn close(&self, connection: Connection, error: &LinkError) -> Option<ScheduledDial> {
         let Closed { input, event, redial } =
             self.with(|manager, gate| manager.close(gate, connection, error, self.epoch.now()));
@@ -345,7 +352,7 @@ impl Links {
             LinkError::Plaintext | LinkError::WrongCertificate { .. } => {
                 tracing::warn!(%error, "rejected a peer connection");
             }
-            // A refusal that gets here is fatal, and the startup code reports it.
+            // Any `Refusal` not matched above is fatal, and the startup code reports it.
             LinkError::Refusal(_)
             | LinkError::Io(_)
             | LinkError::NoHello

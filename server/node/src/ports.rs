@@ -19,7 +19,7 @@ pub struct Ports {
     pub admin: Port,
     /// Outgoing connections to peers.
     pub dialler: Dialler,
-    /// The credentials for clients and those for peers. Empty without TLS.
+    /// The certificates, keys and CAs used with clients and with peers. Empty without TLS.
     pub credentials: Vec<Credentials>,
 }
 

@@ -44,7 +44,8 @@ pub(crate) fn leadership_lost() -> protocol::Error {
     )
 }
 
-/// The error for a queued acquire that its own retry has replaced.
+/// The error for a waiting lock acquire that the client has since retried. The retry gets the
+/// response.
 pub(crate) fn acquire_retried() -> protocol::Error {
     protocol::Error::unknown(
         ErrorCode::Unavailable,

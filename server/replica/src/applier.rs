@@ -1,8 +1,9 @@
-//! Applies committed entries to the state, each once the values that it compares are loaded.
+//! Applies committed entries to the state. An entry waits until the stored values that its commands
+//! compare against are loaded from disk.
 //!
-//! An entry that deletes many keys takes several turns, so that messages, ticks and reads are not
-//! delayed. A partly applied entry has no external effect: no reply, state hash, checkpoint or
-//! report to the Raft core.
+//! An entry that deletes many keys takes several turns (event-loop iterations), so that messages,
+//! ticks and reads are not delayed. A partly applied entry has no external effect: no reply, state
+//! hash, checkpoint or report to the Raft core.
 
 use std::collections::VecDeque;
 
@@ -14,39 +15,43 @@ use crate::context::Context;
 use crate::error::ReplicaError;
 use crate::input::Outbox;
 
-/// Approximate limit on the entry bytes applied per turn. Heartbeats wait for the end of a turn,
-/// and during replay the next entries are read between turns.
+/// Approximate limit on the entry bytes applied per event-loop turn. The limit keeps turns short,
+/// because heartbeats are sent, and replayed entries are read, only between turns.
 const TURN_APPLY_BYTES: u64 = 1 << 20;
 
-/// Approximate limit on the keys deleted per turn: a few milliseconds of work.
+/// Approximate limit on the keys deleted per event-loop turn: a few milliseconds of work.
 const TURN_KEYS: u64 = 4_096;
 
-/// How long a leader waits for a missing compared value before it transfers leadership.
+/// How long a leader waits for an unreadable value, which the next entry compares against, before
+/// it transfers leadership.
 const BLOCKED_TIMEOUT_US: u64 = 1_000_000;
-/// Minimum time between two leadership transfers by a blocked leader.
+/// Minimum time between two leadership transfers by a leader that cannot apply entries because a
+/// value is unreadable.
 const TRANSFER_RETRY_US: u64 = 5_000_000;
 
-/// The queue of committed entries, the applied position, and the budget of the current turn.
+/// The queue of committed entries, the applied position, and the work budget of the current
+/// event-loop turn.
 #[derive(Debug)]
 pub(crate) struct Applier {
     /// The last applied entry.
     applied: LogId,
     /// The last log index at startup. The node is replaying until it has applied this index.
     replay_upto: LogIndex,
-    /// Whether the last turn made progress on the replay.
+    /// Whether the last event-loop turn made progress on replaying the log after startup.
     has_replayed: bool,
-    /// Committed entries that wait for their log location, a compared value, or the next turn's
-    /// budget.
+    /// Committed entries that are not applied yet. They wait for their location in the log, for a
+    /// value that they compare against, or for the next event-loop turn's work budget.
     committed: VecDeque<Batch>,
-    /// The budget left in this turn.
+    /// How many more keys may be deleted in this event-loop turn.
     budget: ApplyBudget,
-    /// The budget with which each turn starts.
+    /// How many keys may be deleted in each event-loop turn.
     turn_budget: ApplyBudget,
-    /// Entry bytes applied in this turn.
+    /// Entry bytes applied in this event-loop turn.
     turn_bytes: u64,
-    /// The outcomes of the entry that is being applied.
+    /// The outcomes of the commands in the entry that is being applied.
     outcomes: Vec<Applied>,
-    /// The earliest time at which a blocked leader may transfer leadership again.
+    /// The earliest time at which a leader that is blocked on an unreadable value may transfer
+    /// leadership again.
     transfer_from: Micros,
 }
 
@@ -76,7 +81,7 @@ impl Applier {
         self.applied.index
     }
 
-    /// The last index that is applied as part of the replay.
+    /// The last index that is applied as part of the log replay after startup.
     pub(crate) fn replay_upto(&self) -> LogIndex {
         self.replay_upto
     }
@@ -86,34 +91,35 @@ impl Applier {
         self.applied.index < self.replay_upto
     }
 
-    /// Records whether this turn made progress on the replay, so that the next turn starts
-    /// immediately.
+    /// Records whether this event-loop turn made progress on the log replay, so that the next turn
+    /// starts immediately.
     pub(crate) fn set_replayed(&mut self, has_replayed: bool) {
         self.has_replayed = has_replayed;
     }
 
-    /// Shortens the replay, because the entries from `from` on were removed from the log.
+    /// Shortens the log replay after startup, because the entries from `from` on were removed from
+    /// the log.
     pub(crate) fn truncate(&mut self, from: LogIndex) {
         self.replay_upto = self.replay_upto.min(from.prev());
     }
 
-    /// Sets the approximate number of keys deleted per turn.
+    /// Sets the approximate number of keys deleted per event-loop turn.
     pub(crate) fn set_turn_keys(&mut self, keys: u64) {
         self.turn_budget = ApplyBudget::new(keys);
     }
 
-    /// Renews the budget for a new turn.
+    /// Resets the limits on apply work at the start of an event-loop turn.
     pub(crate) fn begin_turn(&mut self) {
         self.budget = self.turn_budget;
         self.turn_bytes = 0;
     }
 
-    /// The budget left in this turn.
+    /// The apply work that is still allowed in this event-loop turn.
     pub(crate) fn budget(&self) -> &ApplyBudget {
         &self.budget
     }
 
-    /// Whether the last turn may have left entries that can be applied immediately.
+    /// Whether the last event-loop turn may have left entries that can be applied immediately.
     pub(crate) fn is_busy(&self) -> bool {
         self.has_replayed || self.budget.is_spent() || self.turn_bytes >= TURN_APPLY_BYTES
     }
@@ -129,8 +135,8 @@ impl Applier {
         !self.committed.is_empty()
     }
 
-    /// The batch to apply next, unless this turn has reached its byte limit. Some of its entries
-    /// may already be applied.
+    /// The batch to apply next, unless this event-loop turn has reached its byte limit. Some of the
+    /// batch's entries may already be applied.
     pub(crate) fn next_batch(&self) -> Option<Batch> {
         self.committed.front().filter(|_| self.turn_bytes < TURN_APPLY_BYTES).cloned()
     }
@@ -146,8 +152,8 @@ impl Applier {
         is_applied
     }
 
-    /// Applies as many commands of the entry at `index` as the budget allows. Returns whether the
-    /// entry is complete.
+    /// Applies as many commands of the entry at `index` as this event-loop turn's work budget
+    /// allows. Returns whether the entry is complete.
     pub(crate) fn apply_commands(
         &mut self,
         state: &mut State,
@@ -172,12 +178,12 @@ impl Applier {
         self.applied = last;
     }
 
-    /// The outcomes of the entry that was just applied.
+    /// The outcomes of the commands in the entry that was just applied.
     pub(crate) fn outcomes(&self) -> &[Applied] {
         &self.outcomes
     }
 
-    /// Removes and returns the outcomes of the entry that was just applied.
+    /// Removes and returns the outcomes of the commands in the entry that was just applied.
     pub(crate) fn drain_outcomes(&mut self) -> impl Iterator<Item = Applied> {
         self.outcomes.drain(..)
     }

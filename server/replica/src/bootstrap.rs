@@ -1,5 +1,6 @@
 //! Cluster bootstrap and peer admission, decided without I/O from the hello messages that nodes
-//! exchange.
+//! exchange. A node is identified by its ID and its incarnation, a random number that changes when
+//! its data directory is wiped.
 //!
 //! A node that is not yet a member collects the (ID, incarnation) of every configured peer. Once
 //! all peers have replied that they are not members either, the sorted list becomes the initial
@@ -7,12 +8,13 @@
 //! itself in that membership adopts it. A node started with `--join` never bootstraps a cluster: it
 //! waits until a membership includes it.
 //!
-//! Two members are both checked against the newer of their two memberships. A node that is absent
-//! from it under its current incarnation was removed or lost its disk, and must not vote again
-//! (P26). The exception is a node that was admitted after that membership. The exception is safe
-//! even if the peer does not know the new node or confuses it with the previous holder of its ID: a
-//! newly admitted node starts in recovery, and counts toward no quorum until it receives a barrier
-//! entry from its leader (docs/internals/raft.md, section 9).
+//! When two members connect, both are checked against the newer of their two memberships. A node
+//! that is absent from that membership under its current incarnation was removed or lost its disk,
+//! and must not vote again (pitfall P26). The exception is a node that was admitted after that
+//! membership. The exception is safe even if the peer does not know the new node or confuses it
+//! with the previous holder of its ID: a newly admitted node starts in recovery, and counts toward
+//! no quorum until it receives a barrier entry from its leader. See section 9 of
+//! `docs/internals/raft.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +31,7 @@ use crate::peer_message::Hello;
 /// Maximum number of nodes that are tracked as waiting to join.
 const JOINING_MAX: usize = 32;
 
-/// The outcome of a peer's hello.
+/// What this node does after it has accepted a peer's hello (handshake message).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HelloOutcome {
     /// Both nodes are members of the same cluster and may exchange messages.
@@ -44,11 +46,11 @@ pub enum HelloOutcome {
 /// Which nodes a member dials in addition to the members with a larger ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DialScope {
-    /// No other nodes, because this node follows a leader.
+    /// Dial no additional nodes, because this node follows a leader.
     Nobody,
-    /// All members, because a leader must also reach members that have lost its address.
+    /// Dial all members, because a leader must also reach members that have lost its address.
     Members,
-    /// All known nodes, because this node has had no leader for a while and may have missed a
+    /// Dial all known nodes, because this node has had no leader for a while and may have missed a
     /// membership change.
     Everybody,
 }
@@ -57,26 +59,26 @@ pub enum DialScope {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The caller dialed the wrong address.
+    /// The dialing node reached a different node than it expected at this address.
     #[error("expected node {wanted} at this address, but found node {here}; check --peers")]
     WrongAddress {
-        /// The node that the caller expected.
+        /// The node that the dialing node expected to reach.
         wanted: NodeId,
-        /// The node at this address.
+        /// The node that actually listens at the dialed address.
         here: NodeId,
     },
-    /// The caller has the same ID as this node.
+    /// The connecting node has the same ID as this node.
     #[error("duplicate node ID {id}; give each node a unique --id")]
     Namesake {
         /// The duplicate ID.
         id: NodeId,
     },
-    /// The caller is neither a member nor a configured peer.
+    /// The connecting node is neither a member nor a configured peer.
     #[error(
         "node {id} is not a member of the cluster of node {here}; check --peers on both, or start it with --join"
     )]
     NotListed {
-        /// The calling node.
+        /// The connecting node.
         id: NodeId,
         /// The rejecting node.
         here: NodeId,
@@ -121,7 +123,7 @@ pub enum Refusal {
          node {id} with --join and run `holdfast member add {id}`"
     )]
     FoundedWithoutUs {
-        /// The peer that is a member of that cluster.
+        /// The peer whose cluster was bootstrapped without this node.
         peer: NodeId,
         /// This node.
         id: NodeId,
@@ -129,7 +131,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether `node` must exit, as opposed to only closing the link.
+    /// Whether this refusal means that `node` must exit, as opposed to only closing the link.
     pub fn is_fatal_for(&self, node: NodeId) -> bool {
         match self {
             Refusal::Wiped { id }
@@ -160,13 +162,14 @@ pub struct LocalNode {
 #[derive(Clone, Debug)]
 pub struct MembershipGate {
     local: LocalNode,
-    /// Incarnations of the configured peers that are not members yet either.
+    /// The incarnation (data directory identity) of each configured peer that has replied that it
+    /// is not a member yet. These peers become the initial members.
     candidates: BTreeMap<NodeId, u128>,
     view: Option<ClusterView>,
     /// The newest membership in this node's log, committed or not. Supplies peer addresses.
     latest: MemberTable,
-    /// The view of the peer that reported this node's admission. Needed because a new member's log
-    /// is empty until the leader replicates to it.
+    /// The cluster membership as reported by the peer that told this node of its admission. Needed
+    /// because a new member's log is empty until the leader replicates to it.
     admitted_by: Option<ClusterView>,
     /// The address at which each peer was last reached.
     reached: BTreeMap<NodeId, String>,
@@ -202,7 +205,7 @@ impl MembershipGate {
         self.view.as_ref()
     }
 
-    /// The configured peers that have not replied yet.
+    /// The configured peers whose hello this node still needs before it can bootstrap the cluster.
     pub fn missing_peers(&self) -> Vec<NodeId> {
         self.others().map(|(id, _)| *id).filter(|id| !self.candidates.contains_key(id)).collect()
     }
@@ -212,7 +215,7 @@ impl MembershipGate {
         self.local.joins && self.view.is_none()
     }
 
-    /// The record of node `id`, if it has connected and is waiting to join.
+    /// The identity and address of node `id`, if it has connected and is waiting to join.
     pub fn joining(&self, id: NodeId) -> Option<&MemberInfo> {
         self.joining.get(&id)
     }
@@ -223,7 +226,8 @@ impl MembershipGate {
     }
 
     /// All known addresses of a member, in order: where it was last reached, its address in the
-    /// membership, and its configured address. A member that has moved may have only the last.
+    /// membership, and its address in `--peers`. For a member that has moved, only the address in
+    /// `--peers` may be current.
     pub fn addresses(&self, id: NodeId) -> Vec<String> {
         let mut addresses: Vec<String> = Vec::new();
         for address in self.known_addresses(id) {
@@ -248,8 +252,8 @@ impl MembershipGate {
         addresses.next()
     }
 
-    /// Records that a member was reached at `address`. If the membership has a different address,
-    /// returns that address the first time.
+    /// Records that a member was reached at `address`. If the membership lists a different address,
+    /// returns that stale address, but only the first time, so that the caller warns once.
     pub fn record_address(&mut self, id: NodeId, address: &str) -> Option<String> {
         let before = self.reached.insert(id, address.to_owned());
         let elsewhere = self.address_of_member(id).filter(|of_member| *of_member != address)?;
@@ -296,8 +300,8 @@ impl MembershipGate {
         self.complete()
     }
 
-    /// Records that the membership record is durable. From now on, hellos announce this node as a
-    /// member.
+    /// Records that this node's membership record is durable. From now on, its hello messages
+    /// announce it as a member.
     pub fn become_member(&mut self, record: &LocalMembership) {
         let (founding, admitted) = (record.founding.clone(), record.admitted);
         let roster = MemberTable::initial(&founding);
@@ -310,8 +314,8 @@ impl MembershipGate {
         }
     }
 
-    /// Updates the view from this node's log. `roster` is the newest committed membership, from the
-    /// entry at `index`; `latest` is the newest membership, committed or not.
+    /// Updates the known cluster membership from this node's log. `roster` is the newest committed
+    /// membership, from the entry at `index`; `latest` is the newest membership, committed or not.
     pub fn members(&mut self, index: LogIndex, roster: &MemberTable, latest: MemberTable) {
         self.latest = latest;
         self.observe_membership(index, roster);
@@ -323,7 +327,8 @@ impl MembershipGate {
         if let Some(known) = known {
             let is_newer = index > known.index;
             (known.index, known.roster) = (index, roster.clone());
-            // A waiting node that only shares a member's ID is dropped too; it will dial again.
+            // Forget the join requests of nodes that are now members. The request of a different
+            // node with a member's ID is dropped too; that node will dial again.
             self.joining.retain(|id, _| !is_newer || known.roster.get(*id).is_none());
         }
     }
@@ -354,7 +359,8 @@ impl MembershipGate {
                 check_members((ours, self.local.me), (theirs, hello.from))?;
                 self.observe_membership(theirs.index, &theirs.roster);
                 if self.local.listed.get(&hello.from.id) == Some(&hello.address) {
-                    // Configuration and peer agree on the address.
+                    // The peer advertises the address that `--peers` gives for it, so prefer that
+                    // address from now on.
                     self.reached.insert(hello.from.id, hello.address.clone());
                 }
                 Ok(HelloOutcome::Linked)
@@ -364,7 +370,8 @@ impl MembershipGate {
                 self.handle_non_member(hello, check_member)
             }
             (None, Some(theirs)) => {
-                // The cluster's leader may not be among the configured peers.
+                // Keep the peer's member list for its addresses, because the cluster's leader may
+                // not be among the configured peers.
                 self.latest = theirs.roster.clone();
                 let heard = self.adopt(theirs, hello.from);
                 if matches!(heard, Ok(HelloOutcome::Found(_))) {
@@ -386,7 +393,8 @@ impl MembershipGate {
     ) -> Result<HelloOutcome, Refusal> {
         let Member { id, .. } = hello.from;
         match check_member {
-            Ok(()) => Ok(HelloOutcome::Later), // Our hello tells the peer that it is a member.
+            // This node's hello tells the peer that the peer is a member.
+            Ok(()) => Ok(HelloOutcome::Later),
             Err(_) if hello.joins => {
                 if self.joining.len() >= JOINING_MAX && !self.joining.contains_key(&id) {
                     return Ok(HelloOutcome::Later);
@@ -428,8 +436,8 @@ impl MembershipGate {
         if !self.local.listed.contains_key(&peer.id) {
             return Err(Refusal::NotListed { id: peer.id, here: self.local.me.id });
         }
-        // Keep the latest incarnation: a peer may be wiped and restarted before the bootstrap
-        // completes.
+        // Keep the peer's latest incarnation: the peer may be wiped and restarted before the
+        // bootstrap completes.
         self.candidates.insert(peer.id, peer.incarnation);
         Ok(self.complete().map_or(HelloOutcome::Later, HelloOutcome::Found))
     }
@@ -449,9 +457,9 @@ impl MembershipGate {
     }
 }
 
-/// The recovery ID of a newly admitted node. The node starts in recovery because peers that have
-/// not seen its admission may confuse it with the previous holder of its ID, and rely on that
-/// node's votes and acknowledgements.
+/// The recovery ID of a newly admitted node. Such a node starts in recovery, without a vote,
+/// because peers that have not seen its admission may confuse it with the previous holder of its
+/// ID, and rely on that node's votes and acknowledgements.
 fn recovery_id(me: Member) -> RecoveryId {
     let half = u64::try_from(me.incarnation >> 64).expect("the upper half of a u128 fits in a u64");
     RecoveryId(half | 1)
@@ -475,7 +483,8 @@ fn check_members(
     check_member(newest, me, Some(ours.admitted))
 }
 
-/// Checks that `member` is in the membership of `known`, or was `admitted` after it.
+/// Checks that `member` is in the membership of `known`, or that the entry at `admitted` added it
+/// after that membership.
 fn check_member(
     known: &ClusterView,
     member: Member,

@@ -12,7 +12,7 @@ use thiserror::Error;
 use crate::error::ReplicaError;
 use crate::peer_message::{decode_snapshot_meta, encode_snapshot_meta};
 
-/// Maximum header size: the position plus the largest membership.
+/// Maximum size of the body's header: the log position plus the largest membership.
 const HEAD_BYTES_MAX: usize = raft::CONTEXT_BYTES_MAX + 1024;
 
 /// A checkpoint or snapshot body cannot be decoded.
@@ -31,7 +31,7 @@ pub enum BodyError {
         /// The number of bytes received.
         bytes: usize,
     },
-    /// The index in the body differs from the expected index.
+    /// The log index in the body differs from the index that its file or snapshot offer specifies.
     #[error("the state was captured at index {found}, but its file specifies index {wanted}")]
     OtherPosition {
         /// The index in the body.
@@ -59,27 +59,31 @@ impl BodyReader {
         BodyReader { restorer: Restorer::for_peer(batch_bytes_max), ..BodyReader::new() }
     }
 
-    /// See [`Restorer::take_batch`].
+    /// Takes the next batch of received values, which the caller must write to disk; see
+    /// [`Restorer::take_batch`].
     pub fn take_batch(&mut self) -> Option<ValueBatch> {
         self.restorer.take_batch()
     }
 
-    /// See [`Restorer::placed`].
+    /// Reports where on disk the oldest pending batch of values was written; see
+    /// [`Restorer::set_batch_location`].
     pub fn placed(&mut self, place: Location) {
         self.restorer.set_batch_location(place);
     }
 
-    /// See [`Restorer::seal`].
+    /// Marks the end of the input, so that the remaining values become a final batch; see
+    /// [`Restorer::seal`].
     pub fn seal(&mut self) {
         self.restorer.seal();
     }
 
-    /// See [`Restorer::received`].
+    /// The part of a peer's snapshot that is received and stored; see [`Restorer::received`].
     pub fn arrived(&mut self) -> Option<&mut ReceivedPrefix> {
         self.restorer.received()
     }
 
-    /// See [`Restorer::resumes`].
+    /// Sets whether the next bytes replay a partial download from before a restart; see
+    /// [`Restorer::set_resuming`].
     pub fn resumes(&mut self, is_resuming: bool) {
         self.restorer.set_resuming(is_resuming);
     }
@@ -111,8 +115,8 @@ impl BodyReader {
         Ok(self.restorer.push(&rest)?)
     }
 
-    /// Returns the state and its position. `index` is the index that the file or the offer
-    /// specifies.
+    /// Returns the decoded state and its log position. `index` is the index that the checkpoint
+    /// file or the snapshot offer specifies.
     pub fn finish(self, index: u64) -> Result<(SnapshotMeta, State), BodyError> {
         let meta = self.meta.ok_or(BodyError::Short { bytes: self.head.len() })?;
         let state = self.restorer.finish()?;
@@ -125,12 +129,13 @@ impl BodyReader {
     }
 }
 
-/// Decodes the checkpoint at startup, concurrently with log recovery if it may use threads.
+/// Decodes the checkpoint at startup. If created with threads, it decodes concurrently with log
+/// recovery.
 pub struct Loader {
     /// The number of key-decoding threads; `None` to decode on the calling thread.
     threads: Option<usize>,
     index: u64,
-    /// Bytes buffered for the decoder.
+    /// Checkpoint bytes that are not yet passed to the decoder.
     piece: Vec<u8>,
     reading: Reading,
 }
@@ -141,10 +146,11 @@ enum Reading {
     Worker { pieces: SyncSender<Vec<u8>>, thread: JoinHandle<Result<BodyReader, BodyError>> },
 }
 
-/// Bytes passed to the worker thread at a time.
+/// Checkpoint bytes passed to the decoding thread at a time.
 const PIECE_BYTES: usize = 1 << 20;
-/// Maximum number of buffers queued for the worker. The queue lets log recovery run during
-/// decoding, which takes about as long. The caches are still empty, so the memory is available.
+/// Maximum number of buffers queued for the decoding thread. The queue lets log recovery run during
+/// decoding, which takes about as long. At startup the caches are still empty, so the memory is
+/// available.
 const PIECES_MAX: usize = 128;
 
 impl Loader {
@@ -187,7 +193,7 @@ impl Loader {
                     *result = body.push(&piece);
                 }
             }
-            // The send fails if the worker stopped on an error, which `finish` reports.
+            // The send fails if the decoding thread stopped on an error, which `finish` reports.
             Reading::Worker { pieces, .. } => drop(pieces.send(piece)),
         }
     }

@@ -1,8 +1,8 @@
 //! Decides when to checkpoint the state, and writes checkpoints while entries are being applied.
 //!
-//! A checkpoint is a consistent view at one applied index. It starts when enough log has
-//! accumulated, and is streamed in small steps. It never covers an index that is not locally
-//! durable: the file is opened only once the view's index is durable.
+//! A checkpoint is written from a view: a frozen image of the state at one applied index. It starts
+//! when enough log has accumulated, and is streamed in small steps. It never covers an index that
+//! is not locally durable: the file is opened only once the view's index is durable.
 //!
 //! A checkpoint that is not urgent is rate-limited; see [`RateLimiter`].
 
@@ -23,36 +23,37 @@ mod limiter;
 /// fail too.
 const RETRY_US: u64 = 1_000_000;
 
-/// Bytes streamed per turn: a few tenths of a millisecond of work.
+/// Checkpoint bytes streamed per event-loop turn: a few tenths of a millisecond of work.
 const TURN_BYTES_MAX: usize = 128 << 10;
 
-/// Tree nodes of a closed view that are freed per turn: a few tenths of a millisecond of work.
+/// Tree nodes of an obsolete copy of the state that are freed per event-loop turn: a few tenths of
+/// a millisecond of work.
 const TURN_NODES_MAX: usize = 64;
 
-/// The checkpoint before shutdown is due after the interval divided by this. With less log between
-/// two checkpoints, a slightly lagging peer would need a snapshot.
+/// At shutdown, a final checkpoint is taken if the log has grown by the checkpoint interval divided
+/// by this. With less log between two checkpoints, a slightly lagging peer would need a snapshot.
 const LAST_INTERVAL_DIVISOR: u64 = 16;
 
 #[derive(Debug, Default)]
 enum Phase {
     #[default]
     Idle,
-    /// The view is open, but its index is not durable yet. Holds the view's position, the slots of
-    /// its values, and an upper bound on its size in bytes.
+    /// A frozen view of the state is open, but its log index is not durable yet. Holds the view's
+    /// position, the log files that store its values, and an upper bound on its size in bytes.
     Viewing(SnapshotMeta, ValueSlots, u64),
-    /// The view is being streamed into the file.
+    /// The frozen view of the state is being streamed into the checkpoint file.
     Streaming,
-    /// The file is complete; the engine verifies and renames it.
+    /// The checkpoint file is complete; the engine verifies and renames it.
     Finishing,
 }
 
-/// The result of verifying the state while streaming it.
+/// The result of verifying the state while streaming it into a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub(crate) enum Streamed {
     /// No corruption was found so far.
     Valid,
-    /// The state does not match its hash. The file must not be finished.
+    /// The state does not match its hash. The checkpoint file must not be finished.
     Corrupt,
 }
 
@@ -63,7 +64,8 @@ pub(crate) struct Conditions {
     pub(crate) applied: LogId,
     /// Whether the log is being replayed. Then a checkpoint starts only if space is low.
     pub(crate) is_replaying: bool,
-    /// Whether the state is quarantined or about to be replaced by a snapshot.
+    /// Whether the state has failed verification (is quarantined) or is about to be replaced by a
+    /// snapshot.
     pub(crate) is_blocked: bool,
 }
 
@@ -82,7 +84,8 @@ pub(crate) struct Checkpointer {
     /// No checkpoint starts before this monotonic time.
     retry_at: Micros,
     buffer: Vec<u8>,
-    /// Trees of closed views and replaced states, which are freed in steps.
+    /// In-memory trees of finished checkpoint views and replaced states. They are freed in steps,
+    /// so that a large drop does not stall the event loop.
     deferred: Vec<DeferredDrop>,
 }
 
@@ -120,7 +123,8 @@ impl Checkpointer {
         self.is_last_requested = true;
     }
 
-    /// Withdraws the request for a last checkpoint, because shutdown has begun.
+    /// Withdraws the request for a final checkpoint, because the node has stopped accepting
+    /// requests and no longer waits for one.
     pub(crate) fn cancel_last(&mut self) {
         self.is_last_requested = false;
     }
@@ -134,7 +138,7 @@ impl Checkpointer {
         self.is_requested || self.needs_space || self.is_last_requested
     }
 
-    /// The number of bytes that may be streamed in this turn.
+    /// The number of checkpoint bytes that may be streamed in this event-loop turn.
     fn streamable_bytes<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> usize {
         let is_ahead =
             |limiter: RateLimiter| limiter.is_ahead(now, engine.log_bytes_since_checkpoint());
@@ -165,7 +169,8 @@ impl Checkpointer {
         (self.is_requested || self.needs_space || is_long) && matches!(self.phase, Phase::Idle)
     }
 
-    /// Starts a checkpoint by opening a view of the state. `meta` is the state's position.
+    /// Starts a checkpoint by opening a frozen view of the state. `meta` is the state's log
+    /// position.
     fn begin<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -175,7 +180,8 @@ impl Checkpointer {
     ) {
         assert!(matches!(self.phase, Phase::Idle));
         assert_eq!(state.applied_index(), meta.last.index.0);
-        // This is cheap, because every turn already trims part of the compacted history.
+        // Freeing all compacted history here is cheap, because every event-loop turn already frees
+        // part of it.
         state.trim(u64::MAX);
         let bytes = state.view_bytes_estimate();
         let began = (now, engine.log_bytes_since_checkpoint());
@@ -189,7 +195,8 @@ impl Checkpointer {
         self.phase = Phase::Viewing(meta, slots, bytes);
     }
 
-    /// Aborts the running checkpoint, because the state is about to be replaced or quarantined.
+    /// Aborts the running checkpoint, because the state is about to be replaced or has failed
+    /// verification.
     pub(crate) fn cancel<D: Disk>(&mut self, engine: &mut Engine<D>, state: &mut State) {
         match std::mem::take(&mut self.phase) {
             Phase::Idle => {}
@@ -230,7 +237,7 @@ impl Checkpointer {
         matches!(self.phase, Phase::Viewing(..)) || self.streamable_bytes(engine, now) > 0
     }
 
-    /// Does one turn's share of the running checkpoint.
+    /// Does one event-loop turn's share of the running checkpoint.
     fn work<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -241,7 +248,7 @@ impl Checkpointer {
         self.stream(engine, state, now)
     }
 
-    /// Opens the checkpoint file once the view's index is durable.
+    /// Opens the checkpoint file once the log is durable up to the checkpoint's index.
     fn open_file<D: Disk>(&mut self, engine: &mut Engine<D>, state: &mut State, now: Micros) {
         let Phase::Viewing(meta, slots, bytes) = &self.phase else { return };
         if engine.durable().0.index < meta.last.index.0 {
@@ -305,7 +312,7 @@ impl Checkpointer {
         self.phase = Phase::Idle;
     }
 
-    /// Starts a checkpoint if one is due, and does one turn's share of the work.
+    /// Starts a checkpoint if one is due, and does one event-loop turn's share of the work.
     pub(crate) fn step(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -327,7 +334,7 @@ impl Checkpointer {
         }
     }
 
-    /// Whether a checkpoint is running, or the last one before shutdown is about to start.
+    /// Whether a checkpoint is running, or the final checkpoint before shutdown is about to start.
     pub(crate) fn delays_shutdown(
         &self,
         cx: &Context<'_, impl Disk, impl Outbox>,

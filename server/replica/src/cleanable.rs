@@ -15,7 +15,8 @@ use crate::log_store::kind_of;
 pub struct Cleanable<'a>(pub &'a mut State);
 
 impl ValueIndex for Cleanable<'_> {
-    /// Values of old revisions are not moved: their slot is freed once they are compacted.
+    /// Counts only current values. Values of old revisions are not moved: their log file is freed
+    /// once they are compacted.
     fn live_bytes(&self, slot: u32) -> u64 {
         self.0.live_bytes(slot)
     }
@@ -67,7 +68,7 @@ mod tests {
     use super::*;
     use crate::log_store::kind_code;
 
-    /// With 50,000 keys or more, the index lookups are batched.
+    /// Uses 50,000 keys, because from that size on the index lookups are batched.
     #[test]
     fn only_values_that_were_not_overwritten_are_live() {
         let (mut state, mut entries) = (State::new(), Vec::new());

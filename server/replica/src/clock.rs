@@ -1,5 +1,6 @@
-//! The times that a turn works with. All are derived from the two readings that the caller passes
-//! to each turn; this module reads no clock.
+//! The times that one turn (event-loop iteration) of the replica works with. All are derived from
+//! the monotonic and wall clock readings that the caller passes to each turn; this module reads no
+//! clock.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -10,18 +11,18 @@ use self::cluster_time::ClusterTime;
 
 mod cluster_time;
 
-/// Schedules ticks, dates inputs, and supplies the timestamp of new entries.
+/// Schedules Raft ticks, estimates when inputs arrived, and supplies the timestamp of new entries.
 pub(crate) struct TurnClock {
     tick: Micros,
     next_tick: Micros,
-    /// When the most recent turn started.
+    /// When the most recent event-loop turn started.
     turn_start: Micros,
-    /// The arrival time assumed for this turn's inputs, which may have queued during the previous
-    /// turn.
+    /// The arrival time assumed for this event-loop turn's inputs, which may have queued during the
+    /// previous turn.
     arrived: Micros,
     /// Whether the event loop has been idle since the previous turn.
     has_waited: bool,
-    /// The cluster time for entries that are proposed in this turn.
+    /// The cluster time for entries that are proposed in this event-loop turn.
     timestamp_ms: u64,
     time: ClusterTime,
 }
@@ -40,7 +41,7 @@ impl TurnClock {
         }
     }
 
-    /// Starts a turn at monotonic time `now` and wall clock time `wall_ms`.
+    /// Starts an event-loop turn at monotonic time `now` and wall clock time `wall_ms`.
     pub(crate) fn begin_turn(&mut self, now: Micros, wall_ms: u64) {
         // If the loop slept, the inbox was empty, so the inputs have only just arrived.
         self.arrived = if std::mem::take(&mut self.has_waited) { now } else { self.turn_start };
@@ -48,12 +49,13 @@ impl TurnClock {
         self.timestamp_ms = self.time.at(now, wall_ms);
     }
 
-    /// Records that the event loop has found its inbox empty.
+    /// Records that the event loop has found its inbox empty, so the next inputs will not have
+    /// queued.
     pub(crate) fn set_idle(&mut self) {
         self.has_waited = true;
     }
 
-    /// Returns whether a tick is due in this turn, and if so schedules the next one.
+    /// Returns whether a tick is due in this event-loop turn, and if so schedules the next one.
     pub(crate) fn take_tick(&mut self) -> bool {
         let is_due = self.turn_start >= self.next_tick;
         if is_due {
@@ -62,7 +64,7 @@ impl TurnClock {
         is_due
     }
 
-    /// The monotonic time of the current turn.
+    /// The monotonic time of the current event-loop turn.
     pub(crate) fn now(&self) -> Micros {
         self.turn_start
     }
@@ -72,12 +74,12 @@ impl TurnClock {
         self.next_tick
     }
 
-    /// The arrival time assumed for this turn's inputs.
+    /// The arrival time assumed for this event-loop turn's inputs.
     pub(crate) fn arrived(&self) -> Micros {
         self.arrived
     }
 
-    /// The cluster time for entries that are proposed in this turn.
+    /// The cluster time for entries that are proposed in this event-loop turn.
     pub(crate) fn timestamp_ms(&self) -> u64 {
         self.timestamp_ms
     }
@@ -97,7 +99,7 @@ impl TurnClock {
         self.time.end_leading();
     }
 
-    /// The estimate of the cluster time that connections read.
+    /// The estimate of the cluster time, in milliseconds, shared with client connections.
     pub(crate) fn published_ms(&self) -> Arc<AtomicU64> {
         self.time.published()
     }

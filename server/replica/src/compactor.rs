@@ -20,9 +20,11 @@ mod revision_pins;
 /// How often the leader checks the retention limits.
 const CHECK_INTERVAL_US: u64 = 1_000_000;
 
-/// Minimum number of changes freed per turn: a few hundredths of a millisecond of work.
+/// Minimum number of compacted changes freed per event-loop turn: a few hundredths of a millisecond
+/// of work.
 const TURN_CHANGES: u64 = 512;
-/// Each turn also frees at least the backlog divided by this, to keep up with writers.
+/// Each event-loop turn frees at least the backlog of compacted changes divided by this, to keep up
+/// with writers.
 const TURN_BACKLOG_DIVISOR: u64 = 16;
 
 /// Limits on the history that is retained.
@@ -69,8 +71,8 @@ impl Compactor {
         !self.is_trimmed
     }
 
-    /// Reports this node's scans to the leader, which decides what is compacted. A lost report is
-    /// replaced by the one for the next page.
+    /// Tells the leader the oldest revision that this node's clients are paging through, so that
+    /// the leader does not compact it. A lost report is replaced by the report for the next page.
     pub(crate) fn report_pins(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         if let Some(revision) = self.pins.take_unreported()
             && let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, CREDENTIAL_LEVEL)
@@ -80,8 +82,8 @@ impl Compactor {
         }
     }
 
-    /// On the leader, returns the command that compacts the history beyond the limits, if one is
-    /// due.
+    /// On the leader, returns the command that compacts the history beyond the retention limits, if
+    /// one is due.
     pub(crate) fn due_compaction(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
@@ -107,7 +109,7 @@ impl Compactor {
         let scan = self.pins.oldest(cx.now);
         let state = cx.state.read();
         let keep = if !has_room {
-            // Accepting new writes takes priority over retaining history.
+            // Disk space is low, so compact all history: accepting new writes takes priority.
             Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 }
         } else if is_short {
             let half = state.retained().map_or(0, |retained| retained.changes / 2);

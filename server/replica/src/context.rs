@@ -16,14 +16,15 @@ use crate::peer_message::{ForwardReply, PeerMessage};
 use crate::peers::Peers;
 use crate::shutdown::Stop;
 
-/// The Raft core, the storage, the state and the output side of a replica.
+/// What a replica component borrows for one call: the Raft core, the storage engine, the state, the
+/// outbox and the peer table.
 pub(crate) struct Context<'a, D: Disk, O: Outbox> {
     pub(crate) raft: &'a mut Raft,
     pub(crate) engine: &'a mut Engine<D>,
     pub(crate) state: &'a RwLock<State>,
     pub(crate) out: &'a mut O,
     pub(crate) peers: &'a mut Peers,
-    /// The monotonic time of the current turn.
+    /// The monotonic time of the current event-loop turn.
     pub(crate) now: Micros,
     /// The shutdown phase when the context was created.
     pub(crate) stop: Stop,

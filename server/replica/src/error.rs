@@ -49,7 +49,7 @@ pub enum ReplicaError {
         /// The state machine's error.
         source: ApplyError,
     },
-    /// A value that an entry compares is unreadable on every member.
+    /// A stored value that an entry compares against is unreadable on every member.
     #[error(
         "cannot apply entry {index}: it compares a value that this node cannot read and no other \
          member still has: {source}; if the other members are healthy, run `holdfast member \
@@ -61,15 +61,17 @@ pub enum ReplicaError {
         /// The local read error.
         source: engine::ReadError,
     },
-    /// The in-memory state is corrupt. The caller should start a new replica, which reloads it.
+    /// The in-memory state is corrupt. The caller should start a new replica, which reloads the
+    /// state from disk.
     #[error("this node's in-memory state failed verification: {finding}")]
     Quarantined {
         /// How the corruption was detected.
         finding: Finding,
-        /// The reload history to pass to the next replica.
+        /// The record of state reloads in this process, to pass to the next replica.
         renewals: StateReloads,
     },
-    /// The state differs from the majority's, even after a reload.
+    /// This node's state differs from that of a majority of the members, even after a reload from
+    /// disk.
     #[error(
         "at entry {index} this node's state differs from that of a majority of the members, even \
          after reloading from its checkpoint and log; run `holdfast member rebuild` to rebuild \
@@ -79,7 +81,7 @@ pub enum ReplicaError {
         /// The index at which the state hashes were compared.
         index: LogIndex,
     },
-    /// No majority agrees on the state, even after a reload.
+    /// No majority of the members agrees on the state, even after a reload from disk.
     #[error(
         "at entry {index} no majority of the members agrees on the state, even after all have \
          reloaded it, so the correct state is unknown: stop all nodes and keep their data \
@@ -111,9 +113,10 @@ pub enum ReplicaError {
 pub enum Finding {
     /// The state's items do not match its hash, because of a memory fault or a bug.
     Rotten,
-    /// At this index, a majority of the voters agreed on a different hash.
+    /// At this index, a majority of the voters agreed on a state hash that differs from this
+    /// node's.
     Minority(LogIndex),
-    /// At this index, no majority of the voters agreed on a hash.
+    /// At this index, no majority of the voters agreed on a state hash.
     Split(LogIndex),
 }
 
@@ -131,12 +134,13 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The history of state reloads, which a process carries from one replica to the next.
+/// The record of how often a process has reloaded its in-memory state from disk after a failed
+/// self-check. The process carries it from one replica to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StateReloads {
-    /// The number of state reloads.
+    /// How often this process has reloaded its in-memory state after a failed self-check.
     pub count: u64,
-    /// Whether the last reload was caused by a hash mismatch, and no majority has confirmed the
-    /// state since.
+    /// Whether the last reload from disk was caused by a state hash that differed from other
+    /// members', and no majority has confirmed the state since.
     pub is_disputed: bool,
 }

@@ -26,14 +26,18 @@ use crate::latency::StageTimes;
 use crate::peer_message::{Forward, ForwardReply, PeerMessage};
 use crate::waiters::{Waiter, Waiters};
 
-/// Timeout for the leader's response and the entry's commit, while that leader remains the leader.
+/// Timeout for the leader's response to a forwarded request and for the entry's commit, as long as
+/// the leader does not change.
 const TIMEOUT_US: u64 = 5_000_000;
-/// The shorter timeout after that leader is lost. A response that is in flight may still arrive.
+/// The shorter timeout for a forwarded request once the node that it was sent to is no longer the
+/// leader. A response that is in flight may still arrive.
 const LEADER_LOST_TIMEOUT_US: u64 = 1_000_000;
-/// Limit on forwarded bytes in flight, because append responses queue behind them.
+/// Limit on the bytes of forwarded commands in flight, because Raft append responses queue behind
+/// them on the link to the leader.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 const IN_FLIGHT_MAX: usize = 65_536;
-/// Maximum number of retained outcomes.
+/// Maximum number of outcomes retained for forwarded commands whose log position the leader has not
+/// reported yet.
 const OUTCOMES_MAX: usize = 65_536;
 /// The retry delay suggested to a client when too many requests are in flight.
 const RETRY_AFTER_MS: u32 = 20;
@@ -41,7 +45,8 @@ const RETRY_AFTER_MS: u32 = 20;
 /// A forwarded request that the leader has not answered yet.
 #[derive(Debug)]
 struct InFlight {
-    /// `None` after a timeout. The request still counts as in flight.
+    /// The waiting client; `None` once the request has timed out. A timed-out request still counts
+    /// as in flight.
     reply_to: Option<ReplyTo>,
     leader: NodeId,
     link: Link,
@@ -66,21 +71,23 @@ pub(crate) struct Forwarder {
     in_flight_bytes: usize,
     /// Entries with forwarded commands, in the order in which the leader reported them.
     awaited: VecDeque<Awaited>,
-    /// The outcomes of the most recent entries, without gaps. Kept only while a forwarded command
-    /// lacks a position.
+    /// The command outcomes of the most recently applied entries, without gaps. Kept only while the
+    /// leader has not reported the log position of some forwarded command.
     outcomes: VecDeque<(LogId, Vec<Applied>)>,
     outcomes_count: usize,
-    /// The size limit of an entry, which bounds the positions that a leader can report.
+    /// The size limit of an entry, which bounds the command positions within an entry that a leader
+    /// can report.
     entry_bytes_max: usize,
 }
 
-/// The result of a command whose entry was applied before its position was known.
+/// The result of a forwarded command whose entry was applied before the leader reported the
+/// command's log position.
 #[derive(Debug)]
 enum PastOutcome {
     Applied(Applied),
-    /// A different entry was committed at that index.
+    /// A different entry was committed at the index that the leader reported.
     Replaced,
-    /// The outcome is no longer retained.
+    /// The command's outcome is no longer retained, so it is unknown.
     Forgotten,
 }
 
@@ -173,7 +180,8 @@ impl Forwarder {
         if applied.outcome != Outcome::Queued {
             return PastOutcome::Applied(*applied);
         }
-        // A queued acquire may have been resolved or retried since, so use its latest outcome.
+        // A queued lock acquire may have been resolved or retried by a later entry, so use its
+        // latest outcome.
         let is_same_acquire = |later: &&Applied| {
             (later.session, later.sequence) == (applied.session, applied.sequence)
         };
@@ -253,8 +261,8 @@ impl Forwarder {
                 self.complete(cx, id, Answer::Reply(Box::new(Response::Members(members))));
             }
             ForwardReply::Refused { code, retry_after_ms, message } => {
-                // These codes describe the remote node, and the client would attribute them to this
-                // one.
+                // `NotLeader` and `ShuttingDown` describe the remote node, but the client would
+                // attribute them to this node.
                 let is_about_sender =
                     matches!(code, ErrorCode::NotLeader | ErrorCode::ShuttingDown);
                 let code = if is_about_sender { ErrorCode::Unavailable } else { code };
@@ -338,8 +346,8 @@ impl Forwarder {
         }
     }
 
-    /// Handles the log position of a forwarded command. The client gets the outcome that this node
-    /// computes, or has computed, for that position.
+    /// Handles the log position that the leader reported for a forwarded command. The client gets
+    /// the outcome that this node computes, or has computed, for that position.
     fn handle_position(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -390,7 +398,8 @@ fn connected_leader(
         let message = format!("the leader, node {leader}, is unreachable from this node");
         return Err(protocol::Error::not_done(ErrorCode::Unavailable, message));
     }
-    // An older release would reject the request as malformed.
+    // A leader whose release does not support the feature level would reject the request as
+    // malformed.
     cx.peers.leader_supporting(cx.raft, level.max(HISTORY_LEVEL)).ok_or_else(|| cx.not_leader())
 }
 

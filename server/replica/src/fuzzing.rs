@@ -16,7 +16,7 @@ use crate::peer_message::{
 use crate::simulated::{Node, charter, member};
 use crate::{Answer, ClientId, Input, Outbox, Proposal, ReplyTo, SpaceNeed};
 
-/// Longer inputs reach no additional code.
+/// Fuzz inputs are truncated to this length, because longer ones reach no additional code.
 const BYTES_MAX: usize = 8_192;
 
 /// Runs one fuzz input. Its first byte selects the state of the link.
@@ -41,7 +41,7 @@ fn read_wire(bytes: &[u8]) {
     }
 }
 
-/// Takes a record off the input: a frame kind, a body length (u16), and up to that many bytes.
+/// Takes a record off the fuzz input: a frame kind, a body length (u16), and up to that many bytes.
 fn next_record<'a>(records: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let [kind, low, high, rest @ ..] = records else { return None };
     let body_bytes = usize::from(u16::from_le_bytes([*low, *high]));
@@ -58,7 +58,8 @@ fn message_of(kind: u8, body: &[u8]) -> Option<PeerMessage> {
     Some(message)
 }
 
-/// Passes the same hellos to nodes in every bootstrap state.
+/// Decodes hello messages from the fuzz input, and passes each to a bootstrapping node, a joining
+/// node and a member.
 fn say_hello(mut records: &[u8]) {
     const HELLO: u8 = 1;
     let part = |joins| LocalNode {
@@ -149,7 +150,8 @@ impl Linked {
     /// Runs until the input ends or the node fails. An error is acceptable, a panic is not.
     fn run(&mut self, mut records: &[u8]) {
         while let Some((kind, body)) = next_record(&mut records) {
-            // The upper bits select the sender, and whether it knows this node's term.
+            // The upper two bits of `kind` select the sender, and whether the message's term is
+            // derived from this node's term.
             let from = NodeId(2 + u64::from(kind >> 6 & 1));
             let mut turn_us = 1_000;
             match kind & 63 {
@@ -173,7 +175,8 @@ impl Linked {
         }
     }
 
-    /// The first byte of the body is the amount by which the message's term exceeds the node's.
+    /// Replaces the first byte of `body` with a term: the node's current term plus the value of
+    /// that byte.
     fn in_term(&self, body: &[u8]) -> Vec<u8> {
         let Some((ahead, rest)) = body.split_first() else { return Vec::new() };
         let term = self.node.replica.raft().term().0.saturating_add(u64::from(*ahead));

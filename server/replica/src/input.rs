@@ -73,8 +73,8 @@ pub enum Input {
         reply_to: ReplyTo,
         /// The values to read.
         wanted: Vec<ValueRequest>,
-        /// Keeps the values' slots from being reused. Must be taken before the locations are looked
-        /// up.
+        /// Keeps the log files that store the values from being reused. Must be taken before the
+        /// locations are looked up.
         pin: Pin,
     },
     /// Requests this node's status.
@@ -101,7 +101,7 @@ pub enum Input {
         peer: NodeId,
         /// The incarnation of the peer's data directory.
         incarnation: u128,
-        /// The cluster view from the peer's hello.
+        /// The cluster membership that the peer reported in its handshake.
         known: Option<ClusterView>,
         /// The new link.
         link: Link,
@@ -140,7 +140,7 @@ pub enum Input {
 pub enum MembersRequest {
     /// Lists the members.
     List,
-    /// Like `List`, but a node that is not the leader forwards the request.
+    /// Lists the members; a node that is not the leader forwards the request to the leader.
     ListViaLeader,
     /// Changes the membership.
     Change(MemberChange),
@@ -161,7 +161,7 @@ pub struct Proposal {
     pub room: SpaceNeed,
     /// Set for a lock acquire that may wait.
     pub wait: Option<AcquireWait>,
-    /// The feature level that the state must have.
+    /// The minimum feature level (cluster-wide format version) that the command needs.
     pub level: u16,
 }
 
@@ -198,7 +198,8 @@ pub enum Answer {
     },
     /// The fetched values, in request order.
     Values(Vec<Result<Bytes, ReadError>>),
-    /// The latency breakdown of a slow request. The actual reply follows.
+    /// The latency breakdown of a slow request. The request's actual reply follows as a separate
+    /// answer.
     Took(LatencyBreakdown),
     /// This node's status.
     Status(Box<NodeStatus>),
@@ -219,7 +220,8 @@ pub enum Notice {
     Compacting {
         /// Who requested the compaction.
         compaction: Compaction,
-        /// The changes after [`Outbox::matched_revision`].
+        /// The changes that waiting watches have not been matched against yet: those after
+        /// [`Outbox::matched_revision`].
         changes: ChangeSlice,
     },
     /// The node is isolated or shutting down, so its watches must fail with this error.
@@ -228,8 +230,8 @@ pub enum Notice {
     Available,
 }
 
-/// The replica's output side. No method blocks; each peer's and client's queue is bounded by its
-/// window.
+/// The replica's output side: messages to peers and replies to clients. No method blocks; flow
+/// control bounds each peer's and client's queue.
 pub trait Outbox {
     /// Queues a message for a peer. The message is dropped if `link` is closed.
     fn send(&mut self, to: NodeId, link: Link, lane: Lane, message: PeerMessage);

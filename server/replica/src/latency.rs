@@ -1,14 +1,14 @@
 //! Latency breakdown of slow requests.
 //!
-//! Each turn records the last index that was proposed, durable and committed, so the cost per turn
-//! is constant. The records are read only for a slow reply.
+//! Each event-loop turn records the last index that was proposed, durable and committed, so the
+//! cost per turn is constant. The records are read only for a slow reply.
 
 use std::collections::VecDeque;
 
 use raft::{LogIndex, Micros};
 
-/// Maximum number of records per stage. A node that lags further has already reported slow
-/// requests.
+/// Maximum number of time records kept per stage (proposed, durable, committed). A node that lags
+/// further has already reported slow requests.
 const TURNS_MAX: usize = 4_096;
 
 /// The latency of a request by stage, in microseconds.
@@ -24,7 +24,8 @@ pub struct LatencyBreakdown {
     pub applying: u64,
 }
 
-/// The times at which entries reached one stage, keyed by the last index of each group.
+/// The times at which entries reached one stage (proposed, durable or committed). Each record
+/// covers the entries up to its index.
 #[derive(Debug, Default)]
 struct Stage(VecDeque<(LogIndex, Micros)>);
 
@@ -91,7 +92,8 @@ impl StageTimes {
         now: Micros,
     ) -> LatencyBreakdown {
         let committed = self.committed.when(index).unwrap_or(now);
-        // If another node proposed the entry, that time is attributed to the peers.
+        // If another node proposed the entry, the time until the proposal counts as waiting for
+        // peers.
         let proposed = self.proposed.when(index).unwrap_or(since);
         // If a quorum committed the entry first, the request did not wait for the local disk.
         let durable = self.durable.when(index).filter(|at| *at <= committed).unwrap_or(proposed);
@@ -120,7 +122,7 @@ mod tests {
         stage_times.durable(LogIndex(5), Micros(800));
         let took = |index| stage_times.breakdown(LogIndex(index), Micros(100), Micros(1_000));
         assert_eq!(took(4), LatencyBreakdown { turn: 100, disk: 100, peers: 400, applying: 300 });
-        // A quorum stored this entry before the local disk did.
+        // A quorum stored entry 5 before the local disk did, so no time is attributed to the disk.
         assert_eq!(took(5), LatencyBreakdown { turn: 100, disk: 0, peers: 500, applying: 300 });
         stage_times.applied(LogIndex(5));
         assert!(

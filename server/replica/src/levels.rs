@@ -1,9 +1,10 @@
-//! Feature levels, which ensure that no entry is written that some member cannot apply.
+//! Feature levels: cluster-wide format versions, which ensure that no entry is written that some
+//! member cannot apply.
 //!
-//! Every node announces the highest level that it supports; a node that announces none supports the
-//! first. When all members support a level above the state's, the leader raises the level with a
-//! log entry. Until then, any node can be rolled back to the previous release. Afterwards, a node
-//! that supports only lower levels exits.
+//! Every node announces the highest level that it supports; a node that announces none supports
+//! only the first level. When all members support a level above the state's, the leader raises the
+//! level with a log entry. Until then, any node can be rolled back to the previous release.
+//! Afterwards, a node that supports only lower levels exits.
 
 use std::borrow::Cow;
 
@@ -21,18 +22,19 @@ use crate::error::ReplicaError;
 use crate::input::Outbox;
 use crate::peer_message::PeerMessage;
 
-/// Interval between attempts to raise the level. Raising is idempotent, so a lost proposal is
-/// simply repeated.
+/// Interval between the leader's attempts to raise the cluster's feature level. Raising is
+/// idempotent, so a lost proposal is simply repeated.
 const RAISE_RETRY_US: u64 = 1_000_000;
 
-/// The feature level of the state, and the levels that this release and its peers have reached.
+/// Tracks the feature level (cluster-wide format version) of the state, and raises it once all
+/// members support a higher one.
 #[derive(Debug)]
 pub(crate) struct FeatureLevels {
     /// The highest level that this release supports.
     supported: u16,
     /// The highest level that any peer has reported for its state.
     reported: u16,
-    /// The state's level as of the last check.
+    /// The feature level of this node's state, as of the last call of `check`.
     reached: u16,
     /// When the leader next checks whether the level can be raised.
     next_attempt: Micros,
@@ -53,7 +55,8 @@ impl FeatureLevels {
         self.supported = level;
     }
 
-    /// Records the level of a peer's state. Any announcement may allow the level to be raised.
+    /// Records the feature level of a peer's state. Also makes the leader check again whether the
+    /// level can be raised, because the peer may have been upgraded.
     pub(crate) fn observe(&mut self, state: u16) {
         self.reported = self.reported.max(state);
         self.next_attempt = Micros(0);
@@ -126,7 +129,8 @@ impl FeatureLevels {
         None
     }
 
-    /// Removes the credential from a command if the current level does not allow one in the log.
+    /// Removes the credential from a command if the cluster's feature level does not allow
+    /// credentials in the log.
     pub(crate) fn downgrade<'a>(&self, command: &'a [u8]) -> Cow<'a, [u8]> {
         if self.reached >= CREDENTIAL_LEVEL {
             Cow::Borrowed(command)
@@ -135,8 +139,8 @@ impl FeatureLevels {
         }
     }
 
-    /// The highest level that every member supports. A disconnected member counts as supporting
-    /// only the first.
+    /// The highest feature level that every member supports. A disconnected member counts as
+    /// supporting only the first level.
     fn common_level(&self, cx: &Context<'_, impl Disk, impl Outbox>) -> u16 {
         let supported = |id: NodeId| {
             if id == cx.raft.id() {

@@ -60,7 +60,8 @@ const BACKOFF_US_MAX: u64 = 500_000;
 /// Tuning parameters that do not affect correctness. The defaults are those of a real node.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkOptions {
-    /// Minimum interval between two [`Input::PeerPart`] notifications on one link.
+    /// Minimum interval between two [`Input::PeerPart`] notifications on one link, which report
+    /// that a large message is still arriving.
     pub progress_interval_us: u64,
     /// The backoff after a peer's first failed dial, as a multiple of the minimum backoff.
     pub first_backoff_factor: u64,
@@ -84,7 +85,8 @@ pub struct ScheduledDial {
 /// The result of [`LinkManager::handshake`].
 #[derive(Debug)]
 pub struct Handshake {
-    /// A frame to send first, whatever the result.
+    /// A frame that the driver must send to the peer before it acts on `result`, even if `result`
+    /// is an error.
     pub reply: Option<Parts>,
     /// The hello to pass to [`LinkManager::establish`], or the reason to close the connection.
     pub result: Result<Hello, LinkError>,
@@ -101,19 +103,20 @@ pub struct Established {
     pub input: Input,
     /// The keep-alive timer for the sending side of the link.
     pub keep_alive: KeepAlive,
-    /// The peer's address in the member list, the first time that the peer is reached elsewhere.
+    /// The peer's outdated address in the member list. Set only the first time that the peer is
+    /// reached at a different address.
     pub stale_address: Option<String>,
 }
 
 /// The result of [`LinkManager::close`].
 #[derive(Debug, Default)]
 pub struct Closed {
-    /// For the replica: [`Input::PeerLost`], or [`Input::Stop`] if this member has been removed or
-    /// replaced.
+    /// The input for the replica: [`Input::PeerLost`], or [`Input::Stop`] if this member has been
+    /// removed or replaced.
     pub input: Option<Input>,
-    /// For the startup code of a node that is not a member yet.
+    /// The handshake result for the startup code, if this node is not a member yet.
     pub event: Option<HandshakeEvent>,
-    /// The next attempt, if this node dialled the connection.
+    /// The next dial attempt, if this node dialled the connection.
     pub redial: Option<ScheduledDial>,
 }
 
@@ -183,8 +186,9 @@ impl LinkManager {
         self.leader = leader;
     }
 
-    /// Schedules a dial to every dial target that has none. The driver calls this at startup, after
-    /// each handshake or membership change, and every [`SEARCH_AFTER_US`].
+    /// Schedules a dial to every peer that this node should dial and is not dialling yet. The
+    /// driver calls this at startup, after each handshake or membership change, and every
+    /// [`SEARCH_AFTER_US`].
     pub fn schedule_dials(&mut self, gate: &MembershipGate, now: Micros) -> Vec<ScheduledDial> {
         let mut peers = self.dial_targets(gate, now);
         peers.retain(|peer| !self.dials.contains_key(peer));
@@ -205,7 +209,7 @@ impl LinkManager {
     }
 
     /// Starts a scheduled dial, and returns the connection and the address to connect to. Returns
-    /// `None`, and stops dialling, if `peer` is no longer a dial target.
+    /// `None`, and stops dialling, if this node no longer needs to dial `peer`.
     pub fn dial(
         &mut self,
         gate: &MembershipGate,
@@ -238,7 +242,8 @@ impl LinkManager {
     /// Handles the peer's first message. Returns `None` until the buffer holds all of it.
     ///
     /// On an inbound connection, `authenticate` receives the ID that the peer claims and the
-    /// addresses that belong to that ID. It runs before the hello can affect the gate.
+    /// addresses that belong to that ID. It runs before the hello can affect the membership state
+    /// in `gate`.
     pub fn handshake(
         &self,
         gate: &mut MembershipGate,
@@ -375,14 +380,16 @@ impl Backoff {
     /// Records the end of an attempt, and returns the delay before the next one.
     fn advance(&mut self, was_linked: bool, lasted_us: u64) -> u64 {
         self.failures = if was_linked { 0 } else { self.failures + 1 };
-        // An attempt that lasted longer than the backoff cannot cause a busy loop, so it resets it.
+        // An attempt that lasted longer than the maximum backoff cannot cause a busy loop, so the
+        // backoff restarts from its minimum.
         let delay_us = if lasted_us > BACKOFF_US_MAX { self.min_us } else { self.next_us };
         self.next_us = self.max_us.min(2 * delay_us);
         delay_us
     }
 }
 
-/// Passes a hello to the gate. Succeeds only if both nodes are members of the same cluster.
+/// Validates a peer's hello against the membership. Succeeds only if both nodes are members of the
+/// same cluster.
 fn admit(gate: &mut MembershipGate, hello: Hello) -> Result<Hello, LinkError> {
     match gate.handle_hello(&hello)? {
         HelloOutcome::Linked => Ok(hello),

@@ -20,8 +20,9 @@ mod promotion;
 
 pub(crate) use self::promotion::Promoter;
 
-/// Publishes the membership at the applied `index` to the transport. Returns whether it removes
-/// this node, which was admitted by the entry at `admitted`.
+/// Publishes the membership at the applied `index` to the peer transport. Returns whether that
+/// membership removes this node. `admitted` is the index of the entry that added this node; earlier
+/// memberships do not count as a removal.
 pub(crate) fn publish(
     cx: &mut Context<'_, impl Disk, impl Outbox>,
     index: LogIndex,
@@ -150,7 +151,7 @@ fn transfer_leadership(
     node: Option<u64>,
     deadlines: &Deadlines,
 ) -> Result<Response, protocol::Error> {
-    // The target may have been elected while the client was retrying.
+    // This node may have won the requested transfer while the client was retrying.
     let NodeId(own) = cx.raft.id();
     if node == Some(own) && cx.raft.transfer_target().is_none() {
         return Ok(Response::Transferring { node: own });
@@ -172,8 +173,9 @@ fn transfer_leadership(
             Ok(Response::Transferring { node: target })
         }
         Err(error) => {
-            // Other errors are transient and clients retry them; for example, a voter that has
-            // just started is not responding yet.
+            // Only an ineligible target or a lack of other voters is final. Other errors are
+            // transient and clients retry them; for example, a voter that has just started is not
+            // responding yet.
             let is_refused =
                 matches!(error, TransferError::NotEligible { .. } | TransferError::Alone);
             let code = if is_refused { ErrorCode::BadRequest } else { ErrorCode::Unavailable };
@@ -242,7 +244,8 @@ fn role_of(membership: &Membership, table: &MemberTable, id: NodeId) -> MemberRo
     }
 }
 
-/// The member table of a membership, without the removed nodes that its context may still list.
+/// The member table of a Raft membership, without the removed nodes that the membership's `context`
+/// field may still list.
 fn member_table(membership: &Membership, index: LogIndex) -> Result<MemberTable, ReplicaError> {
     let table = MemberTable::from_membership(membership)
         .map_err(|source| ReplicaError::Members { index, source })?;

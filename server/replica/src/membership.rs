@@ -14,12 +14,13 @@ use bytes::Bytes;
 use raft::{LogIndex, Membership, NodeId, RecoveryId};
 use state::bytes_reader::{Malformed, Reader, length_u32};
 
-/// A node ID together with one data directory. A wiped node gets a new incarnation.
+/// A node ID together with its incarnation, a random number that identifies one data directory. A
+/// wiped node gets a new incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Member {
     /// The ID that the operator assigned; never 0.
     pub id: NodeId,
-    /// A random number, persisted at the first start.
+    /// A random number that identifies the data directory, persisted at the first start.
     pub incarnation: u128,
 }
 
@@ -102,8 +103,8 @@ impl InitialMembership {
     }
 }
 
-/// The record that makes a node a member. It is persisted in the engine's `META` file, which treats
-/// it as opaque, before the node acts as a member.
+/// The record that makes a node a member. Before the node acts as a member, it persists the record
+/// in the engine's `META` file. The engine treats the record as opaque.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LocalMembership {
     /// The initial membership, which identifies the cluster.
@@ -118,8 +119,8 @@ pub struct LocalMembership {
 }
 
 impl LocalMembership {
-    /// Older releases stored the number of initial members in place of the version. Versions are
-    /// larger than any such count.
+    /// The format version of the record. Older releases stored the number of initial members in
+    /// this field, so every version is larger than any such count.
     const VERSION: u32 = 3 << 16;
     const UNGUARDED_VERSION: u32 = 2 << 16;
 
@@ -166,7 +167,8 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Maximum length of a peer address. Every hello carries the member table.
+/// Maximum length of a peer address. It bounds the member table, which every handshake message
+/// carries.
 pub const ADDRESS_BYTES_MAX: usize = 255;
 
 /// One member's entry in the member table.
@@ -273,7 +275,7 @@ impl MemberTable {
     }
 }
 
-/// A member's view of its cluster, as sent in a hello.
+/// What a member knows about its cluster and its membership, as sent in the peer handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterView {
     /// The initial membership, which identifies the cluster.
@@ -350,7 +352,7 @@ mod tests {
         );
     }
 
-    /// Golden bytes for the format in docs/internals/state-format.md.
+    /// Golden bytes for the format in `docs/internals/state-format.md`.
     #[test]
     fn local_membership_has_fixed_bytes() {
         let founding = InitialMembership::new(vec![member(3, 0x0102)]).unwrap();
@@ -360,7 +362,7 @@ mod tests {
         expected.extend([1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 1]);
         expected.extend([0; 14]);
         assert_eq!(record.encode(), expected);
-        // Releases without TLS wrote version 2.
+        // Releases without TLS wrote version 2 of the record.
         expected[2] = 2;
         assert_eq!(LocalMembership { is_guarded: false, ..record }.encode(), expected);
     }
@@ -409,7 +411,7 @@ mod tests {
         }
     }
 
-    /// Golden bytes for the format in docs/internals/state-format.md.
+    /// Golden bytes for the format in `docs/internals/state-format.md`.
     #[test]
     fn member_table_has_fixed_bytes() {
         let member = Member { id: NodeId(4), incarnation: 0x0102 };

@@ -1,4 +1,5 @@
-//! Checks that unit tests catch the deliberate bugs that the simulator does not reach.
+//! Checks that unit tests catch the deliberately injected bugs (mutants) that the simulator does
+//! not reach.
 
 use state::mutant::Mutant;
 

@@ -1,7 +1,8 @@
 //! Tells the service layer about the progress and the availability of this replica.
 //!
 //! Watches are matched on another thread, from the state's change list. The replica's part is one
-//! notice per turn, and a copy of the unmatched changes before a compaction removes them.
+//! notice per event-loop turn, and a copy of the unmatched changes before a compaction removes
+//! them.
 
 use protocol::Error;
 use raft::{LogIndex, Micros, Term};
@@ -11,7 +12,8 @@ use crate::input::{Notice, Outbox};
 
 /// How often the node checks that it has a leader.
 const CHECK_US: u64 = 1_000_000;
-/// A node is isolated after this many consecutive checks without a leader.
+/// A node counts as isolated, and fails its watches, after this many consecutive checks without a
+/// leader.
 const ISOLATED_CHECKS: u32 = 2;
 
 /// Remembers what the service layer has been told.
@@ -26,7 +28,8 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// Reports what has changed in this turn.
+    /// Notifies the service layer if the applied index or the term has changed in this event-loop
+    /// turn.
     #[inline]
     pub(crate) fn report(&mut self, applied: LogIndex, term: Term, out: &mut impl Outbox) {
         if std::mem::replace(&mut self.applied, applied) != applied {
@@ -37,7 +40,8 @@ impl Notifier {
         }
     }
 
-    /// Hands over the changes that watches still need if the entry `payload` is a compaction.
+    /// If the entry `payload` is a compaction, gives the service layer a copy of the changes that
+    /// watches still need.
     ///
     /// Requires: the state is locked for writing, and the entry has not been applied.
     #[inline]
@@ -50,8 +54,8 @@ impl Notifier {
         }
     }
 
-    /// Sends watches to other nodes while this node has no leader. Returns whether a check has just
-    /// found the node isolated.
+    /// Fails all watches while this node has no leader, so that their clients move to other nodes.
+    /// Returns whether a check has just found the node isolated.
     pub(crate) fn check_leader(
         &mut self,
         now: Micros,
@@ -64,7 +68,8 @@ impl Notifier {
         }
         let was_isolated = self.leaderless_checks >= ISOLATED_CHECKS;
         let Some(error) = no_leader else {
-            // A leader that is heard only between two checks does not prevent an isolation.
+            // A leader that is known only briefly, between two checks, does not reset the count of
+            // leaderless checks.
             if is_due || was_isolated {
                 self.leaderless_checks = 0;
             }

@@ -39,14 +39,14 @@ pub enum PeerMessage {
     Raft(Message),
     /// Requests the next chunk of an offered snapshot.
     SnapshotPull {
-        /// The transfer's ID.
+        /// The ID of the snapshot transfer.
         send: SendId,
         /// Byte offset of the requested chunk.
         offset: u64,
     },
     /// A chunk of a snapshot, in response to `SnapshotPull`.
     SnapshotChunk {
-        /// The transfer's ID.
+        /// The ID of the snapshot transfer.
         send: SendId,
         /// Byte offset of the chunk in the snapshot.
         offset: u64,
@@ -57,7 +57,7 @@ pub enum PeerMessage {
     },
     /// The sender aborted the snapshot transfer. The receiver waits for another offer.
     SnapshotGone {
-        /// The transfer's ID.
+        /// The ID of the snapshot transfer.
         send: SendId,
     },
     /// Requests a value that is unreadable on the sender's disk.
@@ -100,23 +100,25 @@ pub enum PeerMessage {
         /// term.
         batches: Vec<Batch>,
     },
-    /// Announces feature levels. A node that never sends this supports only the first level.
+    /// Announces feature levels (cluster-wide format versions). A node that never sends this
+    /// message supports only the first level.
     Levels {
         /// The feature level of the sender's state.
         state: u16,
         /// The highest feature level that the sender supports.
         supported: u16,
     },
-    /// The sender's state hash after an entry. The leader picks the entry, and every member then
-    /// sends its hash to all others.
+    /// The sender's state hash after an entry, for detecting diverged members. The leader picks the
+    /// entry, and every member then sends its hash to all others.
     StateHash {
-        /// Index of the entry. Index 0 retracts all hashes that the sender has sent.
+        /// Index of the entry after which the state was hashed. Index 0 retracts all hashes that
+        /// the sender has sent.
         index: LogIndex,
         /// The state hash.
         hash: u128,
     },
-    /// Forwards a client request to the leader. Sent only to nodes that support the history feature
-    /// level.
+    /// Forwards a client request to the leader. Sent only to nodes that support feature level
+    /// `HISTORY_LEVEL`.
     Relay {
         /// The request ID, chosen by the sender.
         id: u64,

@@ -17,9 +17,10 @@ struct Peer {
     incarnation: u128,
     /// Index of the entry that admitted the peer; 0 for initial members.
     admitted: LogIndex,
-    /// The membership and its index, from the peer's hello.
+    /// The newest committed membership that the peer reported in its handshake, and that
+    /// membership's log index.
     members: Option<(LogIndex, MemberTable)>,
-    /// When the peer was first seen to be removed.
+    /// When this node first noticed that the peer had been removed from the cluster.
     removed: Option<Micros>,
     advertise: String,
 }
@@ -30,7 +31,7 @@ pub(crate) struct Peers {
     seen: BTreeMap<NodeId, Peer>,
     /// The feature level that each peer supports, and the link over which it announced that level.
     levels: BTreeMap<NodeId, (Link, u16)>,
-    /// Whether the last response to a log repair request was empty.
+    /// Whether the last peer that was asked for copies of corrupt log entries had none.
     lacks_entries: bool,
     /// The client address of this node.
     own_address: String,
@@ -42,7 +43,8 @@ impl Peers {
         Peers { own_address, ..Peers::default() }
     }
 
-    /// Records a new link, with the identity and the cluster view from the peer's hello.
+    /// Records a new link, with the identity and the membership that the peer reported in its
+    /// handshake.
     pub(crate) fn up(
         &mut self,
         member: Member,
@@ -68,8 +70,8 @@ impl Peers {
         known.any(|(index, theirs)| members_at(*index).is_some_and(|ours| ours != *theirs))
     }
 
-    /// The links to nodes whose incarnation differs from that in `roster`, the membership at
-    /// `index`. Nodes admitted after `index` are skipped.
+    /// The links to replaced nodes: those whose incarnation (data directory identity) differs from
+    /// the one in `roster`, the membership at `index`. Nodes admitted after `index` are skipped.
     pub(crate) fn stale_incarnations(
         &self,
         roster: &MemberTable,
@@ -86,8 +88,8 @@ impl Peers {
         others.map(|(id, link, _)| (id, link)).collect()
     }
 
-    /// The links to nodes that have been absent for a while from `membership`, the membership at
-    /// `index`. Nodes admitted after `index` are skipped.
+    /// The links to nodes that have been absent for `REMOVAL_GRACE_US` from `membership`, the
+    /// membership at `index`. Nodes admitted after `index` are skipped.
     pub(crate) fn removed(
         &mut self,
         membership: &Membership,
@@ -207,8 +209,8 @@ mod tests {
         Member { id: NodeId(id), incarnation }
     }
 
-    /// The view of a peer that was admitted at index `admitted` and knows the membership at
-    /// `index`.
+    /// The handshake data of a peer that was admitted at index `admitted` and knows the membership
+    /// at `index`.
     fn known(admitted: u64, index: u64, members: &[Member]) -> ClusterView {
         let founding = InitialMembership::new(vec![member(1, 10)]).unwrap();
         let (admitted, index) = (LogIndex(admitted), LogIndex(index));

@@ -1,6 +1,7 @@
-//! Batches the commands of a turn into one entry and proposes it.
+//! Batches the commands of one event-loop turn into one entry and proposes it.
 //!
-//! Invariant: the open entry has exactly one element of `waiters` per command, in the same order.
+//! Invariant: the open entry, which is still collecting commands, has exactly one element of
+//! `waiters` per command, in the same order.
 
 use bytes::BytesMut;
 use engine::disk::Disk;
@@ -24,15 +25,18 @@ const ENTRY_BYTES_TARGET: usize = 256 << 10;
 /// Idle time after which the leader proposes an empty entry.
 const EMPTY_AFTER_US: u64 = 1_000_000;
 
-/// Admits commands on the leader and collects them in the open entry.
+/// Admits commands on the leader and batches them into the next entry to propose (the open entry).
 pub(crate) struct Proposer {
     entry: EntryBuilder,
     entry_bytes_max: usize,
-    /// The waiter of each command in the open entry.
+    /// For each command in the entry being built, the local client that waits for its outcome, if
+    /// any.
     waiters: Vec<Option<Waiter>>,
-    /// The forwarded commands in the open entry, with their positions.
+    /// The peers that forwarded commands in the entry being built, each with its command's
+    /// position.
     requesters: Vec<(u32, Requester)>,
-    /// Bytes of commands that were admitted in this turn but not yet passed to the engine.
+    /// Bytes of commands that were admitted in this event-loop turn but not yet passed to the
+    /// engine.
     pending_bytes: u64,
     /// When the last command was admitted or the last empty entry proposed.
     last_entry: Micros,
@@ -69,18 +73,20 @@ impl Proposer {
         check_level().or_else(|| space_rejection(cx, self.pending_bytes + bytes as u64, need))
     }
 
-    /// Whether `command` can be added to the open entry. If not, call [`Proposer::flush`] first.
+    /// Whether `command` can be added to the entry being built. If not, call [`Proposer::flush`]
+    /// first.
     pub(crate) fn fits(&self, command: &[u8]) -> bool {
         self.entry.bytes() + command.len() <= self.entry_bytes_max && self.entry.accepts(command)
     }
 
-    /// Whether the open entry is large enough to be proposed before the end of the turn.
+    /// Whether the entry being built is large enough to be proposed before the end of the
+    /// event-loop turn.
     pub(crate) fn is_full(&self) -> bool {
         self.entry.bytes() >= ENTRY_BYTES_TARGET
     }
 
-    /// Adds a command to the open entry. A peer that forwarded the command is told its position
-    /// when the entry is proposed.
+    /// Adds a command to the entry being built. A peer that forwarded the command is told the
+    /// command's position when the entry is proposed.
     pub(crate) fn push(
         &mut self,
         clock: &TurnClock,
@@ -106,8 +112,8 @@ impl Proposer {
         self.push(clock, &encoded, None, None);
     }
 
-    /// Proposes the open entry, if there is one. Its clients move to `pending`, or fail if the Raft
-    /// core rejects the entry.
+    /// Proposes the entry being built, if it has commands. Its clients move to `pending`, or fail
+    /// if the Raft core rejects the entry.
     pub(crate) fn flush(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

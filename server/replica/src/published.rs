@@ -1,5 +1,5 @@
 //! The values that the replica publishes to connections, which read them without waiting for a
-//! turn.
+//! event-loop turn.
 //!
 //! Invariant: the sole-voter flag is cleared before another member can vote, and before the log is
 //! closed.
@@ -18,10 +18,12 @@ mod audit;
 /// The atomics that connections share with the replica.
 #[derive(Debug)]
 pub(crate) struct Published {
-    /// Whether connections may serve reads without a read round. This is safe while no other member
-    /// votes, because nothing can be committed without this node.
+    /// Whether connections may serve linearizable reads without confirming leadership with a
+    /// quorum. This is safe while no other member votes, because nothing can be committed without
+    /// this node.
     sole_voter: Arc<AtomicBool>,
-    /// The applied index from which absence in the state is meaningful.
+    /// The applied index from which the state has caught up with the log at startup. Before that
+    /// index, an item that is missing from the state may just not be replayed yet.
     known_from: Arc<AtomicU64>,
     /// Incremented when permissions change, so that connections reauthorize.
     permission_changes: Arc<AtomicU64>,
@@ -31,7 +33,8 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    /// Creates the values for a node that starts with `state` and replays up to `replay_upto`.
+    /// Creates the published values for a node that starts with `state` and replays its log up to
+    /// `replay_upto`.
     pub(crate) fn new(state: &State, replay_upto: LogIndex) -> Published {
         Published {
             sole_voter: Arc::default(),
@@ -42,12 +45,14 @@ impl Published {
         }
     }
 
-    /// The flag that lets connections serve reads without a read round.
+    /// The flag that lets connections serve linearizable reads without a quorum round trip, because
+    /// this node is the only voter.
     pub(crate) fn sole_voter(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.sole_voter)
     }
 
-    /// The applied index from which absence in the state is meaningful.
+    /// The applied index from which the state has caught up with the log at startup, so that a
+    /// missing item is really absent.
     pub(crate) fn known_from(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.known_from)
     }
@@ -57,13 +62,13 @@ impl Published {
         Arc::clone(&self.permission_changes)
     }
 
-    /// Publishes the new end of the replay, after the log was truncated.
+    /// Publishes the new last index of the startup replay, after the log was truncated.
     pub(crate) fn set_replay_upto(&self, replay_upto: LogIndex) {
         self.known_from.store(replay_upto.0.max(1), Ordering::Relaxed);
     }
 
-    /// Updates the sole-voter flag. Must run before a member that was promoted in this turn is told
-    /// so.
+    /// Updates the flag that lets the only voter serve reads without a quorum round trip. Must run
+    /// before a member that was promoted in this event-loop turn learns of its promotion.
     pub(crate) fn update_sole_voter(&self, raft: &Raft, applied: LogId) {
         let is_sole_voter = raft.membership().is_sole_voter(raft.id());
         // After applying an entry of its own term, a leader has applied all earlier commits.
@@ -79,9 +84,9 @@ impl Published {
         state.access_control_version() != self.access_control_version
     }
 
-    /// Makes connections reload the permissions, and audits changes of the authentication mode. A
-    /// replay repeats changes that were audited when they happened, so `is_replayed` suppresses the
-    /// audit line.
+    /// Makes connections reload the permissions, and writes an audit line if authentication was
+    /// enabled or disabled. A log replay repeats changes that were audited when they happened, so
+    /// `is_replayed` suppresses the audit line.
     pub(crate) fn publish_permissions(&mut self, state: &State, is_replayed: bool) {
         self.access_control_version = state.access_control_version();
         self.permission_changes.fetch_add(1, Ordering::Release);

@@ -1,4 +1,4 @@
-//! Linearizable reads. All reads of a turn share one heartbeat round of the leader.
+//! Linearizable reads. All reads of an event-loop turn share one heartbeat round of the leader.
 
 use std::collections::BTreeMap;
 
@@ -14,24 +14,26 @@ use crate::latency::LatencyBreakdown;
 use crate::peer_message::ForwardReply;
 use crate::sessions::Deadlines;
 
-/// How long a confirmed read on a follower waits for entries while the leader is reachable.
+/// How long a follower that has a read's index waits for the entries up to that index, while the
+/// leader is reachable.
 const ENTRIES_TIMEOUT_US: u64 = 2_000_000;
 
-/// A request that needs a read round.
+/// A request that must wait until a heartbeat round has confirmed the leader.
 #[derive(Clone, Copy, Debug)]
 enum Reader {
-    /// A read that the connection serves from the state itself.
+    /// A linearizable read, which the client's connection then serves from the state.
     State(ReplyTo),
-    /// A session keep-alive. The round proves that this node is still the leader.
+    /// A session keep-alive. The heartbeat round proves that this node is still the leader.
     KeepAlive(ReplyTo, u64),
     /// A session keep-alive that another node forwarded.
     Forwarded(Requester, u64),
 }
 
-/// The reads that are waiting for confirmation or for entries to be applied.
+/// The linearizable reads that are waiting for their read index, or for entries to be applied.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// Reads that arrived in this turn. They share the next token.
+    /// Reads that arrived in this event-loop turn. They share one read index request to the Raft
+    /// core.
     open: Vec<Reader>,
     next_token: u64,
     unconfirmed: BTreeMap<ReadToken, Vec<Reader>>,
@@ -70,7 +72,7 @@ impl Reads {
         }
     }
 
-    /// Records the Raft core's result for one token.
+    /// Records the read index, or the error, that the Raft core returned for one group of reads.
     pub(crate) fn indexed(&mut self, ready: ReadReady, now: Micros) {
         let Some(readers) = self.unconfirmed.remove(&ready.token) else { return };
         match ready.outcome {

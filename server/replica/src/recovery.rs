@@ -1,8 +1,8 @@
 //! Persists the start and end of recovery, during which a node does not count toward quorums.
 //!
-//! A node starts recovery when it is added or rebuilt, or when its leader reports that it has lost
-//! acknowledged entries. The Raft core decides when recovery may end. The end is persisted before
-//! the node counts again, because peers rely on it across crashes.
+//! A node starts recovery when it is added or rebuilt, or when the leader's messages show that the
+//! node has lost entries that it had acknowledged. The Raft core decides when recovery may end. The
+//! end is persisted before the node counts again, because peers rely on it across crashes.
 
 use engine::EngineError;
 use engine::disk::Disk;
@@ -19,7 +19,7 @@ const RETRY_US: u64 = 1_000_000;
 /// Keeps this node's persisted membership record in step with the Raft core.
 #[derive(Debug)]
 pub(crate) struct Recovery {
-    /// The record, as persisted.
+    /// This node's membership record, as persisted in `META`.
     record: LocalMembership,
     /// Retry time after the disk was too full to record the end of recovery.
     retry_at: Option<Micros>,
@@ -105,7 +105,8 @@ mod tests {
         let (mut node, mut recovery) = (Fixture::follower(), Recovery::new(charter(3)));
         recovery.persist(&mut node.cx()).unwrap();
         assert!(node.engine.meta().application.is_empty());
-        // The leader claims that this node has acknowledged an entry that it does not have.
+        // The leader's heartbeat claims that this node has acknowledged an entry that this node
+        // does not have.
         node.heartbeat(LogIndex(1));
         recovery.persist(&mut node.cx()).unwrap();
         let stored = LocalMembership::decode(&node.engine.meta().application).unwrap();

@@ -31,7 +31,8 @@ pub(crate) struct Repair {
     log: LogRepair,
     fetches: ValueFetches,
     values: ValueRepair,
-    /// Raft loads of entries that a peer needs and this node cannot read.
+    /// The Raft core's requests to load entries that a follower needs, but that this node cannot
+    /// read.
     unreadable: Vec<LoadId>,
 }
 
@@ -95,9 +96,9 @@ impl Repair {
         Ok(())
     }
 
-    /// Fails each unreadable load once a checkpoint covers its first entry, so that the peer gets a
-    /// snapshot that reaches past the corruption. The checkpoint need not reach the end of the log,
-    /// whose commit may depend on that peer.
+    /// Fails the Raft core's requests for unreadable entries once a checkpoint covers the first
+    /// such entry, so that the follower gets a snapshot that reaches past the corruption. The
+    /// checkpoint need not reach the end of the log, whose commit may depend on that follower.
     pub(crate) fn check_unreadable(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -116,7 +117,8 @@ impl Repair {
         }
     }
 
-    /// Starts fetching the missing values of a read. Returns the read if no peer can be asked.
+    /// Starts fetching from peers the values that a disk read could not return. Returns the read if
+    /// no peer can be asked.
     pub(crate) fn begin_fetch(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -125,7 +127,8 @@ impl Repair {
         self.with_fetches(cx, |fetches, cx| fetches.begin(read, cx))
     }
 
-    /// Handles a peer's response to a value request. Returns the read if the response ends it.
+    /// Handles a peer's response to a value request. Returns the disk read that needed the value,
+    /// if that read is now finished.
     pub(crate) fn handle_value_reply(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -148,17 +151,19 @@ impl Repair {
         self.fetches.give_up()
     }
 
-    /// The start time of the oldest value fetch that blocks applying.
+    /// The start time of the oldest fetch of a value that an entry compares against. Such a fetch
+    /// blocks applying entries.
     pub(crate) fn blocked_since(&self) -> Option<Micros> {
         self.fetches.blocked_since()
     }
 
-    /// Schedules a scan of the live values in a slot that the scrubber found corrupt.
+    /// Schedules a scan of the live values in a log file (slot) that the scrubber found corrupt.
     pub(crate) fn add_corrupt_slot(&mut self, slot: u32) {
         self.values.add_corrupt_slot(slot);
     }
 
-    /// Reads the next live values in slots that the scrubber reported as corrupt.
+    /// Reads the next live values in the log files that the scrubber reported as corrupt, so that
+    /// unreadable ones are repaired.
     pub(crate) fn scan(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -173,13 +178,14 @@ impl Repair {
         }
     }
 
-    /// Records that the scan's read has completed. `lost` values were unreadable on every node.
+    /// Records that a read of values in a corrupt log file has completed. `lost` of them were
+    /// unreadable on every node.
     pub(crate) fn scan_completed(&mut self, lost: usize) {
         self.values.read_completed(lost);
     }
 
-    /// Points the state to a rewritten value if the durable batch `id` holds one. Returns whether
-    /// it does.
+    /// If the durable write `id` holds a repaired value, points the state to the value's new
+    /// location. Returns whether the write held such a value.
     pub(crate) fn handle_placed(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

@@ -45,7 +45,8 @@ use crate::space::{DiskMonitor, cluster_space_level};
 use crate::values::Values;
 use crate::waiters::Waiters;
 
-/// Borrows a [`Context`] from the fields of a replica. A method would borrow the components too.
+/// Borrows a [`Context`] from the fields of a replica. This is a macro because a method would
+/// borrow the whole replica, including its components.
 macro_rules! context {
     ($replica:ident) => {
         $crate::context::Context {
@@ -68,11 +69,12 @@ mod turn;
 
 /// One node's replica. The crate documentation describes its event loop.
 pub struct Replica<D: Disk, O: Outbox> {
-    /// Dropped first, so that no read bypasses the replica after the log is closed.
+    /// The values shared with connections. Dropped first, so that no connection serves a read on
+    /// its own after the log is closed.
     published: Published,
     cluster_id: ClusterId,
 
-    // The parts of the `Context`.
+    // The fields that components borrow through a `Context`.
     raft: Raft,
     engine: Engine<D>,
     state: Arc<RwLock<State>>,
@@ -81,7 +83,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     now: Micros,
     stop: Stop,
 
-    // Client requests.
+    // The components that handle client requests.
     proposer: Proposer,
     forwarder: Forwarder,
     applier: Applier,
@@ -91,7 +93,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     deadlines: Deadlines,
     notifier: Notifier,
 
-    // Storage.
+    // The components that maintain and verify stored data.
     checkpointer: Checkpointer,
     compactor: Compactor,
     snapshots: SnapshotTransfer,
@@ -99,7 +101,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     disk_monitor: DiskMonitor,
     self_check: SelfCheck,
 
-    // Membership and lifecycle.
+    // The components for membership and lifecycle.
     promoter: Promoter,
     recovery: Recovery,
     levels: FeatureLevels,
@@ -110,9 +112,9 @@ pub struct Replica<D: Disk, O: Outbox> {
     stage_times: StageTimes,
     counters: Counters,
 
-    /// The buffer for the Raft core's output, reused between turns.
+    /// The buffer for the Raft core's output, reused between event-loop turns.
     ready: Ready,
-    /// The engine's events, which the next turn handles.
+    /// The engine's events, which the next event-loop turn handles.
     events: Vec<Event>,
 }
 
@@ -170,19 +172,20 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(replica)
     }
 
-    /// Passes the process's history of state reloads to a new replica.
+    /// Tells a new replica how often this process has already reloaded its state after a failed
+    /// self-check.
     pub fn resume(&mut self, renewals: StateReloads) {
         self.self_check.set_reloads(renewals);
     }
 
     /// Limits the supported feature level, to simulate an older release in upgrade tests.
     ///
-    /// Must be called before the first turn.
+    /// Must be called before the first event-loop turn.
     pub fn support_levels_upto(&mut self, level: u16) {
         self.levels.set_supported(level);
     }
 
-    /// Sets the approximate number of keys deleted per turn, for tests.
+    /// Sets the approximate number of keys deleted per event-loop turn, for tests.
     ///
     /// Must be called before the first turn.
     pub fn remove_in_portions_of(&mut self, keys: u64) {
@@ -199,15 +202,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.clock.published_ms()
     }
 
-    /// The applied index from which absence in the state is meaningful. Before that index the node
-    /// is still replaying its log, or has received no entries, so its state may lack committed
-    /// data.
+    /// The applied index from which a key that is missing from the state can be reported as absent.
+    /// Before that index the node is still replaying its log, or has received no entries, so its
+    /// state may lack committed data.
     pub fn known_from(&self) -> Arc<AtomicU64> {
         self.published.known_from()
     }
 
-    /// Whether this node is the sole voter, so that connections may read the state without a read
-    /// round.
+    /// Whether this node is the sole voter, so that connections may serve linearizable reads
+    /// without confirming leadership with a quorum.
     pub fn is_alone(&self) -> Arc<AtomicBool> {
         self.published.sole_voter()
     }

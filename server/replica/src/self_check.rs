@@ -1,14 +1,14 @@
 //! Verifies that the in-memory state is what the log produces.
 //!
-//! - Each tick rehashes some items of the state
-//!   ([`State::check`](state::State::check)).
+//! - Each tick rehashes some items of the state ([`State::check`](state::State::check)). A pass
+//!   rehashes all items once.
 //! - Replicas compare state hashes. Once a second the leader sends its hash at some entry. Every
 //!   member then sends its own hash at that entry to all others, and compares the hashes.
 //!
-//! A node is quarantined if its own pass fails or a majority of the voters agrees on another hash.
-//! A quarantined state is not read, changed or checkpointed, and a leader transfers leadership. The
-//! replica then stops, and the process starts a new one from the newest checkpoint and the log, as
-//! after a crash. No acknowledged write is lost.
+//! A node quarantines its state if its own pass fails or a majority of the voters agrees on another
+//! hash. A quarantined state is not read, changed or checkpointed, and a leader transfers
+//! leadership. The replica then stops, and the process starts a new one from the newest checkpoint
+//! and the log, as after a crash. No acknowledged write is lost.
 //!
 //! If no majority agrees, all nodes reload their states. A node that still differs afterwards exits
 //! and leaves the decision to the operator.
@@ -27,23 +27,24 @@ use crate::peer_message::PeerMessage;
 
 /// Minimum number of items verified per tick: a few hundredths of a millisecond of work.
 const TICK_ITEMS_MIN: usize = 256;
-/// Each tick also verifies at least the key count divided by this, so that a pass ends even if the
-/// state grows.
+/// Each tick verifies at least the key count divided by this, so that a pass over the whole state
+/// ends even if the state grows.
 const TICK_ITEMS_DIVISOR: usize = 50_000;
 
 /// The state hash is recorded at every index that is a multiple of this.
 const HASH_INTERVAL_ENTRIES: u64 = 64;
-/// Maximum number of recorded hashes. Bounds how old the entry that the leader picks may be.
+/// Maximum number of recorded state hashes. Bounds how old an entry the leader can pick for a hash
+/// comparison.
 const HASHES_MAX: usize = 256;
 
 /// How often the leader starts a hash comparison.
 const ROUND_US: u64 = 1_000_000;
-/// How long a comparison waits for a member's hash.
+/// How long a comparison of state hashes waits for a member's hash.
 const ROUND_TIMEOUT_US: u64 = 5_000_000;
-/// Maximum number of open comparisons. A lagging follower may have several.
+/// Maximum number of undecided hash comparisons. A lagging follower may have several.
 const ROUNDS_MAX: usize = 64;
 
-/// The hashes that members have reported for one index.
+/// One hash comparison: the state hashes that members have reported for one log index.
 #[derive(Debug)]
 struct Round {
     since: Micros,
@@ -91,13 +92,14 @@ impl Round {
 pub(crate) struct SelfCheck {
     /// The state hashes at recent indexes.
     hashes: VecDeque<(LogIndex, u128)>,
-    /// The last index for which this node, as leader, started a comparison.
+    /// The last log index for which this node, as leader, started a hash comparison.
     last_started: LogIndex,
     next_round: Micros,
-    /// The index that the leader picked, until this node has reported its hash for it.
+    /// The log index at which the leader asked to compare state hashes, until this node has
+    /// reported its hash at that index.
     requested: Option<LogIndex>,
     rounds: BTreeMap<LogIndex, Round>,
-    /// The number of completed passes over the state.
+    /// How often this node has finished verifying every item of its state.
     passes: u64,
     finding: Option<Finding>,
     renewals: StateReloads,
@@ -135,12 +137,13 @@ impl SelfCheck {
         Some((index, self.hash_at(index)?))
     }
 
-    /// The numbers of passes and reloads, under their names in status output.
+    /// The numbers of completed verification passes and of state reloads, under their names in
+    /// status output.
     pub(crate) fn figures(&self) -> [(&'static str, u64); 2] {
         [("state_passes", self.passes), ("state_renewals", self.renewals.count)]
     }
 
-    /// Adopts the process's history of state reloads.
+    /// Sets how often this process has already reloaded its state after a failed self-check.
     pub(crate) fn set_reloads(&mut self, renewals: StateReloads) {
         self.renewals = renewals;
     }
@@ -165,8 +168,8 @@ impl SelfCheck {
         self.finding.is_some()
     }
 
-    /// Verifies some items, and sends and compares the hashes that are due. Returns a finding if
-    /// the state must be quarantined.
+    /// Verifies some items of the state, and sends and compares the state hashes that are due.
+    /// Returns a finding if the state is corrupt and must no longer be used.
     pub(crate) fn tick(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -208,13 +211,13 @@ impl SelfCheck {
         }
         self.record(index, from, hash, cx.now);
         if cx.raft.leader() == Some(from) {
-            // An earlier request that this node cannot answer yet takes priority.
+            // The leader's hash asks for this node's hash at the same index. An earlier request
+            // that this node has not answered yet takes priority.
             self.requested.get_or_insert(index);
         }
     }
 
-    /// Records that the state has failed verification. Returns `false` if it was already
-    /// quarantined.
+    /// Records that the state has failed verification. Returns `false` if it had already failed.
     pub(crate) fn quarantine(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -230,14 +233,14 @@ impl SelfCheck {
         );
         self.finding = Some(finding);
         if finding == Finding::Rotten {
-            // Retract this node's hashes. Otherwise a healthy peer without a majority would reload
-            // its own state.
+            // Retract this node's hashes. Otherwise a healthy peer that finds no majority for its
+            // own hash would needlessly reload its state.
             broadcast_hash(cx, LogIndex(0), 0);
         }
         true
     }
 
-    /// On the leader, starts a comparison at the newest recorded hash.
+    /// On the leader, starts a comparison of state hashes at the newest index with a recorded hash.
     fn start_round(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         if cx.now < self.next_round || !cx.raft.is_leader_ready() {
             return;
@@ -313,7 +316,7 @@ mod tests {
             Verdict::Open,
             "its own is unknown"
         );
-        // Node 4 is no voter.
+        // Node 4 is not a voter, so its hash does not count toward a majority.
         assert_eq!(verdict(3, &[(1, 8), (2, 7), (4, 7)], true), Verdict::Open);
     }
 
@@ -322,7 +325,8 @@ mod tests {
         assert_eq!(verdict(2, &[(1, 7), (2, 8)], true), Verdict::Split);
         assert_eq!(verdict(3, &[(1, 7), (2, 8), (3, 9)], true), Verdict::Split);
         assert_eq!(verdict(5, &[(1, 7), (2, 7), (3, 8), (4, 8), (5, 9)], true), Verdict::Split);
-        // The third may still tell, unless it does not for too long.
+        // Two of three voters disagree. The third may still break the tie, until the wait for its
+        // hash times out.
         assert_eq!(verdict(3, &[(1, 7), (2, 8)], true), Verdict::Open);
         assert_eq!(verdict(3, &[(1, 7), (2, 8)], false), Verdict::Split);
         assert_eq!(verdict(3, &[(1, 7)], false), Verdict::Open, "one hash decides nothing");

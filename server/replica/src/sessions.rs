@@ -1,8 +1,8 @@
 //! The leader's timers for session expiry and lock acquire timeouts.
 //!
 //! Deadlines are not replicated. Each takes effect only through a committed command that names its
-//! exact target (P42). Deadlines use a private clock that advances by at most [`STEP_US_MAX`] per
-//! tick, so a process pause delays them instead of expiring every session.
+//! exact target (pitfall P42). Deadlines use a private clock that advances by at most
+//! [`STEP_US_MAX`] per tick, so a process pause delays them instead of expiring every session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +16,12 @@ use state::{Command, Outcome};
 use crate::context::Context;
 use crate::input::{Answer, Outbox};
 
-/// The most that one tick advances the deadline clock.
+/// The most that one tick advances the clock for session deadlines, so that a process pause does
+/// not expire every session.
 const STEP_US_MAX: u64 = 100_000;
 
-/// An expiry that is not applied within this time is proposed again, since the log may have been
-/// full.
+/// A session expiry or acquire timeout that is not applied within this time is proposed again,
+/// since the log may have been full.
 const RETRY_US: u64 = 1_000_000;
 
 /// How often the leader checks for expired keys.
@@ -75,8 +76,8 @@ impl Deadlines {
         self.open(self.clock_at(now), session);
     }
 
-    /// The deadline clock at `now`. Includes the time since the last tick, so that a keep-alive is
-    /// never dated before it arrived.
+    /// The time on the private clock for deadlines at `now`. Includes the time since the last tick,
+    /// so that a keep-alive is never dated before it arrived.
     fn clock_at(&self, now: Micros) -> u64 {
         let gap = self.last_tick.map_or(0, |last| now.0.saturating_sub(last.0));
         self.clock_us + gap.min(STEP_US_MAX)
@@ -202,8 +203,9 @@ impl Deadlines {
         }
     }
 
-    /// Renews a session after its read round. Leadership may end in the turn in which the round
-    /// completes; the deadlines are gone then, so the session must not be reported as unknown.
+    /// Renews a session after a heartbeat round has confirmed leadership. Leadership may end in the
+    /// same event-loop turn and discard all deadlines; the client then gets a not-leader error,
+    /// because the session must not be reported as unknown.
     pub(crate) fn renew(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
@@ -272,8 +274,8 @@ mod tests {
         assert_eq!(run(&mut deadlines, 1_900_000, 2_000_000), [1]);
     }
 
-    /// Regression: the deadline was counted from the previous tick, so a lock was reassigned just
-    /// before its holder's TTL ended.
+    /// Regression: a session's deadline was counted from the tick before its keep-alive, so a lock
+    /// was reassigned just before its holder's TTL ended.
     #[test]
     fn keep_alive_between_ticks_counts_from_its_arrival() {
         let mut deadlines = Deadlines::default();
@@ -284,7 +286,8 @@ mod tests {
         assert_eq!(run(&mut deadlines, 1_910_000, 2_000_000), [1]);
     }
 
-    /// Otherwise the owner would be told that the session is alive just before it expires.
+    /// Once its expiry is proposed, a session rejects keep-alives. Otherwise the owner would be
+    /// told that the session is alive just before it expires.
     #[test]
     fn expiring_session_cannot_be_renewed() {
         let mut deadlines = Deadlines::default();

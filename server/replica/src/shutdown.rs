@@ -24,7 +24,8 @@ pub(crate) enum Stop {
 }
 
 impl Stop {
-    /// Enters the drain phase. Returns `false` if shutdown has already begun.
+    /// Enters the drain phase, in which new requests are rejected and pending proposals may
+    /// complete. Returns `false` if shutdown has already begun.
     pub(crate) fn begin(&mut self, now: Micros) -> bool {
         if *self != Stop::No {
             return false;
@@ -33,8 +34,8 @@ impl Stop {
         true
     }
 
-    /// Ends the drain phase once `is_busy` returns `false` or the timeout has passed. Returns
-    /// whether this call ended the phase.
+    /// Ends the drain phase, in which pending proposals may complete, once `is_busy` returns
+    /// `false` or the timeout has passed. Returns whether this call ended the phase.
     pub(crate) fn finish_drain(&mut self, now: Micros, is_busy: impl FnOnce() -> bool) -> bool {
         let Stop::Draining { until } = *self else { return false };
         if is_busy() && now < until {
@@ -45,7 +46,7 @@ impl Stop {
     }
 }
 
-/// The operator's request to shut down, which may wait for a last checkpoint.
+/// The operator's request to shut down. The shutdown may first wait for a final checkpoint.
 #[derive(Debug, Default)]
 pub(crate) struct StopRequest {
     /// The latest time at which the shutdown begins; `None` if none was requested.
@@ -65,7 +66,7 @@ impl StopRequest {
         self.begins_by.is_some()
     }
 
-    /// Whether the shutdown has waited as long as it may for the last checkpoint.
+    /// Whether the shutdown has waited as long as it may for its final checkpoint.
     pub(crate) fn is_overdue(&self, now: Micros) -> bool {
         self.begins_by.is_some_and(|by| now >= by)
     }

@@ -22,7 +22,7 @@ pub fn member(id: u64) -> Member {
     Member { id: NodeId(id), incarnation: u128::from(id) }
 }
 
-/// The record of an initial member of the cluster of nodes 1 to `count`.
+/// The membership record of an initial member of the cluster of nodes 1 to `count`.
 pub fn charter(count: u64) -> LocalMembership {
     let founding = InitialMembership::new((1..=count).map(member).collect());
     LocalMembership::initial(founding.expect("the member IDs are unique"))
@@ -60,7 +60,7 @@ impl<O: Outbox> Node<O> {
         Node { replica: replica.expect("an empty log recovers"), disk, now_us: 0 }
     }
 
-    /// Advances the clock by `us` microseconds, and runs a turn with `inputs`.
+    /// Advances the clock by `us` microseconds, and runs an event-loop turn with `inputs`.
     pub fn turn(&mut self, us: u64, inputs: &mut Vec<Input>) -> Result<(), ReplicaError> {
         self.now_us += us;
         self.disk.advance(self.now_us);

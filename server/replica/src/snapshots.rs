@@ -3,8 +3,8 @@
 //! The sender pins its newest checkpoint until the Raft core ends the attempt, and replaces value
 //! locations with the values as it streams. The receiver writes the values to its own disk,
 //! rebuilds the state, and writes it as a checkpoint. No old data is touched before that file is
-//! durable and verified (P18). If the disk fills up, the receiver discards everything it has
-//! written and retries after a backoff (P17).
+//! durable and verified (pitfall P18). If the disk fills up, the receiver discards everything it
+//! has written and retries after a backoff (P17).
 //!
 //! An interrupted transfer resumes at its offset: the sender keeps the checkpoint pinned for a
 //! while, and the receiver keeps what it has received, even across a restart.
@@ -42,7 +42,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(crate) struct SnapshotTransfer {
     senders: Senders,
     receiver: Option<Receiver>,
-    /// When a partial snapshot without a sender is discarded. If unset, the next tick sets it.
+    /// When a partially received snapshot is discarded if no sender has resumed it. If unset, the
+    /// next tick sets it.
     resume_until: Option<Micros>,
     /// Backoff after a snapshot install ran out of space.
     backoff: Backoff,
@@ -51,8 +52,8 @@ pub(crate) struct SnapshotTransfer {
 }
 
 impl SnapshotTransfer {
-    /// Creates the component, and restores a partial download of an earlier run. Blocks on disk
-    /// I/O.
+    /// Creates the component, and restores any snapshot that was partially received before a
+    /// restart. Blocks on disk I/O.
     pub(crate) fn new(engine: &mut Engine<impl Disk>, value_bytes_max: usize) -> SnapshotTransfer {
         SnapshotTransfer {
             senders: Senders::default(),
@@ -63,7 +64,8 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Executes an order of the Raft core. Requests a checkpoint if there is none to send.
+    /// Starts or stops sending or installing a snapshot, as the Raft core orders. Requests a
+    /// checkpoint if there is none to send.
     pub(crate) fn handle_order(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -93,7 +95,7 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Retries the send orders that waited for a checkpoint.
+    /// Retries the Raft core's orders to send a snapshot that were waiting for a checkpoint.
     pub(crate) fn offer_waiting(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

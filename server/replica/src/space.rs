@@ -1,5 +1,8 @@
 //! Behavior when disk space is low, on this node or on a majority.
 //!
+//! A slot is one log file. A follower's credit is the number of entry bytes that it allows its
+//! leader to send.
+//!
 //! ```text
 //! space    the leader rejects                         a follower grants       both write
 //! Plenty   nothing                                    half a slot at a time
@@ -26,13 +29,15 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::peer_message::SpaceNeed;
 
-/// The largest replication credit that a node grants its leader.
+/// The largest replication credit: the entry bytes that a node allows its leader to send.
 const CREDIT_BYTES_MAX: u32 = 32 << 20;
 
-/// The credit of a node that is low on space. Entries that free space must still get through.
+/// The entry bytes that a node low on disk space allows its leader to send. Entries that free space
+/// must still get through.
 const CREDIT_LOW_BYTES: u32 = 64 << 10;
 
-/// The credit of a full node that needs one more entry for the checkpoint that frees slots.
+/// The entry bytes that a node with a full disk allows its leader to send when it needs one more
+/// entry to take the checkpoint that frees log files.
 const CREDIT_NEXT_BYTES: u32 = 4 << 10;
 
 /// The retry delay suggested to a client whose write waits for a checkpoint.
@@ -41,16 +46,17 @@ const RETRY_AFTER_MS: u32 = 50;
 /// Watches the local disk, and reports its free space and its progress to the Raft core.
 #[derive(Debug, Default)]
 pub(crate) struct DiskMonitor {
-    /// The log size, in quarter slots since the last checkpoint, at which the checkpoint size was
-    /// last estimated.
+    /// The log growth since the last checkpoint, in quarters of a log file, at which the next
+    /// checkpoint's size was last estimated.
     sized_at: Option<u64>,
     /// The disk's progress counter at the last tick.
     progress: u64,
 }
 
 impl DiskMonitor {
-    /// Updates checkpoint pressure and replication credit. Returns whether the log needs empty
-    /// entries, so that checkpoints can free space.
+    /// Requests a checkpoint if one is needed to free space, and updates how many bytes the leader
+    /// may send to this node. Returns whether the log needs empty entries, because each checkpoint
+    /// requires a newly applied entry.
     pub(crate) fn check_space(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -67,8 +73,8 @@ impl DiskMonitor {
         needs_entry || cluster_space_level(cx.raft, cx.engine) != SpaceLevel::Plenty
     }
 
-    /// Tells the Raft core whether the disk is making progress. A large write spans several frames
-    /// and may wait for a new slot, which must not count as a stall.
+    /// Tells the Raft core whether the disk is making progress. A large append takes several disk
+    /// writes and may wait for a new log file, which must not count as a stall.
     pub(crate) fn check_progress(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         let status = cx.engine.status();
         let done = status.durable_seq + status.prewrite_bytes;
@@ -77,7 +83,8 @@ impl DiskMonitor {
         }
     }
 
-    /// Updates the engine's estimate of the next checkpoint's size, once per quarter slot of log.
+    /// Updates the engine's estimate of the next checkpoint's size, each time the log has grown by
+    /// a quarter of a log file.
     fn expect_checkpoint<D: Disk>(&mut self, engine: &mut Engine<D>, state: &State) {
         let part = engine.log_bytes_since_checkpoint() / (engine.meta().slot_bytes / 4);
         if self.sized_at != Some(part) {
@@ -87,7 +94,7 @@ impl DiskMonitor {
     }
 }
 
-/// The space level of this node or of a majority, whichever is worse.
+/// How short of disk space this node or a majority of the nodes is, whichever is worse.
 pub(crate) fn cluster_space_level(raft: &Raft, engine: &Engine<impl Disk>) -> SpaceLevel {
     let own = engine.space_level();
     let majority = match raft.quorum_credit_bytes() {
@@ -139,16 +146,16 @@ pub(crate) fn log_space_level(room: SpaceLevel) {
     }
 }
 
-/// Whether slots are scarce and two checkpoints would free at least one. Unless space is low,
-/// the checkpoints must also free more than they write.
+/// Whether free log files are scarce and two checkpoints would free at least one. Unless disk space
+/// is low, the checkpoints must also free more than they write.
 fn would_free(cx: &Context<'_, impl Disk, impl Outbox>, applied: LogIndex) -> bool {
     if !cx.engine.is_short_of_slots() {
         return false;
     }
     let state = cx.state.read();
     let has_room = cx.engine.space_level() == SpaceLevel::Plenty;
-    // When space is low, the leader compacts all history, so superseded values will not hold
-    // their slots for long.
+    // When space is low, the leader compacts all history, so overwritten values will not keep their
+    // log files in use for long.
     let superseded_bytes = |slot| if has_room { state.superseded_bytes(slot) } else { 0 };
     let live_bytes = |slot| state.live_bytes(slot) + superseded_bytes(slot);
     let bytes = cx.engine.freeable_bytes(applied.0, &live_bytes);
@@ -157,7 +164,7 @@ fn would_free(cx: &Context<'_, impl Disk, impl Outbox>, applied: LogIndex) -> bo
     bytes >= cx.engine.meta().slot_bytes && (is_worth_it || !has_room)
 }
 
-/// The replication credit that this node grants its leader.
+/// The replication credit: how many entry bytes this node allows its leader to send.
 fn credit_bytes(engine: &Engine<impl Disk>, needs_entry: bool) -> u32 {
     match engine.space_level() {
         SpaceLevel::Plenty => {

@@ -68,7 +68,7 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// Node 1 of three, following node 2. Both peers are connected and support every level.
+    /// Node 1 of three, following node 2. Both peers are connected and support every feature level.
     pub(crate) fn follower() -> Fixture {
         let mut node = Fixture::new(3);
         for peer in [member(2), member(3)] {

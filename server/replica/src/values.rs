@@ -1,9 +1,9 @@
-//! Reads values from disk: for compares in entries, for clients, and for snapshots.
+//! Reads values from disk: for comparisons in entries, for clients, and for snapshots.
 //!
-//! The outcome of an entry can depend on a value through a compare. Values of single keys are
-//! prefetched when the entry is appended, and the entry is applied only once all of them are
-//! loaded. An unreadable value is fetched from a peer. If no member has it, this node exits rather
-//! than risk a different outcome than its peers.
+//! The outcome of an entry can depend on a stored value, as in a compare-and-set. Such *compared
+//! values* of single keys are prefetched when the entry is appended, and the entry is applied only
+//! once all of them are loaded. An unreadable value is fetched from a peer. If no member has it,
+//! this node exits rather than risk a different outcome than its peers.
 
 use std::collections::BTreeMap;
 
@@ -26,20 +26,20 @@ const PEER_READS_MAX: usize = 16;
 /// A client read of several values with at least this many bytes in total counts as a range scan.
 const SCAN_BYTES_MIN: usize = 64 << 10;
 
-/// Memory limit for prefetched compare values. Beyond it, an entry loads its values when it is
-/// applied (P39).
+/// Memory limit for prefetched values that entries compare against. Beyond it, an entry loads its
+/// values when it is applied (pitfall P39).
 const COMPARED_BYTES_MAX: u64 = 32 << 20;
 
 /// Why values are being read.
 #[derive(Debug)]
 pub(crate) enum Purpose {
-    /// Entries compare the value at this location.
+    /// Log entries compare against the value at this location, as in a compare-and-set.
     Compare(Location),
     /// A client reads the values.
     Fetch(ReplyTo),
     /// An outgoing snapshot includes the values.
     Snapshot(SendId),
-    /// The values are in a corrupt slot and are being checked for repair.
+    /// The values are in a corrupt log file and are being checked for repair.
     Repair,
     /// A peer cannot read the value. Holds the peer, its link and its request ID.
     Peer(NodeId, Link, u64),
@@ -47,7 +47,8 @@ pub(crate) enum Purpose {
 
 impl Purpose {
     /// The cache policy for a read. Client reads tend to repeat and are cached, except for large
-    /// ranges. Compared values are about to be overwritten.
+    /// ranges. Values that an entry compares against are not cached, because they are about to be
+    /// overwritten.
     fn reading(&self, wanted: &[ValueRequest]) -> CachePolicy {
         let bytes: usize = wanted.iter().map(|wanted| wanted.value_bytes as usize).sum();
         match self {
@@ -79,12 +80,12 @@ pub(crate) struct Read {
     pub(crate) results: Vec<Result<Bytes, ReadError>>,
 }
 
-/// A value that entries compare.
+/// A stored value that log entries compare against, as in a compare-and-set.
 #[derive(Debug)]
 struct Compared {
     wanted: ValueRequest,
-    /// `None` while the read is in flight. An error matters only if the entry is applied, which may
-    /// never happen.
+    /// The result of the disk read; `None` while the read is in flight. An error matters only if
+    /// the comparing entry is applied, which may never happen.
     value: Option<Result<Bytes, ReadError>>,
     /// Index of the last entry known to compare the value.
     index: u64,
@@ -95,7 +96,7 @@ pub(crate) fn is_wanted(wanted: &ValueRequest, value: &[u8]) -> bool {
     wanted.value_bytes as usize == value.len() && wanted.checksum == crc32fast::hash(value)
 }
 
-/// The value reads in flight, and the values loaded for compares.
+/// The disk reads of values in flight, and the values loaded for entries that compare against them.
 #[derive(Debug, Default)]
 pub(crate) struct Values {
     /// The purpose of each read and, if peers may be asked, the requested values.
@@ -183,7 +184,8 @@ impl Values {
         if !is_complete {
             return Ok(None);
         }
-        // An entry that takes several turns records its values only in the first.
+        // An entry that is applied over several event-loop turns records the locations of its
+        // compared values only in the first.
         let is_begun = state.is_within_entry();
         for wanted in all.iter().filter(|_| !is_begun) {
             let revision = state.get(&wanted.key).map_or(0, |item| item.mod_revision);
@@ -192,8 +194,8 @@ impl Values {
         Ok(Some(loaded))
     }
 
-    /// Returns the read request for the value of `key` at `revision`, even if an entry has since
-    /// compared and overwritten it.
+    /// Returns the read request for the value of `key` at `revision`, even if a compare-and-set has
+    /// since overwritten that value.
     fn of_revision(&self, state: &State, key: &[u8], revision: u64) -> Option<ValueRequest> {
         let is_it = |item: &ItemRef<'_>| item.mod_revision == revision;
         let past = || state.versions(key, revision + 1).next().and_then(|(_, item)| item);
@@ -202,13 +204,14 @@ impl Values {
             .or_else(|| self.superseded.find(key, revision))
     }
 
-    /// Records that every retained checkpoint covers the entries up to `index`.
+    /// Forgets the locations of values that the entries up to `index` overwrote. Every retained
+    /// checkpoint covers those entries, so the locations may be reused.
     pub(crate) fn kept_from(&mut self, index: u64) {
         self.superseded.forget_upto(index);
     }
 
-    /// Returns a compared value if it is loaded. Otherwise starts reading it, unless a read is in
-    /// flight.
+    /// Returns a value that the entry at `index` compares against, if the value is loaded.
+    /// Otherwise starts reading it, unless a read is in flight.
     fn compare<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -229,8 +232,8 @@ impl Values {
         None
     }
 
-    /// Stores a loaded compare value. The value is dropped if its location has been reused since;
-    /// the newer request has its own read.
+    /// Stores a value that was read for an entry's comparison. The value is dropped if its location
+    /// has been reused since; the newer request has its own read.
     pub(crate) fn compare_arrived(&mut self, location: Location, value: Result<Bytes, ReadError>) {
         let is_it = |compared: &Compared| {
             compared.value.is_none()
@@ -277,7 +280,7 @@ impl Values {
         let state = cx.state.read();
         let is_behind = revision > state.revision() || state.is_quarantined();
         if is_behind || self.peer_reads() >= PEER_READS_MAX {
-            // The peer will retry.
+            // This node lags or is busy, so tell the peer to retry.
             return cx.out.send(peer, link, Lane::Bulk, PeerMessage::ValueLater { id });
         }
         let purpose = Purpose::Peer(peer, link, id);

@@ -1,8 +1,8 @@
 //! Tracks the clients that wait for the outcomes of commands.
 //!
-//! Every proposal gets exactly one reply (P38): its outcome, "not executed" if another leader's
-//! entry took its index, or "unknown" if leadership was lost first. Commands that this node
-//! forwarded to the leader are tracked here too.
+//! Every proposal gets exactly one reply (pitfall P38): its outcome, "not executed" if another
+//! leader's entry took its index, or "unknown" if leadership was lost first. Commands that this
+//! node forwarded to the leader are tracked here too.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::sessions::Deadlines;
 /// The client of one command.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    /// `None` if the client is connected to another node.
+    /// Where to send the command's outcome; `None` if the client is connected to another node.
     pub(crate) reply_to: Option<ReplyTo>,
     /// Set for a lock acquire that may wait.
     pub(crate) wait: Option<AcquireWait>,
@@ -51,9 +51,10 @@ impl Waiters {
         self.pending.insert((id.index, id.term), waiters);
     }
 
-    /// Registers the waiter of a forwarded command.
+    /// Registers the waiter of a forwarded command, which the leader has placed at `position` in
+    /// entry `id`.
     ///
-    /// The caller must have checked that `position` is possible in an entry.
+    /// The caller must have checked that an entry can hold that many commands.
     pub(crate) fn placed(&mut self, id: LogId, position: u32, waiter: Waiter) {
         let waiters = self.pending.entry((id.index, id.term)).or_default();
         let at = position as usize;
@@ -85,7 +86,7 @@ impl Waiters {
         assert!(earlier.is_none(), "the previous waiter must be answered first");
     }
 
-    /// Whether any proposed entry has not been decided.
+    /// Whether any client still waits for a proposed entry to be committed or replaced.
     pub(crate) fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
@@ -160,7 +161,8 @@ impl Waiters {
                 deadlines.wait(session, sequence, name, wait_ms);
             }
         }
-        // Any waiter left was given a position that the entry does not have.
+        // A waiter that is left was given a command position that the entry does not have, so its
+        // outcome is unknown.
         for reply_to in clients(waiters) {
             cx.fail(reply_to, forward_outcome_unknown());
         }
@@ -192,12 +194,13 @@ impl Waiters {
             }
             return false;
         }
-        // A client that already waits for this acquire has retried it, perhaps on another node.
+        // If a client already waits for this acquire, this command is its retry, perhaps through
+        // another node. Fail the earlier request.
         if let Some(replaced) = self.unqueue(session, sequence) {
             cx.fail(replaced, acquire_retried());
         }
-        // The leader that proposed the acquire times its wait. If that leader is gone, the client
-        // must retry with the next one.
+        // Only the leader that proposed the acquire tracks its timeout. If that leader is gone, the
+        // client must retry with the next one.
         let is_led = entry.term == cx.raft.term() && cx.raft.leader().is_some();
         if let Some(reply_to) = reply_to {
             if !is_led {

@@ -12,7 +12,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::clock::Clock;
 
-/// How often an idle node checks for renewed files and updates the expiry metric.
+/// How often an idle node checks for renewed certificate files and updates the expiry metric.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The URI scheme that prefixes a user name in a certificate's subject alternative names.
@@ -136,8 +136,8 @@ impl EarliestExpiry {
     }
 }
 
-/// Reloads changed files, publishes when the certificates in use expire, and warns once a day
-/// about those that expire soon.
+/// Reloads changed certificate files, publishes when the certificates in use expire, and warns once
+/// a day about those that expire soon.
 pub async fn monitor(credentials: Vec<Credentials>, earliest: EarliestExpiry, clock: Clock) {
     let mut warned_on = None;
     while !credentials.is_empty() {
@@ -164,8 +164,8 @@ pub async fn monitor(credentials: Vec<Credentials>, earliest: EarliestExpiry, cl
     }
 }
 
-/// The certificates that handshakes depend on, each with its file and its position in the chain.
-/// After a rejected reload they differ from what the files contain.
+/// The certificates that TLS handshakes currently use, each with its file and its position in the
+/// chain. If the node rejected a changed file, they differ from what the files contain.
 pub fn in_use(credentials: &[Credentials]) -> Vec<(&Path, usize, Certificate)> {
     let mut all = Vec::new();
     for credentials in credentials {

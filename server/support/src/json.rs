@@ -94,8 +94,9 @@ pub fn claim_json(claim: &LockClaimant) -> Map<String, Value> {
     object
 }
 
-/// A node's status, or the reason why it is unreachable. The `reachable` field determines which
-/// other fields exist. The caller fills in `lag` if it has the leader's view.
+/// A node's status as JSON, or the reason why the node is unreachable. The `reachable` field
+/// determines which other fields exist. `lag` is null; the caller fills it in if it has the
+/// leader's status.
 pub fn node_json(
     (id, address): (Option<u64>, &str),
     status: Result<&NodeStatus, &str>,

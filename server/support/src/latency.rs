@@ -9,7 +9,8 @@ pub fn latency_stats(name: &str, latencies: &Latencies) -> impl Iterator<Item = 
     counts.map(move |(bucket, count)| Stat { name: latency_stat_name(name, bucket), value: *count })
 }
 
-/// The statistic name of a bucket, which contains its upper bound in microseconds.
+/// The name of the statistic for one histogram bucket. The name contains the bucket's upper bound
+/// in microseconds.
 pub fn latency_stat_name(name: &str, bucket: usize) -> String {
     Latencies::end_us(bucket).map_or_else(|| format!("{name}_more"), |us| format!("{name}_{us}us"))
 }

@@ -1,6 +1,6 @@
 //! Small, self-contained modules that both the server and the command line use.
 //!
-//! A module belongs here only if crates on both sides need it.
+//! A module belongs here only if both the server's crates and the command line's crates need it.
 
 pub mod address;
 pub mod certificates;

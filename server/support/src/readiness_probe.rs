@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use protocol::{Expect, Origin, Request};
 
-/// The client name in the hello of a probe.
+/// The client name that a readiness probe sends in its handshake.
 pub const CLIENT_NAME: &str = "holdfast readiness probe";
 
 /// The write that a probe sends. Its condition is never true, so it changes nothing.

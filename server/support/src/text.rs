@@ -89,7 +89,8 @@ mod tests {
         assert_eq!(decode(b"").as_deref(), Ok(""));
     }
 
-    /// The error "stream did not contain valid UTF-8" gave neither the position nor a remedy.
+    /// Regression test: the error "stream did not contain valid UTF-8" gave neither the position
+    /// nor a remedy.
     #[test]
     fn code_page_error_names_the_line_and_the_byte() {
         let windows = b"id = 1\ndata = '/d\xE4t\xE4'\n";

@@ -5,7 +5,8 @@ use std::time::Duration;
 const BYTE_UNITS: [(&str, u64); 4] =
     [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("", 1)];
 
-/// `ms` must precede `s`, because the first matching suffix is used.
+/// The duration suffixes and their lengths in milliseconds. `ms` must precede `s`, because the
+/// first matching suffix is used.
 const TIME_UNITS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 

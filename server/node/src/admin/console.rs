@@ -41,7 +41,7 @@ pub(super) struct HttpClient {
     pub(super) certificate: Option<Certificate>,
     /// The value of the `Authorization` header.
     pub(super) authorization: Option<String>,
-    /// Determines whether passwords and tokens are accepted.
+    /// How the client is connected, which determines whether passwords and tokens are accepted.
     pub(super) transport: Transport,
 }
 
@@ -53,7 +53,7 @@ pub enum Transport {
     Local,
     /// From another machine, without TLS. The traffic can be intercepted.
     Open,
-    /// With TLS.
+    /// The client is connected with TLS.
     Tls,
 }
 
@@ -105,7 +105,7 @@ fn file(path: &str) -> Option<Page> {
 }
 
 impl Admin {
-    /// Serves a console route. Returns `None` if `path` is not one.
+    /// Serves a route of the web console. Returns `None` if `path` is not a console route.
     pub(super) async fn console(
         &self,
         path: &str,
@@ -114,7 +114,8 @@ impl Admin {
     ) -> Option<Page> {
         let Some(what) = path.strip_prefix("/console/") else { return file(path) };
         match what {
-            // These two routes expose no stored data, so they need no login, like `/metrics`.
+            // `history` and `members` expose no stored data, so they need no login, like
+            // `/metrics`.
             "history" => {
                 let history = self.history.lock().json(self.clock.now().0);
                 return Some(Page::json(StatusCode::OK, &history));

@@ -14,20 +14,23 @@ use service::counters::LatencyClass;
 use super::Admin;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Four minutes of samples.
+/// Maximum number of samples that the history keeps: four minutes at one sample per second.
 const SAMPLES_MAX: usize = 240;
 
-/// The request classes in the order of [`LatencyClass::ALL`], then durable log writes.
+/// The names of the plotted series: the request classes in the order of [`LatencyClass::ALL`], then
+/// durable log writes.
 const SERIES: [&str; 4] = ["read", "write", "lock", "disk"];
 
-/// The cumulative histogram of each series. `None` while the replica does not report.
+/// The cumulative latency histogram of each series. The `disk` histogram is `None` while the
+/// replica provides no status report.
 type Totals = [Option<Latencies>; SERIES.len()];
 
 /// The most recent samples, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct History {
     samples: VecDeque<Sample>,
-    /// The time and the totals at which the next sample starts.
+    /// The start time of the next sample, in microseconds, and the cumulative histograms at that
+    /// time.
     start: Option<(u64, Totals)>,
 }
 
@@ -42,8 +45,8 @@ struct Sample {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Point {
     count: u64,
-    /// The upper bound of the bucket that holds the 99th percentile. The last bucket has none, so
-    /// its lower bound is used. `None` without operations.
+    /// The p99 latency, as the upper bound of its histogram bucket. The last bucket has no upper
+    /// bound, so its lower bound is used. `None` if the interval had no operations.
     p99_us: Option<u64>,
 }
 
@@ -60,7 +63,8 @@ impl History {
         self.samples.push_back(Sample { start_us, end_us, series });
     }
 
-    /// The body of `/console/history`. Samples carry their age, since clocks may differ.
+    /// The body of `/console/history`. Samples carry their age instead of a timestamp, because the
+    /// browser's clock may differ from the node's.
     pub(super) fn json(&self, now_us: u64) -> Value {
         let sample = |sample: &Sample| {
             let mut object = json!({
@@ -78,7 +82,8 @@ impl History {
 
 impl Point {
     fn between(before: &Latencies, after: &Latencies) -> Point {
-        // The disk's histogram restarts at zero when the node reloads its state.
+        // Subtract with saturation, because the histogram of disk writes restarts at zero when the
+        // node reloads its in-memory state.
         let pairs = || before.counts().iter().zip(after.counts());
         let counts = || pairs().map(|(before, after)| after.saturating_sub(*before));
         let count: u64 = counts().sum();

@@ -1,8 +1,8 @@
 //! `/console/members`: the role and the replication lag of every member.
 //!
-//! Only the leader tracks replication, so a follower forwards the request to it. Without the
-//! leader's view the page lists the members that this node knows, without their lag, so that an
-//! operator can still inspect an isolated node.
+//! Only the leader tracks replication, so a follower forwards the request to the leader. If the
+//! leader does not respond, the page lists the members that this node knows, without their lag, so
+//! that an operator can still inspect an isolated node.
 
 use std::time::Duration;
 

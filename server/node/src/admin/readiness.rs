@@ -14,11 +14,13 @@ use replica::{Check, Report};
 use super::Admin;
 use super::page::{Page, TEXT};
 
-/// A node that needs longer to apply what the leader has committed is lagging.
+/// Timeout for the read barrier of the readiness check. A node that needs longer to apply what the
+/// leader has committed is lagging.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
-    /// The replica's report, and the result of every check that applies in the current phase.
+    /// Returns the replica's status report, if available, and the result of every readiness check
+    /// that applies in the node's current startup phase.
     pub(super) async fn readiness(&self) -> (Option<Box<Report>>, Vec<Check>) {
         let mut checks = self.phase.read().checks();
         if checks.iter().any(|check| check.problem.is_some()) {

@@ -12,7 +12,7 @@ use super::page::{Page, TEXT};
 use super::{Admin, AdminPort, readiness};
 use crate::metrics::{self, Snapshot};
 
-/// A replica that takes longer than this to produce a report is considered unresponsive.
+/// A replica that takes longer than this to produce a status report is considered unresponsive.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The event loop runs at least once per Raft tick, which is at most 1 s. A loop that has not run

@@ -1,5 +1,5 @@
 //! Checks that `docs/reference/configuration.md` matches the table of settings.
-//! `HOLDFAST_REWRITE_GOLDEN=1` regenerates the list.
+//! `HOLDFAST_REWRITE_GOLDEN=1` regenerates the list of settings in that document.
 
 use std::path::{Path, PathBuf};
 

@@ -37,8 +37,8 @@ impl Loaded {
                 _ if setting.flag == "peers" => json!(self.config.peers),
                 Some(value_text) if setting.value_name.is_empty() => json!(value_text == "true"),
                 None if setting.value_name.is_empty() => json!(false),
-                // The type depends on the setting, so that a size is a string with or without a
-                // unit.
+                // The JSON type depends on the setting, not on the value, so that a size is always
+                // a string, with or without a unit.
                 Some(value_text) if matches!(setting.value_name, "N" | "MS") => {
                     json!(value_text.parse::<u64>().ok())
                 }
@@ -49,7 +49,7 @@ impl Loaded {
         serde_json::Value::Object(SETTINGS.iter().map(entry).collect())
     }
 
-    /// The settings that were given, as `key=value` pairs, without the flags in `omitted`.
+    /// The explicitly set values, as `key=value` pairs, except for the flags in `omitted`.
     pub fn overrides(&self, omitted: &[&str]) -> String {
         let settings = SETTINGS.iter().filter(|setting| !omitted.contains(&setting.flag));
         let pair = |setting: &Setting| {
@@ -58,8 +58,8 @@ impl Loaded {
         settings.filter_map(pair).collect::<Vec<_>>().join(" ")
     }
 
-    /// A setting's value in flag syntax. `None` if the setting has a default that no value
-    /// expresses.
+    /// A setting's value in flag syntax. `None` if the setting is unset and its default, such as
+    /// "disabled", cannot be written as a value.
     fn value_text(&self, setting: &Setting) -> Option<String> {
         let given = self.given.get(setting.flag).map(|given| given.value.clone());
         given.or_else(|| default_value_text(&self.config, setting.flag))
@@ -76,8 +76,8 @@ fn put(text: &mut String, line: &str, origin: &str) {
     writeln!(text, "{line}{mark}{origin}").expect("writing to a string cannot fail");
 }
 
-/// The effective value of an unset setting. For a setting that is not listed here, the caller shows
-/// the default from the help text.
+/// The effective value of an unset setting, in flag syntax. `None` for a setting that is not listed
+/// here; the caller then shows the default from the help text.
 fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
     Some(match flag {
         "id" => config.id.to_string(),
@@ -182,8 +182,8 @@ mod tests {
         }
     }
 
-    /// A setting that is missing from `default_value_text` would be rendered as a comment, without its
-    /// value.
+    /// A setting that is missing from `default_value_text` would be rendered as a comment, without
+    /// its value.
     #[test]
     fn every_default_is_rendered_as_a_value() {
         let (_, loaded) = load("", &[], &[]);

@@ -33,7 +33,8 @@ pub(super) struct Layers {
     errors: Vec<ConfigError>,
     /// Settings whose intended value is unknown because of an error.
     unresolved: BTreeSet<&'static str>,
-    /// Whether part of the file could not be read. That part may have contained any setting.
+    /// Whether part of the configuration file could not be read. That part may have contained any
+    /// setting.
     is_partial: bool,
 }
 
@@ -62,22 +63,25 @@ impl Layers {
         self.errors.push(ConfigError::Value { origin, value, allowed });
     }
 
-    /// Records an error in a key that was probably meant to be `setting`.
+    /// Records an error about a key in the configuration file. `setting` is the setting that the
+    /// operator probably meant.
     pub(super) fn add_key_error(&mut self, setting: Option<&'static Setting>, error: ConfigError) {
         self.unresolved.extend(setting.map(|setting| setting.flag));
         self.errors.push(error);
     }
 
-    /// Records an error that may have hidden any setting.
+    /// Records a read or syntax error in the configuration file. The unreadable part may have
+    /// contained any setting.
     pub(super) fn add_file_error(&mut self, error: ConfigError) {
         self.is_partial = true;
         self.errors.push(error);
     }
 
-    /// Validates the configuration as a whole.
+    /// Validates the merged configuration as a whole.
     ///
-    /// Only certain conflicts are reported. A conflict is suppressed if it involves a setting that
-    /// was invalid or misspelled.
+    /// A conflict between settings is reported only if the values involved are known. It is
+    /// suppressed if one of the settings was invalid or misspelled, or if part of the file was
+    /// unreadable.
     pub(super) fn finish(mut self) -> Result<Loaded, ConfigErrors> {
         let mut conflicts = Vec::new();
         let config = self.draft.finish(&mut conflicts);
@@ -108,7 +112,8 @@ fn mentioned_settings(message: &str) -> Vec<&'static Setting> {
     settings
 }
 
-/// A parenthesized list of origins, for those of `settings` that were not set by a flag.
+/// A parenthesized list of where `settings` were set, for a conflict message. Settings that were
+/// set by a flag are omitted.
 fn origins(settings: &[&'static Setting], given: &BTreeMap<&'static str, ExplicitValue>) -> String {
     let location = |setting: &&'static Setting| {
         let origin = &given.get(setting.flag)?.origin;

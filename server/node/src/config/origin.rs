@@ -21,7 +21,8 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// The origin for an error message. For a file, it includes the key.
+    /// Describes where `setting` was set, for an error message. For a file, the text includes the
+    /// key.
     pub fn describe(&self, setting: &Setting) -> String {
         match self {
             Origin::File { .. } => format!("{} in {}", setting.key(), self.location(setting)),
@@ -29,7 +30,8 @@ impl Origin {
         }
     }
 
-    /// The origin without the key: a file and line, a variable or a flag.
+    /// Where `setting` was set: a file and line (without the key), an environment variable or a
+    /// flag.
     pub fn location(&self, setting: &Setting) -> String {
         match self {
             Origin::File { path, line } => format!("{}, line {line}", path.display()),

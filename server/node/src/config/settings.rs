@@ -163,7 +163,8 @@ impl Draft {
         }
         let interval = self.checkpoint_interval_bytes;
         config.checkpoint_interval_bytes = interval.unwrap_or(config.checkpoint_interval_bytes);
-        // If only the interval is set, shrink the default log file size to fit it.
+        // If `--slot-bytes` is unset and there is no existing log, shrink the default log file size
+        // to fit the checkpoint interval.
         let fitting = config.checkpoint_interval_bytes / MIB * MIB;
         config.slot_bytes = slot_bytes.unwrap_or(config.slot_bytes.min(fitting));
         if let Some(limits) = &mut config.history

@@ -82,7 +82,8 @@ fn every_setting_is_read_from_file_environment_and_flags() {
     }
 }
 
-/// With such a path the node would use the wrong directory, and its store would appear empty.
+/// With unexpanded shell syntax in its data path, the node would use the wrong directory, and its
+/// store would appear empty.
 #[test]
 fn path_with_unexpanded_shell_syntax_is_rejected() {
     let refuse = |path: &str, parts: &[&str]| {
@@ -120,7 +121,8 @@ fn utf16_file_is_accepted() {
     assert_rejected(load(Some(&path), &[], &[]), &["node.toml", "line 2", "0xE4", "UTF-8"]);
 }
 
-/// Remote peers would dial the loopback address on their own machines.
+/// If this node's peer address is loopback, remote peers would dial their own machines instead of
+/// this node.
 #[test]
 fn loopback_address_with_remote_peers_requires_peer_listen() {
     let peers = [("id", "1"), ("peers", "1=localhost:7410,2=10.0.0.2:7410")];
@@ -157,7 +159,8 @@ fn unknown_key_error_has_a_line_and_a_suggestion() {
     );
 }
 
-/// Each start reported only the first error, so fixing a file took several attempts.
+/// Regression test: each start reported only the first configuration error, so fixing a file took
+/// several attempts.
 #[test]
 fn all_errors_are_reported_together() {
     let text = "id = 0\nlisten = 'here'\nspeed = 9\nheartbeat_ms = 5\nslot_bytes = '1536KiB'\n";
@@ -302,8 +305,8 @@ fn conflicting_sizes_are_rejected() {
     assert!(flags(&[("value-bytes-max", "8MiB")]).is_ok());
 }
 
-/// With a corrupt `META` file, a node reported that `--checkpoint-interval-bytes` was less than
-/// `--slot-bytes`, although `--slot-bytes` was not set.
+/// Regression test: with a corrupt `META` file, a node reported that `--checkpoint-interval-bytes`
+/// was less than `--slot-bytes`, although `--slot-bytes` was not set.
 #[test]
 fn default_log_file_size_fits_the_checkpoint_interval() {
     let slot_bytes = |given: &[_]| flags(given).unwrap().slot_bytes;
@@ -311,7 +314,8 @@ fn default_log_file_size_fits_the_checkpoint_interval() {
     assert_eq!(slot_bytes(&[("checkpoint-interval-bytes", "2GiB")]), 64 << 20);
 }
 
-/// The first checkpoint was due only after the quota was exhausted, so writes were rejected.
+/// Regression test: with a small `--space-max`, the first checkpoint was due only after the quota
+/// was exhausted, so writes were rejected.
 #[test]
 fn small_quota_shrinks_log_files_and_checkpoint_interval() {
     let sizes = |given: &[_]| {

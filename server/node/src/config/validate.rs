@@ -7,7 +7,8 @@ use support::address::is_wildcard;
 use super::settings::join;
 use super::{MIB, NODES_MAX, NodeConfig};
 
-/// Space that a frame needs in addition to the largest value: headers and the largest key.
+/// Space that one log write (a frame) needs in addition to the largest value: headers and the
+/// largest key.
 const FRAME_SLACK_BYTES: u64 = 64 << 10;
 
 /// One message per violated rule. Messages refer to settings by flag.

@@ -47,7 +47,7 @@ pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) 
     warnings
 }
 
-/// The known word that is most similar to `given`.
+/// The name in `known` that is most similar to `given`.
 pub(super) fn nearest<'a>(known: impl Iterator<Item = &'a str>, given: &str) -> Option<&'a str> {
     known.min_by_key(|known| distance(known, given))
 }
@@ -76,8 +76,8 @@ fn is_word_boundary(before: &str) -> bool {
     before.is_empty() || before.ends_with('_')
 }
 
-/// The Levenshtein distance, except that a pure suffix costs half, so that `DATA_DIR` is close to
-/// `DATA`.
+/// The Levenshtein distance between two names. If one name is a prefix of the other, the extra
+/// characters cost half, so that `DATA_DIR` is close to `DATA`.
 fn distance(known: &str, given: &str) -> usize {
     if given.starts_with(known) || known.starts_with(given) {
         return given.len().abs_diff(known.len()) / 2;
@@ -102,8 +102,8 @@ mod tests {
         unknown_variables(variables.iter().map(|(name, value)| (name.into(), value.into())))
     }
 
-    /// `HOLDFAST_DATA_DIR` was silently ignored, so the node started with an empty store in the
-    /// default directory.
+    /// Regression test: `HOLDFAST_DATA_DIR` was silently ignored, so the node started with an empty
+    /// store in the default directory.
     #[test]
     fn unknown_variable_gets_a_suggestion() {
         for (given, meant) in [

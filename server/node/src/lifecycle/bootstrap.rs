@@ -1,6 +1,7 @@
 //! Makes this node a cluster member at startup, and validates `--peers` against the membership.
 //!
-//! `replica::bootstrap` makes the decisions. This module waits for them and makes them durable.
+//! `replica::bootstrap` decides when the node becomes a member, and of which cluster. This module
+//! waits for that decision and makes it durable.
 
 use engine::Engine;
 use engine::disk::open::AnyDisk;
@@ -15,7 +16,8 @@ use super::error::{Ids, NodeError};
 use crate::config::NodeConfig;
 use crate::peer::{Links, PeerEvent};
 
-/// Builds the membership gate from the configuration and the stored membership record.
+/// Builds the [`MembershipGate`], which forms the cluster and admits peers, from the configuration
+/// and the stored membership record.
 pub(super) fn new_gate(
     config: &NodeConfig,
     engine: &Engine<AnyDisk>,
@@ -41,15 +43,17 @@ fn stored_membership(engine: &Engine<AnyDisk>) -> Result<Option<LocalMembership>
     if stored.is_empty() { Ok(None) } else { LocalMembership::decode(stored).map(Some) }
 }
 
-/// Validates `--peers` against the membership. Every member needs an address, or it would never be
-/// linked. If the membership has never changed, `--peers` must list exactly the initial members.
+/// Validates `--peers` against the membership. Every member needs an address, or this node could
+/// never connect to that member. If the membership has never changed, `--peers` must list exactly
+/// the initial members.
 pub(super) fn check_peers(
     config: &NodeConfig,
     record: &LocalMembership,
     gate: &MembershipGate,
     membership: &Membership,
 ) -> Result<(), NodeError> {
-    // A recovering node may have lost the entries that added later members.
+    // A node that is recovering from possible log loss may have lost the entries that added later
+    // members.
     let is_initial = record.admitted == LogIndex(0) && record.doubt.is_none();
     if *membership == record.founding.membership() && is_initial {
         let mut configured: Vec<u64> = config.peers.keys().copied().collect();
@@ -70,8 +74,8 @@ pub(super) fn check_peers(
     unaddressed.next().map_or(Ok(()), |id| Err(NodeError::NoAddress { id: id.0 }))
 }
 
-/// Returns this node's durable membership record, and first waits for the peers if it has none.
-/// Returns `None` after a shutdown request.
+/// Returns this node's durable membership record. A node without a record first waits until it has
+/// bootstrapped or joined a cluster. Returns `None` after a shutdown request.
 pub(super) async fn become_member(
     engine: &mut Engine<AnyDisk>,
     config: &NodeConfig,
@@ -108,7 +112,8 @@ pub(super) async fn become_member(
             Some(PeerEvent::Stop) | None => return Ok(None),
         },
     };
-    // A node that joins a cluster without TLS inherits that cluster's exemption.
+    // A node that joins a cluster without TLS inherits that cluster's exemption from the TLS
+    // requirement.
     let is_guarded = config.tls.is_some() || !config.join;
     let record = LocalMembership { is_guarded, ..record };
     engine.set_application_meta(record.encode()).map_err(ReplicaError::from)?;

@@ -40,7 +40,7 @@ use support::clock::Clock;
 use support::random::random;
 use thiserror::Error;
 
-/// Size of one batch of entries read from the log.
+/// Maximum size of one batch of entries read from the log during the conversion.
 const READ_BYTES: usize = 4 << 20;
 
 /// Amount of checkpoint data encoded per step.
@@ -62,7 +62,8 @@ pub enum ConversionError {
     /// A log operation failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The node never belonged to a cluster, or another release wrote its membership record.
+    /// The node never belonged to a cluster, or its membership record is in a format that this
+    /// release cannot read.
     #[error("META has no cluster membership that this release can read: {0}")]
     Charter(#[from] Malformed),
     /// The log has no entries to recover.
@@ -82,7 +83,7 @@ pub enum ConversionError {
     /// The newest checkpoint cannot be loaded.
     #[error("cannot load the checkpoint: {0}")]
     Checkpoint(#[from] BodyError),
-    /// An entry, or a value that the entry compares, cannot be read.
+    /// A log entry, or a stored value that one of its commands compares against, cannot be read.
     #[error("cannot apply log entry {index}: {source}")]
     Read {
         /// The index of the entry.
@@ -137,14 +138,18 @@ pub fn convert(
     })
 }
 
-/// Whether [`convert`] was interrupted: `me` is the only initial member of a cluster that
-/// starts after `last`, the end of the log. An empty log does not count, because it belongs to a
-/// node that was added or rebuilt and has received nothing yet.
+/// Whether [`convert`] was interrupted after it wrote the new cluster to `META`, but before it
+/// replaced the log.
+///
+/// In that state, `record` names this node (`me`) as the only initial member, and admits it at an
+/// index beyond `last`, the end of the log. An empty log does not count: it belongs to a node that
+/// was added or rebuilt and has received nothing yet.
 pub fn is_interrupted(record: &LocalMembership, me: Member, last: LogIndex) -> bool {
     record.founding.members() == [me] && last > LogIndex(0) && record.admitted > last
 }
 
-/// The state after step 2: `META` names the new cluster, but the log is still the old one.
+/// A half-finished conversion: `META` names the new single-node cluster, but the log is still that
+/// of the old cluster.
 struct Detached {
     meta: Meta,
     record: LocalMembership,
@@ -153,7 +158,8 @@ struct Detached {
     state: State,
 }
 
-/// Steps 1 and 2: applies the log in memory, then writes the new cluster to `META`.
+/// Steps 1 and 2 of the conversion: applies the log in memory, then writes the new cluster to
+/// `META`.
 fn detach(dir: &Path) -> Result<Detached, ConversionError> {
     let meta = read_meta(dir)?;
     let former = LocalMembership::decode(&meta.application)?;
@@ -212,8 +218,8 @@ fn first_missing(faulty: &[FaultyRange], applied: u64) -> Option<(u64, u64)> {
     Some((range.first.max(applied + 1), range.last))
 }
 
-/// Closes all sessions. Their clients may have released locks through the lost members, and those
-/// stale locks would block other clients.
+/// Closes all sessions. Their clients may have released locks in writes that only the lost members
+/// stored, and those stale locks would block other clients.
 fn close_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
     let (mut entry, mut encoded) = (EntryBuilder::new(), BytesMut::new());
     entry.begin(state.time_ms());
@@ -226,12 +232,12 @@ fn close_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
         state.set_applied_index(index);
         return Ok(());
     }
-    // The entry contains no values, so its location is never read.
+    // The entry that closes the sessions contains no values, so its log location is never read.
     let unused_location = Location::new(0, 0);
     state.apply(index, &entry.finish(), unused_location, &LoadedValues::new(), &mut Vec::new())
 }
 
-/// Step 3: writes the checkpoint that replaces the log.
+/// Step 3 of the conversion: writes the checkpoint that replaces the log.
 fn replace_log(
     dir: &Path,
     meta: &Meta,
@@ -319,7 +325,7 @@ impl Log {
         Ok(state.apply(*index, payload, place, &loaded, &mut Vec::new())?)
     }
 
-    /// Reads the values that an entry compares.
+    /// Reads from the log the stored values that an entry's commands compare against.
     fn load(
         &mut self,
         wanted: Vec<ValueRequest>,
@@ -416,8 +422,8 @@ mod tests {
         (Origin::default(), Command::Put { key, value })
     }
 
-    /// Creates the directory that `kill -9` leaves of one member of three. It has a session that
-    /// holds a lock, and a value that is stored only in the log.
+    /// Creates the data directory that one member of a three-node cluster leaves after `kill -9`.
+    /// The log has a session that holds a lock, and a value too long to be kept in memory.
     fn member_of_three(dir: &Path) {
         let member = |id| Member { id: NodeId(id), incarnation: u128::from(id) };
         let founding = InitialMembership::new([1, NODE, 3].map(member).to_vec()).unwrap();
@@ -485,7 +491,8 @@ mod tests {
         assert_eq!(log.load(vec![wanted]).unwrap().unwrap()[&location], LONG);
     }
 
-    /// After an interruption, the node has the log of the old cluster and the id of the new one.
+    /// After an interrupted conversion, the node has the log of the old cluster and the id of the
+    /// new one.
     #[test]
     fn interrupted_conversion_blocks_startup_and_can_be_repeated() {
         let dir = tempfile::tempdir().unwrap();

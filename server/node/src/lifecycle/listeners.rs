@@ -24,9 +24,9 @@ pub(super) fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
 pub(super) struct Listeners {
     pub(super) clients: Vec<TcpListener>,
     pub(super) peers: Vec<TcpListener>,
-    /// Empty without `--admin-listen`.
+    /// The sockets of the admin port. Empty without `--admin-listen`.
     pub(super) admin: Vec<TcpListener>,
-    /// Empty without `--metrics-listen`.
+    /// The sockets of the metrics port. Empty without `--metrics-listen`.
     pub(super) metrics: Vec<TcpListener>,
 }
 
@@ -159,7 +159,8 @@ fn bind_all<T>(
     Ok(bound)
 }
 
-/// A link-local IPv6 address without a scope yields `EINVAL`.
+/// Whether a bind failed because this machine lacks the address or its address family. A link-local
+/// IPv6 address without a scope yields `EINVAL`.
 fn is_unavailable(error: &io::Error) -> bool {
     let codes = [Errno::ADDRNOTAVAIL, Errno::AFNOSUPPORT, Errno::PROTONOSUPPORT, Errno::INVAL];
     Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
@@ -224,7 +225,8 @@ mod tests {
         vec![address.parse().unwrap()]
     }
 
-    /// Every node listened on 127.0.1.1, so no node could reach another, and nothing was logged.
+    /// Regression test: every node listened on 127.0.1.1, to which its own host name resolved, so
+    /// no node could reach another, and nothing was logged.
     #[test]
     fn peer_listener_binds_all_interfaces_for_a_host_name() {
         assert_eq!(peers_at("1=debian:7410,2=far:7410", &[]), Ok(at("[::]:7410")));

@@ -21,7 +21,7 @@ use crate::ports::{Ports, host_of};
 /// How serious an [`Issue`] is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Severity {
-    /// The node works.
+    /// The node can start and works normally.
     Warning,
     /// The node can run, but TLS handshakes fail.
     Error,
@@ -29,7 +29,7 @@ pub enum Severity {
     Fatal,
 }
 
-/// One result of the checks.
+/// One problem that the startup checks found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Issue {
     /// The name of the check in the output of `doctor`.
@@ -42,7 +42,7 @@ pub struct Issue {
     pub hint: String,
 }
 
-/// The results of the checks.
+/// The results of the checks that run before a node starts.
 pub struct Report {
     /// All issues found, without duplicates.
     pub issues: Vec<Issue>,
@@ -107,8 +107,9 @@ pub fn check(config: &NodeConfig) -> Report {
     Report { issues, ports, is_new: !config.data.join("META").exists() }
 }
 
-/// The errors that a start on this machine would run into when it binds its addresses and opens
-/// its data directory. Neither is touched, so a node may be running.
+/// The errors that starting a node on this machine would cause when it binds its addresses and
+/// opens its data directory. The check takes no configured port and changes no file, so it is safe
+/// while a node is running.
 pub fn startup_errors(config: &NodeConfig) -> Vec<NodeError> {
     let mut errors = dry_run(config, &look_up);
     errors.extend(directory_mismatch(config).map(NodeError::Open));

@@ -1,4 +1,5 @@
-//! Starts and stops the replica thread. A process runs the replica again after a state reload.
+//! Starts and stops the replica thread. If the in-memory state fails verification, the process
+//! starts a new replica thread, which reloads the state from disk.
 
 use std::io;
 use std::net::TcpListener as StdListener;
@@ -26,7 +27,8 @@ use crate::ports::Ports;
 /// How long a stopping node waits for its connections to write their last responses.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One run of the replica: its thread, and the channels that the main thread shares with it.
+/// One run of the replica, from startup until shutdown or a state reload: its thread, and the
+/// channels that the main thread shares with it.
 pub(super) struct ReplicaRun {
     clients: Arc<Clients>,
     inbox: Arc<Inbox>,
@@ -40,7 +42,7 @@ pub(super) struct ReplicaRun {
 /// flush their last messages.
 struct ReplicaThread {
     handle: JoinHandle<()>,
-    /// Dropping this sender lets the thread exit.
+    /// Dropping this sender lets the replica thread exit.
     running: oneshot::Sender<()>,
 }
 
@@ -112,8 +114,8 @@ impl ReplicaRun {
             result = &mut ended => (result, false),
             requested = stopping => {
                 requested?;
-                // Signal all three places where the thread may be waiting: the directory lock, the
-                // bootstrap and the event loop.
+                // Signal all three places where the replica thread may be waiting: the directory
+                // lock, the bootstrap and the event loop.
                 stop_requested.store(true, Ordering::Relaxed);
                 events.send(PeerEvent::Stop).ok();
                 inbox.push(Input::Stop);
@@ -126,7 +128,8 @@ impl ReplicaRun {
 }
 
 impl RunResult {
-    /// The reload history for the next run, or `None` if the replica is not to be restarted.
+    /// If the replica stopped because its in-memory state failed verification, returns the record
+    /// of state reloads to pass to the next run. `None` if the replica is not to be restarted.
     pub(super) fn reloads(&self) -> Option<StateReloads> {
         match &self.result {
             Err(NodeError::Replica(ReplicaError::Quarantined { renewals, .. })) => {
@@ -136,8 +139,8 @@ impl RunResult {
         }
     }
 
-    /// Closes all connections and joins the thread. A quarantined state is not an error, because
-    /// the next run reloads it.
+    /// Closes all client connections and joins the replica thread. A state that failed verification
+    /// (quarantined) is not an error, because the next run reloads the state from disk.
     pub(super) fn close(self, runtime: &Runtime) -> Result<(), NodeError> {
         let result = match self.result {
             Err(NodeError::Replica(ReplicaError::Quarantined { .. })) => Ok(()),

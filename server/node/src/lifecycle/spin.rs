@@ -12,10 +12,10 @@ use raft::Micros;
 use support::clock::Clock;
 use tokio::task::yield_now;
 
-/// A yield that takes at least this long means that another thread wants the core.
+/// A yield that takes at least this long means that another thread wants the CPU core.
 const CONTENDED_US: u64 = 300;
-/// After a slow yield, spinning pauses for this multiple of the lost time, up to `PAUSE_US_MAX`.
-/// This bounds the cost of probing a busy core.
+/// After a slow yield, which shows that the core is busy, spinning pauses for this multiple of the
+/// yield's duration, up to `PAUSE_US_MAX`. This bounds the cost of probing a busy core.
 const PAUSE_FACTOR: u64 = 100;
 const PAUSE_US_MAX: u64 = 1_000_000;
 

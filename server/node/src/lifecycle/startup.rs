@@ -40,19 +40,19 @@ use crate::outbox::NetworkOutbox;
 use crate::peer::{Links, PeerEvent};
 use crate::ports::Ports;
 
-/// The log of a stopped replica and the lock on its directory, dropped in that order. They are
-/// dropped last, because a hung disk can block the drop, and no client must be waiting for a
-/// response by then.
+/// The log of a stopped replica and the lock on its directory, dropped in that order. The replica
+/// thread drops them last, after clients have their responses, because a hung disk can block the
+/// drop.
 #[derive(Default)]
 pub(super) struct Directory {
     engine: Option<Engine<AnyDisk>>,
     lock: Option<DirLock>,
 }
 
-/// The parts of the service layer that outlive a run of the replica.
+/// The parts of the service layer that survive when the replica restarts to reload its state.
 #[derive(Clone)]
 pub(super) struct ClientSide {
-    /// The client threads.
+    /// The tokio runtime whose threads serve clients.
     pub(super) runtime: Handle,
     pub(super) budget: Arc<Budget>,
     pub(super) counters: Arc<ClientCounters>,
@@ -73,9 +73,10 @@ pub(super) struct Startup {
     pub(super) inbox: Arc<Inbox>,
     /// The largest entry that the log accepts. 0 until the engine's options are computed.
     pub(super) entry_bytes_max: u32,
-    /// The state reloads of earlier runs in this process.
+    /// How often and how recently this process has reloaded its in-memory state after a failed
+    /// verification.
     pub(super) reloads: StateReloads,
-    /// One clock serves all runs of the replica in this process.
+    /// The process's clock, which keeps running when the replica restarts.
     pub(super) clock: Clock,
 }
 
@@ -86,7 +87,7 @@ impl Startup {
         notify::report(Stage::Starting, "opening the log");
         let path = self.config.data.clone();
         let locked = DirLock::acquire_with(&path, &mut |wait| {
-            // Warn at exponentially growing intervals.
+            // While waiting for the directory lock, warn at exponentially growing intervals.
             if wait.seconds.is_power_of_two() {
                 tracing::warn!("{wait}");
             }
@@ -139,14 +140,14 @@ impl Startup {
             self.events.clone(),
         );
         if !self.stop_requested.load(Ordering::Relaxed) {
-            // Each of these tasks also starts dial tasks, but there is at most one dial task per
-            // peer.
+            // Each listener's task also starts the tasks that dial peers, but there is at most one
+            // dial task per peer.
             for listener in self.peers {
                 tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(listener)?));
             }
         }
         *self.phase.write() = Phase::Founding(Arc::clone(&gate));
-        // Report readiness now, although clients may only learn what the node is waiting for.
+        // Report readiness to the service manager now, although the node cannot serve requests yet.
         // Initial members wait for each other, so a service manager that starts them one at a time
         // would otherwise wait forever.
         notify::report(Stage::Ready, waiting_status(&gate.lock()));
@@ -175,7 +176,8 @@ impl Startup {
                  bootstrap a new cluster if it loses its data"
             );
         }
-        // Record a first iteration, so that the liveness probe does not count startup as a stall.
+        // Record a first event-loop iteration, so that the liveness probe does not count startup as
+        // a stall.
         counters.requests.begin_turn(self.clock.now());
         let options = ServiceOptions {
             inbox: Arc::clone(&self.inbox),
@@ -192,8 +194,8 @@ impl Startup {
         *self.phase.write() = Phase::Serving(service);
         notify::report(Stage::Ready, "serving; `holdfast status` shows the cluster");
         let spin = Spin::new(self.config.spin_us);
-        // The event loop is a spawned task, so that it is scheduled after the links that have input
-        // for it.
+        // The event loop is a spawned task, so that the runtime schedules it after the peer link
+        // tasks that have input for it.
         let event_loop = tokio::spawn(event_loop::drive(
             Box::new(replica),
             (self.inbox, counters),

@@ -8,8 +8,8 @@ use tracing_subscriber::EnvFilter;
 
 const VARIABLE: &str = "HOLDFAST_LOG";
 
-/// Each former target, and the targets that now log its messages. A former target's submodules
-/// translate like the target itself.
+/// Each log target of release 0.1.2 and earlier, and the targets that now log its messages. A
+/// former target's submodules translate like the target itself.
 const FORMER_TARGETS: &[(&str, &[&str])] = &[
     ("server", &["server", "backup", "ctl", "node", "replica", "service", "state", "support"]),
     ("server::admin", &["node::admin"]),
@@ -37,13 +37,14 @@ fn parse(directives: &str) -> Result<EnvFilter, String> {
     builder.parse(translate(directives)).map_err(|error| format!("{VARIABLE}: {error}"))
 }
 
-/// Rewrites the directives that name a former target, and keeps all others.
+/// Rewrites the filter directives that name a log target of an earlier release, and keeps all
+/// others.
 fn translate(directives: &str) -> String {
     let mut translated = Vec::new();
     for directive in directives.split(',') {
         let (target, rest) =
             directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()));
-        // Only the crate name and the top-level module select a row.
+        // Only the crate name and the top-level module select a row of `FORMER_TARGETS`.
         let module_end = target.match_indices("::").nth(1).map_or(target.len(), |(at, _)| at);
         let module = target[..module_end].trim_start().trim_end_matches(':');
         match FORMER_TARGETS.iter().find(|(former, _)| *former == module) {
@@ -52,8 +53,8 @@ fn translate(directives: &str) -> String {
             None => translated.push((usize::MAX, directive.to_owned())),
         }
     }
-    // Of two directives for one target, the later one wins. So order them by how specific the
-    // original was, with the current targets last.
+    // Of two directives for one target, the later one wins. So sort translated directives from
+    // least to most specific original target, and put untranslated directives last.
     translated.sort_by_key(|(specificity, _)| *specificity);
     translated.into_iter().map(|(_, directive)| directive).collect::<Vec<_>>().join(",")
 }

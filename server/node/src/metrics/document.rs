@@ -1,5 +1,5 @@
 //! Checks that `docs/reference/metrics.md` matches the metric list. `HOLDFAST_REWRITE_GOLDEN=1`
-//! regenerates the list.
+//! regenerates the table in that document.
 
 use std::fmt::Write;
 use std::path::Path;

@@ -17,7 +17,7 @@ pub(crate) struct Metric {
     pub(crate) labels: &'static [&'static str],
     /// The help text, in Markdown, without a final period.
     pub(crate) help: &'static str,
-    /// Extracts the samples. Returns none while the values are unavailable.
+    /// Extracts the metric's samples. Returns no samples while the values are unavailable.
     pub(crate) read: fn(&Snapshot) -> Vec<Sample>,
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use raft::NodeId;
 use tokio::time::Instant;
 
-/// Shorter outages, such as a peer's restart, are not logged.
+/// An outage is logged once it has lasted this long. Shorter ones, such as a peer's restart, are
+/// not logged.
 const LOG_AFTER: Duration = Duration::from_secs(5);
 
 /// The peers for which every dial has failed since their last link, or since this node began to
@@ -21,8 +22,8 @@ struct Outage {
 }
 
 impl Outages {
-    /// Records a failed attempt that started at `began`. Returns the duration of the outage once,
-    /// when it should be logged.
+    /// Records a failed dial that started at `began`. Returns the duration of the outage the first
+    /// time it reaches `LOG_AFTER`, so that the caller logs it once.
     pub(super) fn failed(&mut self, peer: NodeId, began: Instant) -> Option<Duration> {
         let outage = self.0.entry(peer).or_insert(Outage { since: began, is_logged: false });
         let duration = outage.since.elapsed();
@@ -44,7 +45,8 @@ mod tests {
 
     use super::*;
 
-    /// A cluster did not recover after a restart, and no log named the unreachable peers.
+    /// Regression test: a cluster did not recover after a restart, and no log message named the
+    /// unreachable peers.
     #[tokio::test(start_paused = true)]
     async fn long_outage_and_its_end_are_logged_once() {
         let mut outages = Outages::default();

@@ -1,4 +1,4 @@
-//! Outgoing messages for each peer, in two lanes.
+//! Outgoing messages for each peer, in two priority lanes: urgent and bulk.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,7 +26,8 @@ impl PeerQueue {
     /// Makes `link` the current link, and drops the messages of any older link.
     pub fn open(&self, link: Link) {
         *self.lanes.lock() = Lanes { link: Some(link), ..Lanes::default() };
-        // Wake the sender of an older link, so that it notices that it was replaced.
+        // Wake the task that writes to an older link, so that the task notices that its link was
+        // replaced.
         self.ready.notify_waiters();
         self.ready.notify_one();
     }
@@ -46,7 +47,7 @@ impl PeerQueue {
         self.lanes.lock().link.is_some()
     }
 
-    /// Waits until a message may be queued. Wake-ups can be spurious.
+    /// Waits until the queue may hold a message. Wake-ups can be spurious.
     pub async fn ready(&self) {
         self.ready.notified().await;
     }
@@ -115,8 +116,8 @@ mod tests {
         PeerMessage::Raft(Message::Heartbeat { term, commit, match_index, round, sent_at })
     }
 
-    /// Each read triggers a heartbeat to every peer, and they piled up behind a large entry on a
-    /// slow network.
+    /// Regression test: each read triggers a heartbeat to every peer, and the heartbeats piled up
+    /// behind a large entry on a slow network.
     #[test]
     fn consecutive_heartbeats_are_coalesced() {
         let (queue, link) = (PeerQueue::default(), Link(1));

@@ -16,11 +16,11 @@ use thiserror::Error;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-/// A result younger than this is used without a new lookup.
+/// A cached DNS result younger than this is used without a new lookup.
 const CACHE_TTL: Duration = Duration::from_secs(1);
-/// How long to wait for a new result if an older one is cached.
+/// How long to wait for a new DNS result if an older one is cached.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long one call waits if no result is cached.
+/// How long `Resolver::resolve` waits for a lookup if no result is cached.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 type LookupResult = io::Result<Vec<SocketAddr>>;
@@ -55,7 +55,8 @@ struct CacheEntry {
 }
 
 impl CacheEntry {
-    /// Marks a lookup as started if one is needed, and returns whether it is.
+    /// Marks a lookup as started, unless one is in flight or the cached result is fresh. Returns
+    /// whether the caller must start the lookup.
     fn try_start(&mut self, now: Instant) -> bool {
         let is_fresh = self.resolved_at.is_some_and(|resolved_at| now - resolved_at < CACHE_TTL);
         let try_start = self.started_at.is_none() && !is_fresh;
@@ -164,8 +165,9 @@ mod tests {
         (Arc::new(Resolver::new(lookup)), lookups)
     }
 
-    /// The first of two name servers was dead, so each lookup took slightly longer than the connect
-    /// timeout. Every attempt started a new lookup, and the nodes never reconnected.
+    /// Regression test: the first of two name servers was dead, so each lookup took slightly longer
+    /// than the connect timeout. Every attempt started a new lookup, and the nodes never
+    /// reconnected.
     #[tokio::test(start_paused = true)]
     async fn slow_lookup_is_cached_for_the_next_attempt() {
         let (resolver, lookups) = resolver(LOOKUP_TIMEOUT + Duration::from_secs(1), Duration::ZERO);

@@ -1,4 +1,5 @@
-//! Tests of the driver over loopback sockets. `replica::link` tests the protocol itself.
+//! Tests of the tokio driver for peer links, over loopback sockets. `replica::link` tests the
+//! protocol itself.
 
 use bytes::Bytes;
 use raft::{Lane, SendId};
@@ -41,8 +42,8 @@ async fn inputs(links: &Links) -> Vec<Input> {
     inputs
 }
 
-/// All nodes of a cluster had moved, and the member list still had their old addresses, now used by
-/// other hosts.
+/// Regression test: all nodes of a cluster had moved, and the member list still had their old
+/// addresses, now used by other hosts.
 #[tokio::test]
 async fn moved_peer_is_linked_at_its_configured_address_and_receives_messages() {
     let ((old, old_address), (new, address)) = (listen().await, listen().await);
@@ -68,7 +69,8 @@ async fn moved_peer_is_linked_at_its_configured_address_and_receives_messages() 
     }
 }
 
-/// Two followers exchanged no messages, so their link timed out every five seconds.
+/// Regression test: two followers exchanged no messages, so their link timed out every five
+/// seconds.
 #[tokio::test]
 async fn idle_link_sends_a_keep_alive() {
     let (listener, address) = listen().await;

@@ -21,11 +21,12 @@ use super::queue::{PeerQueue, Replaced};
 /// may be dead.
 const HEAD_START: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 256 << 10;
-// A payload that is not copied keeps its whole read buffer alive, so it must be a large fraction of
-// that buffer. A buffer that grew around the start of a long frame may be twice as large.
+// The decoder does not copy payloads larger than `COPIED_BYTES_MAX`. Such a payload keeps its whole
+// read buffer alive, so it must be a large fraction of that buffer. A buffer that grew to hold a
+// long frame may be twice as large.
 const _: () = assert!(2 * COPIED_BYTES_MAX >= READ_BYTES);
-/// Limits one vectored write, together with `WRITE_BYTES_TARGET`, so that heartbeats can overtake
-/// queued bulk data.
+/// Maximum number of buffers in one vectored write. Together with `WRITE_BYTES_TARGET`, it keeps
+/// writes short, so that heartbeats can overtake queued bulk data.
 const WRITE_PARTS_MAX: usize = 64;
 const WRITE_BYTES_TARGET: usize = 256 << 10;
 

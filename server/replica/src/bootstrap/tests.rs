@@ -1,4 +1,5 @@
-//! Handshakes between the membership gates of several nodes.
+//! Tests of cluster bootstrap and peer admission, which pass hello messages between the
+//! `MembershipGate`s of several nodes.
 
 use super::*;
 
@@ -140,8 +141,8 @@ fn joining_node_waits_until_a_membership_includes_it() {
     assert!(record.doubt.is_some());
     four.become_member(&record);
     assert_eq!(hear(&mut a, &four), Ok(HelloOutcome::Linked));
-    // Other members may not know of the admission yet, and the new node may have applied
-    // nothing.
+    // Node 2 does not know yet that node 4 was admitted, and node 4 has applied nothing. They still
+    // link.
     assert_eq!(hear(&mut b, &four), Ok(HelloOutcome::Linked));
     assert_eq!(hear(&mut four, &b), Ok(HelloOutcome::Linked));
 }
@@ -181,8 +182,8 @@ fn new_member_dials_members_that_are_not_in_its_log_yet() {
     let Ok(HelloOutcome::Found(record)) = hear(&mut four, &a) else {
         panic!("the node should be admitted")
     };
-    // While the record is being persisted, two nodes dial: a member that has not seen the
-    // admission, and a member of another cluster.
+    // While the new node persists its membership record, two nodes dial it: a member that has not
+    // seen the admission, and a member of another cluster.
     let mut foreign = MembershipGate::new(local(member(7), [7], false), None);
     foreign.become_member(&foreign.bootstrap_alone().unwrap());
     for other in [b, foreign] {
@@ -261,14 +262,15 @@ fn replacement_of_an_initial_member_starts_in_recovery() {
         panic!("the node should be admitted")
     };
     assert_eq!(record.doubt, Some(RecoveryId(7)));
-    // An initial member has no earlier votes or acknowledgements, so it needs no recovery.
+    // An initial member has no earlier votes or acknowledgements, so it may vote without going
+    // through recovery.
     let Ok(HelloOutcome::Found(record)) = hear(&mut gate(3), &a) else {
         panic!("the node should be admitted")
     };
     assert_eq!(record.doubt, None);
 }
 
-/// Regression: an added learner was still listed as waiting, as if another node had its ID.
+/// Regression: an added learner was still listed as waiting to join, as if another node had its ID.
 #[test]
 fn admitted_learner_is_no_longer_waiting() {
     let [mut a, ..] = cluster();

@@ -1,18 +1,19 @@
 //! Rate limit for checkpoints that are not urgent.
 //!
 //! Streaming is slow enough not to delay requests, but finishes before the next checkpoint is due.
-//! It also finishes within seconds, because data that changes while a view is open is held in
-//! memory twice.
+//! It also finishes within seconds, because data that changes during a checkpoint is held in memory
+//! twice.
 
 use raft::Micros;
 
-/// The longest time over which streaming is spread.
+/// The longest time over which the writing of a checkpoint is spread.
 const STREAMING_US_MAX: u64 = 4_000_000;
 
 /// The minimum rate, 16 MB/s, so that small checkpoints finish sooner.
 const BYTES_PER_US_MIN: u64 = 16;
 
-/// Compares the bytes that a checkpoint has streamed with its allowance.
+/// Throttles a checkpoint: the bytes that it may have streamed grow with elapsed time and with log
+/// growth.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RateLimiter {
     bytes: u64,

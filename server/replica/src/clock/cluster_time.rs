@@ -1,12 +1,12 @@
 //! The cluster time: the timestamp that entries carry. Keys with a TTL, tokens and lock delays
 //! expire by it.
 //!
-//! The cluster time is the leader's wall clock, except that it never goes back and never stops.
-//! If the last entry is ahead of the leader's wall clock, the leader advances that entry's
+//! The cluster time is the leader's wall clock, except that it never goes back and never stops. If
+//! the newest entry's timestamp is ahead of the leader's wall clock, the leader advances from that
 //! timestamp with its monotonic clock.
 //!
-//! Invariant: a leader adds only the time that has passed during its own leadership. What a node
-//! measured before (its uptime, or drift accumulated as a follower) never enters an entry.
+//! Invariant: a leader adds only the time that has passed during its own leadership. Time that a
+//! node measured earlier (its uptime, or drift accumulated as a follower) never enters an entry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,14 +21,15 @@ const AHEAD_MS: u64 = 10_000;
 pub(crate) struct ClusterTime {
     /// The greatest timestamp of any applied entry.
     applied_ms: u64,
-    /// The timestamp that is advanced with the monotonic clock.
+    /// The cluster time at `base_at`. The current estimate adds the monotonic time since then.
     base_ms: u64,
-    /// When `base_ms` was current. `None` until the next turn.
+    /// The monotonic time at which the cluster time was `base_ms`. `None` until the first
+    /// event-loop turn.
     base_at: Option<Micros>,
     /// Whether this node leads and has applied all entries of earlier leaders.
     is_leading: bool,
     has_warned: bool,
-    /// The estimate of the cluster time that connections read.
+    /// The estimate of the cluster time, in milliseconds, shared with client connections.
     published: Arc<AtomicU64>,
 }
 
@@ -38,17 +39,20 @@ impl ClusterTime {
         ClusterTime { applied_ms: time_ms, base_ms: time_ms, ..ClusterTime::default() }
     }
 
-    /// Records the timestamp of an applied entry or an installed snapshot. The time in the live
-    /// state is not used, because a bit flip in a leader's memory would spread to all members.
+    /// Records the timestamp of an applied entry or an installed snapshot. The copy of the time in
+    /// the in-memory state is not used, because a bit flip in a leader's memory would then spread
+    /// to all members.
     pub(crate) fn observe(&mut self, now: Micros, entry_ms: u64) {
         self.applied_ms = self.applied_ms.max(entry_ms);
-        // A leader that rebased on its own entries would lose their commit latency each time.
+        // A leader does not reset its estimate to its own entries' timestamps, because the cluster
+        // time would then fall behind by the commit latency each time.
         if !self.is_leading || entry_ms > self.estimate_ms(now) {
             (self.base_ms, self.base_at) = (self.applied_ms, Some(now));
         }
     }
 
-    /// Records that this node leads from `now` on. The time continues from the last applied entry.
+    /// Records that this node leads from `now` on. The cluster time continues from the timestamp of
+    /// the last applied entry.
     pub(crate) fn begin_leading(&mut self, now: Micros) {
         let since = if mutant::is(Mutant::UptimeAddedToTime) { Micros(0) } else { now };
         (self.base_ms, self.base_at, self.is_leading) = (self.applied_ms, Some(since), true);
@@ -79,7 +83,7 @@ impl ClusterTime {
         self.base_ms + now.0.saturating_sub(self.base_at.unwrap_or(now).0) / 1_000
     }
 
-    /// The estimate of the cluster time as of the last turn.
+    /// The estimate of the cluster time as of the last event-loop turn.
     pub(crate) fn published(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.published)
     }
@@ -103,13 +107,14 @@ mod tests {
         time.begin_leading(at(1));
         assert_eq!(time.at(at(3), 8_000), 92_000);
         time.observe(at(4), 92_500);
-        // The time does not follow the wall clock backwards, but it follows it forwards.
+        // The cluster time does not follow the wall clock backwards, but it does follow it
+        // forwards.
         assert_eq!(time.at(at(4), 1_000), 93_000);
         assert_eq!(time.at(at(5), 99_000), 99_000);
     }
 
-    /// Regression: after a state reload, the node added its uptime to the cluster time, and keys
-    /// expired early.
+    /// Regression: after reloading its state from disk, a node added its uptime to the cluster
+    /// time, and keys expired early.
     #[test]
     fn reloaded_state_does_not_add_the_uptime() {
         let mut time = ClusterTime::restored(50_000);
@@ -119,8 +124,8 @@ mod tests {
         assert_eq!(time.at(at(3_602), 53_000), 53_000);
     }
 
-    /// Regression: a follower whose monotonic clock ran fast added the accumulated drift when it
-    /// was elected.
+    /// Regression: a follower whose monotonic clock ran fast added the accumulated drift to the
+    /// cluster time when it was elected.
     #[test]
     fn new_leader_continues_from_the_last_entry() {
         let mut time = ClusterTime::default();

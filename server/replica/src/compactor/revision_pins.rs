@@ -13,9 +13,9 @@ const NEXT_PAGE_US: u64 = 5_000_000;
 /// The oldest revisions that were read recently.
 #[derive(Debug, Default)]
 pub(crate) struct RevisionPins {
-    /// The oldest revision read in the current period.
+    /// The oldest revision read in the current period of `PERIOD_US`.
     current: Option<u64>,
-    /// The oldest revision read in the previous period.
+    /// The oldest revision read in the previous period of `PERIOD_US`.
     previous: Option<u64>,
     period_ends: Micros,
     /// The oldest revision that was read since the last report to the leader.

@@ -20,9 +20,9 @@ const _: () = assert!(0 < KEEP_ALIVE_US && 2 * KEEP_ALIVE_US < SILENCE_US_MAX);
 /// The receiving side of one peer connection, from the dial or the accept until it closes.
 #[derive(Debug)]
 pub struct Connection {
-    /// `None` for an inbound connection.
+    /// The dial that opened this connection; `None` for an inbound connection.
     attempt: Option<Attempt>,
-    /// `None` until the handshake has succeeded.
+    /// The state of the established link; `None` until the handshake has succeeded.
     linked: Option<Linked>,
     buffer: BytesMut,
     deadline: Micros,

@@ -94,7 +94,7 @@ fn backoff_doubles_up_to_a_limit_and_resets_after_a_long_attempt() {
     assert_eq!(delays_ms, [40, 80, 160, 320, 500, 500, 20, 40]);
 }
 
-/// All nodes of a cluster had moved, and the member list still had their old addresses.
+/// Regression: all nodes of a cluster had moved, and the member list still had their old addresses.
 #[test]
 fn failed_dial_tries_the_next_address_and_remembers_it() {
     let [mut one, mut two] = cluster();
@@ -111,8 +111,9 @@ fn failed_dial_tries_the_next_address_and_remembers_it() {
     assert_eq!(one.dial(2, START).1, "node2:1");
 }
 
-/// A learner was removed while it was offline, and the members closed their links to it. A learner
-/// never campaigns, so it kept its last leader, dialled no other node, and served stale data.
+/// Regression: a learner was removed while it was offline, and the members closed their links to
+/// it. A learner never campaigns, so it kept its last leader, dialled no other node, and served
+/// stale data.
 #[test]
 fn member_without_a_link_to_its_leader_dials_smaller_ids() {
     let [mut one, mut two] = cluster();
@@ -214,7 +215,7 @@ fn first_message_must_be_a_hello_and_arrive_in_time() {
     assert!(matches!(handshake, Some(Handshake { reply: None, result: Err(LinkError::NoHello) })));
 }
 
-/// Two followers exchanged no messages, so their link timed out every five seconds.
+/// Regression: two followers exchanged no messages, so their link timed out every five seconds.
 #[test]
 fn keep_alive_postpones_the_deadline_of_an_idle_link() {
     let [mut one, mut two] = cluster();
@@ -231,7 +232,7 @@ fn keep_alive_postpones_the_deadline_of_an_idle_link() {
     assert_eq!(receiver.deadline(), Micros(1_500_000 + SILENCE_US_MAX));
 }
 
-/// A large entry arrived slowly, and the follower concluded that the leader was dead.
+/// Regression: a large entry arrived slowly, and the follower concluded that the leader was dead.
 #[test]
 fn partial_frame_is_reported_at_a_limited_rate() {
     let [mut one, mut two] = cluster();

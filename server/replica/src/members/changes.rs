@@ -1,4 +1,5 @@
-//! Computes the membership that results from an operator's change. These functions have no effects.
+//! Computes the membership that results from an operator's change. These functions have no side
+//! effects.
 
 use protocol::MemberChange;
 use raft::{Membership, NodeId, Quorums, VOTERS_MAX, Voters};
@@ -133,8 +134,8 @@ fn with_quorum(current: &Membership, election: usize) -> Result<Option<Membershi
     Ok((voters != current.voters).then(|| Membership { voters, ..current.clone() }))
 }
 
-/// The nodes that are waiting to join, except those that are already members and do not know it
-/// yet.
+/// The nodes that are waiting to join, except those that have already been added but have not
+/// learned of it yet.
 pub(super) fn waiting<'a>(
     table: &'a MemberTable,
     nodes: &'a KnownNodes,

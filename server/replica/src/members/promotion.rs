@@ -24,7 +24,7 @@ struct CatchUp {
     quick_rounds: u32,
 }
 
-/// Follows the progress of one learner at a time on the leader.
+/// On the leader, tracks the catch-up progress of one learner at a time, and promotes it to voter.
 #[derive(Debug)]
 pub(crate) struct Promoter {
     /// The election timeout, which is the time limit of a catch-up round.
@@ -61,8 +61,9 @@ impl Promoter {
         let round = round.or_else(|| next_learner(&joining, self.catching_up).map(fresh));
         self.catching_up = round;
         let Some(CatchUp { node, target, quick_rounds, .. }) = round else { return };
-        // A recovering learner must first receive the barrier that ends its recovery. If committing
-        // the barrier needed its vote, it would never recover.
+        // A learner that is still recovering must first receive the barrier entry that ends its
+        // recovery. If it were a voter and committing the barrier needed its acknowledgement, it
+        // would never recover.
         let checks_recovery = !mutant::is(Mutant::DoubtfulPromoted);
         let peer =
             cx.raft.peers().find(|peer| peer.id == node && !(checks_recovery && peer.is_in_doubt));
@@ -90,8 +91,8 @@ impl Promoter {
     }
 }
 
-/// Picks the next learner after `last`, round-robin, so that a slow or full learner does not block
-/// the others.
+/// Picks the next learner after `last`, round-robin, so that a learner that is slow or out of disk
+/// space does not block the others.
 fn next_learner(joining: &[NodeId], last: Option<CatchUp>) -> Option<NodeId> {
     let last = last.map_or(NodeId(0), |round| round.node);
     joining.iter().find(|node| **node > last).or(joining.first()).copied()

@@ -508,7 +508,8 @@ fn decode_chunk(frame: &Bytes) -> Result<PeerMessage, Malformed> {
     Ok(PeerMessage::SnapshotChunk { send, offset, total, bytes })
 }
 
-/// Appends last index (u64), credit (u32) and recovery ID (u64, 0 for none).
+/// Appends a follower's report: last index (u64), flow control credit in bytes (u32) and recovery
+/// ID (u64, 0 for none).
 fn put_report(out: &mut Vec<u8>, report: &PeerReport) {
     put_u64(out, report.last_index.0);
     out.extend_from_slice(&report.credit_bytes.to_le_bytes());

@@ -25,11 +25,12 @@ use super::fields::put_string;
 
 /// The protocol version that this release writes in frames.
 pub const PEER_VERSION: u8 = Versions::SUPPORTED.newest;
-/// The fixed version of hello and refusal frames.
+/// The version in the header of hello and refusal frames. It never changes, so that any later
+/// release can decode them.
 const GREETING_VERSION: u8 = 5;
-/// Maximum body size before the handshake completes.
+/// Maximum size of a frame body before the handshake completes.
 pub const HELLO_BYTES_MAX: usize = 32 << 10;
-/// Maximum body size after the handshake: the largest entry plus its header.
+/// Maximum size of a frame body after the handshake: the largest entry plus its header.
 pub const BODY_BYTES_MAX: usize = 20 << 20;
 /// Idle time after which a node sends a keep-alive.
 pub const KEEP_ALIVE_AFTER: Duration = Duration::from_secs(1);
@@ -69,7 +70,7 @@ impl fmt::Display for Versions {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum PeerFrameError {
-    /// The announced length is above the limit.
+    /// The body length in the frame header is above the limit.
     #[error("a peer frame of {bytes} bytes is above the limit of {bytes_max}")]
     TooLarge {
         /// The body length in the header.
@@ -191,7 +192,7 @@ fn decode_frame(
     let (kind, version) = (reader.u8("header")?, reader.u8("header")?);
     let (oldest, newest) = (reader.u8("header")?, reader.u8("header")?);
     if bytes > bytes_max {
-        // These bytes start a TLS handshake.
+        // A TLS handshake starts with these two bytes.
         if header.starts_with(&[0x16, 3]) {
             return Err(PeerFrameError::Tls);
         }

@@ -249,7 +249,7 @@ fn unsupported_version_is_reported() {
     assert!(refused.to_string().contains("supports peer protocol version 6 to 8"), "{refused}");
 }
 
-/// The peer supports the current version and the next one.
+/// The peer supports the current protocol version and the next one.
 #[test]
 fn hello_with_overlapping_versions_is_accepted() {
     let hello = hello();
@@ -270,8 +270,8 @@ fn link_uses_the_newest_common_version() {
     assert_eq!(common((5, 5), (9, 0)), None);
 }
 
-/// A release with version 4 decodes only version 4 frames, so its refusal must use that
-/// version.
+/// A release with peer protocol version 4 decodes only version 4 frames, so a refusal sent to it
+/// must use that version.
 #[test]
 fn refusal_of_an_older_release_has_its_version() {
     for (version, expected) in [(4, 4), (5, 5), (9, 5)] {

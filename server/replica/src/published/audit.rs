@@ -11,7 +11,8 @@ impl AuthenticationAudit {
         AuthenticationAudit { is_required }
     }
 
-    /// Records the current mode. A change is logged if it comes with a revision.
+    /// Records whether authentication is required. A change is logged only if `revision` is given,
+    /// which it is not during a log replay.
     pub(crate) fn update(&mut self, is_required: bool, revision: Option<u64>) {
         let has_changed = std::mem::replace(&mut self.is_required, is_required) != is_required;
         let Some(revision) = revision.filter(|_| has_changed) else { return };

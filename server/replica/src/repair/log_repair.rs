@@ -15,16 +15,17 @@ use crate::log_store::batches_of;
 use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
 
-/// Delay before the next peer is request, after a peer did not have the entries.
+/// Delay before the next peer is asked, after a peer did not have the entries.
 const RETRY_US: u64 = 100_000;
 
 /// Maximum bytes of entries in one response, unless a single entry is larger.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of concurrent reads for peers.
+/// Maximum number of concurrent disk reads that serve peers' repair requests.
 const PEER_READS_MAX: usize = 4;
 
-/// Marks the IDs of reads for peers, to distinguish them from the Raft core's, which count from 1.
+/// Set in the IDs of disk reads that serve peers, to distinguish them from the Raft core's reads,
+/// whose IDs count from 1.
 const PEER_READ_ID_BIT: u64 = 1 << 63;
 
 /// A run of entries of one term: the term, and the first and last index.
@@ -51,7 +52,8 @@ pub(crate) struct LogRepair {
 }
 
 impl LogRepair {
-    /// Requests the first run in `faulty`, from the next peer if the previous one timed out.
+    /// Requests the first run of corrupt entries in `faulty` from a peer. Moves on to the next peer
+    /// if the previous one timed out.
     pub(crate) fn tick(
         &mut self,
         faulty: &[Run],
@@ -87,7 +89,8 @@ impl LogRepair {
 
         let is_open = |request: &&mut Request| (request.id, request.peer) == (Some(id), from);
         let Some(request) = self.request.as_mut().filter(is_open) else { return };
-        // Ask a peer that had entries again immediately. Otherwise ask the next peer after a delay.
+        // If the peer had entries, ask the same peer again immediately. Otherwise ask the next peer
+        // after a delay.
         *request = if batches.is_empty() {
             Request {
                 id: None,

@@ -4,8 +4,9 @@
 //! value or none, whatever it has applied since. If a peer is slow, others are asked too and the
 //! first response wins. The read fails when no peer is left or a client has waited too long.
 //!
-//! A value that an entry compares is required for progress. Its read fails only after every other
-//! member has refused; until then, lagging and disconnected members are waited for.
+//! A value that a log entry compares against, as in a compare-and-set, is required for progress.
+//! Its read fails only after every other member has refused; until then, this node waits for
+//! lagging and disconnected members.
 //!
 //! Invariants:
 //! - An accepted value has the length, checksum and revision that the local state records.
@@ -24,13 +25,15 @@ use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
 use crate::values::{Purpose, Read, is_wanted};
 
-/// How long a client or a snapshot waits for all missing values of a read.
+/// How long a client read or an outgoing snapshot waits for peers to supply all of its locally
+/// unreadable values.
 const READ_TIMEOUT_US: u64 = 5_000_000;
 
-/// Retry delay when no peer could be asked.
+/// Retry delay when no peer could be asked for a value.
 const RETRY_US: u64 = 100_000;
 
-/// Maximum number of concurrent fetches. Compared values are exempt.
+/// Maximum number of concurrent fetches from peers. Values that a log entry compares against are
+/// exempt, because applying cannot continue without them.
 const OPEN_MAX: usize = 64;
 
 /// A peer's response to a value request.
@@ -43,13 +46,13 @@ pub(crate) enum FetchReply {
     Later,
 }
 
-/// A read with missing values that are being fetched from peers.
+/// A disk read with unreadable values, which are being fetched from peers one at a time.
 #[derive(Debug)]
 struct PeerFetch {
     read: Read,
     /// Index, within the read, of the value being fetched.
     at: usize,
-    /// The peers that remain to be asked in this round.
+    /// The peers that have not been asked yet in this pass over the connected peers.
     remaining: VecDeque<NodeId>,
     /// The peers that cannot supply the value.
     refused: BTreeSet<NodeId>,
@@ -75,15 +78,16 @@ pub(crate) struct ValueFetches {
     last_id: u64,
     open: BTreeMap<u64, PeerFetch>,
     outstanding: Outstanding,
-    /// The location of the last fetched value, so that it is logged only once.
+    /// The location of the last value fetched from a peer, so that repeated fetches of that value
+    /// are logged only once.
     last_logged: Option<Location>,
     /// Fetched values that should be rewritten locally.
     fetched: Vec<(ValueRequest, Bytes)>,
 }
 
 impl ValueFetches {
-    /// Starts fetching the missing values of a read. Returns the read if none is missing or no peer
-    /// can be asked.
+    /// Starts fetching from peers the values that a disk read could not return. Returns the read if
+    /// no value is missing or no peer can be asked.
     pub(crate) fn begin<O: Outbox>(
         &mut self,
         read: Read,
@@ -95,8 +99,8 @@ impl ValueFetches {
         self.fetch_from(0, read, cx.now, cx)
     }
 
-    /// Handles a peer's response to request `id`, even a late one. Returns the read if it is
-    /// complete or no peer is left.
+    /// Handles a peer's response to value request `id`, even a late one. Returns the disk read that
+    /// needed the value, if that read is complete or no peer is left to ask.
     pub(crate) fn answered<O: Outbox>(
         &mut self,
         (from, id): (NodeId, u64),
@@ -144,13 +148,14 @@ impl ValueFetches {
         due.into_iter().filter_map(retry).collect()
     }
 
-    /// Returns the values fetched since the last call. Compared values are omitted, because they
-    /// are about to be overwritten.
+    /// Returns the values fetched since the last call, for rewriting on the local disk. Values
+    /// fetched for an entry's comparison are omitted, because they are about to be overwritten.
     pub(crate) fn take_fetched(&mut self) -> Vec<(ValueRequest, Bytes)> {
         std::mem::take(&mut self.fetched)
     }
 
-    /// The start time of the oldest fetch that blocks applying.
+    /// The start time of the oldest fetch of a value that an entry compares against. Such a fetch
+    /// blocks applying entries.
     pub(crate) fn blocked_since(&self) -> Option<Micros> {
         let needed = self.open.values().filter(|fetch| fetch.read.purpose.is_needed());
         needed.map(|fetch| fetch.since).min()
@@ -161,7 +166,7 @@ impl ValueFetches {
         std::mem::take(&mut self.open).into_values().map(|fetch| fetch.read).collect()
     }
 
-    /// Requests the first missing value at or after index `at`.
+    /// Requests from a peer the first unreadable value of `read` at or after position `at`.
     fn fetch_from<O: Outbox>(
         &mut self,
         at: usize,
@@ -198,7 +203,8 @@ impl ValueFetches {
             cx.peers.linked().iter().any(is_candidate)
         };
         let Some(revision) = revision.filter(|_| may_come) else {
-            // Only a repair can use the remaining values without this one.
+            // The value is lost. Only a repair can use the read's remaining values; any other read
+            // fails.
             let PeerFetch { read, at, .. } = fetch;
             return if is_repair { self.fetch_from(at + 1, read, cx.now, cx) } else { Some(read) };
         };
@@ -368,8 +374,8 @@ mod tests {
         assert!(fixture.answer(2, Some(value(1))).is_none(), "the fetch has ended");
     }
 
-    /// The new value could have the same length and checksum, and would be mistaken for the old
-    /// one.
+    /// A key's new value could have the same length and checksum as its old one, and would be
+    /// mistaken for it.
     #[test]
     fn overwritten_value_is_not_requested() {
         let mut fixture = Fixture::new(&[2]);
@@ -448,7 +454,7 @@ mod tests {
         assert!(fixture.answer(3, None).is_some());
     }
 
-    /// Regression: a corrupt frame held two values, and the loss of the first on all nodes
+    /// Regression: one corrupt log write held two values, and the loss of the first on all nodes
     /// prevented repair of the second.
     #[test]
     fn lost_value_does_not_block_the_repair_of_others() {

@@ -1,9 +1,9 @@
 //! Rewrites values that were corrupt on the local disk and were fetched from a peer.
 //!
-//! The values go into value segments, and the state is updated once they are durable. As in garbage
-//! collection, a value is relocated only if the state still points to its old location. When the
-//! scrubber reports a corrupt slot, all live values in that slot are read, so that lost values are
-//! repaired before a client needs them.
+//! The values go into value segments (log files that hold only values), and the state is updated
+//! once they are durable. As in garbage collection, a value is relocated only if the state still
+//! points to its old location. When the scrubber reports a corrupt slot (log file), all live values
+//! in that slot are read, so that lost values are repaired before a client needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +12,14 @@ use engine::disk::Disk;
 use engine::{Engine, Location, SpaceLevel, ValueBatch, ValueRequest};
 use state::State;
 
-/// Keys scanned per tick.
+/// Keys scanned per tick in search of values that are stored in a corrupt log file.
 const SCAN_KEYS_MAX: usize = 10_000;
 
-/// Maximum number of values in one read.
+/// Maximum number of values in one disk read that checks a corrupt log file.
 const READ_COUNT: usize = 256;
 const READ_BYTES: u64 = 1 << 20;
 
-/// A value that is being rewritten.
+/// A value that was fetched from a peer and is being rewritten to the local disk.
 #[derive(Debug)]
 struct Rewrite {
     wanted: ValueRequest,
@@ -33,9 +33,10 @@ pub(crate) struct ValueRepair {
     /// The values being rewritten, by the engine's batch ID.
     rewrites: BTreeMap<u64, Rewrite>,
     locations: BTreeSet<Location>,
-    /// Slots that the scrubber has reported since the current key scan began.
+    /// The log files (slots) that the scrubber has reported as corrupt since the current key scan
+    /// began.
     corrupt_slots: BTreeSet<u32>,
-    /// The slots whose values the current key scan looks for.
+    /// The corrupt log files (slots) whose values the current key scan looks for.
     scanned_slots: BTreeSet<u32>,
     next_key: Vec<u8>,
     is_reading: bool,
@@ -84,18 +85,19 @@ impl ValueRepair {
         engine.commit_repaired_values(id);
     }
 
-    /// Records that the scrubber found corruption in `slot`.
+    /// Records that the scrubber found corruption in the log file `slot`.
     pub(crate) fn add_corrupt_slot(&mut self, slot: u32) {
         self.corrupt_slots.insert(slot);
     }
 
-    /// Whether corrupt slots remain to be scanned and no read is in flight.
+    /// Whether corrupt log files remain to be scanned for live values, and no read is in flight.
     pub(crate) fn is_scanning(&self) -> bool {
         let has_slots = !self.corrupt_slots.is_empty() || !self.scanned_slots.is_empty();
         has_slots && !self.is_reading
     }
 
-    /// Continues the key scan, and returns the next values to read from corrupt slots.
+    /// Continues the scan over all keys, and returns the next live values to read from corrupt log
+    /// files.
     pub(crate) fn next_values(&mut self, state: &State) -> Vec<ValueRequest> {
         let mut wanted = Vec::new();
         if self.scanned_slots.is_empty() {
@@ -125,7 +127,8 @@ impl ValueRepair {
         wanted
     }
 
-    /// Records that the scan's read has completed. `lost` values were unreadable on every node.
+    /// Records that a read of values in a corrupt log file has completed. `lost` of them were
+    /// unreadable on every node.
     pub(crate) fn read_completed(&mut self, lost: usize) {
         self.is_reading = false;
         if lost > 0 {

@@ -25,8 +25,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
-    /// Applies committed entries until the turn's budget is spent, or an entry has no log location
-    /// yet, or a compared value is still being read.
+    /// Applies committed entries until this event-loop turn's work budget is spent, an entry has no
+    /// log location yet, or a value that an entry compares against is still being read.
     pub(super) fn apply_committed(&mut self) -> Result<(), ReplicaError> {
         if !self.applier.has_committed() || self.self_check.is_quarantined() {
             return Ok(());
@@ -36,7 +36,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let mut state = state.write();
         while let Some(batch) = self.applier.next_batch() {
             for (index, payload) in batch.entries() {
-                // An earlier turn or a snapshot may have covered part of the batch.
+                // An earlier event-loop turn or a snapshot may have covered part of the batch.
                 if index != self.applier.index().next() {
                     continue;
                 }
@@ -65,7 +65,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
-    /// Returns whether the entry was applied completely.
+    /// Applies the entry at `index`, or as much of it as the work budget allows, and replies to its
+    /// clients. Returns whether the entry was applied completely.
     fn apply_entry(
         &mut self,
         state: &mut State,
@@ -125,7 +126,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             // learn them.
             self.forwarder.forget_outcomes();
             let skipped = self.waiters.skipped(last.index);
-            // A skipped entry may have granted a lock to a queued acquire.
+            // An entry that the snapshot skipped may have granted a lock to a queued acquire, so
+            // those clients must retry too.
             for reply_to in skipped.into_iter().chain(self.waiters.lost_queued()) {
                 self.out.answer(reply_to, Answer::Error(leadership_lost()));
             }

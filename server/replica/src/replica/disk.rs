@@ -140,8 +140,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Purpose::Compare(location) => {
                 let value = results.pop().expect("each value to compare is read alone");
-                // During shutdown no peer can confirm that the value is lost, so leave the entry to
-                // the next start.
+                // In the last phase of a shutdown no peer can confirm that an unreadable value is
+                // lost, so leave the entry that compares it to the next start.
                 if value.is_ok() || self.stop != Stop::Settling {
                     self.values.compare_arrived(location, value);
                 }

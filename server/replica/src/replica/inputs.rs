@@ -37,7 +37,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Input::Fetch { reply_to, wanted, pin } => {
                 let reply_to = reply_to.arrived(self.clock.arrived());
                 self.values.read(&mut self.engine, Purpose::Fetch(reply_to), wanted);
-                // The engine's read now keeps the slots from being reused.
+                // Release the pin: the engine's read now keeps the values' log files from being
+                // reused.
                 drop(pin);
             }
             Input::KeepAlive { reply_to, if_not_leader, session } => {
@@ -55,7 +56,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 let figures = Response::Figures(self.figures());
                 self.out.answer(reply_to, Answer::Reply(Box::new(figures)));
             }
-            // The requester may have stopped waiting.
+            // Ignore a failed send: the requester of the report may have stopped waiting.
             Input::Report(to) => drop(to.send(Box::new(self.report()))),
             Input::Watches(to) => drop(to.send(Vec::new())),
             Input::Members { reply_to, ask, nodes } => self.handle_members(reply_to, ask, &nodes),
@@ -72,7 +73,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.raft.peer_lost(peer, link);
                 self.forwarder.fail_link(&mut context!(self), peer, link);
             }
-            // Ignore peers, or a busy leader would keep this node's log from ever becoming idle.
+            // Ignore peers in the last phase of a shutdown, or a busy leader would keep this node's
+            // log from ever becoming idle.
             Input::Peer { .. } | Input::PeerPart { .. } if self.stop == Stop::Settling => {}
             Input::Peer { from, link, message } => self.handle_peer(from, link, message),
             Input::PeerPart { from, link } => self.raft.partial_message_received(from, link),
@@ -106,7 +108,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.proposer.rejection(&context!(self), bytes, need, check_level)
     }
 
-    /// Adds an admitted command to the open entry, and proposes entries as they fill up.
+    /// Adds an admitted command to the entry being built, and proposes entries as they fill up.
     fn add_command(
         &mut self,
         command: &[u8],

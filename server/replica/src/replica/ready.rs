@@ -16,8 +16,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Executes the Raft core's output until there is none left, then serves reads.
     pub(super) fn handle_ready(&mut self) -> Result<(), ReplicaError> {
         if !self.applier.is_replaying() {
-            // First apply entries that waited for a value or a log location. The core hands out no
-            // more until they are applied.
+            // First apply entries that waited for a value or a log location. The Raft core hands
+            // out no more committed entries until those are applied.
             self.apply_committed()?;
         }
         loop {

@@ -1,4 +1,4 @@
-//! The order of work within a turn, a tick and a shutdown.
+//! The order of work within a turn (one event-loop iteration), a Raft tick and a shutdown.
 
 use engine::disk::Disk;
 use protocol::Certainty;
@@ -42,19 +42,20 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.finish_drain();
         self.out.flush();
         self.engine.turn(now.0, &mut self.events)?;
-        // Replay after the engine's turn, so that it reads the next entries in the meantime.
+        // Replay the log after `Engine::turn` has submitted its I/O, so that the disk reads the
+        // next entries while these are applied.
         self.replay()
     }
 
     /// Called when no input is pending. Returns the time until which the caller may wait for input
-    /// or disk completions, or `None` if a turn is due now.
+    /// or disk completions, or `None` if an event-loop turn is due now.
     pub fn rest(&mut self, now: Micros) -> Option<Micros> {
         self.engine.poll();
         self.clock.set_idle();
         Some(self.next_due()).filter(|due| *due > now)
     }
 
-    /// When the next turn is due even if nothing arrives.
+    /// When the next event-loop turn is due even if nothing arrives.
     pub fn next_due(&self) -> Micros {
         if self.has_work() {
             return self.now;
@@ -77,7 +78,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.now = now;
         self.clock.begin_turn(now, wall_ms);
         self.applier.begin_turn();
-        // The inputs arrived before the clock was read, so a lease may serve the reads among them.
+        // The inputs arrived before the clock was read, so the leader's lease at `now` may serve
+        // the reads among them.
         self.raft.set_now(now);
     }
 
@@ -106,12 +108,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Sends waiting clients to other nodes if this node has had no leader for a while.
+    /// Fails watches and queued lock acquires if this node has had no leader for a while, so that
+    /// their clients move to other nodes.
     fn check_leader(&mut self) {
         let error = || not_leader(&self.raft, &self.peers);
         let no_leader = (!self.raft.hears_a_leader()).then_some(error);
         if self.notifier.check_leader(self.now, no_leader, &mut self.out) {
-            // A queued lock may be granted without this node learning of it.
+            // A queued acquire may be granted without this isolated node learning of it.
             for reply_to in self.waiters.lost_queued() {
                 self.out.answer(reply_to, Answer::Error(leadership_lost()));
             }
@@ -138,7 +141,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Proposes the open entry, if there is one.
+    /// Proposes the entry that holds the commands admitted so far, if there are any.
     pub(super) fn propose_entry(&mut self) {
         self.proposer.flush(
             &mut context!(self),
@@ -148,7 +151,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         );
     }
 
-    /// Does one turn's share of trimming history, checkpointing and garbage collection.
+    /// Does one event-loop turn's share of trimming history, checkpointing and garbage collection.
     fn maintain_storage(&mut self) {
         self.compactor.trim(&self.state);
         let conditions = self.checkpoint_conditions();
@@ -169,7 +172,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Stops all use of the state, and shuts the replica down once leadership is transferred.
+    /// Stops all use of a state that failed verification, and shuts the replica down once
+    /// leadership is transferred.
     fn quarantine(&mut self, finding: Finding) {
         if !self.self_check.quarantine(&mut context!(self), finding, self.applier.index()) {
             return;
@@ -178,7 +182,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         state.quarantine();
         self.checkpointer.cancel(&mut self.engine, &mut state);
         drop(state);
-        // The retained outcomes were computed from the corrupt state.
+        // The outcomes retained for forwarded commands were computed from the corrupt state.
         self.forwarder.forget_outcomes();
         self.begin_shutdown();
     }
@@ -192,7 +196,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.begin_requested_shutdown();
         if self.stop == Stop::No {
             tracing::info!("writing a checkpoint before shutdown to speed up the next start");
-            // The last checkpoint is not rate-limited, and would delay every client of a leader.
+            // Transfer leadership first: the checkpoint before shutdown is not rate-limited, and on
+            // a leader it would delay every client.
             self.transfer_leadership();
         }
     }
@@ -228,23 +233,26 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Transfers leadership, so that the cluster need not wait for an election timeout.
     fn transfer_leadership(&mut self) {
-        // Propose the open entry first, because a leader rejects proposals during a transfer.
+        // Propose the commands admitted so far first, because a leader rejects proposals during a
+        // transfer.
         self.propose_entry();
         self.raft.transfer(None).ok();
     }
 
-    /// Ends the drain phase once no proposal is pending or the timeout has passed. A healthy
-    /// cluster decides proposals within milliseconds; any that remain fail with an unknown outcome.
+    /// Ends the drain phase of a shutdown once no proposal is pending or the timeout has passed. A
+    /// healthy cluster decides proposals within milliseconds; any that remain fail with an unknown
+    /// outcome.
     fn finish_drain(&mut self) {
         let is_busy = || {
-            // A quarantined state applies nothing, so its proposals cannot complete.
+            // A state that failed verification applies nothing, so its proposals cannot complete.
             let has_proposals = self.waiters.has_pending() && !self.self_check.is_quarantined();
             has_proposals || self.forwarder.has_pending() || self.raft.transfer_target().is_some()
         };
         if !self.stop.finish_drain(self.now, is_busy) {
             return;
         }
-        // Peer responses are ignored from now on.
+        // Peer responses are ignored from now on, so fail the reads that wait for a value from a
+        // peer.
         for read in self.repair.abandon_fetches() {
             self.deliver(read);
         }

@@ -1,7 +1,8 @@
 //! Exponential backoff between snapshot attempts.
 //!
-//! The sender offers a snapshot again within a heartbeat, and each attempt writes until the disk is
-//! full. After such a failure, offers are therefore rejected for a growing delay.
+//! The sender offers a failed snapshot again within a heartbeat, and on a nearly full receiver each
+//! attempt writes until the disk is full. After such a failure, the receiver therefore rejects
+//! offers for a growing delay.
 
 use raft::Micros;
 

@@ -41,7 +41,8 @@ impl SnapshotTransfer {
         self.handle_progress(cx, progress);
     }
 
-    /// Handles a chunk, given as its offset, the snapshot's size and the data.
+    /// Handles a received snapshot chunk, given as its offset, the snapshot's total size and the
+    /// data.
     pub(crate) fn handle_chunk(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -71,7 +72,8 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Handles the completion or failure of a resume file.
+    /// Handles the completion or failure of a part file, which records download progress for
+    /// resuming after a restart.
     pub(crate) fn handle_part(&mut self, is_durable: bool) {
         if let Some(receiver) = &mut self.receiver {
             receiver.part_ended(is_durable);
@@ -178,7 +180,7 @@ impl SnapshotTransfer {
         self.receiver.as_mut().filter(|receiver| receiver.attempt.is_some_and(is_same))
     }
 
-    /// Acts on what the receiver needs next.
+    /// Does what the snapshot receiver needs next: requests a chunk, waits, or fails the install.
     fn handle_progress(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

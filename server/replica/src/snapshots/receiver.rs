@@ -1,12 +1,12 @@
-//! Receives a snapshot: decodes chunks into a state, writes values to value segments, and writes
-//! the state as a checkpoint.
+//! Receives a snapshot: decodes chunks into a state, writes values to value segments (log files
+//! that hold only values), and writes the state as a checkpoint.
 //!
 //! Invariants:
 //! - The state is assembled only after every value is durable, so its checkpoint never references
 //!   missing data.
-//! - Without a sender, the receiver only persists what it already has.
-//! - The receiver never waits for disk space, because it blocks the local checkpoints that would
-//!   free some.
+//! - While no peer is sending, the receiver only persists what it already has.
+//! - The receiver fails instead of waiting for disk space. A node takes no local checkpoint while
+//!   it receives a snapshot, and only a checkpoint would free space.
 
 use std::collections::VecDeque;
 
@@ -25,7 +25,7 @@ use crate::checkpoint_body::{BodyReader, encode_head};
 /// No chunk is requested while more than this many value batches wait to become durable.
 const BATCHES_MAX: usize = 4;
 
-/// Bytes of the checkpoint that are written per turn.
+/// Bytes of the received snapshot's checkpoint that are written per event-loop turn.
 const TURN_BYTES_MAX: usize = 256 << 10;
 
 /// What a receiver needs next.
@@ -101,7 +101,8 @@ impl Receiver {
         }
     }
 
-    /// Restores a partial download from the part files of an earlier run. Blocks on disk I/O.
+    /// Restores a snapshot that was partially received before a restart, from the part files that
+    /// record its progress. Blocks on disk I/O.
     pub(crate) fn of_parts<D: Disk>(
         engine: &mut Engine<D>,
         value_bytes_max: usize,
@@ -148,7 +149,8 @@ impl Receiver {
         matches!(self.phase, Phase::Receiving { .. } | Phase::Placing)
     }
 
-    /// Records that a part file became durable or failed.
+    /// Records that a part file, which holds download progress for a restart, became durable or
+    /// failed.
     pub(crate) fn part_ended(&mut self, is_durable: bool) {
         self.resume.ended(is_durable);
     }
@@ -283,7 +285,8 @@ impl Receiver {
             }
             engine.checkpoint_push(origin, &bytes);
             engine.checkpoint_finish(origin);
-            // This is cheap: the view shares all of its tree nodes with the state.
+            // Dropping the checkpoint's frozen view is cheap here, because it shares all of its
+            // tree nodes with the state.
             state.view_end();
             self.phase = Phase::Finishing(state);
             return Progress::Wait;

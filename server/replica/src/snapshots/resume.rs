@@ -1,42 +1,44 @@
 //! Persists the progress of a snapshot download in part files, so that a restart can resume it.
 //!
 //! The parts hold keys and value locations; the values are written once, on arrival. Parts are only
-//! an optimization: after a failed part no more are written, and the download continues.
+//! an optimization: after writing one part fails, no more are written, and the download continues.
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position};
 use state::ReceivedPrefix;
 
-/// A part covers at least half a slot, and at least the bytes before it divided by this, so that
-/// there are few parts.
+/// To keep the number of part files small, each covers at least the snapshot bytes before it
+/// divided by this, and at least half a log file's size.
 const PART_DIVISOR: u64 = 16;
 
 #[derive(Debug)]
 enum Phase {
     Waiting,
-    /// A part is being written. Holds its bytes, and how many the engine has accepted.
+    /// A part file is being written. Holds its bytes, and how many of them the engine has accepted.
     Writing(Vec<u8>, usize),
-    /// The engine is verifying the part.
+    /// The engine is verifying the part file.
     Ending,
-    /// A part failed, so no more are written.
+    /// Writing a part file failed, so no more are written.
     Off,
 }
 
-/// Writes the part files of a snapshot download.
+/// Writes part files, which record the progress of a snapshot download so that a restart can resume
+/// it.
 #[derive(Debug)]
 pub(super) struct ResumeWriter {
-    /// The snapshot offset that the parts cover.
+    /// The snapshot offset up to which the part files record the download.
     persisted: u64,
     phase: Phase,
 }
 
 impl ResumeWriter {
-    /// Creates a writer whose existing parts cover the snapshot up to offset `persisted`.
+    /// Creates a writer whose existing part files cover the snapshot up to offset `persisted`.
     pub(super) fn new(persisted: u64) -> ResumeWriter {
         ResumeWriter { persisted, phase: Phase::Waiting }
     }
 
-    /// Starts a part if one is due, and writes as much of it as the engine accepts.
+    /// Starts a part file once enough of the snapshot has arrived, and writes as much of the file
+    /// as the engine accepts.
     pub(super) fn advance<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -66,19 +68,19 @@ impl ResumeWriter {
         self.phase = if begun.is_ok() { Phase::Writing(bytes, 0) } else { Phase::Off };
     }
 
-    /// Records that the current part became durable or failed.
+    /// Records that the current part file became durable or failed.
     pub(super) fn ended(&mut self, is_durable: bool) {
         if matches!(self.phase, Phase::Ending | Phase::Writing(..)) {
             self.phase = if is_durable { Phase::Waiting } else { Phase::Off };
         }
     }
 
-    /// Whether parts are still being written.
+    /// Whether download progress is still being persisted, because no part file has failed.
     pub(super) fn is_on(&self) -> bool {
         !matches!(self.phase, Phase::Off)
     }
 
-    /// Whether part data can be written now.
+    /// Whether a part file is being written and the engine can accept more of it now.
     pub(super) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
         matches!(self.phase, Phase::Writing(..))
             && engine.checkpoint_room(CheckpointOrigin::Part) > 0

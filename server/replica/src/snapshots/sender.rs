@@ -22,7 +22,8 @@ use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
 use crate::values::{Purpose, Values};
 
-/// Marks the IDs of checkpoint reads, to distinguish them from the Raft core's loads.
+/// Set in the IDs of checkpoint reads, to distinguish them from the Raft core's reads of log
+/// entries.
 const READ_ID_BIT: u64 = 1 << 63;
 
 /// Maximum number of values in one chunk. Each may need a separate disk read.
@@ -37,7 +38,7 @@ struct Sending {
     /// Whether a requested chunk has not been sent yet.
     wanted: bool,
     is_reading: bool,
-    /// Set after a read failed. No more chunks are sent.
+    /// Set after reading the checkpoint or its values failed. No more chunks are sent.
     is_failed: bool,
     /// The last chunk and its offset, in case the receiver requests it again.
     last: Option<(u64, Bytes)>,
@@ -55,7 +56,8 @@ struct Stream {
     expander: Expander,
     pieces: VecDeque<Piece>,
     pieces_bytes: u64,
-    /// The pieces of the next chunk, whose values are being read.
+    /// The contents of the next chunk: checkpoint bytes, and references to the values that are
+    /// being read from disk.
     chunk: Vec<Piece>,
 }
 
@@ -63,7 +65,7 @@ struct Stream {
 #[derive(Debug, Default)]
 pub(crate) struct Senders {
     sending: BTreeMap<u64, Sending>,
-    /// Send orders that wait for a readable checkpoint.
+    /// The Raft core's orders to send a snapshot that wait for a readable checkpoint.
     waiting: Vec<(SendId, NodeId, Link)>,
     /// Index of the newest unreadable checkpoint. No checkpoint up to it is sent during the
     /// backoff.
@@ -84,8 +86,8 @@ pub(crate) struct SendContext<'a, D: Disk, O: Outbox> {
 }
 
 impl Senders {
-    /// Pins a checkpoint for the attempt: the one that the peer has partly received, or else the
-    /// newest. If none can be sent, queues the order and returns `None`.
+    /// Pins a checkpoint to send as a snapshot: the one that the peer has partly received, or else
+    /// the newest. If none can be sent, queues the request and returns `None`.
     pub(crate) fn begin<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -118,13 +120,13 @@ impl Senders {
         Some(info)
     }
 
-    /// Removes and returns the orders that wait for a checkpoint.
+    /// Removes and returns the snapshot transfers that wait for a checkpoint.
     pub(crate) fn take_waiting(&mut self) -> Vec<(SendId, NodeId, Link)> {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Ends an attempt. If its link was lost, the checkpoint stays pinned for a while so that the
-    /// receiver can resume.
+    /// Ends an attempt to send a snapshot. If its link was lost, the checkpoint stays pinned for a
+    /// while so that the receiver can resume.
     pub(crate) fn end<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -143,7 +145,8 @@ impl Senders {
         }
     }
 
-    /// Whether an order is waiting and the backoff for an unreadable checkpoint has ended.
+    /// Whether a snapshot transfer is waiting, and the backoff after an unreadable checkpoint has
+    /// ended.
     pub(crate) fn may_try_again(&mut self) -> bool {
         self.unreadable_index > 0 && !self.waiting.is_empty() && self.backoff.is_over(self.now)
     }
@@ -168,8 +171,9 @@ impl Senders {
         }
     }
 
-    /// Handles a request for the chunk at `offset`: the next chunk, the previous one again, or a
-    /// resume offset at the start. Returns whether the request can be served.
+    /// Handles a request for the snapshot chunk at `offset`. The offset must be that of the next
+    /// chunk or of the previous one, except that a transfer's first request may resume anywhere.
+    /// Returns whether the request can be served.
     pub(crate) fn pull<D: Disk, O: Outbox>(
         &mut self,
         cx: &mut SendContext<'_, D, O>,
@@ -334,7 +338,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Moves pieces into the next chunk until it is full. Returns the values that must be read.
+    /// Moves decoded checkpoint bytes and value references into the next chunk until it is full.
+    /// Returns the values that must be read from disk.
     fn take_chunk(&mut self) -> Vec<ValueRequest> {
         let (mut bytes, mut wanted) = (0, Vec::new());
         while bytes < CHUNK_BYTES

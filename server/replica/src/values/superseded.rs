@@ -1,9 +1,10 @@
-//! Remembers the locations of compared values after they are overwritten, for lagging peers.
+//! Remembers where values were stored after a comparing entry, such as a compare-and-set, has
+//! overwritten them, so that lagging peers can still fetch them.
 //!
 //! A peer that cannot read a value that an entry compares requests it by key and revision. This
 //! node may already have applied that entry and overwritten the key. The old value is still on
-//! disk, because the older retained checkpoint or the log after it references its slot. Its
-//! location is therefore kept until that checkpoint covers the entry too.
+//! disk, because the older retained checkpoint or the log after it references its slot (log file).
+//! Its location is therefore kept until that checkpoint covers the entry too.
 //!
 //! Invariant: the slot of a recorded location has not been reused.
 
@@ -21,13 +22,14 @@ struct Superseded {
     /// The revision that wrote the value.
     revision: u64,
     location: Location,
-    /// Distinguishes keys that the same revision wrote.
+    /// The CRC-32 of the key, which distinguishes keys that the same revision wrote.
     key_checksum: u32,
     value_bytes: u32,
     checksum: u32,
 }
 
-/// The locations of compared values, ordered by entry index.
+/// The disk locations of values that applied entries have compared against and may have
+/// overwritten, ordered by entry index.
 #[derive(Debug, Default)]
 pub(crate) struct SupersededValues {
     values: VecDeque<Superseded>,
@@ -64,7 +66,7 @@ impl SupersededValues {
     }
 
     /// Forgets the values compared by entries up to `index`. Every retained checkpoint covers those
-    /// entries, so the slots may be reused.
+    /// entries, so the values' log files may be reused.
     pub(crate) fn forget_upto(&mut self, index: u64) {
         let kept_from = self.values.partition_point(|value| value.index <= index);
         self.values.drain(..kept_from);

@@ -22,7 +22,7 @@ fn changed_members_of_6152b35() {
     check("6152b35/changed");
 }
 
-/// The scenario of `changed_members_of_6152b35`, recorded with the first release that keeps
+/// The scenario of `changed_members_of_6152b35`, recorded with the first release that keeps MVCC
 /// history.
 #[test]
 fn changed_members_with_history() {

@@ -51,14 +51,14 @@ impl Outbox for RecordingOutbox {
 struct Running {
     replica: Replica<SimHandle, RecordingOutbox>,
     inbox: Vec<Input>,
-    /// The ordinal of this node's start. A link between two nodes is numbered by the later of their
-    /// starts.
+    /// The sequence number of this node's start among all starts in the test. A link between two
+    /// nodes is numbered by the later of their starts.
     start: u64,
     incarnation: u128,
     known: ClusterView,
 }
 
-/// The nodes of a set, running or stopped.
+/// The nodes of one archived set of data directories, running or stopped.
 pub(crate) struct Nodes {
     disks: BTreeMap<u64, SimDisk>,
     running: BTreeMap<u64, Running>,
@@ -280,7 +280,8 @@ fn open(id: u64, start: u64, disk: SimHandle) -> Running {
     };
     let entry_bytes_max =
         u32::try_from(options.entry_bytes_max()).expect("the entry limit fits in a u32");
-    // Used only to initialize a new directory; these directories already have an identity.
+    // This identity is ignored: the engine uses it only to initialize a new directory, and these
+    // directories already have one.
     let identity = Identity { node: id, incarnation: 0, log_id: 0 };
     let (path, mut loader) = (Path::new("simulated"), Loader::inline());
     let opened = engine::open_with(disk, path, options, identity, &mut loader);

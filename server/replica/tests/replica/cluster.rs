@@ -1,5 +1,5 @@
 //! A test cluster of three replicas on simulated disks, in one thread. A step is one millisecond.
-//! Messages arrive in the receiver's next turn, unless the test partitions a node.
+//! Messages arrive in the receiver's next event-loop turn, unless the test partitions a node.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -122,7 +122,7 @@ struct Settings {
     interval_bytes: u64,
     slot_bytes: u64,
     scrub_bytes_per_second: u64,
-    /// `None` for the default limits.
+    /// The history retention limits; `None` for the defaults.
     history: Option<HistoryLimits>,
 }
 
@@ -138,7 +138,7 @@ pub(crate) struct Cluster {
     settings: Settings,
     now_us: u64,
     last_request: u64,
-    /// What requests ask a follower to do: reject or forward.
+    /// Whether a follower rejects the test's requests or forwards them to the leader.
     if_not_leader: IfNotLeader,
 }
 
@@ -171,7 +171,8 @@ impl Cluster {
         Cluster::with(Settings { interval_bytes, ..DEFAULT_SETTINGS }).into_led()
     }
 
-    /// Returns a cluster whose followers grant megabytes of credit, and its leader.
+    /// Returns a cluster with 8 MiB log files, whose followers therefore accept megabytes of
+    /// entries at once, and its leader.
     pub(crate) fn led_with_large_slots() -> (Cluster, u64) {
         Cluster::with(Settings { slot_bytes: 8 << 20, ..DEFAULT_SETTINGS }).into_led()
     }
@@ -247,8 +248,8 @@ impl Cluster {
         self.reconnect(id);
     }
 
-    /// Replaces a quarantined replica with a new one, as the process does. Returns why it was
-    /// quarantined.
+    /// Replaces a replica whose state failed verification with a new one, as the process does.
+    /// Returns why the verification failed.
     pub(crate) fn reload(&mut self, id: u64) -> Finding {
         let ended = self.node(id).ended().expect_err("the replica is quarantined");
         let ReplicaError::Quarantined { finding, renewals } = ended else { panic!("{ended}") };
@@ -280,7 +281,7 @@ impl Cluster {
         self.member(id).inbox.extend(inputs);
     }
 
-    /// The inputs queued for the node's next turn.
+    /// The inputs queued for the node's next event-loop turn.
     pub(crate) fn waiting(&mut self, id: u64) -> &[Input] {
         &self.member(id).inbox
     }
@@ -297,7 +298,7 @@ impl Cluster {
         ReplyTo::new(ClientId(1), self.last_request)
     }
 
-    /// Whether the node's next turn is due immediately.
+    /// Whether the node's next event-loop turn is due immediately.
     pub(crate) fn is_busy(&mut self, id: u64) -> bool {
         self.member(id).replica.next_due() <= Micros(self.now_us)
     }
@@ -383,7 +384,7 @@ impl Cluster {
         panic!("nothing within ten seconds");
     }
 
-    /// Advances one millisecond: every node runs a turn, then messages are delivered.
+    /// Advances one millisecond: every node runs an event-loop turn, then messages are delivered.
     pub(crate) fn step(&mut self) {
         self.try_step().expect("no fault is injected");
     }

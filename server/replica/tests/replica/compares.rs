@@ -13,8 +13,8 @@ pub(crate) fn value(name: &str) -> Bytes {
     Bytes::from(format!("{name}{}", "-of-which-each-node-has-one-copy".repeat(3)))
 }
 
-/// Returns a cluster whose nodes have these values only on disk, before their checkpoints, and its
-/// leader.
+/// Returns a cluster and its leader. On every node, the values for `names` are only on disk, in log
+/// entries that checkpoints already cover.
 pub(crate) fn stored(names: &[&'static str]) -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::led_with_short_logs();
     for name in names {
@@ -34,7 +34,8 @@ pub(crate) fn stored(names: &[&'static str]) -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// Submits a compare-and-set on the original value, and returns the request ID.
+/// Submits a compare-and-set that expects key `name` to hold `value(name)`, and returns the request
+/// ID.
 fn swap(cluster: &mut Cluster, leader: u64, name: &'static str) -> u64 {
     let (key, expect) = (Bytes::from_static(name.as_bytes()), Expect::Value(value(name)));
     let value = Some(Bytes::from_static(b"replaced"));
@@ -89,7 +90,8 @@ fn both_values_that_an_entry_compares_are_fetched() {
     check_equal(&mut cluster);
 }
 
-/// By the time the lagging node requests the value, its peers have overwritten the key.
+/// By the time a lagging node requests the value that its compare-and-set needs, its peers have
+/// overwritten the key.
 #[test]
 fn lagging_node_fetches_a_compared_value_that_peers_have_overwritten() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -103,8 +105,8 @@ fn lagging_node_fetches_a_compared_value_that_peers_have_overwritten() {
     check_equal(&mut cluster);
 }
 
-/// The restarted node replays the entry before it is connected, and must wait for peers that have
-/// already applied it.
+/// A restarted node replays a compare-and-set on a corrupt value before it is connected. It must
+/// wait to fetch the value from peers that have already applied the entry.
 #[test]
 fn replay_waits_for_a_compared_value() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -131,7 +133,8 @@ fn leader_blocked_on_a_value_transfers_leadership() {
     check_equal(&mut cluster);
 }
 
-/// The node must neither skip the entry nor wait forever.
+/// If no node can read the value that an entry compares against, a node must exit rather than skip
+/// the entry or wait forever.
 #[test]
 fn node_exits_when_a_compared_value_is_lost_everywhere() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -142,8 +145,8 @@ fn node_exits_when_a_compared_value_is_lost_everywhere() {
     assert!(message.contains("no other member still has"), "{message}");
 }
 
-/// Regression: a stopping node ignores peers, so the pending fetch made both the shutdown and the
-/// next start fail.
+/// Regression: a stopping node ignores peers, so a pending fetch of a corrupt value made both the
+/// shutdown and the next start fail.
 #[test]
 fn node_blocked_on_a_value_can_shut_down() {
     let (mut cluster, leader) = stored(&["a"]);

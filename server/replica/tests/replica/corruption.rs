@@ -39,7 +39,8 @@ fn with_corrupt_leader((mut cluster, leader): (Cluster, u64), keys: u64) -> (Clu
     (cluster, leader, away)
 }
 
-/// Reconnects the follower and waits until it has caught up.
+/// Corrupts the leader's log while a follower is partitioned, then reconnects the follower and
+/// waits until it has caught up.
 fn catch_up_past_corruption(led: (Cluster, u64), keys: u64) -> (Cluster, u64) {
     let (mut cluster, leader, away) = with_corrupt_leader(led, keys);
     cluster.reconnect(away);
@@ -62,8 +63,9 @@ fn leader_does_not_offer_a_snapshot_that_ends_before_the_damage() {
     assert_eq!(cluster.node(leader).outbox().offers(), 1);
 }
 
-/// Regression: the snapshot had to reach the end of the log, which could not commit without this
-/// follower, so two live nodes served nothing.
+/// Regression: a snapshot that bypassed a corrupt entry had to reach the end of the log, which
+/// could not commit without the follower that needed the snapshot, so two live nodes served
+/// nothing.
 #[test]
 fn follower_needed_for_quorum_catches_up_past_corruption() {
     let (mut cluster, leader, away) = with_corrupt_leader(Cluster::led(), 10);

@@ -62,8 +62,8 @@ fn follower_replies_after_applying_the_forwarded_write() {
     assert_eq!(cluster.node(leader).state().read().revision(), revision);
 }
 
-/// The leader responds once per turn, and a small cluster may apply the entry before the response
-/// arrives.
+/// The leader reports log positions once per event-loop turn, so a follower in a small cluster may
+/// apply its forwarded command before the position arrives.
 #[test]
 fn outcome_is_found_when_the_position_arrives_after_apply() {
     let (mut cluster, _, follower) = forwarding();
@@ -113,8 +113,8 @@ fn link_loss_before_the_position_arrives_leaves_the_outcome_unknown() {
     assert_eq!(certainty(&cluster.answer(follower, request)), UNKNOWN);
 }
 
-/// The old leader appends the command and is partitioned. The next leader commits a different entry
-/// at that index.
+/// The old leader appends a forwarded command and is partitioned. The next leader commits a
+/// different entry at that index.
 #[test]
 fn command_whose_entry_is_replaced_was_not_done() {
     let (mut cluster, leader, follower) = forwarding();
@@ -138,7 +138,8 @@ fn leader_shutdown_is_reported_as_unavailable_by_followers() {
     assert_eq!(certainty(&cluster.answer(follower, request)), NOT_DONE);
 }
 
-/// The command may have been executed, but this node will not learn the outcome soon.
+/// The leader may have executed the forwarded command, but a follower that receives no entries will
+/// not learn the outcome soon.
 #[test]
 fn forwarded_write_times_out_on_a_lagging_follower() {
     let (mut cluster, leader, follower) = forwarding();
@@ -216,7 +217,8 @@ fn forwarded_acquire_times_out() {
     assert!(matches!(answer, Answer::Outcome(Outcome::NotAcquired)), "{answer:?}");
 }
 
-/// The acquire's timeout was tracked by the lost leader.
+/// The lost leader tracked the timeout of the forwarded acquire, so the client must retry with the
+/// next leader.
 #[test]
 fn forwarded_acquire_fails_when_the_leader_is_lost() {
     let (mut cluster, leader, waiter) = with_held_lock();
@@ -260,7 +262,7 @@ fn keep_alive_through_a_follower_costs_no_entry() {
     assert_eq!(cluster.node(leader).raft().last_index(), last);
 }
 
-/// An older leader would reject the request as malformed and close the link.
+/// A leader of an older release would reject a forwarded request as malformed and close the link.
 #[test]
 fn nothing_is_forwarded_to_an_older_leader() {
     let mut cluster = Cluster::new();
@@ -289,7 +291,8 @@ fn malformed_forwarded_command_closes_the_link() {
     assert_eq!(cluster.node(leader).outbox().closed(), [from]);
 }
 
-/// The reported position has an older term than the entry that is committed at its index.
+/// The leader's response places a forwarded command in an older term than that of the entry
+/// committed at its index, so the command was not executed.
 #[test]
 fn position_in_another_term_is_reported_as_not_done() {
     let (mut cluster, leader, follower) = forwarding();

@@ -101,7 +101,8 @@ fn slow_reply_has_a_latency_breakdown() {
     assert!(peers > 600_000 && turn + disk + applying < 50_000, "{:?}", sent.took(late));
 }
 
-/// The followers still answer heartbeats, so the node is still leader when the drain times out.
+/// The followers' disks stall but they still answer heartbeats, so the stopping node is still
+/// leader when its wait for pending proposals times out.
 #[test]
 fn stopping_leader_whose_followers_cannot_write_ends_with_an_unknown_outcome() {
     let (mut cluster, leader) = Cluster::led();
@@ -130,9 +131,9 @@ fn acquire_submitted_before_the_leader_is_ready_times_out() {
     assert!(matches!(answer, Answer::Outcome(Outcome::NotAcquired)), "{answer:?}");
 }
 
-/// Regression: a keep-alive's read round completed in the turn in which the leader stepped down.
-/// The leader had dropped its deadlines and reported the session as unknown, so the owner abandoned
-/// locks that it still held.
+/// Regression: a heartbeat round confirmed a keep-alive in the same event-loop turn in which the
+/// leader stepped down. The leader had dropped its session deadlines and reported the session as
+/// unknown, so the owner abandoned locks that it still held.
 #[test]
 fn keep_alive_is_not_refused_as_unknown_by_a_leader_that_just_stepped_down() {
     let (mut cluster, leader) = Cluster::led();
@@ -209,8 +210,8 @@ fn mutants_of_a_stop_are_caught() {
     );
 }
 
-/// Regression: a node that had been added but did not know it yet was listed as waiting, so its
-/// operator replaced it.
+/// Regression: a node that had been added but did not know it yet was listed as waiting to join, so
+/// its operator replaced it.
 #[test]
 fn added_member_is_not_listed_as_waiting() {
     let (mut cluster, leader) = Cluster::led();
@@ -228,8 +229,8 @@ fn added_member_is_not_listed_as_waiting() {
     }
 }
 
-/// A sole voter needs no read round. The flag must be cleared when the replica stops, because
-/// another process may then use the directory.
+/// A sole voter serves linearizable reads without a heartbeat round. The flag that allows this must
+/// be cleared when the replica stops, because another process may then use the data directory.
 #[test]
 fn only_a_sole_voter_skips_the_read_round() {
     let (mut cluster, leader) = Cluster::led();
@@ -267,8 +268,8 @@ fn put_is_applied_on_every_node() {
     });
 }
 
-/// Regression: an overloaded leader applied all committed entries in one turn. Its heartbeats were
-/// delayed, which caused an election every few seconds.
+/// Regression: an overloaded leader applied all committed entries in one event-loop turn. Its
+/// heartbeats were delayed, which caused an election every few seconds.
 #[test]
 fn large_commit_is_applied_over_several_turns() {
     let (mut cluster, leader) = Cluster::led_with_large_slots();

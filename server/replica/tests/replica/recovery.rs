@@ -47,7 +47,8 @@ fn with_failed_end_of_recovery() -> (Cluster, u64) {
         let (mut cluster, leader) = Cluster::led();
         let rebuilt = leader % 3 + 1;
         cluster.rebuild(rebuilt);
-        // Earlier renames belong to the node's first slots.
+        // Fail one rename after skipping `renames` of them, because the node's first renames create
+        // log files instead of updating `META`.
         cluster.disk(rebuilt).fail_after(OpKind::Rename, renames, ErrorKind::PermissionDenied);
         let error = (0..1_000).find_map(|_| cluster.try_step().err())?;
         error.to_string().contains("META").then_some((cluster, rebuilt))
@@ -55,7 +56,8 @@ fn with_failed_end_of_recovery() -> (Cluster, u64) {
     (0..20).find_map(attempt).expect("one of the renames records the end of recovery")
 }
 
-/// A leader that counts this node must be able to rely on it after a crash too.
+/// A leader that counts a recovered node toward a quorum must be able to rely on that node after a
+/// crash too.
 #[test]
 fn node_counts_only_after_the_end_of_recovery_is_durable() {
     let (mut cluster, rebuilt) = with_failed_end_of_recovery();
@@ -87,8 +89,8 @@ fn recovery_ends_only_when_there_is_space_to_record_it() {
     assert!(cluster.node(rebuilt).raft().recovery_id().is_none());
 }
 
-/// Regression: the node continued without recording that it had lost entries, caught up, restarted,
-/// and voted.
+/// Regression: a node with a full disk continued without recording that it had lost entries, caught
+/// up, restarted, and voted.
 #[test]
 fn node_exits_if_it_cannot_record_the_start_of_recovery() {
     let (mut cluster, leader) = Cluster::led();

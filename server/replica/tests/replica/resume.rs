@@ -28,7 +28,7 @@ fn snapshot_download_resumes_after_a_power_failure() {
     let (mut cluster, leader, follower, keys) = with_follower_behind();
     cluster.reconnect(follower);
     receive(&mut cluster, follower, 8 << 20);
-    // Meanwhile the other nodes write newer checkpoints.
+    // While the follower is partitioned, the other nodes write newer checkpoints.
     cluster.cut_off(follower);
     (0..100).for_each(|number| assert!(put(&mut cluster, leader, number)));
     cluster.restart(follower);

@@ -6,7 +6,8 @@ use state::{CREDENTIAL_LEVEL, Command, Origin};
 
 use crate::cluster::Cluster;
 
-/// Regression: a backup through a follower failed, because only the follower knew of its revision.
+/// Regression: a backup through a follower failed, because only the follower knew which revision
+/// the backup was reading, and the leader compacted it.
 #[test]
 fn leader_retains_the_revision_that_a_follower_serves() {
     let history = HistoryLimits { changes: 2, ..HistoryLimits::default() };

@@ -37,7 +37,8 @@ pub(crate) fn put(cluster: &mut Cluster, leader: u64, number: u64) -> bool {
     }
 }
 
-/// Deletes keys, in one entry if possible. That is too little log to trigger a regular checkpoint.
+/// Deletes keys, in one entry if possible. One entry is too little log to trigger a regular
+/// checkpoint.
 fn delete(cluster: &mut Cluster, leader: u64, mut numbers: Vec<u64>) {
     while !numbers.is_empty() {
         let propose = |number| {
@@ -80,9 +81,10 @@ pub(crate) fn check_count(cluster: &mut Cluster, count: usize) {
 /// Which half of the keys is deleted.
 #[derive(Clone, Copy)]
 enum Half {
-    /// Whole slots become empty.
+    /// The older half of the keys, so that whole log files become empty.
     Older,
-    /// Every slot becomes half empty, so only garbage collection can free slots.
+    /// Every other key. Each log file becomes half empty, so only garbage collection can free
+    /// files.
     EveryOther,
 }
 
@@ -99,7 +101,7 @@ impl Half {
     }
 }
 
-/// The number of slots that must become free: two more than a node normally preallocates.
+/// The number of log files that must become free: two more than a node normally preallocates.
 const FREED_SLOTS_MIN: usize = 8;
 
 /// Repeatedly fills the disks, deletes half of the keys, and checks that writes resume.
@@ -140,8 +142,8 @@ fn cluster_whose_disks_are_full_serves_again_when_half_its_keys_are_deleted() {
     fill_and_resume(Half::Older, |_, _| true);
 }
 
-/// Regression: no slot was empty, and garbage collection skipped slots that the log still needed,
-/// but nothing requested the checkpoints that would release them.
+/// Regression: no log file was empty, and garbage collection skipped files that the log still
+/// needed, but nothing requested the checkpoints that would release them.
 #[test]
 fn cluster_whose_disks_are_full_serves_again_when_every_other_key_is_deleted() {
     fill_and_resume(Half::EveryOther, |_, _| true);
@@ -168,7 +170,7 @@ fn deletes_of_missing_keys_succeed_on_a_full_disk() {
         cluster.disk(id).set_capacity(Some(24 << 20));
     }
     let end = fill(&mut cluster, leader, 0);
-    // Each delete takes a separate frame, six slots in total.
+    // Each delete takes a separate disk write, and together they fill six log files.
     (0..1_500).for_each(|number| delete(&mut cluster, leader, vec![end + number]));
     assert!(!put(&mut cluster, leader, end), "nothing has been freed");
     check_count(&mut cluster, usize::try_from(end).unwrap());
@@ -207,7 +209,8 @@ fn commands_rejected_during_a_transfer_reserve_no_space() {
     assert!(matches!(answer, Answer::Outcome(Outcome::Put { .. })), "{answer:?}");
 }
 
-/// A full leader proposes an empty entry every second, but must not do so during a transfer.
+/// A leader with a full disk proposes an empty entry every second, but must not do so during a
+/// leadership transfer.
 #[test]
 fn full_leader_can_transfer_leadership() {
     let (mut cluster, leader) = Cluster::led();
@@ -282,8 +285,8 @@ pub(crate) fn with_follower_behind() -> (Cluster, u64, u64, u64) {
     (cluster, leader, follower, 300)
 }
 
-/// Regression: the snapshot's values waited forever for a slot, and blocked the checkpoints that
-/// would have freed one.
+/// Regression: a received snapshot's values waited forever for a free log file, and blocked the
+/// checkpoints that would have freed one.
 #[test]
 fn full_follower_aborts_a_snapshot_and_retries_when_space_is_freed() {
     let (logged, _guard) = Logged::warnings();
@@ -296,7 +299,8 @@ fn full_follower_aborts_a_snapshot_and_retries_when_space_is_freed() {
     let begun = cluster.node(follower).outbox().installs_begun();
     assert!((2..=4).contains(&begun), "begun {begun} times in five seconds");
     assert_eq!(logged.count("no disk space for a"), 1);
-    // The old state is intact, and the failed attempts have left nothing behind.
+    // The follower's old state is intact, and the failed snapshot installs have left nothing
+    // behind.
     assert_eq!(cluster.node(follower).state().read().keys(), 10);
     cluster.run_until(|cluster| {
         let after = cluster.node(follower).engine().status();
@@ -310,8 +314,8 @@ fn full_follower_aborts_a_snapshot_and_retries_when_space_is_freed() {
     assert_eq!(logged.count("no disk space for a"), 1);
 }
 
-/// Regression: each failed attempt filled slots that only a checkpoint could free, and a node that
-/// needs a snapshot takes none.
+/// Regression: each failed snapshot install filled log files that only a checkpoint could free, and
+/// a node that needs a snapshot takes no checkpoints.
 #[test]
 fn failed_snapshot_attempts_leak_no_space() {
     let (mut cluster, _, follower, keys) = with_follower_behind();
@@ -320,7 +324,7 @@ fn failed_snapshot_attempts_leak_no_space() {
     cluster.reconnect(follower);
     cluster
         .run_until(|cluster| (cluster.node(follower).outbox().installs_begun() == 3).then_some(()));
-    // 300 values of 40 kB need 12 slots, and four more are reserved.
+    // 300 values of 40 kB need 12 log files of 1 MiB, and four more files are reserved.
     cluster.disk(follower).set_capacity(Some(used + (12 << 20)));
     check_count(&mut cluster, usize::try_from(keys).unwrap());
 }

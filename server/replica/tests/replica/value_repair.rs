@@ -34,15 +34,15 @@ fn leave_behind(cluster: &mut Cluster, leader: u64) -> u64 {
     unreachable!("the log is purged at some time")
 }
 
-/// Regression: the leader aborted the snapshot and the follower requested it again immediately, 400
-/// times in 30 seconds.
+/// Regression: a leader with a corrupt value aborted its snapshot, and the follower requested it
+/// again immediately, 400 times in 30 seconds.
 #[test]
 fn snapshot_includes_a_value_fetched_from_a_peer() {
     let (mut cluster, leader) = stored(&["a"]);
     let away = leave_behind(&mut cluster, leader);
     let before = place(&mut cluster, leader, b"a");
     corrupt(&mut cluster, leader, &value("a"));
-    // Ignore the offers made during the partition.
+    // Ignore the snapshot offers made during the partition.
     let offers = cluster.node(leader).outbox().offers();
     cluster.reconnect(away);
     check_equal(&mut cluster);
@@ -70,7 +70,8 @@ fn unreadable_snapshot_backs_off_until_the_lost_value_is_deleted() {
     check_equal(&mut cluster);
 }
 
-/// No client reads the value, so without repair it would be lost when the next disk fails.
+/// No client reads the corrupt values, so without repair they would be lost when the next disk
+/// fails.
 #[test]
 fn scrubber_triggers_the_repair_of_corrupt_values() {
     let (mut cluster, leader) = stored(&["a", "b"]);
