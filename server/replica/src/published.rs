@@ -1,4 +1,4 @@
-//! The values that the replica publishes to connections, which read them without waiting for a
+//! The values that the replica publishes to connections, which read them without waiting for an
 //! event-loop turn.
 //!
 //! Invariant: the sole-voter flag is cleared before another member can vote, and before the log is
