@@ -27,7 +27,7 @@ const REQUESTS_MIN: u64 = 1_024;
 /// Minimum interval between overload warnings in the log.
 const WARNING_INTERVAL_US: u64 = 60_000_000;
 
-/// A sample of the request counters for one kind of work.
+/// A sample of the request counters for one kind of work (reads or writes).
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     at: Micros,
@@ -37,7 +37,7 @@ struct Sample {
     answered: u64,
 }
 
-/// Estimates the throughput of a busy node for one kind of work.
+/// Estimates the throughput of a busy node for one kind of work (reads or writes).
 #[derive(Debug, Default)]
 struct Throughput {
     last: Option<Sample>,
@@ -117,8 +117,8 @@ mod tests {
         assert_eq!(run(&mut throughput, &[(100, 1_000), (20_000, 9), (9, 9)]), [all, all, all]);
     }
 
-    /// Regression test: two samples fell within one slow disk write, so the node measured no
-    /// throughput and rejected the clients' next requests.
+    /// Regression test: two throughput samples fell within one slow disk write, so admission
+    /// control measured no throughput and rejected the clients' next requests.
     #[test]
     fn clients_waiting_for_one_slow_write_are_not_rejected() {
         let samples: Vec<(u64, u64)> =

@@ -40,7 +40,8 @@ pub enum Caller {
     Nobody,
     /// The administrator, authenticated by certificate.
     Administrator,
-    /// A user, for as long as the proof remains valid.
+    /// A named user. The identity lasts only while the password, token or certificate name that the
+    /// user logged in with is valid.
     User {
         /// The user name.
         name: String,
@@ -111,8 +112,8 @@ impl Caller {
         access_control.user_id(name).filter(|_| is_valid).unwrap_or(0)
     }
 
-    /// Returns the credential that the caller's commands carry, so that the state machine rejects
-    /// them once the proof is revoked.
+    /// Returns the credential to attach to the caller's commands, so that the state machine rejects
+    /// them once the caller's password or token is revoked.
     pub fn credential(&self) -> Credential {
         let Caller::User { name, proof } = self else { return Credential::NONE };
         match proof {
@@ -479,7 +480,8 @@ mod tests {
         );
     }
 
-    /// Regression test: a follower rejected a new user that it had not applied yet.
+    /// Regression test: a follower rejected the login of a new user, because it had not yet applied
+    /// the entry that created the user.
     #[tokio::test]
     async fn user_added_during_the_rejection_delay_can_log_in() {
         let (state, authenticator) =
@@ -492,8 +494,8 @@ mod tests {
         assert_eq!(caller.unwrap().name(), "u");
     }
 
-    /// Regression test: the user was in the log but not in the checkpoint, so a correct password
-    /// was reported as wrong until the log was replayed.
+    /// Regression test: a user was in the log but not in the checkpoint, so a restarted node
+    /// reported the user's correct password as wrong until the log was replayed.
     #[tokio::test]
     async fn failed_login_is_retryable_during_log_replay() {
         let (state, authenticator) = (with_user(), Authenticator::default());

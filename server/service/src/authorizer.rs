@@ -27,7 +27,8 @@ pub struct Authorizer {
     is_open: bool,
     /// The permissions of the client's user.
     permissions: Option<Arc<UserPermissions>>,
-    /// The permissions version at the last refresh.
+    /// The value of the replica's permission-change counter when the cached permissions were last
+    /// refreshed.
     version: Option<u64>,
     /// The client's user ID; 0 if the client is anonymous or its login is no longer valid.
     user: u64,
@@ -35,8 +36,8 @@ pub struct Authorizer {
     /// Whether this node believes that it is the leader. A follower may not have applied a recent
     /// grant yet.
     is_leader: bool,
-    /// Whether the node is still replaying the log that it had at startup, so that users may be
-    /// missing.
+    /// Whether the node is still replaying the log that it had at startup. If so, the state may
+    /// lack recently created users.
     is_replaying: bool,
 }
 
@@ -111,7 +112,7 @@ impl Authorizer {
         self.access_control.hides_reserved_keys()
     }
 
-    /// Identifies the permissions in use. The value changes whenever they may have changed.
+    /// Returns the version of the cached permissions, which changes whenever they may have changed.
     pub(crate) fn generation(&self) -> Option<u64> {
         self.version
     }
@@ -122,8 +123,9 @@ impl Authorizer {
     #[cold]
     pub(crate) fn explain(&self, denial: Denial) -> Error {
         match (denial, self.check_user()) {
-            // The command's principal was set before authentication was enabled, or before the
-            // feature level rose. A retry carries the full principal.
+            // The command was tagged with its user and credential before authentication was
+            // enabled, or before the cluster's feature level supported credentials. A retry carries
+            // both.
             (Denial::Everything | Denial::Credential, Ok(())) => permissions_changed(),
             (Denial::Credential, Err(error)) => {
                 audit::rejected(self.caller.name(), format_args!("no permission to {denial}"));
@@ -165,7 +167,8 @@ impl Authorizer {
     /// its permissions may be stale; the state machine checks the rest.
     pub fn check_command(&self, command: &CommandRef<'_>) -> Result<(), Error> {
         self.check_user()?;
-        // Users that are not loaded yet make no difference to an anonymous client.
+        // During log replay, the client's user may not be loaded yet. Anonymous clients are not
+        // affected.
         if self.is_replaying && self.caller != Caller::Nobody {
             return Err(users_not_loaded());
         }
@@ -195,7 +198,7 @@ impl Authorizer {
         self.permits(&Permission::keys(Verb::Watch, &range.start, range.end.as_deref()))
     }
 
-    /// Fails unless the client may watch these keys.
+    /// Checks that the client may watch the keys in `range`.
     pub(crate) fn check_watch(&self, range: &KeyRange) -> Result<(), Error> {
         self.check(&Permission::keys(Verb::Watch, &range.start, range.end.as_deref()))
     }
@@ -233,7 +236,8 @@ impl Authorizer {
                 let KeyRange { start, end } = &scan.range;
                 self.check(&Permission::keys(Verb::Read, start, end.as_deref()))
             }
-            // These operations are part of the command, and are checked with it.
+            // These operations are part of the replicated command, and are authorized together with
+            // that command.
             Operation::Require(
                 Condition::Value { .. }
                 | Condition::Values { .. }

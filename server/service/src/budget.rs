@@ -12,7 +12,8 @@ pub(crate) const SMALL_BYTES: usize = 64 << 10;
 /// Estimated memory of an idle connection.
 const CONNECTION_BYTES: u64 = 16 << 10;
 
-/// Smallest change that a connection publishes to the shared counter, to limit contention.
+/// Smallest change in a connection's memory use that is added to the node-wide counter. Smaller
+/// changes are skipped to limit contention.
 const GRANULARITY_BYTES: u64 = 4 << 10;
 
 /// The kind of work that a request needs. Each kind has a separate limit, because read and write
@@ -26,7 +27,7 @@ pub enum Work {
 }
 
 impl Work {
-    /// Every kind of work, in discriminant order.
+    /// Both kinds of work, reads and writes, in discriminant order.
     pub(crate) const ALL: [Work; 2] = [Work::Read, Work::Write];
 
     pub(crate) fn name(self) -> &'static str {
@@ -47,7 +48,8 @@ pub struct Budget {
     waiting: [AtomicU64; 2],
     /// Requests whose replies are deferred until their clients read earlier replies.
     deferred: AtomicU64,
-    /// Limits for `waiting`, set by [`admission`](super::admission).
+    /// The most requests that may wait for the replica, indexed by [`Work`]. Set by
+    /// [`admission`](super::admission).
     waiting_max: [AtomicU64; 2],
 }
 
@@ -75,7 +77,8 @@ impl Budget {
         self.bytes_max
     }
 
-    /// Counts one connection until the returned guard is dropped.
+    /// Charges the fixed memory cost of one connection to the budget until the returned guard is
+    /// dropped.
     pub(crate) fn connection(self: &Arc<Self>) -> ConnectionGuard {
         self.connections.fetch_add(1, Ordering::Relaxed);
         ConnectionGuard(Arc::clone(self))
@@ -137,8 +140,8 @@ impl BudgetShare {
         self.held = bytes;
     }
 
-    /// Sets the connection's request counts: `waiting` for the replica, by kind of work, and
-    /// `deferred` for the client to read earlier replies.
+    /// Sets how many of the connection's requests are `waiting` for the replica (reads and writes
+    /// separately), and how many are `deferred` until the client reads earlier replies.
     pub(crate) fn count(&mut self, waiting: [usize; 2], deferred: usize) {
         for (work, waiting) in waiting.into_iter().enumerate() {
             count(&self.budget.waiting[work], &mut self.waiting[work], waiting as u64);
@@ -186,7 +189,8 @@ impl Drop for BudgetShare {
     }
 }
 
-/// Sets a connection's count `own` to `now` and adjusts the node-wide `sum`.
+/// Sets one connection's request count `own` to `now`, and adjusts the node-wide total `sum` by the
+/// difference.
 fn count(sum: &AtomicU64, own: &mut u64, now: u64) {
     if now != *own {
         // A decrease wraps around, and the wrapping addition then subtracts it.

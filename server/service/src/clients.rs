@@ -21,7 +21,8 @@ pub enum Closing {
     /// The replica is running.
     #[default]
     No,
-    /// The replica has answered every request that it received, so the others had no effect.
+    /// The replica has stopped after answering every request that it received, so unanswered
+    /// requests had no effect.
     Stopped,
     /// The replica has failed, so unanswered requests may have taken effect.
     Failed,
@@ -80,7 +81,8 @@ impl Clients {
         self.leader.send_if_modified(|known| std::mem::replace(known, leader) != *known);
     }
 
-    /// Passes on a notice from the replica.
+    /// Handles a notice from the replica: stores a new Raft term, and passes any other notice to
+    /// the watches.
     pub fn notify(&self, notice: Notice) {
         if let Notice::Term(term) = notice {
             self.term.store(term, Ordering::Relaxed);
@@ -94,12 +96,13 @@ impl Clients {
         self.watches.matched_revision()
     }
 
-    /// Queues an answer without waking the connection. Returns whether it is the only one queued.
+    /// Queues an answer for a connection without waking the connection. Returns whether this is the
+    /// only answer in that connection's queue.
     pub fn answer(&self, to: ReplyTo, answer: Answer) -> bool {
         self.queue(to.client).is_some_and(|queue| queue.push_answer(to, answer))
     }
 
-    /// Changes when connections must write their last replies and end.
+    /// Returns a receiver that signals when connections must write their last replies and close.
     pub fn closing(&self) -> watch::Receiver<Closing> {
         self.closing.subscribe()
     }
@@ -141,7 +144,7 @@ impl Clients {
 /// Waits until the replica has ended. This function is cancel safe.
 pub async fn closed(closing: &mut watch::Receiver<Closing>) -> Closing {
     let closed = closing.wait_for(|closing| *closing != Closing::No).await;
-    // Without a sender, the fate of the replica is unknown.
+    // The channel's sender is gone, so it is unknown whether the replica stopped cleanly.
     closed.map_or(Closing::Failed, |closing| *closing)
 }
 
@@ -161,7 +164,8 @@ impl ClientRegistration {
             self.queue.ready().await;
             let mut messages = Messages::default();
             self.queue.take_messages(&mut messages);
-            // The timings of a slow request precede its answer.
+            // For a slow request, the replica sends a latency breakdown before the answer. Skip the
+            // breakdown.
             if let Some((_, answer)) = messages.answers.pop()
                 && !matches!(answer, Answer::Took(_))
             {

@@ -15,8 +15,8 @@ use tokio::task::AbortHandle;
 
 use crate::counters::{ClientCounters, Rejection};
 
-/// Connections accepted over the limit, so that they can authenticate or receive an error. When
-/// this limit is reached too, the oldest of them is evicted.
+/// Maximum number of connections accepted over the connection limit, so that they can authenticate
+/// or receive an error. When this number is reached too, the oldest of them is evicted.
 const OVERFLOW_MAX: usize = 64;
 
 /// How far a connection has authenticated. Lower classes are evicted first.
@@ -24,7 +24,7 @@ const OVERFLOW_MAX: usize = 64;
 pub enum EvictionClass {
     /// Accepted over the connection limit, and has not completed the handshake.
     Guest,
-    /// Holds a slot, but has not sent its handshake.
+    /// Within the connection limit, but has not sent its handshake.
     Unknown,
     /// Completed the handshake anonymously.
     Nobody,
@@ -32,7 +32,7 @@ pub enum EvictionClass {
     Known,
 }
 
-/// The connection slots of a node.
+/// Enforces a node's connection limit: each admitted connection holds one slot.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlots {
     max: usize,
@@ -115,7 +115,7 @@ impl ConnectionSlots {
     }
 }
 
-/// A connection's slot, released on drop.
+/// A connection's place within the node's connection limit, released on drop.
 #[derive(Debug)]
 pub struct ConnectionSlot {
     slots: Arc<ConnectionSlots>,

@@ -45,9 +45,10 @@ mod watches;
 const UNWRITTEN_BYTES_MAX: usize = 4 << 20;
 /// When a client that was rejected for lack of capacity may retry, in milliseconds.
 pub(crate) const RETRY_AFTER_MS: u32 = 100;
-/// The commands of a batch of at least this size share their allocations.
+/// When a batch of requests has at least this many bytes, its commands are encoded into shared
+/// buffers instead of one allocation each.
 const BATCH_BYTES_MIN: usize = 1 << 10;
-/// The largest allocation that commands share.
+/// The size limit of a buffer into which several commands are encoded.
 const COMMANDS_BYTES_MAX: usize = 32 << 10;
 
 /// One client connection, after authentication.
@@ -79,37 +80,38 @@ pub struct Dispatcher<S> {
     is_batch: bool,
     /// Requests to the replica that the next flush sends.
     inputs: Vec<Input>,
-    /// An empty buffer for the next messages.
+    /// An empty buffer, reused for the next messages taken from the connection's queue.
     messages: Messages,
-    /// Linearizable reads since the last flush, which share one confirmation.
+    /// Linearizable reads submitted since the last flush. They share one read-index confirmation.
     unconfirmed: Vec<Read>,
     /// Reads that may be answered from the state once there is room for their replies.
     confirmed: Confirmed,
     /// The memory reserved for values that are being read from disk.
     fetching_bytes: usize,
-    /// Whether a long read was interrupted so that others get their turn.
+    /// Whether a long read was interrupted so that other tasks can run.
     is_unfinished: bool,
     cursors: Cursors,
     watch_output: WatchOutput,
-    /// The sessions that have a keep-alive in flight, each with whether it was touched again since.
+    /// The sessions that have a keep-alive in flight, each with whether the client has requested
+    /// another keep-alive since.
     touched: BTreeMap<u64, bool>,
 }
 
 /// The load that a connection currently puts on its node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
-    /// Whether one of its requests waits for the replica.
+    /// Whether a request of this connection waits for the replica.
     pub(crate) waits: bool,
-    /// The size of its requests and unread replies.
+    /// The size of the connection's requests and unread replies.
     pub(crate) bytes: usize,
-    /// Whether it has more work than one request or one step of a read.
+    /// Whether the connection has more work pending than one request or one step of a read.
     pub(crate) has_more: bool,
     /// The requests in flight on all connections.
     pub(crate) requests: u64,
 }
 
 impl Service {
-    /// Opens a connection for a caller that [`Service::authenticate`] has returned.
+    /// Opens a connection for a client that [`Service::authenticate`] has identified as `caller`.
     pub fn open<S: ReplySink>(
         self: &Arc<Self>,
         caller: Caller,
@@ -163,12 +165,12 @@ impl<S: ReplySink> Dispatcher<S> {
         &self.service
     }
 
-    /// The sink, which holds the output.
+    /// Returns the reply sink, which buffers the connection's output.
     pub fn sink(&self) -> &S {
         &self.out.sink
     }
 
-    /// The sink, from which the front end takes the output.
+    /// Returns the reply sink, from which the protocol front end takes the connection's output.
     pub fn sink_mut(&mut self) -> &mut S {
         &mut self.out.sink
     }
@@ -178,8 +180,9 @@ impl<S: ReplySink> Dispatcher<S> {
         Arc::clone(&self.registration.queue)
     }
 
-    /// Whether the connection accepts another operation. Blocking acquires and waiting watches do
-    /// not count, or a client that has many could not send the release that they wait for.
+    /// Whether the connection accepts another operation. Blocking lock acquires and waiting watches
+    /// do not count toward the limit. Otherwise a client with many of them could not send the lock
+    /// release that they wait for.
     pub fn has_capacity(&self) -> bool {
         let limits = &self.service.limits;
         let (held, held_bytes) = self.out.held_ops();
@@ -207,7 +210,7 @@ impl<S: ReplySink> Dispatcher<S> {
         Ok(())
     }
 
-    /// Submits an operation with the details from the front end's framing.
+    /// Submits an operation with its ID, size and forwarding policy given in `envelope`.
     ///
     /// Requires: the front end has checked [`Dispatcher::has_capacity`].
     #[inline]
@@ -222,7 +225,8 @@ impl<S: ReplySink> Dispatcher<S> {
     /// their commands can share allocations.
     pub fn expect_batch(&mut self, bytes: usize) {
         if bytes >= BATCH_BYTES_MIN {
-            // A command is somewhat longer than its request.
+            // Reserve extra space, because an encoded command is somewhat longer than the request
+            // that it came from.
             self.commands = BytesMut::with_capacity(COMMANDS_BYTES_MAX.min(2 * bytes));
             self.is_batch = true;
         }
@@ -232,7 +236,8 @@ impl<S: ReplySink> Dispatcher<S> {
     /// the native frame type `kind`.
     pub(crate) fn reject_frame(&mut self, id: u64, kind: u8, error: Error) {
         if kind == kind::WATCH_OPEN {
-            // An error under the ID of a stream ends that stream.
+            // The client treats an error with the ID of a watch stream as the end of that stream,
+            // so close the stream here too.
             self.remove_stream(id);
         }
         self.fail(PendingRequest::new(id, 0, kind, Route::Reply), error);
@@ -240,8 +245,8 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Keeps a session alive, without waiting for earlier operations.
     ///
-    /// Calls are batched: a session has at most one keep-alive in flight, and one more follows it
-    /// if the session was touched in the meantime. Each of them is reported to
+    /// Calls are batched: a session has at most one keep-alive in flight, and one more follows if
+    /// this method was called again in the meantime. The result of each keep-alive is reported to
     /// [`ReplySink::kept_alive`].
     pub fn touch(&mut self, session: u64) -> Result<(), Busy> {
         if let Some(is_touched_again) = self.touched.get_mut(&session) {
@@ -257,7 +262,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Sends the submitted operations to the replica, as one batch.
     pub fn flush(&mut self) {
         if std::mem::take(&mut self.is_batch) {
-            // An idle connection must not keep the buffer.
+            // Free the batch's command buffer, so that an idle connection does not keep it.
             self.commands = BytesMut::new();
         }
         self.request_confirmation();
@@ -268,7 +273,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Flushes, and produces as much output as there is room for.
+    /// Answers reads and serves watches while the output buffer has room, and sends the submitted
+    /// operations to the replica.
     pub fn process(&mut self) {
         self.is_unfinished = false;
         self.authorizer.refresh(&self.service);
@@ -286,8 +292,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.flush();
     }
 
-    /// Whether [`Dispatcher::process`] interrupted a long read. The front end yields to other tasks
-    /// and calls it again.
+    /// Whether [`Dispatcher::process`] interrupted a long read. If so, the front end must yield to
+    /// other tasks and call `process` again.
     pub fn is_unfinished(&self) -> bool {
         self.is_unfinished
     }
@@ -324,9 +330,9 @@ impl<S: ReplySink> Dispatcher<S> {
         self.is_logged_out && self.requests() == 0
     }
 
-    /// Handles the end of the replica: watches report their progress and fail, and so does every
-    /// request that certainly had no effect. Confirmed reads are still answered by
-    /// [`Dispatcher::process`].
+    /// Handles a stop or failure of the replica. Watches report their progress and then fail, and
+    /// requests that certainly had no effect fail. Linearizable reads that are already confirmed
+    /// are still answered by [`Dispatcher::process`].
     pub fn close(&mut self, closing: Closing) {
         assert_ne!(closing, Closing::No);
         self.receive();
@@ -356,7 +362,7 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// The requests that wait in this connection rather than at the replica.
+    /// The number of requests that are queued in this connection rather than at the replica.
     fn queued_requests(&self) -> usize {
         self.unconfirmed.len() + self.confirmed.len() + self.inflight.local
     }
@@ -370,7 +376,8 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Releases the replies of a FIFO connection that are next in order, and starts the operations
     /// that waited for them. Returns whether anything happened.
     fn advance_sequence(&mut self) -> bool {
-        // After the replica has ended, a flush completes requests.
+        // Once the replica has stopped, a flush fails the pending requests, which produces replies
+        // to release below.
         self.flush();
         let mut has_advanced = false;
         while let Some((first, last)) = self.out.stamp_replies(|| self.service.revision()) {
@@ -392,7 +399,8 @@ impl<S: ReplySink> Dispatcher<S> {
         has_advanced
     }
 
-    /// Registers a request to the replica, and returns the address of its answer.
+    /// Records a request to the replica as in flight, and returns the address to which the replica
+    /// must send the answer.
     fn register(&mut self, slot: Slot) -> ReplyTo {
         ReplyTo::new(self.registration.client, self.inflight.insert(slot))
     }
@@ -436,7 +444,8 @@ impl<S: ReplySink> Dispatcher<S> {
         requests.done(self.registration.client.0, pending.kind, pending.since);
     }
 
-    /// The unread output, including the replies that wait for values from disk.
+    /// The size of the output that the client has not read, including replies that wait for values
+    /// from disk.
     fn unwritten_bytes(&self) -> usize {
         self.out.unwritten_bytes() + self.fetching_bytes
     }
@@ -445,7 +454,8 @@ impl<S: ReplySink> Dispatcher<S> {
         if self.share.is_nearly_full() { SMALL_BYTES } else { UNWRITTEN_BYTES_MAX }
     }
 
-    /// Whether the node has so much of this work queued that another request would wait too long.
+    /// Whether the node has so many reads or writes queued, as `work` selects, that another one
+    /// would wait too long.
     fn is_overloaded(&self, work: Work) -> bool {
         let waiting = match work {
             Work::Read => self.inflight.reads + self.unconfirmed.len(),
@@ -475,8 +485,8 @@ impl<S: ReplySink> Dispatcher<S> {
 }
 
 impl Dispatcher<OutputQueue> {
-    /// Returns the next output, if there is one. When the queued output is exhausted, this method
-    /// receives, processes and accounts.
+    /// Returns the next output, if there is one. When no output is queued, first calls `receive`,
+    /// `process` and `account` to produce more.
     pub fn poll(&mut self) -> Option<Output> {
         let has_input = !self.inputs.is_empty() || !self.unconfirmed.is_empty();
         if has_input || self.out.sink.unwritten_bytes() == 0 {

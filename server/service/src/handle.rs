@@ -78,7 +78,8 @@ impl Handle {
 
     /// Waits for the next output. This method is cancel safe.
     pub async fn next(&mut self) -> Output {
-        // A stream that is catching up always has output, and must not starve other tasks.
+        // Yield periodically: a watch stream that is catching up always has output, and must not
+        // starve other tasks.
         consume_budget().await;
         loop {
             if let Some(output) = self.dispatcher.poll() {

@@ -5,8 +5,9 @@ use replica::Input;
 use replica::peer_message::PeerMessage;
 use tokio::sync::Notify;
 
-/// Approximate limit on the command bytes in one turn. A longer turn could delay the leader's
-/// heartbeats enough to start an election, especially on a fraction of a CPU core.
+/// Approximate limit on the command bytes that the replica takes in one turn (event-loop
+/// iteration). A longer turn could delay the leader's heartbeats enough to start an election,
+/// especially on a fraction of a CPU core.
 const TURN_BYTES: usize = 1 << 20;
 
 /// The replica's input queue: any thread pushes, and the replica thread takes. The queue itself is
@@ -25,8 +26,8 @@ struct Queue {
 }
 
 impl Queue {
-    /// Takes the commands that fit in one turn, and all other inputs, so that commands never delay
-    /// peer messages.
+    /// Takes commands up to about [`TURN_BYTES`], and all other inputs, so that commands never
+    /// delay peer messages.
     fn take_turn(&mut self, into: &mut Vec<Input>) {
         let mut taken_bytes = 0;
         for input in std::mem::take(&mut self.inputs) {
@@ -69,8 +70,8 @@ impl Inbox {
         self.wake_if(was_empty);
     }
 
-    /// Moves the inputs for the next turn to `into`, which must be empty. Commands beyond about 1
-    /// MiB stay queued.
+    /// Moves the inputs for the replica's next event-loop iteration to `into`, which must be empty.
+    /// Commands beyond about 1 MiB stay queued.
     pub fn take(&self, into: &mut Vec<Input>) {
         assert!(into.is_empty());
         let mut queue = self.queue.lock();
@@ -122,8 +123,8 @@ mod tests {
 
     use super::*;
 
-    /// Regression test: a burst of 200 MiB of values went into one turn. The leader sent no
-    /// heartbeats during that turn, and the followers elected a new leader.
+    /// Regression test: the replica took a burst of 200 MiB of values in one event-loop iteration.
+    /// The leader sent no heartbeats during that iteration, and the followers elected a new leader.
     #[test]
     fn command_burst_spans_several_turns_and_does_not_delay_peer_messages() {
         let inbox = Inbox::default();

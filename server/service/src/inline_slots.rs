@@ -1,4 +1,5 @@
-//! A few slots for native connections to run on the replica's thread.
+//! Permits (inline slots) that let a few connections of the native protocol run on the replica's
+//! thread.
 //!
 //! A client that sends one small request at a time mostly waits for threads to wake up. On the
 //! replica's thread, its requests and replies need no wake-up.
@@ -8,15 +9,17 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The number of slots. A node with more requests in flight than this gives no connection a slot.
+/// The number of connections that may run on the replica's thread. While a node has more requests
+/// in flight than this, no connection runs there.
 pub(crate) const INLINE_SLOTS: u8 = 4;
 
-/// The slots of one replica. The default has none.
+/// The permits that let connections run on one replica's thread. The default value has no permits.
 #[derive(Debug, Default)]
 pub struct InlineSlots(Option<(Handle, Arc<Semaphore>)>);
 
 impl InlineSlots {
-    /// Creates the slots of the replica that runs on `runtime`.
+    /// Creates the permits for running connections on `runtime`, which is the runtime of the
+    /// replica's thread.
     pub fn on(runtime: Handle) -> InlineSlots {
         InlineSlots(Some((runtime, Arc::new(Semaphore::new(INLINE_SLOTS.into())))))
     }
@@ -28,7 +31,7 @@ impl InlineSlots {
     }
 }
 
-/// A slot that is taken. Dropping it frees the slot.
+/// One connection's permit to run on the replica's thread, released on drop.
 #[derive(Debug)]
 pub(crate) struct InlineSlot {
     pub(crate) runtime: Handle,

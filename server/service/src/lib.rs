@@ -13,7 +13,7 @@
 //!   no clock, and it writes to a [`ReplySink`], which can encode values without copying them
 //!   first. The [`native`] protocol and the simulator use it directly.
 //!
-//! `tests/front_end.rs` is a complete small front end.
+//! `server/service/tests/front_end.rs` is a complete small front end.
 
 pub mod admission;
 mod audit;

@@ -36,7 +36,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Returns the context that connections share, or the reason why the node is not serving yet.
+    /// Returns the service for client connections, or the reason why the node is not serving yet.
     pub fn service(&self) -> Result<Arc<Service>, String> {
         match self {
             Phase::Opening => Err("this node is opening its log".to_owned()),
@@ -155,7 +155,8 @@ mod tests {
     }
 
     /// Regression test: a bootstrapped node that was loading its state reported that it was waiting
-    /// for peers, and a waiting node listed the peers that had been missing at startup.
+    /// for peers. Also, a node that was waiting for peers still listed those that had connected
+    /// since startup.
     #[test]
     fn starting_node_reports_what_it_currently_waits_for() {
         let gate = |id| {

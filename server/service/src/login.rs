@@ -19,7 +19,7 @@ const NO_USER_NAME: &str = "the client certificate contains no user name: the na
 /// What a client has presented. The default is an anonymous client without TLS.
 #[derive(Debug, Default)]
 pub struct Credentials {
-    /// A password or a token, which takes precedence over the certificate.
+    /// A password or a token. If present, it takes precedence over the client certificate.
     pub login: Option<Login>,
     /// The client certificate, which the TLS handshake must have verified.
     pub certificate: Option<Certificate>,
@@ -60,7 +60,8 @@ impl Service {
         if self.rejection(&mut caller, is_tls).is_none() {
             return Ok(caller);
         }
-        // The user may have just been created, and reach this node in the meantime.
+        // The user may have just been created. Wait briefly, so that this node can apply the entry,
+        // and check again.
         sleep(REJECTION_DELAY).await;
         match self.rejection(&mut caller, is_tls) {
             None => Ok(caller),

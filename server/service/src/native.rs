@@ -66,7 +66,8 @@ pub async fn serve(
     Box::new(Task { connection, stream }).run().await
 }
 
-/// Authenticates the sender of `hello`, and claims a connection slot for it.
+/// Authenticates the sender of `hello`, and admits the connection under the node's connection
+/// limit.
 async fn log_in(
     service: &Service,
     stream: &Stream,

@@ -2,7 +2,7 @@
 
 use protocol::{Expect, IfNotLeader, Request, StreamRequest, Tally, Watch, kind};
 
-/// The memory that is attributed to an operation besides its value.
+/// The estimated memory of an operation in flight, excluding its keys and values.
 const OP_BYTES: u64 = 256;
 
 /// An operation that a front end submits under an ID of its choice.
@@ -17,16 +17,16 @@ pub enum Op {
     Request(Request),
     /// Opens a watch stream, whose ID is the ID of this operation.
     ///
-    /// The first page is the one that a long poll would return. Further pages follow until the
-    /// stream is canceled or fails.
+    /// The first page of events is the one that [`Request::Watch`] would return. Further pages
+    /// follow until the stream is canceled or fails.
     Watch(Watch),
     /// Ends a watch stream, if it is open.
     CancelWatch {
         /// The ID of the stream.
         stream: u64,
     },
-    /// Requests a linearizable revision up to which all earlier streams of this connection have
-    /// delivered their events.
+    /// Requests a watch progress report: a linearizable revision up to which all watch streams that
+    /// this connection opened earlier have delivered their events.
     Progress,
 }
 
@@ -51,7 +51,8 @@ pub enum Order {
 #[error("the connection has too many operations in flight or too much unread output")]
 pub struct Busy;
 
-/// What a front end knows about an operation from its own framing.
+/// The ID, size and forwarding policy of an operation, which a protocol front end takes from its
+/// own framing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Envelope {
     /// The ID under which the operation is answered.

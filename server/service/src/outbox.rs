@@ -1,4 +1,4 @@
-//! The client half of the replica's outbox.
+//! The part of the replica's outbox that delivers answers and notices to client connections.
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ impl ClientOutbox {
         ClientOutbox { clients, touched: Vec::new() }
     }
 
-    /// Answers come in runs per connection, so most of them need no lookup.
+    /// Returns the queue of a connection. Consecutive answers usually go to the same connection, so
+    /// the last queue is reused without a table lookup.
     fn queue_of(&mut self, client: ClientId) -> Option<&Arc<ClientQueue>> {
         if self.touched.last().is_none_or(|last| last.client() != client) {
             self.touched.push(self.clients.queue(client)?);

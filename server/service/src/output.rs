@@ -19,21 +19,21 @@ pub enum Output {
         /// A revision of this node that includes everything that the reply shows. It never
         /// decreases on a connection.
         revision: u64,
-        /// The result.
+        /// The operation's response, or its error.
         result: Result<Response, Error>,
     },
     /// Events of a watch stream, or the reply to a long poll. An empty page reports progress.
     Events {
         /// The ID of the stream or the long poll.
         id: u64,
-        /// The events. Equal watches share one page.
+        /// The page of events. Watches with the same parameters and position share one page.
         page: Arc<EventPage>,
     },
     /// A watch stream has ended with an error. It can be reopened from its last position.
     WatchFailed {
         /// The ID of the stream.
         id: u64,
-        /// The cause.
+        /// The error that ended the watch stream.
         error: Error,
     },
     /// The reply to [`Op::CancelWatch`](crate::Op::CancelWatch). No output of the stream follows.
@@ -47,26 +47,28 @@ pub enum Output {
     Progress {
         /// The ID of the operation.
         id: u64,
-        /// All events up to this revision precede this output.
+        /// The connection's watch streams have delivered all events up to this revision before this
+        /// output.
         revision: u64,
     },
     /// The result of one batch of [`Handle::touch`](crate::Handle::touch) calls for a session.
     KeptAlive {
-        /// The session.
+        /// The ID of the session that was kept alive.
         session: u64,
-        /// The TTL in milliseconds, counted from the first call of the batch, or an error.
+        /// The session's TTL in milliseconds, counted from the first `touch` call that this
+        /// keep-alive covers, or an error.
         ttl_ms: Result<u64, Error>,
     },
-    /// The connection has ended, and no other output follows. The error's certainty applies to
-    /// all operations that have no reply.
+    /// The connection has ended, and no other output follows. The error's `certainty` states
+    /// whether the operations without a reply may have taken effect.
     Closed(Error),
 }
 
 /// A [`ReplySink`] that queues [`Output`] values.
 #[derive(Debug, Default)]
 pub struct OutputQueue {
-    /// Each output with its estimated size. Unless the connection is FIFO, a new reply has
-    /// revision 0 until it or an earlier new one is popped.
+    /// Each output with its estimated size. Unless the connection is FIFO, a reply is queued with
+    /// revision 0, and `pop` fills in the revision later.
     outputs: VecDeque<(Output, usize)>,
     bytes: usize,
 }
@@ -75,7 +77,7 @@ impl OutputQueue {
     /// Removes the oldest output. `revision` supplies the revision of a reply that has none yet.
     pub(crate) fn pop(&mut self, revision: impl FnOnce() -> u64) -> Option<Output> {
         if let (Output::Reply { revision: 0, .. }, _) = self.outputs.front()? {
-            // One read of the state serves all queued replies.
+            // Read the current revision once, and assign it to all queued replies.
             let newest = revision();
             for (output, _) in &mut self.outputs {
                 if let Output::Reply { revision, .. } = output {

@@ -28,8 +28,8 @@ pub use page::Fetch;
 use page::Page;
 pub use transaction::TxnRecord;
 
-/// Limit on the versions, changes and skipped keys that one step visits: a few milliseconds of
-/// work.
+/// Limit on the versions, changes and skipped keys that a query visits under one state lock: a few
+/// milliseconds of work.
 const STEP_COST_MAX: usize = 8_192;
 
 const QUARANTINED: &str = "this node's in-memory state failed verification and is being reloaded";
@@ -99,7 +99,8 @@ pub enum QueryStep {
     Found(Response),
     /// The reply needs values from disk.
     Lacks(Fetch),
-    /// The step reached its cost limit; the caller must run the remaining query.
+    /// The query reached the limit on work under one state lock. The caller must run the contained
+    /// query to continue.
     Unfinished(Query),
     /// The watch has no events yet, and must wait for changes.
     Waits(Watch),
@@ -161,7 +162,8 @@ impl View<'_> {
         step.unwrap_or_else(|error| QueryStep::Found(Response::Error(error)))
     }
 
-    /// Passes the value to `take` if it is in memory.
+    /// Passes the value of `item` to `take` if the value is in memory. Returns `None` if it must be
+    /// read from disk.
     fn value<R>(
         &self,
         key: &[u8],
@@ -325,7 +327,7 @@ enum ScanEnd {
     Exhausted,
     /// The callback declined a key because the page is full.
     Full,
-    /// The scan reached the cost limit after this key.
+    /// The scan reached the limit on work under one state lock after this key.
     CostLimit(Vec<u8>),
 }
 
@@ -392,7 +394,8 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         Query::Watch(watch) => {
             events::event_sizes(state, watch).all(&mut take);
         }
-        // These replies are bounded, and an applied transaction must always get its reply.
+        // Never report these replies as too large: their size is bounded, and an applied
+        // transaction must always get its reply.
         Query::Count(_)
         | Query::Readers
         | Query::Lock { .. }
@@ -471,8 +474,8 @@ mod tests {
     #[test]
     fn page_limits_the_number_of_disk_reads() {
         let mut fetch = fetch_for([65; 1_500], &Query::Scan(Scan::new(KeyRange::all())));
-        // The estimate includes the blocks around the values, which limits how many such reads run
-        // concurrently.
+        // The memory estimate includes the disk blocks around the values, which limits how many
+        // such reads run concurrently.
         assert_eq!(fetch.bytes(), 1_024 * (RangeReply::item_bytes(b"0000", 65) + (8 << 10)));
         assert_eq!(fetch.take_requests().0.len(), 1_024);
         let reply = fetch.finish(vec![Ok(Bytes::new()); 1_024]);

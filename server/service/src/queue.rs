@@ -1,4 +1,5 @@
-//! The queue through which the replica and the watch hub reach one connection.
+//! The queue that carries the replica's answers, and wakeups for waiting watches, to one
+//! connection.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,7 +13,8 @@ use tokio::sync::Notify;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct WatchKey(pub(crate) u64);
 
-/// Returns a parked watch to its connection.
+/// Tells a connection that one of its watches has stopped waiting in the node's watch hub and needs
+/// attention.
 #[derive(Debug)]
 pub(crate) struct Wakeup {
     pub(crate) key: WatchKey,
@@ -21,15 +23,17 @@ pub(crate) struct Wakeup {
     pub(crate) reason: WakeReason,
 }
 
-/// Why the hub returned a watch.
+/// Why the watch hub woke a waiting watch.
 #[derive(Debug)]
 pub(crate) enum WakeReason {
-    /// The watch may have events. Watches that are woken together read up to the same revision, so
-    /// that equal watches reach equal positions and share their next page.
+    /// The watch may have events up to revision `until`. Watches that are woken together read up to
+    /// the same revision, so that identical watches reach the same position and share their next
+    /// page.
     Changed { until: u64 },
     /// The watch has had no events for a long time, and must report linearizable progress.
     Idle,
-    /// Compaction is approaching the position that the client knows.
+    /// Compaction is approaching the position from which the client would resume, so the watch must
+    /// report its progress.
     Compaction,
     /// This node no longer serves watches.
     Unavailable(Box<Error>),
@@ -69,14 +73,16 @@ impl ClientQueue {
         self.client
     }
 
-    /// Queues an answer without waking the connection. Returns whether it is the only one queued.
+    /// Queues an answer without waking the connection. Returns whether the queue had no other
+    /// answers.
     pub(crate) fn push_answer(&self, to: ReplyTo, answer: Answer) -> bool {
         let answers = &mut self.messages.lock().answers;
         answers.push((to, answer));
         answers.len() == 1
     }
 
-    /// Queues a wakeup without waking the connection. Returns whether it is the only one queued.
+    /// Queues a wakeup for a watch without waking the connection. Returns whether the queue had no
+    /// other wakeups.
     pub(crate) fn push_wakeup(&self, wakeup: Wakeup) -> bool {
         let wakeups = &mut self.messages.lock().wakeups;
         wakeups.push(wakeup);

@@ -38,7 +38,7 @@ pub enum Plan {
         room: SpaceNeed,
         /// The wait parameters, if the command is a lock acquire.
         wait: Option<AcquireWait>,
-        /// The feature level that the command requires.
+        /// The cluster feature level that the command requires, so that every member can apply it.
         level: u16,
         /// The operations, if the command is a transaction. They are needed to build the reply.
         operations: Option<Arc<[Operation]>>,
@@ -106,7 +106,8 @@ pub fn sheddable_work(request: &Request) -> Option<Work> {
     is_sheddable.then_some(Work::Write)
 }
 
-/// What a request does with the state.
+/// Whether a request writes or reads. A FIFO connection pipelines only consecutive requests of the
+/// same kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
     /// The request goes through the log.
@@ -115,12 +116,14 @@ pub(crate) enum Access {
     Read,
 }
 
-/// Classifies a request for a FIFO connection; `None` if it must run alone.
+/// Classifies a request as a write or a linearizable read, for pipelining on a FIFO connection.
+/// Returns `None` if the request must not overlap with any other.
 pub(crate) fn access_of(request: &Request) -> Option<Access> {
     if let Request::LockAcquire { wait, .. } | Request::LockClaim { wait, .. } = request
         && *wait != protocol::Wait::Try
     {
-        // Later writes would take effect while the acquire is still queued.
+        // A blocking lock acquire must run alone. Otherwise later writes would take effect while it
+        // still waits for the lock.
         return None;
     }
     if request.origin().is_some() {
@@ -247,8 +250,9 @@ struct CommandWriter<'a> {
     bytes: &'a mut BytesMut,
 }
 
-/// A watch that waits for changes after a position needs no read round, because an applied change
-/// is committed. Any other watch reports the current revision, and must be linearizable.
+/// Plans a watch. A watch that waits for changes after a position needs no read-index confirmation,
+/// because an applied change is committed. Any other watch reports the current revision, and must
+/// be linearizable.
 fn plan_watch(watch: &Watch) -> Plan {
     // Copy the keys: a slice would keep the whole receive buffer alive while the watch waits.
     let end = watch.range.end.as_deref().map(Bytes::copy_from_slice);
@@ -305,8 +309,8 @@ fn plan_acquire(
         protocol::Wait::Millis(wait_ms) => (Wait::Queue, wait_ms),
         protocol::Wait::Forever => (Wait::Queue, u64::MAX),
     };
-    // Queue entries and grants both use space. A withdrawal must succeed on a full disk, or the
-    // lock would be granted to a client that has stopped waiting.
+    // Waiting for a lock and holding one both use disk space. Withdrawing from the wait queue must
+    // succeed on a full disk, or the lock would be granted to a client that has stopped waiting.
     let room = if wait == protocol::Wait::NO_LONGER { SpaceNeed::Frees } else { SpaceNeed::Needs };
     let (name, others) = names.split_first().expect("the protocol requires at least one name");
     let others = encode_lock_names(others.iter().map(Bytes::as_ref));
@@ -474,9 +478,9 @@ mod tests {
         }
     }
 
-    /// Regression test: acquires were classed as freeing space, and filled the reserve of a full
-    /// disk. After that was fixed, withdrawals were rejected too, so locks were granted to clients
-    /// that had stopped waiting.
+    /// Regression test: lock acquires were classed as freeing space, and filled the reserve of a
+    /// full disk. After that was fixed, withdrawals from a lock's wait queue were rejected too, so
+    /// locks were granted to clients that had stopped waiting.
     #[test]
     fn only_commands_that_store_data_need_space() {
         let origin = protocol::Origin { session: 1, sequence: 1, lowest_unanswered: 1 };

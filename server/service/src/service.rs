@@ -1,4 +1,5 @@
-//! What all connections of a serving node share.
+//! The [`Service`] type, which holds the resources that all client connections of a serving node
+//! share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,15 +26,16 @@ use crate::inbox::Inbox;
 use crate::inline_slots::InlineSlots;
 use crate::watch::MatchPass;
 
-/// What a replica shares with other threads.
+/// The parts of a replica that client connections read from other threads.
 pub struct ReplicaView {
     /// The replicated state.
     pub state: Arc<RwLock<State>>,
-    /// Reads the values that are in memory.
+    /// Reads values from the log's in-memory cache.
     pub reader: Reader,
     /// Until the state has applied this index, it may lack committed data.
     pub known_from: Arc<AtomicU64>,
-    /// Whether this node is the sole voter, so that reads need no confirmation.
+    /// Whether this node is the sole voter, so that linearizable reads need no read-index
+    /// confirmation.
     pub is_sole_voter: Arc<AtomicBool>,
     /// The cluster time, in milliseconds since the Unix epoch.
     pub time_ms: Arc<AtomicU64>,
@@ -42,7 +44,7 @@ pub struct ReplicaView {
 }
 
 impl ReplicaView {
-    /// Returns the view of `replica`.
+    /// Collects the shared handles of `replica`.
     pub fn of(replica: &Replica<impl Disk, impl Outbox>) -> ReplicaView {
         ReplicaView {
             state: replica.state(),
@@ -63,7 +65,8 @@ pub struct ServiceOptions {
     pub clients: Arc<Clients>,
     /// The memory budget of all client connections of the process.
     pub budget: Arc<Budget>,
-    /// Knows the peers' addresses and the nodes that wait to join.
+    /// The node's membership state, which supplies the peers' addresses and the nodes that wait to
+    /// join.
     pub gate: Arc<Mutex<MembershipGate>>,
     /// Lets a few native connections run on the replica's thread.
     pub inline_slots: InlineSlots,
@@ -91,10 +94,11 @@ pub struct NodeView {
     pub revision: u64,
 }
 
-/// The entry point for front ends: see [`Service::connect`] and [`Service::open`].
+/// The entry point for protocol front ends: see [`Service::connect`] and [`Service::open`].
 ///
-/// A service lives as long as one run of the replica. Its host must also drive the watch hub, with
-/// [`Service::run_watch_hub`] or [`Service::match_watches`].
+/// A service lives as long as one run of the replica. The hosting process must also drive the watch
+/// hub, which matches changes to waiting watches, with [`Service::run_watch_hub`] or
+/// [`Service::match_watches`].
 pub struct Service {
     pub(crate) replica: ReplicaView,
     pub(crate) inbox: Arc<Inbox>,
@@ -143,17 +147,19 @@ impl Service {
         }
     }
 
-    /// Changes when this node learns of another leader, or loses its leader.
+    /// Returns a receiver that is notified when this node learns of another leader, or loses its
+    /// leader.
     pub fn leader_changes(&self) -> watch::Receiver<Option<LeaderHint>> {
         self.clients.leader_changes()
     }
 
-    /// Changes when the replica has ended; see [`closed`].
+    /// Returns a receiver that is notified when the replica stops or fails; see [`closed`].
     pub fn closing(&self) -> watch::Receiver<Closing> {
         self.clients.closing()
     }
 
-    /// Whether this node applies everything that the leader has committed within `limit`.
+    /// Waits up to `limit` for this node to apply everything that the leader has committed. Returns
+    /// whether it did.
     pub async fn catches_up(&self, limit: Duration) -> bool {
         matches!(timeout(limit, self.call(Input::Read)).await, Ok(Answer::ReadNow))
     }
@@ -177,12 +183,13 @@ impl Service {
         Some(members)
     }
 
-    /// Runs one pass of the watch hub at monotonic time `now`, without I/O.
+    /// Matches new changes against the waiting watches once, at monotonic time `now`, without I/O.
     pub fn match_watches(&self, now: Micros) -> MatchPass {
         self.clients.watches.run_pass(now, &self.replica.state)
     }
 
-    /// Drives the watch hub until the replica has ended. Must not run on the replica's thread.
+    /// Matches changes against the waiting watches until the replica stops or fails. Must not run
+    /// on the replica's thread.
     pub async fn run_watch_hub(self: Arc<Self>, clock: Clock) {
         let mut closing = self.closing();
         loop {
@@ -211,7 +218,8 @@ impl Service {
         state.applied_index() >= self.replica.known_from.load(Ordering::Relaxed)
     }
 
-    /// Sends the node's own request to the replica, without authorization, and awaits the answer.
+    /// Sends an internal request of this node to the replica, without an authorization check, and
+    /// awaits the answer.
     pub(crate) async fn call(&self, input: impl FnOnce(ReplyTo) -> Input) -> Answer {
         let (registration, mut closing) = (self.clients.register(), self.closing());
         self.inbox.push(input(ReplyTo::new(registration.client, 0)));

@@ -20,20 +20,21 @@ use crate::inline_slots::InlineSlots;
 use crate::outbox::ClientOutbox;
 use crate::service::{ReplicaView, Service, ServiceOptions};
 
-/// The duration of a step.
+/// The simulated time that one [`Cluster::step`] takes, in microseconds.
 pub const STEP_US: u64 = 1_000;
 
-/// The nodes 1 to n of a cluster.
+/// A simulated cluster whose nodes have the IDs 1 to n.
 pub struct Cluster {
     nodes: BTreeMap<u64, (Node<Network>, Arc<Service>)>,
     now_us: u64,
     /// The nodes that can exchange no messages with others.
     isolated: BTreeSet<u64>,
-    /// The number of the current links. A reconnect replaces the links of all nodes.
+    /// The link ID that all current peer connections share. A reconnect replaces the connections of
+    /// all nodes and increments the ID.
     link: Link,
     is_hub_paused: bool,
     snapshots_sent: u64,
-    /// An empty buffer for the inputs of a turn.
+    /// An empty buffer, reused for the inputs of each event-loop iteration.
     inputs: Vec<Input>,
 }
 
@@ -49,7 +50,7 @@ impl Cluster {
         Cluster::with_limits(count, Limits::default())
     }
 
-    /// Starts `count` nodes, and runs them until all follow a leader and keep history.
+    /// Starts `count` nodes, and runs them until all follow a leader and have enabled MVCC history.
     pub fn with_limits(count: u64, limits: Limits) -> Cluster {
         let nodes = (1..=count).map(|id| (id, start_node(id, count, limits))).collect();
         let (isolated, link) = (BTreeSet::new(), Link(0));
@@ -115,7 +116,8 @@ impl Cluster {
         }
     }
 
-    /// Stops or resumes the passes of the watch hubs, as a busy thread would.
+    /// Stops or resumes the matching of changes to waiting watches on all nodes, as if the matching
+    /// thread were busy.
     pub fn pause_hubs(&mut self, is_paused: bool) {
         self.is_hub_paused = is_paused;
     }
@@ -140,7 +142,8 @@ impl Cluster {
         self.step_by(STEP_US);
     }
 
-    /// Advances the time, runs one turn and one hub pass on every node, and sends their messages.
+    /// Advances the time by `us` microseconds. Every node runs one event-loop iteration and one
+    /// watch matching pass, and its peer messages are sent.
     pub fn step_by(&mut self, us: u64) {
         self.now_us += us;
         let mut sent = Vec::new();
@@ -177,7 +180,8 @@ impl Cluster {
         panic!("the condition did not hold within a minute");
     }
 
-    /// Runs the cluster for as long as `future` needs it.
+    /// Steps the cluster until `future` completes, and returns its output. Panics after a simulated
+    /// minute.
     pub async fn drive<T>(&mut self, future: impl Future<Output = T>) -> T {
         let steps = async {
             for _ in 0..60_000_000 / STEP_US {

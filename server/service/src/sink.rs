@@ -7,8 +7,7 @@ use protocol::{Error, Item, ItemRef, OperationResult, RangeItem, Response};
 
 use crate::watch::EventPage;
 
-/// The memory that is attributed to a buffered reply, and to each item in it, besides keys and
-/// values.
+/// The estimated memory of a buffered reply, and of each item in it, excluding keys and values.
 pub(crate) const OVERHEAD_BYTES: usize = 128;
 
 /// Encodes the output of one connection, and buffers it until the client has read it.

@@ -24,7 +24,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// Commands per entry, typical of a loaded node.
 const ENTRY_COMMANDS: usize = 256;
 
-/// The apply budget of a node, in keys per event-loop iteration.
+/// The number of keys that a node deletes or visits per event-loop iteration while applying
+/// entries.
 const BUDGET_KEYS: u64 = 4_096;
 
 fn main() {

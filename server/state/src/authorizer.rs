@@ -23,7 +23,8 @@ impl<'a> Authorizer<'a> {
         Authorizer { level, store, sessions }
     }
 
-    /// Checks that the sender is a user with a valid credential, and that it owns the session.
+    /// Checks that the command's sender is a user with a valid credential who may use the command's
+    /// session. Returns the denial if not.
     pub(crate) fn sender_denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
         let access_control = self.applicable_access_control(decoded)?;
         let DecodedCommand { user, credential, command, origin, .. } = *decoded;

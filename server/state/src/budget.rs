@@ -38,7 +38,7 @@ impl ApplyBudget {
         self.keys >= self.keys_max
     }
 
-    /// Returns whether a full budget suffices to delete this many keys in one step.
+    /// Returns whether an unspent budget suffices to delete `keys` keys in one apply step.
     pub(crate) fn covers(&self, keys: u64) -> bool {
         keys <= self.keys_max
     }
@@ -58,14 +58,14 @@ impl ApplyBudget {
 pub enum Progress {
     /// The budget ran out, and the next step resumes the entry.
     Part,
-    /// The entry is completely applied.
+    /// The log entry is completely applied.
     Whole,
 }
 
 /// The progress within a partially applied entry.
 #[derive(Clone, Default)]
 pub(crate) struct PartialEntry {
-    /// The number of completed commands.
+    /// The number of the entry's commands that are completely applied.
     pub(crate) commands: u32,
     /// The outcomes of the completed commands.
     pub(crate) outcomes: Vec<Applied>,
@@ -95,12 +95,13 @@ impl IncrementalDelete {
         self.removed = edit.pause();
     }
 
-    /// Returns whether all keys of the set are deleted.
+    /// Returns whether all keys in `delete_set` are deleted.
     pub(crate) fn is_done(&self, delete_set: DeleteSet<'_>) -> bool {
         self.store.keys.count_delete_set(delete_set) == 0
     }
 
-    /// Commits the revision. Returns the resulting store and the number of deleted keys.
+    /// Commits the delete as one revision. Returns the resulting store and the number of deleted
+    /// keys.
     pub(crate) fn finish(mut self, meta: RevisionMeta) -> (Store, u64) {
         self.store.resume(meta, self.removed).finish();
         (self.store, self.removed)

@@ -68,23 +68,24 @@ struct Chunk {
     changes: Arc<Vec<Change>>,
 }
 
-/// The retained changes, addressed by number. Numbering starts at the first change that this
-/// `State` saw, so numbers differ between nodes.
+/// The list of retained puts and deletes. Each change has a sequential number. Numbering starts at
+/// the first change that this `State` saw, so numbers differ between nodes.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Changes {
     chunks: VecDeque<Chunk>,
-    /// The number of the first change in the first chunk, which may already be dropped.
+    /// The sequential number of the first change stored in the first chunk. That change may already
+    /// be dropped from the list.
     first_in_chunks: u64,
-    /// The number of the first change that has not been dropped.
+    /// The sequential number of the oldest change that has not been dropped.
     first: u64,
-    /// The number that the next change will get.
+    /// The sequential number that the next change will get.
     end: u64,
 }
 
-/// An immutable part of the change list, which can be read without the state.
+/// An immutable part of the list of puts and deletes, which can be read without locking the state.
 ///
-/// It shares the list's memory, and stays valid when its changes are compacted. The locations of
-/// values in it do not.
+/// The slice shares the list's memory, and stays valid when its changes are compacted. The log
+/// locations of its values may become invalid.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeSlice {
     chunks: Vec<Arc<Vec<Change>>>,
@@ -103,12 +104,12 @@ impl ChangeSlice {
         ChangeSlice { start: position, end: position, revision, ..ChangeSlice::default() }
     }
 
-    /// The position before the first change.
+    /// The position just before the slice's first change.
     pub fn start(&self) -> ChangePosition {
         self.start
     }
 
-    /// The position after the last change.
+    /// The position just after the slice's last change.
     pub fn end(&self) -> ChangePosition {
         self.end
     }
@@ -126,7 +127,7 @@ impl ChangeSlice {
 }
 
 impl Changes {
-    /// Returns the number of the first change after a position.
+    /// Returns the sequential number of the first change after the position `after`.
     pub(crate) fn first_after(&self, after: ChangePosition) -> u64 {
         let revision = after.revision.saturating_add(1);
         let next_revision = self.first_of(revision.saturating_add(1));
@@ -248,12 +249,13 @@ impl Changes {
         (self.first_in_chunks + (chunk * CHUNK_CHANGES + offset) as u64).max(self.first)
     }
 
-    /// Returns the number of the change that produced `item` for `key`, searching below the number
-    /// `end`.
+    /// Returns the sequential number of the change that produced `item` for `key`, considering only
+    /// numbers below `end`.
     ///
-    /// Requires: the change is in the list.
+    /// Requires: that change is in the list.
     pub(crate) fn find(&self, key: &[u8], item: &Item, end: u64) -> u64 {
-        /// Sub-revisions wrap around at this modulus.
+        /// An item stores the position of its change within the revision (the sub-revision) modulo
+        /// this number.
         const SUB_REVISIONS: u64 = 1 << 16;
         let mut number = self.first_of(item.mod_revision) + item.version_word.sub_revision();
         let mut found = None;

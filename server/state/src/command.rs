@@ -69,7 +69,7 @@ pub enum Wait {
 /// The mode and lock delay of an acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LockTerms {
-    /// Exclusive, shared or semaphore.
+    /// The lock mode: exclusive, shared or semaphore.
     pub mode: LockMode,
     /// The lock delay: how long the lock stays unavailable after the holder's session expires, in
     /// milliseconds.
@@ -80,7 +80,7 @@ impl LockTerms {
     /// An exclusive lock without a lock delay. Encodes as 0.
     pub const PLAIN: LockTerms = LockTerms { mode: LockMode::Exclusive, delay_ms: 0 };
 
-    /// Encodes the terms for entries, snapshots and hashes.
+    /// Encodes the lock mode and lock delay as one word, for entries, snapshots and hashes.
     pub(crate) fn to_word(self) -> u64 {
         u64::from(self.mode.to_word()) | u64::from(self.delay_ms) << 32
     }
@@ -191,7 +191,8 @@ pub enum Command<B = Bytes> {
     /// Bumps the counters of a state without keys and locks, so that it issues no revision, fencing
     /// token or session ID up to `number`. Earlier revisions become unreadable.
     JumpAhead {
-        /// The target of the bump, at most [`NUMBER_MAX`].
+        /// The value to which the revision, fencing token and session ID counters are raised, at
+        /// most [`NUMBER_MAX`].
         number: u64,
     },
     /// Commits the offset of a change feed consumer. Compaction retains the consumer's unread
@@ -224,13 +225,12 @@ pub enum Command<B = Bytes> {
     SessionExpire {
         /// The ID of the session to expire.
         session: u64,
-        /// The generation whose deadline passed. The command does nothing if the session has a
-        /// different generation.
+        /// The session's generation when its deadline passed. A retried open increments the
+        /// generation, and the command does nothing if the generation has changed.
         generation: u64,
     },
-    /// Acquires one or more locks. The acquire creates one claim, identified by its session and
-    /// sequence number. Locks are not reentrant: claims of the same session also exclude each
-    /// other.
+    /// Acquires one or more locks. The acquire is identified by its session and sequence number.
+    /// Locks are not reentrant: two acquires of the same session also exclude each other.
     LockAcquire {
         /// The lock's name, 1 to [`KEY_BYTES_MAX`] bytes.
         name: B,
@@ -391,7 +391,8 @@ impl<'a> CommandRef<'a> {
         }
     }
 
-    /// Returns the lowest feature level at which the log may contain this command.
+    /// Returns the lowest cluster feature level (format version that all members support) at which
+    /// the log may contain this command.
     pub fn level(&self) -> u16 {
         match self {
             CommandRef::LockAcquire { others, terms, .. }
@@ -418,7 +419,8 @@ impl<'a> CommandRef<'a> {
         }
     }
 
-    /// Returns whether the command is deduplicated through its session's window.
+    /// Returns whether a retry of this command in a session gets the cached response instead of
+    /// being executed again.
     pub(crate) fn is_deduplicated(&self) -> bool {
         matches!(
             self,

@@ -1,9 +1,9 @@
-//! Evaluates value comparisons, and determines which values must be loaded from the log before an
-//! entry is applied.
+//! Evaluates the value comparisons of transactions and compare-and-sets, and determines which
+//! values must be loaded from the log before an entry is applied.
 //!
-//! The state before the entry determines that set. A value that an earlier command of the entry
-//! writes is in the entry itself, and a transaction that compares the values of a range is always
-//! the first command.
+//! The state before the entry determines which values those are. A value that an earlier command of
+//! the entry writes is in the entry itself, and a transaction that compares the values of a range
+//! is always the first command.
 
 use engine::ValueRequest;
 use protocol::{
@@ -17,8 +17,8 @@ use crate::operation::ConditionRef;
 use crate::source::EntrySource;
 use crate::value::ValueRef;
 
-/// Whether to include the values that range comparisons need. A few bytes of a command can refer to
-/// a thousand such values.
+/// Whether the values to load include those of conditions that compare a whole key range. A few
+/// bytes of a command can refer to a thousand such values.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ranges {
     With,

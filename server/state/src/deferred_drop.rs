@@ -1,5 +1,5 @@
-//! Frees the trees of a closed view or a replaced state in steps, because dropping a large tree
-//! takes long.
+//! Frees large trees, such as those of a finished checkpoint or a replaced state, in steps, because
+//! dropping one at once would stall the replica.
 
 use std::fmt;
 
@@ -7,7 +7,8 @@ use engine::tree::Tree;
 
 use crate::changes::Changes;
 
-/// Frees at most the given number of nodes, and returns whether the structure is completely freed.
+/// A closure that frees at most the given number of nodes of one data structure, and returns
+/// whether that structure is completely freed.
 type Part = Box<dyn FnMut(usize) -> bool + Send>;
 
 /// Data structures that remain to be freed in steps.

@@ -32,7 +32,7 @@ fn index_range(first: Expiry, last: Expiry) -> (Vec<u8>, Option<Vec<u8>>) {
 }
 
 impl ExpiryIndex {
-    /// Adds a key with its encoded expiry.
+    /// Adds a key with its expiry `end`, encoded by [`Expiry::to_word`].
     ///
     /// Requires: `end` does not encode `Expiry::Never`.
     pub(crate) fn insert(&mut self, end: u64, key: &[u8]) {

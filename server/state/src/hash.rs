@@ -26,14 +26,15 @@ pub(crate) enum Domain {
     CachedResponse = 5,
     Lock = 6,
     Waiter = 7,
-    /// A request fingerprint; not part of the sum.
+    /// The fingerprint of a request, which detects reused sequence numbers. Not part of the state
+    /// hash.
     Request = 8,
     Consumer = 9,
-    /// A lock holder other than the first, which is hashed with the lock.
+    /// A lock holder other than the first. The first holder is hashed together with the lock.
     Holder = 10,
-    /// Derives a user ID; not part of the sum.
+    /// Derives a user ID. Not part of the state hash.
     User = 11,
-    /// Derives the ID of a password or token; not part of the sum.
+    /// Derives the ID of a password or token. Not part of the state hash.
     Credential = 12,
 }
 

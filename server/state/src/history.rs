@@ -91,11 +91,12 @@ pub(crate) struct MetaRun {
 /// Size totals of the values in the log that only old revisions reference.
 #[derive(Clone, Default)]
 struct Superseded {
-    /// The bytes that superseded values occupy in each log slot.
+    /// The bytes that overwritten and deleted values occupy in each log slot (log file).
     slots: SlotBytes,
-    /// The sum over `slots`.
+    /// The bytes that overwritten and deleted values occupy in all log files: the sum over `slots`.
     slot_bytes: u64,
-    /// The bytes that superseded values add when a checkpoint is expanded into a snapshot.
+    /// The bytes that overwritten and deleted values add to a snapshot, which embeds values where a
+    /// checkpoint stores only their log locations.
     located_bytes: u64,
 }
 
@@ -148,7 +149,7 @@ impl History {
         self.kept_from
     }
 
-    /// Returns the number of changes, including compacted ones that are not yet trimmed.
+    /// Returns the number of changes, including compacted ones whose memory is not yet freed.
     pub(crate) fn len(&self) -> u64 {
         self.changes.end() - self.changes.first()
     }
@@ -178,7 +179,7 @@ impl History {
         later.checked_sub(1).map(|last| self.meta_runs[last].meta)
     }
 
-    /// Returns the bytes that superseded values occupy in each log slot.
+    /// Returns the bytes that overwritten and deleted values occupy in each log slot (log file).
     pub(crate) fn slots(&self) -> &SlotBytes {
         &self.superseded.slots
     }
@@ -187,7 +188,8 @@ impl History {
         self.encoded_bytes
     }
 
-    /// Returns the bytes that superseded values add when a checkpoint is expanded into a snapshot.
+    /// Returns the bytes that overwritten and deleted values add to a snapshot, which embeds values
+    /// where a checkpoint stores only their log locations.
     pub(crate) fn located_bytes(&self) -> u64 {
         self.superseded.located_bytes
     }
@@ -212,8 +214,8 @@ impl History {
             0 => 0,
             many => self.changes.get(self.changes.first() + many).map_or(next, Change::revision),
         };
-        // Compact half of the revisions at a time. Wait for trimming first, because untrimmed
-        // values still count.
+        // If old values take too much space, compact half of the retained revisions. First wait
+        // until earlier compactions are freed, because their values still count toward the size.
         let has_too_much = self.superseded.slot_bytes > keep.value_bytes && self.untrimmed() == 0;
         let by_bytes = if has_too_much { self.kept_from.midpoint(next + 1) } else { 0 };
         let kept_from = by_age.max(by_count).max(by_bytes);
@@ -267,10 +269,11 @@ impl History {
             .unwrap_or_else(|| Item::absent(0, 0))
     }
 
-    /// Records the time and user of a revision, unless the current run already covers them.
+    /// Records the time and user of a revision, unless the latest record has the same user and a
+    /// time within [`TIME_STEP_MS`].
     pub(crate) fn record_meta(&mut self, run: MetaRun) {
-        // The first retained revision always starts a run, so the result does not depend on how far
-        // trimming has progressed.
+        // The first retained revision always gets its own record, so that the records do not depend
+        // on how many compacted changes this node has freed.
         let is_first = run.revision <= self.kept_from;
         let RevisionMeta { ms, user } = run.meta;
         let is_other = |MetaRun { meta: last, .. }: &MetaRun| {
@@ -281,8 +284,8 @@ impl History {
         }
     }
 
-    /// Makes the revisions below `revision` unreadable and their changes eligible for trimming. The
-    /// revision `newest` always stays readable. Returns the new floor.
+    /// Makes the revisions below `revision` unreadable, so that [`History::trim`] can free their
+    /// changes. The revision `newest` always stays readable. Returns the oldest readable revision.
     pub(crate) fn compact(&mut self, revision: u64, newest: u64) -> u64 {
         assert!(revision <= newest + 1, "compaction cannot pass the next revision");
         self.kept_from = self.kept_from.max(revision);
@@ -356,7 +359,8 @@ impl History {
     ) -> (Option<&'a Item>, usize) {
         let revision = at.revision + u64::from(mutant::is(Mutant::PastTooNew));
         let end = self.changes.first_of(revision + 1) + at.changes;
-        // Within one revision, changes are ordered by their numbers.
+        // Whether `item` was written at or before the position `at`. Within one revision, the order
+        // is that of the change list.
         let is_made = |item: &Item, before: u64| {
             item.mod_revision <= revision
                 || at.changes > 0
@@ -382,7 +386,8 @@ impl History {
     }
 
     /// Iterates backwards over the versions of a key below the revision `before` (0: all versions).
-    /// Yields one item per change since the floor, and then the item at the floor.
+    /// Yields one item per change since the oldest readable revision, and then the item at that
+    /// revision.
     pub(crate) fn versions<'a, 'k>(
         &'a self,
         key: &'k [u8],
@@ -405,8 +410,8 @@ impl History {
         Versions { history: self, key, newest, last: None, end: self.changes.end() }
     }
 
-    /// Iterates over the tombstones in a range: all absent keys that were deleted since the floor,
-    /// and possibly older ones.
+    /// Iterates over the tombstones in a range: all absent keys that were deleted since the oldest
+    /// readable revision, and possibly older ones.
     pub(crate) fn tombstones<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, Item> {
         self.tombstones.range(start, end)
     }
@@ -420,7 +425,8 @@ pub(crate) struct Versions<'a, 'k> {
     newest: Option<&'a Item>,
     /// The most recently yielded item.
     last: Option<&'a Item>,
-    /// The change that produced `last` is the key's latest change below this number.
+    /// An exclusive bound on the change numbers still to search: the key's latest change below it
+    /// produced `last`.
     end: u64,
 }
 
@@ -438,7 +444,8 @@ impl<'a> Iterator for Versions<'a, '_> {
             }
         };
         self.last = Some(item);
-        // If the delete is compacted, the key counts as never having existed.
+        // If the key's delete is compacted, the key counts as never having existed, so its
+        // tombstone is not yielded.
         Some(item).filter(|item| !item.is_absent() || item.mod_revision >= *kept_from)
     }
 }

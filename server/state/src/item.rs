@@ -76,7 +76,7 @@ impl VersionWord {
         self.0 & ((1 << VERSION_BITS) - 1)
     }
 
-    /// Returns the sub-revision modulo 65,536.
+    /// Returns the position of the key's last change within its revision, modulo 65,536.
     pub(crate) fn sub_revision(self) -> u64 {
         self.0 >> VERSION_BITS
     }
@@ -108,8 +108,8 @@ pub(crate) struct NewValue<'a> {
 }
 
 impl Item {
-    /// Creates the tombstone for a delete at this revision and sub-revision. (0, 0) stands for a
-    /// key without a known delete.
+    /// Creates the tombstone for a delete at position `sub_revision` within `revision`. Both are 0
+    /// for a key without a known delete.
     pub(crate) fn absent(revision: u64, sub_revision: u64) -> Item {
         Item {
             value: Stored::Missing(Digest::default()),
@@ -120,8 +120,8 @@ impl Item {
         }
     }
 
-    /// Creates the item for a put at this revision and sub-revision. `before` is the key's previous
-    /// item.
+    /// Creates the item for a put that is change number `sub_revision` of `revision`. `before` is
+    /// the key's previous item.
     pub(crate) fn set(
         before: Option<&Item>,
         (revision, sub_revision): (u64, u64),
@@ -184,8 +184,8 @@ impl Item {
         version(self) == version(other)
     }
 
-    /// Returns whether this is a restored change whose value must be taken from the key's current
-    /// item.
+    /// Returns whether the item came from a snapshot's history record that omits the value, which
+    /// must then be taken from the key's current item.
     pub(crate) fn lacks_value(&self) -> bool {
         matches!(self.value, Stored::Missing(_)) && self.value.bytes() > 0
     }
@@ -202,7 +202,7 @@ impl Item {
         self.location() == Some(location) && self.value.checksum() == checksum
     }
 
-    /// Returns the bytes that the key and value occupy in their log slot.
+    /// Returns the bytes that the key and value occupy in their log file.
     pub(crate) fn footprint(&self, key: &[u8]) -> u64 {
         value_footprint(key.len(), self.value.bytes() as usize) as u64
     }

@@ -72,7 +72,8 @@ impl Ord for Key {
 
 #[inline]
 fn compare_padded(a: &[u8; SHORT_BYTES_MAX], b: &[u8; SHORT_BYTES_MAX]) -> Ordering {
-    // The last word overlaps the previous one, which is already known to be equal.
+    // Compare eight bytes at a time. The last word overlaps the previous one, which is harmless
+    // because the overlapping bytes are equal.
     for place in [0, 8, 16, SHORT_BYTES_MAX - 8] {
         let (a, b) = (ordered_word(a, place), ordered_word(b, place));
         if a != b {

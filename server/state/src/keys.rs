@@ -53,13 +53,14 @@ struct Totals {
     hash: u128,
     /// The size of the items in a checkpoint, in bytes.
     encoded_bytes: u64,
-    /// The bytes that values in the log add when a checkpoint is expanded into a snapshot.
+    /// The bytes that values stored in the log add to a snapshot, which embeds values where a
+    /// checkpoint stores only their locations.
     located_bytes: u64,
-    /// The bytes that current keys and values occupy in each log slot.
+    /// The bytes that current keys and values occupy in each log slot (log file).
     live: SlotBytes,
 }
 
-/// A byte count per log slot.
+/// A byte count per log slot (log file), indexed by slot number.
 #[derive(Clone, Default)]
 pub(crate) struct SlotBytes(Vec<u64>);
 
@@ -76,7 +77,9 @@ impl SlotBytes {
         self.0[slot] += bytes;
     }
 
-    /// Requires: at least `bytes` were added to the location's slot.
+    /// Subtracts `bytes` from the count of the log file that holds `location`.
+    ///
+    /// Requires: that count is at least `bytes`.
     pub(crate) fn subtract(&mut self, location: Location, bytes: u64) {
         self.0[location.slot() as usize] -= bytes;
     }
@@ -90,7 +93,7 @@ impl SlotBytes {
         }
     }
 
-    /// Iterates over the slots with a nonzero count.
+    /// Iterates over the numbers of the log slots (log files) with a nonzero byte count.
     pub(crate) fn slots(&self) -> impl Iterator<Item = u32> {
         (0..).zip(&self.0).filter(|(_, bytes)| **bytes > 0).map(|(slot, _)| slot)
     }
@@ -115,7 +118,8 @@ impl Totals {
         }
     }
 
-    /// Accounts for replacing a key's item. Returns the difference in the hash sum.
+    /// Updates the totals when a key's item changes from `before` to `after`. Returns the change in
+    /// the sum of item hashes.
     #[inline]
     fn replace(&mut self, key: &[u8], before: Option<&Item>, after: Option<&Item>) -> u128 {
         let (hash, sum) = (hash_key(key), self.hash);
@@ -136,7 +140,8 @@ impl Totals {
     }
 }
 
-/// The current keys, with their totals, verification pass and expiry index.
+/// The current keys, with their totals, their expiry index, and the progress of the memory
+/// self-check over them.
 #[derive(Clone)]
 pub(crate) struct Keys {
     tree: Tree<Item>,
@@ -163,7 +168,8 @@ impl Keys {
         self.tree.iter().map(hash).fold(0, u128::wrapping_add)
     }
 
-    /// Continues the verification pass over the keys; see [`super::self_check`].
+    /// Continues the memory self-check, which recomputes the hashes of about `keys_max` more keys;
+    /// see [`super::self_check`].
     pub(crate) fn check(&mut self, keys_max: usize) -> CheckStatus {
         let weigh =
             |key: &[u8], item: &Item| item.is_valid().then(|| (item.hash(hash_key(key)), 1));
@@ -171,7 +177,7 @@ impl Keys {
         self.pass.advance((self.totals.hash, keys_max), items, weigh)
     }
 
-    /// See [`super::State::flip`].
+    /// Flips one bit of one key's item, to simulate memory corruption; see [`super::State::flip`].
     #[cfg(any(test, feature = "simulated"))]
     pub(crate) fn flip(&mut self, flip: BitFlip, choice: usize) -> bool {
         let is_value = flip == BitFlip::Value;
@@ -200,7 +206,7 @@ impl Keys {
         self.totals.located_bytes
     }
 
-    /// Returns the bytes that current values occupy in each log slot.
+    /// Returns the bytes that current values occupy in each log slot (log file).
     pub(crate) fn live(&self) -> &SlotBytes {
         &self.totals.live
     }
@@ -302,7 +308,8 @@ impl Keys {
         }
     }
 
-    /// Sets a key at the revision and sub-revision `at`. Returns the previous and the new item.
+    /// Sets a key. `at` is the revision and the position of this change within it. Returns the
+    /// previous and the new item.
     pub(crate) fn put(
         &mut self,
         (key, hint): (&[u8], Hint),
@@ -366,7 +373,8 @@ pub(crate) struct KeysBuilder {
     totals: Totals,
     expiry_index: ExpiryIndex,
     count: u64,
-    /// `recent` counts the keys whose `mod_revision` is at least this revision.
+    /// The first revision of the retained history. `recent` counts the keys modified at or after
+    /// it, so that a restore can validate the history.
     recent_from: u64,
     recent: u64,
     last: Vec<u8>,
@@ -445,7 +453,8 @@ pub(crate) struct KeysChunk {
     /// The position of the chunk's first key among all keys of the checkpoint.
     pub(crate) first_key: u64,
     pub(crate) count: u64,
-    /// `recent` counts the keys whose `mod_revision` is at least this revision.
+    /// The first revision of the retained history. `recent` counts the keys modified at or after
+    /// it, so that a restore can validate the history.
     recent_from: u64,
     recent: u64,
     first: Vec<u8>,

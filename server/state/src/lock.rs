@@ -61,8 +61,8 @@ pub struct Claim {
 pub struct Lock {
     /// The holders, in the order of their grants.
     pub holders: SmallVec<[Holder; 1]>,
-    /// Boxed and optional because most locks have no queue, and a million locks should take little
-    /// memory.
+    /// The waiters and the lock delay. Boxed and optional because most locks have neither, and a
+    /// million locks should take little memory.
     queue: Option<Box<Queue>>,
 }
 
@@ -79,12 +79,12 @@ pub struct Queue {
 
 static NO_QUEUE: Queue = Queue { waiters: VecDeque::new(), closed_until_ms: 0, next_ticket: 0 };
 
-/// A granted claim.
+/// An acquire request that holds a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Holder {
     /// The acquire that was granted.
     pub claim: Claim,
-    /// The fencing token, shared by all locks of the claim.
+    /// The fencing token. All locks of a multi-lock acquire share one token.
     pub token: u64,
     /// The mode and lock delay of the acquire.
     pub terms: LockTerms,
@@ -92,7 +92,7 @@ pub struct Holder {
     pub since_ms: u64,
 }
 
-/// A queued claim.
+/// An acquire request that waits in a lock's queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Waiter {
     /// The acquire that is waiting.
@@ -104,7 +104,7 @@ pub struct Waiter {
     pub since_ms: u64,
 }
 
-/// The grant of a previously queued claim.
+/// The grant of its locks to an acquire request that was waiting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LockGrant {
     pub(crate) claim: Claim,
@@ -113,9 +113,9 @@ pub(crate) struct LockGrant {
 
 /// The effects of a session's end on locks, in the order of the session's acquires.
 pub(crate) struct SessionEndEffects {
-    /// The session's queued claims, which were withdrawn.
+    /// The session's waiting acquires, which were removed from their queues.
     pub(crate) withdrawn: Vec<Claim>,
-    /// The grants to waiters that the session's claims had blocked.
+    /// The grants to other sessions' waiters that the ended session had blocked.
     pub(crate) grants: Vec<LockGrant>,
 }
 
@@ -128,19 +128,21 @@ pub(crate) enum EndReason {
     Expired,
 }
 
-/// The status of a claim in one of its locks.
+/// Whether an acquire request holds, or waits for, one of its locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ClaimStatus {
-    /// The claim holds the lock with this fencing token.
+    /// The acquire holds the lock with this fencing token.
     Holds(u64),
-    /// The claim is queued with this ticket.
+    /// The acquire waits in the lock's queue with this ticket, a number that increases along the
+    /// queue.
     Waits(u64),
 }
 
-/// The locks of a claim with its status in each, ordered by lock name.
+/// The locks of one acquire request, each with whether it is held or awaited, ordered by lock name.
 #[derive(Clone)]
 enum ClaimLocks {
-    /// Most claims cover one lock, and storing it inline keeps a million claims small.
+    /// The acquire covers one lock. This common case is stored inline, so that a million acquires
+    /// take little memory.
     One((Key, ClaimStatus)),
     Many(Vec<(Key, ClaimStatus)>),
 }
@@ -215,7 +217,7 @@ impl Lock {
         present.is_none_or(|present| present.agrees_with(mode))
     }
 
-    /// Returns whether a claim with `mode` can be granted in addition to the current holders.
+    /// Returns whether an acquire with `mode` can be granted in addition to the current holders.
     ///
     /// Requires: [`Lock::agrees_with`] accepts `mode`.
     fn can_grant(&self, mode: LockMode) -> bool {
@@ -254,14 +256,15 @@ impl Locks {
         self.sum.total()
     }
 
-    /// Continues the verification pass over the locks; see [`super::self_check`].
+    /// Continues the memory self-check, which recomputes the hashes of about `items_max` more
+    /// locks, holders and waiters; see [`super::self_check`].
     pub(crate) fn check(&mut self, items_max: usize) -> CheckStatus {
         self.sum.check(&self.table, items_max, |name, lock| {
             (hash_with_claims(name, lock), 1 + lock.holders.len() + lock.queue().waiters.len())
         })
     }
 
-    /// See [`super::State::flip`].
+    /// Flips one bit of one lock, to simulate memory corruption; see [`super::State::flip`].
     #[cfg(any(test, feature = "simulated"))]
     pub(crate) fn flip(&mut self, choice: usize) -> bool {
         let names: Vec<Key> = self.table.iter().map(|(name, _)| Key::new(name)).collect();
@@ -292,7 +295,7 @@ impl Locks {
         })
     }
 
-    /// Returns the number of queued claims, counting a multi-lock claim once.
+    /// Returns the number of waiting acquires, counting a multi-lock acquire once.
     pub(crate) fn waiting(&self) -> usize {
         let mut claims = self.waiters().map(|(claim, _)| claim).collect::<Vec<_>>();
         claims.sort_unstable();
@@ -373,8 +376,8 @@ impl Locks {
         Ok((claim.session, self.grant_waiters(left, now_ms)))
     }
 
-    /// Removes a claim from all of its queues and returns the resulting grants. Returns `None` if
-    /// the claim does not wait for the lock `name`.
+    /// Removes the waiting acquire `claim` from all of its queues and returns the resulting grants.
+    /// Returns `None` if it does not wait for the lock `name`.
     pub(crate) fn withdraw(
         &mut self,
         name: &[u8],
@@ -388,7 +391,8 @@ impl Locks {
         locks.iter().any(waits).then(|| self.withdraw_all([claim], now_ms))
     }
 
-    /// Removes all `claims` from their queues, and only then grants the waiters that they blocked.
+    /// Removes the waiting acquires `claims` from their queues, and only then grants locks to the
+    /// waiters that they blocked.
     ///
     /// Requires: all `claims` are queued.
     pub(crate) fn withdraw_all(
@@ -400,8 +404,8 @@ impl Locks {
         self.grant_waiters(left, now_ms)
     }
 
-    /// Ends every claim of a session. Grants follow only after all claims are removed, so that no
-    /// lock passes to the ending session.
+    /// Releases all locks of a session and withdraws its waiting acquires. Grants follow only after
+    /// all of them are removed, so that no lock passes to the ending session.
     pub(crate) fn end_session(
         &mut self,
         session: u64,
@@ -469,8 +473,8 @@ impl Locks {
         self.table.add(name, lock);
     }
 
-    /// Returns the fencing token of a granted claim, 0 for a queued claim, or `None` for an unknown
-    /// claim. Consults only the claim's first lock.
+    /// Returns the fencing token of a granted acquire, 0 for a waiting one, or `None` for an
+    /// unknown one. Consults only the acquire's first lock.
     pub(crate) fn token_of(&self, claim: Claim) -> Option<u64> {
         let (_, status) = self.claims.get(&claim)?.as_slice().first()?;
         Some(if let ClaimStatus::Holds(token) = status { *token } else { 0 })
@@ -488,7 +492,8 @@ impl Locks {
                 own.iter().for_each(|own| self.promote(own, token, now_ms));
                 let locks = own.iter().map(|own| (own.clone(), ClaimStatus::Holds(token)));
                 self.claims.insert(claim, locks.collect());
-                // The grant may have unblocked the next waiter in the claim's other queues.
+                // Granting a multi-lock acquire may unblock the next waiter in the queues of its
+                // other locks, so check those too.
                 names.extend(own.into_iter().filter(|own| *own != name));
                 grants.push(LockGrant { claim, token });
             }
@@ -551,10 +556,11 @@ impl Locks {
         });
     }
 
-    /// Removes a claim from all of its locks, and returns those that have waiters. If `expired_ms`
-    /// is not 0, the holder's session expired at that time and its lock delay starts.
+    /// Removes the acquire `claim` from all locks that it holds or awaits, and returns those that
+    /// have waiters. If `expired_ms` is not 0, the holder's session expired at that time and its
+    /// lock delay starts.
     ///
-    /// Requires: the claim exists.
+    /// Requires: the acquire exists.
     fn end(&mut self, claim: Claim, expired_ms: u64) -> Names {
         let locks = self.claims.remove(&claim).expect("the claim exists");
         let mut left = Names::new();
@@ -613,8 +619,8 @@ impl Locks {
     }
 }
 
-/// Adds a holder and returns its separate hash. That is 0 for the first holder, which is hashed
-/// with the lock.
+/// Adds a holder to a lock, and returns the holder's contribution to the state hash. That is 0 for
+/// the first holder, which is hashed together with the lock.
 fn add_holder(lock: &mut Lock, name: &[u8], holder: Holder) -> u128 {
     debug_assert!(
         lock.holders.last().is_none_or(|last| last.token < holder.token)
@@ -628,8 +634,8 @@ fn add_holder(lock: &mut Lock, name: &[u8], holder: Holder) -> u128 {
 /// The lock is not held with the given token.
 pub(crate) struct NotHolder;
 
-/// Hashes a lock with its first holder. Fields that the first release lacks are absorbed only if
-/// one of them is nonzero.
+/// Hashes a lock with its first holder. Fields added after the first release are hashed only if one
+/// of them is nonzero, so that older states keep their hash.
 fn hash_lock(name: &[u8], lock: &Lock) -> u128 {
     let mut words = [0, 0, 0, lock.queue().next_ticket];
     let mut extension = [lock.queue().closed_until_ms, 0, 0];

@@ -38,12 +38,13 @@ pub struct State {
     /// Progress within the entry that is partially applied, if any.
     partial_entry: Option<PartialEntry>,
     incremental_delete: Option<Box<IncrementalDelete>>,
-    /// The store as it was before the last incremental delete, awaiting a deferred drop.
+    /// The store as it was before the last delete that took several apply steps. It is kept so that
+    /// it can be freed in steps.
     replaced_store: Option<Box<Store>>,
     /// Outcomes of queued acquires that the current command has resolved. Empty between commands.
     resolved: Vec<Applied>,
-    /// Sequence numbers of queued acquires that the current command has evicted from its session's
-    /// window. Empty between commands.
+    /// Sequence numbers of queued lock acquires that the client has abandoned, because the current
+    /// command advanced its session's deduplication window past them. Empty between commands.
     withdrawn: Vec<u64>,
 }
 

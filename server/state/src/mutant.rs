@@ -8,7 +8,7 @@
 #[cfg(feature = "mutants")]
 use std::sync::OnceLock;
 
-/// A deliberate bug. A number such as P44 refers to `docs/internals/pitfalls.md`.
+/// A deliberate bug. A code such as P44 names a pitfall in `docs/internals/pitfalls.md`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Mutant {
@@ -26,7 +26,8 @@ pub enum Mutant {
     RequirementIgnored,
     /// The state machine skips all permission checks.
     RightsIgnored,
-    /// A fencing register accepts a token that is lower than its current one (P43).
+    /// A fencing register, the key that stores the highest fencing token seen, accepts a lower
+    /// token (P43).
     RegisterFalls,
     /// A node-local log location leaks into the replicated state (P41).
     LocalPlaceInState,
@@ -74,27 +75,31 @@ pub enum Mutant {
     KeepAliveNotCounted,
     /// A node that cannot serve a read does not reject it (P38).
     ReadNotRefused,
-    /// A node that restarts with an empty disk is accepted as its previous incarnation (P26).
+    /// A node that restarts with an empty disk is accepted as the same member that it was before
+    /// losing its data (P26).
     WipedAccepted,
     /// A newly added member stops when it replays a membership that predates its admission.
     AdmissionForgotten,
-    /// A learner is promoted to voter while it is still recovering (P25).
+    /// A learner is promoted to voter while it is still recovering from possible log loss (P25).
     DoubtfulPromoted,
     /// A removed member that does not receive the log stays connected and never learns of its
     /// removal.
     RemovedNotTold,
     /// A replaced member stays connected, and its messages are attributed to its successor (P26).
     NamesakeKept,
-    /// A node requests corrupt entries on a connection that still has an outstanding request (P24).
+    /// A node asks a peer for copies of its corrupt entries while an earlier request on that
+    /// connection is still outstanding (P24).
     AskedWhileOwed,
-    /// The leader raises the feature level as soon as any member supports a higher one.
+    /// The leader raises the cluster's feature level as soon as any member supports a higher one,
+    /// instead of waiting for all members.
     LevelOfAny,
     /// A read at a past revision also sees the following revision (P48).
     PastTooNew,
     /// A different request that reuses a sequence number receives the cached response of the first
     /// (P44).
     SequenceNotCompared,
-    /// A node keeps using a state that has failed verification (P52).
+    /// A node keeps using an in-memory state that has failed verification against the state hash
+    /// (P52).
     WrongStateKept,
     /// A new watch misses the changes that were applied since the client's cursor (P49).
     WaiterArmedLate,
@@ -113,7 +118,7 @@ pub enum Mutant {
     CredentialNotChecked,
     /// A lagging node denies a request based on its own, outdated permissions.
     DenialNotConfirmed,
-    /// A progress reply does not wait for the events of its connection's streams (P49).
+    /// A watch progress reply is sent before the earlier events of its connection's streams (P49).
     ProgressOvertakesEvents,
 }
 

@@ -98,18 +98,18 @@ pub enum Operation<'a> {
     PutSequential {
         /// The part of the key before the revision.
         prefix: &'a [u8],
-        /// The value. It must fit inline, because the log does not contain the complete key before
-        /// it.
+        /// The value. It must be short enough to be stored inline in the index, because reading a
+        /// value from the log requires the complete key before it.
         value: &'a [u8],
         /// The new key's lifetime.
         life: Lifetime,
         /// The position of the operation in the client's request.
         number: u32,
     },
-    /// Raises a fencing register to `token`, and aborts the transaction if the register is already
-    /// higher.
+    /// Raises a fencing register, a key that stores the highest fencing token seen, to `token`.
+    /// Aborts the transaction if the register is already higher.
     Advance {
-        /// The key of the register.
+        /// The key that stores the highest fencing token seen.
         key: &'a [u8],
         /// The fencing token to store.
         token: u64,
@@ -118,8 +118,8 @@ pub enum Operation<'a> {
     },
 }
 
-// A value in the log is found by the key that precedes it. A sequential key is not in the log, so
-// its value must be inline.
+// A value in the log is read together with the key that precedes it. The full name of a sequential
+// key is not in the log, so its value must be stored inline in the index.
 const _: () = assert!(SEQUENTIAL_VALUE_BYTES_MAX as usize <= INLINE_BYTES_MAX);
 
 /// An operation with its position in the entry.
@@ -309,7 +309,7 @@ struct Parts<'a> {
     variant: u8,
     key: &'a [u8],
     value: &'a [u8],
-    /// The end of a range whose values are compared. The first argument holds its length.
+    /// The end key of a range whose values are compared. `arguments[0]` holds its length.
     appendix: &'a [u8],
     arguments: [u64; 2],
 }

@@ -5,9 +5,9 @@ use crate::rbac::Denial;
 /// An outcome, with the identity of the request that it answers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Applied {
-    /// The session of the command's origin, or 0.
+    /// The session that sent the command, or 0 for none.
     pub session: u64,
-    /// The sequence number of the command's origin.
+    /// The command's sequence number within its session.
     pub sequence: u64,
     /// The position of the command in its entry, from 0, or [`RESOLVED`] if this outcome resolves
     /// an acquire that an earlier command queued.
@@ -76,21 +76,22 @@ pub enum Outcome {
         /// The store's current revision.
         revision: u64,
     },
-    /// The counters were bumped, so all future values exceed the requested number.
+    /// The revision, fencing token and session ID counters were raised, so all their future values
+    /// exceed the requested number.
     JumpedAhead {
-        /// The store's revision after the bump.
+        /// The store's revision after the counters were raised.
         revision: u64,
     },
-    /// A revision bump was rejected because the state has keys or locks.
+    /// A command to raise the revision counter was rejected, because the state has keys or locks.
     NotEmpty {
         /// The number of keys, excluding reserved keys.
         keys: u64,
         /// The number of locks.
         locks: u64,
     },
-    /// The consumer's offset was stored or deleted.
+    /// The offset of a change feed consumer was stored or deleted.
     PlaceKept,
-    /// The maximum number of consumers is reached, and nothing was done.
+    /// The maximum number of change feed consumers is reached, and nothing was done.
     TooManyReaders,
     /// The session is open.
     SessionOpened {
@@ -102,14 +103,14 @@ pub enum Outcome {
         /// The session's effective TTL, in milliseconds.
         ttl_ms: u64,
     },
-    /// The result of a close or an expiry.
+    /// The result of closing or expiring a session.
     SessionClosed {
         /// The session that the command named.
         session: u64,
         /// Whether this command ended the session.
         existed: bool,
     },
-    /// The lock was granted to the sender's claim.
+    /// The lock was granted to the sender's acquire request.
     Granted {
         /// The fencing token of this grant, greater than every earlier token of any lock.
         token: u64,
@@ -139,8 +140,8 @@ pub enum Outcome {
     SessionUnknown,
     /// The session ended while this acquire was queued.
     SessionEnded,
-    /// The sequence number is below the session's window, so it is no longer known whether the
-    /// command was executed.
+    /// The sequence number is below the session's deduplication window, so it is no longer known
+    /// whether the command was executed.
     SequenceStale,
     /// The sequence number is at least [`SESSION_WINDOW`](super::SESSION_WINDOW) above the lowest
     /// unanswered one, and the command was not executed.
@@ -152,7 +153,8 @@ pub enum Outcome {
     Forbidden(Denial),
 }
 
-/// The reason why a transaction was aborted. Sessions persist the discriminant.
+/// The reason why a transaction was aborted. Snapshots store the discriminant in cached responses,
+/// so it must not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AbortReason {
     /// A required condition is false.
@@ -169,7 +171,8 @@ pub enum AbortReason {
     SessionUnknown = 5,
     /// The sequential key already exists.
     KeyExists = 6,
-    /// The fencing register already holds a higher token.
+    /// The fencing register, the key that stores the highest fencing token seen, already holds a
+    /// higher token.
     TokenPassed = 7,
     /// The compared ranges contain more than [`protocol::TRANSACTION_RANGE_VALUES_MAX`] values, or
     /// too many bytes.
@@ -192,9 +195,9 @@ impl AbortReason {
 }
 
 impl Outcome {
-    /// Encodes the outcome for a session's window as a 32-bit tag and two words. Returns `None` for
-    /// outcomes that are never cached: those of rejected commands and of commands that bypass the
-    /// window.
+    /// Encodes the outcome, for caching in a session's deduplication window, as a 32-bit tag and
+    /// two words. Returns `None` for outcomes that are never cached: those of rejected commands and
+    /// of commands that are not deduplicated.
     pub(crate) fn to_words(self) -> Option<[u64; 3]> {
         match self {
             Outcome::Put { revision } => Some([1, revision, 0]),

@@ -37,7 +37,7 @@ pub struct AccessControl {
     /// The permissions of each user, by user ID.
     users: BTreeMap<u64, Arc<UserPermissions>>,
     user_ids: BTreeMap<Box<str>, u64>,
-    /// Users exist, but access control is not enforced yet.
+    /// Whether enforcement is postponed: users may exist, but access control is not enforced yet.
     is_preparing: bool,
     /// The passwords and tokens that are valid.
     credentials: BTreeSet<Credential>,
@@ -95,8 +95,8 @@ impl AccessControl {
             };
             let permissions = Arc::make_mut(permissions);
             permissions.is_admin |= role == ADMIN_ROLE;
-            // Once a user has the admin role, a leftover preparation key must not disable access
-            // control.
+            // The preparation key postpones enforcement. Once a user has the admin role, a leftover
+            // one must not disable access control.
             rights.is_preparing &= role != ADMIN_ROLE;
             grants.get(role).into_iter().flatten().for_each(|grant| permissions.add(grant));
         }

@@ -13,7 +13,7 @@ pub(crate) const PREFIX_BYTES: usize = 8;
 pub(crate) const ITEM_HEADER_BYTES: usize = 48;
 /// The size of an encoded log location.
 pub(crate) const LOCATION_BYTES: usize = 8;
-/// The size of a revision metadata record that includes a user ID.
+/// The size of a record that holds a revision's time and user ID.
 pub(crate) const REVISION_META_BYTES_MAX: usize = 16;
 
 /// Returns the size of an item's record in a checkpoint, without the prefix.
@@ -37,7 +37,8 @@ pub(crate) fn change_bytes_max(change: &Change) -> u64 {
     (PREFIXES_BYTES + bytes(&change.before) + bytes(&change.after)) as u64
 }
 
-/// Returns the bytes that a value in the log adds to its record when a checkpoint is expanded.
+/// Returns how many bytes a record grows when a snapshot for a peer replaces the value's log
+/// location with the value itself.
 pub(crate) fn located_bytes(value_bytes: u32) -> u64 {
     const _: () = assert!(INLINE_BYTES_MAX >= LOCATION_BYTES);
     u64::from(value_bytes) - LOCATION_BYTES as u64

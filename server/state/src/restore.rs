@@ -2,7 +2,8 @@
 //!
 //! A record is decoded once it is complete, and memory grows with the bytes received, never with a
 //! declared length. The restorer validates everything that the state machine relies on: order,
-//! limits, value checksums, that every claim has a session, and finally the state hash.
+//! limits, value checksums, that every lock holder and waiter has a session, and finally the state
+//! hash.
 //!
 //! A local checkpoint contains the locations of its large values. A peer's snapshot contains the
 //! values themselves. The restorer collects them into batches, which the caller writes to this
@@ -66,7 +67,8 @@ pub enum RestoreError {
     /// The sessions and the lock queues disagree on the number of queued acquires.
     #[error("{count} acquire requests in the snapshot are queued in a session but not on any lock")]
     Queued {
-        /// The difference between the two counts.
+        /// The difference between the number of queued acquires in the sessions and in the lock
+        /// queues.
         count: usize,
     },
     /// Ephemeral keys belong to a session that does not exist.
@@ -100,9 +102,9 @@ pub enum RestoreError {
          {stated}"
     )]
     LocatedBytes {
-        /// The total in the header.
+        /// The total size of the large values according to the snapshot header.
         stated: u64,
-        /// The total over the restored items.
+        /// The total size of the large values in the restored items.
         found: u64,
     },
     /// The items are inconsistent with each other.
@@ -132,7 +134,7 @@ pub struct Restorer {
     consumers: Consumers,
     sessions: Sessions,
     locks: Locks,
-    /// `None` before the header and after the last key.
+    /// The builder of the key index; `None` before the header and after the last key.
     keys: Option<KeysBuilder>,
     /// The number of restored keys that were modified within the retained history.
     recent: u64,
@@ -146,7 +148,7 @@ pub struct Restorer {
 
 /// The source of the bytes being restored.
 enum InputKind {
-    /// A local checkpoint, in which large values are locations.
+    /// A local checkpoint, which stores the log locations of large values instead of the values.
     Checkpoint,
     /// A peer's snapshot, whose large values must be written to local storage.
     Peer(ValueBatcher),
@@ -227,7 +229,8 @@ impl Restorer {
         }
     }
 
-    /// Reports the location at which the oldest pending batch was written.
+    /// Reports the log location at which the caller wrote the oldest batch of values from
+    /// [`Restorer::take_batch`] that has no location yet.
     pub fn set_batch_location(&mut self, place: Location) {
         if let InputKind::Peer(batcher) = &mut self.input_kind {
             batcher.set_batch_location(place);
@@ -244,7 +247,7 @@ impl Restorer {
         }
     }
 
-    /// Returns whether every value has a location.
+    /// Returns whether every large value received from the peer has been written to local storage.
     pub fn all_values_stored(&self) -> bool {
         match &self.input_kind {
             InputKind::Checkpoint => true,
@@ -271,7 +274,7 @@ impl Restorer {
 
     /// Finishes the restore, verifies the state hash against the header, and returns the state.
     ///
-    /// Requires: every value has a location.
+    /// Requires: [`Restorer::all_values_stored`] is true.
     pub fn finish(mut self) -> Result<State, RestoreError> {
         if let Some(failure) = self.failure {
             return Err(failure);
@@ -513,7 +516,7 @@ impl Restorer {
         }
     }
 
-    /// Adds the queued records that no longer wait for a value location.
+    /// Adds to the state the queued records whose large values have been written to local storage.
     fn add_ready(&mut self) -> Result<(), Problem> {
         let framing = self.header.map_or(Framing::Unprefixed, |header| header.framing());
         while let InputKind::Peer(batcher) = &mut self.input_kind

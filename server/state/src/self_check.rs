@@ -13,12 +13,13 @@ use std::mem;
 
 use engine::tree::Tree;
 
-/// The result of one step of a verification pass.
+/// The result of one step of the memory self-check, which verifies the state's items against the
+/// state hash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckStatus {
-    /// The pass has more items to verify.
+    /// The current pass of the memory self-check has more items to verify.
     More,
-    /// The pass is complete and found no corruption.
+    /// A pass of the memory self-check is complete and found no corruption.
     Sound,
     /// The state is corrupt and must not be used.
     Rotten,
@@ -63,7 +64,8 @@ impl Pass {
         let mut weight = 0;
         for (key, item) in items {
             if weight >= weight_max {
-                // A corrupt key could make the pass loop forever.
+                // Require the pass to advance in key order, because a corrupt key could otherwise
+                // make it loop forever.
                 let ascends = self.next() < key;
                 key.clone_into(&mut self.next);
                 return if ascends { CheckStatus::More } else { CheckStatus::Rotten };
@@ -122,8 +124,8 @@ pub enum BitFlip {
     Value,
     /// The TTL of a session.
     Session,
-    /// The ticket counter of a lock, which clients cannot observe.
+    /// The counter that numbers a lock's waiters, which clients cannot observe.
     Lock,
-    /// The cluster time, which the verification pass does not cover.
+    /// The cluster time, which the memory self-check does not cover.
     Time,
 }

@@ -28,7 +28,8 @@ use crate::self_check::{CheckStatus, Sum};
 pub struct SessionView<'a> {
     /// The session ID.
     pub session: u64,
-    /// The session's generation, which an expiry must match.
+    /// The session's generation, which a retried open increments. An expiry command takes effect
+    /// only if it names the current generation.
     pub generation: u64,
     /// The session's TTL, in milliseconds.
     pub ttl_ms: u64,
@@ -53,7 +54,8 @@ pub(crate) struct Session {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CachedResponse {
     pub(crate) outcome: Outcome,
-    /// The fingerprint of the request, or 0 if unknown, as at the first feature level.
+    /// A hash of the request, which detects a reused sequence number. It is 0 if unknown, as at the
+    /// first feature level.
     pub(crate) fingerprint: u32,
 }
 
@@ -82,8 +84,8 @@ impl Session {
 
     /// Iterates over the cached responses, each with its sequence number.
     pub(crate) fn responses(&self) -> impl Iterator<Item = (u64, CachedResponse)> {
-        // The sum cannot overflow for an occupied position, because a command carried that sequence
-        // number.
+        // `lowest + offset` cannot overflow for a cached response, because a command carried that
+        // sequence number.
         let numbered = (0..).zip(&self.window);
         numbered.filter_map(|(offset, response)| Some((self.lowest + offset, (*response)?)))
     }
@@ -102,8 +104,9 @@ impl Session {
         sum.wrapping_add(hash_lowest(id, self.lowest))
     }
 
-    /// Advances the window to `origin.lowest_unanswered`. Appends the sequence numbers of evicted
-    /// queued acquires to `withdrawn`, and returns the difference in the hash sum.
+    /// Advances the session's deduplication window to `origin.lowest_unanswered`, which discards
+    /// older cached responses. Appends the sequence numbers of discarded queued acquires to
+    /// `withdrawn`, and returns the change in the state hash.
     fn advance(&mut self, origin: Origin, withdrawn: &mut Vec<u64>) -> u128 {
         let Origin { session: id, lowest_unanswered, .. } = origin;
         let mut moved =
@@ -120,7 +123,7 @@ impl Session {
         moved
     }
 
-    /// Locates a sequence number relative to the window.
+    /// Locates a sequence number relative to the session's deduplication window.
     fn position(&self, sequence: u64) -> WindowPosition {
         match sequence.checked_sub(self.lowest) {
             None => WindowPosition::Below,
@@ -158,7 +161,7 @@ fn hash_response(id: u64, sequence: u64, response: CachedResponse) -> u128 {
     ItemHash::new(Domain::CachedResponse).words([id, sequence]).words(response.to_words()).finish()
 }
 
-/// The result of looking up a command in its session's window.
+/// The result of looking up a command in its session's deduplication window.
 pub(crate) enum Admission {
     /// The command is new: execute it and record its outcome.
     Execute,
@@ -188,14 +191,15 @@ impl Sessions {
         self.sum.total()
     }
 
-    /// Continues the verification pass over the sessions; see [`super::self_check`].
+    /// Continues the memory self-check, which recomputes the hashes of about `items_max` more
+    /// sessions and cached responses; see [`super::self_check`].
     pub(crate) fn check(&mut self, items_max: usize) -> CheckStatus {
         self.sum.check(&self.table, items_max, |key, session| {
             (session.hash_with_window(id_of(key)), 1 + session.window.len())
         })
     }
 
-    /// See [`super::State::flip`].
+    /// Flips one bit of one session, to simulate memory corruption; see [`super::State::flip`].
     #[cfg(any(test, feature = "simulated"))]
     pub(crate) fn flip(&mut self, choice: usize) -> bool {
         let ids: Vec<u64> = self.iter().map(|view| view.session).collect();
@@ -252,8 +256,8 @@ impl Sessions {
         Outcome::SessionOpened { session: id, generation, ttl_ms }
     }
 
-    /// Removes a session and returns whether it existed. The caller must end the session's lock
-    /// claims.
+    /// Removes a session and returns whether it existed. The caller must release the session's
+    /// locks and withdraw its queued acquires.
     pub(crate) fn end(&mut self, id: u64) -> bool {
         let Some(session) = self.table.remove(&key_of(id)) else { return false };
         self.nonces.remove(&session.nonce);
@@ -261,7 +265,8 @@ impl Sessions {
         true
     }
 
-    /// Prefetches the sessions and then their windows. Returns one hint per ID.
+    /// Prefetches the sessions and their cached responses into the CPU cache. Returns each
+    /// session's probable position in the table.
     pub(crate) fn warm(&self, ids: impl Iterator<Item = u64>) -> Vec<Hint> {
         let keys: SmallVec<[_; 64]> = ids.map(key_of).collect();
         let keys: SmallVec<[_; 64]> = keys.iter().map(|key| &key[..]).collect();
@@ -273,8 +278,8 @@ impl Sessions {
         hints
     }
 
-    /// Advances the session's window and looks up a command in it. Appends the sequence numbers of
-    /// evicted queued acquires to `withdrawn`.
+    /// Advances the session's deduplication window, and decides whether the command is new or a
+    /// retry. Appends the sequence numbers of queued acquires that leave the window to `withdrawn`.
     pub(crate) fn admit(
         &mut self,
         (origin, hint): (Origin, Hint),
@@ -317,7 +322,8 @@ impl Sessions {
         if mutant::is(Mutant::AnswerForgotten) && response.outcome != Outcome::Queued {
             return;
         }
-        // Allocate exactly, because many sessions only ever acquire one lock.
+        // Reserve no spare capacity for the first cached response, because many sessions only ever
+        // acquire one lock.
         if session.window.capacity() == 0 {
             session.window.reserve_exact(position + 1);
         }
@@ -331,9 +337,9 @@ impl Sessions {
         self.sum.add(&key_of(origin.session), hash);
     }
 
-    /// Replaces a cached `Queued` with the acquire's final outcome.
+    /// Replaces the cached `Queued` response of a lock acquire with its final outcome.
     ///
-    /// Requires: the claim was queued until now, and its session is live.
+    /// Requires: the acquire was queued until now, and its session is live.
     pub(crate) fn resolve(&mut self, id: u64, sequence: u64, outcome: Outcome) {
         let session = self.table.get_mut(&key_of(id)).expect("a waiter has a live session");
         let WindowPosition::At(position) = session.position(sequence) else {
@@ -348,7 +354,7 @@ impl Sessions {
         self.sum.add(&key_of(id), resolved.wrapping_sub(queued));
     }
 
-    /// Counts the queued acquires by scanning all windows.
+    /// Counts the queued lock acquires by scanning the cached responses of all sessions.
     pub(crate) fn queued_count(&self) -> usize {
         let responses = self.table.iter().flat_map(|(_, session)| session.responses());
         responses.filter(|(_, response)| response.outcome == Outcome::Queued).count()

@@ -33,16 +33,17 @@ pub(crate) mod records;
 pub use expand::{Expander, Piece};
 pub use records::SNAPSHOT_VERSION;
 
-/// Whether a view has more bytes to stream.
+/// Whether the checkpoint being written has more bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ViewProgress {
     /// More bytes follow.
     More,
-    /// The view is completely streamed.
+    /// All bytes of the checkpoint have been returned.
     Done,
 }
 
-/// An open view: a point-in-time copy of the state, and the position of the stream.
+/// A point-in-time copy of the state from which a checkpoint is written, and the position up to
+/// which it has been written.
 #[derive(Clone)]
 pub(crate) struct View {
     stage: Stage,
@@ -52,7 +53,7 @@ pub(crate) struct View {
     locks: Tree<Lock>,
     keys: Tree<Item>,
     changes: ChangesView,
-    /// The log slots that store the view's values.
+    /// The log slots (log files) that store the values that the checkpoint refers to.
     slots: Vec<u32>,
     /// The expected hash sum of the items that are not yet streamed. It ends at 0 unless an item is
     /// corrupt.
@@ -61,8 +62,8 @@ pub(crate) struct View {
     is_corrupt: bool,
     /// The key at which streaming of the current table resumes.
     next_key: Vec<u8>,
-    /// Encoded bytes that did not fit in the last piece. The first `spilled` of them are already
-    /// emitted.
+    /// Encoded bytes that exceeded the size limit of the last call to `next`. The first `spilled`
+    /// of them have since been returned.
     spill: Vec<u8>,
     spilled: usize,
 }
@@ -126,7 +127,8 @@ impl View {
         self.left == 0 && !self.is_corrupt
     }
 
-    /// Takes the session and lock tables once they are streamed, for dropping in steps.
+    /// Takes the copies of the session and lock tables once they are written, so that the caller
+    /// can free them in steps.
     pub(crate) fn release_streamed(&mut self) -> Option<DeferredDrop> {
         let View { stage, sessions, locks, .. } = self;
         let is_past = matches!(stage, Stage::Keys | Stage::Changes | Stage::Done);
@@ -198,7 +200,7 @@ impl View {
         self.spilled += given;
     }
 
-    /// Moves the bytes beyond `limit` from `out` into the spill buffer.
+    /// Moves the bytes beyond `limit` from `out` into `spill`, so that the next call returns them.
     fn store_spill(&mut self, limit: usize, out: &mut Vec<u8>) {
         if self.spilled == self.spill.len() {
             self.spill.clear();
@@ -236,7 +238,7 @@ fn stream<V: Clone>(
     ControlFlow::Break(())
 }
 
-/// Returns the log slots that store current or superseded values.
+/// Returns the log slots (log files) that store current values or values of old revisions.
 fn value_slots(store: &Store) -> Vec<u32> {
     let live = store.keys.live().slots();
     let superseded = store.history.iter().flat_map(|history| history.slots().slots());

@@ -76,7 +76,7 @@ pub enum RevisionError {
         /// The oldest available revision.
         oldest: u64,
     },
-    /// The feature level keeps no history.
+    /// The cluster's feature level is too low to keep MVCC history.
     #[error("revision history is unavailable until every member runs a release that supports it")]
     NoHistory,
 }
@@ -115,14 +115,15 @@ impl Store {
 
     /// Starts recording history, if it is not already on.
     pub(crate) fn begin_history(&mut self) {
-        // The changes of the current revision were not recorded, unless the store is new and has
-        // none.
+        // History starts after the current revision, whose changes were not recorded. A new store
+        // has no changes yet, so its history is complete.
         let kept_from =
             if self.revision == FIRST_REVISION { FIRST_REVISION } else { self.revision + 1 };
         self.history.get_or_insert_with(|| History::new(self.revision, kept_from));
     }
 
-    /// Starts the changes of the next revision, with its time and user.
+    /// Starts an edit, which collects the changes of the next revision. `meta` is that revision's
+    /// time and user.
     pub(crate) fn edit(&mut self, meta: RevisionMeta) -> Edit<'_> {
         self.resume(meta, 0)
     }
@@ -248,7 +249,8 @@ impl Store {
         }
     }
 
-    /// Converts the store for dropping in steps, because dropping a large store is slow.
+    /// Converts the store into parts that are freed in steps, because dropping a large store at
+    /// once is slow.
     pub(crate) fn dismantle(self) -> DeferredDrop {
         let Store { keys, history, .. } = self;
         let (changes, tombstones) = history.map(History::into_parts).unwrap_or_default();
@@ -306,8 +308,8 @@ impl Edit<'_> {
             let was_there = self.delete(key);
             match delete_set {
                 DeleteSet::Range(..) => assert!(was_there, "the lookup above found it"),
-                // After a bit flip, the key may be missing or have a different expiry. Remove the
-                // index entry anyway, so that the delete terminates.
+                // After memory corruption, the key may be missing or have a different expiry.
+                // Remove its entry from the expiry index anyway, so that the delete terminates.
                 DeleteSet::Expiring(..) => {
                     self.store.keys.expiry_index_mut().remove(end.to_word(), key);
                 }
@@ -374,7 +376,7 @@ impl Edit<'_> {
     }
 
     fn next_position(&self) -> (u64, u64) {
-        // Sub-revisions are stored modulo 65,536; see `VersionWord`.
+        // The position of a change within its revision is stored modulo 65,536; see `VersionWord`.
         (self.revision(), self.changes & 0xFFFF)
     }
 }

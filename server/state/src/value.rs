@@ -15,8 +15,8 @@ pub enum ValueRef<'a> {
     At(Location),
 }
 
-/// The length and checksum of a value, packed into the seven bytes that a word has beside the enum
-/// tag.
+/// The length and checksum of a value, packed into seven bytes so that they share one word with the
+/// tag of [`Stored`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Digest {
     bytes: [u8; 3],
@@ -39,7 +39,8 @@ impl Digest {
 pub(crate) enum Stored {
     /// No value: the item is a tombstone, or is being restored and has not received its value yet.
     Missing(Digest),
-    /// The bytes, shared with the change that wrote them.
+    /// The value's bytes. The allocation is shared with the history record of the put that wrote
+    /// them.
     Inline(Digest, ThinArc<(), u8>),
     At(Digest, Location),
 }

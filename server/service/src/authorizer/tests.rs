@@ -9,7 +9,8 @@ use super::*;
 use crate::authenticator::Proof;
 use crate::queries::{Count, TxnRecord};
 
-/// A grant. If its verb is scoped, it covers the names in `b..d`.
+/// The verb and resource kind of a test grant. If the verb takes a range, the grant covers the
+/// names in `b..d`.
 type Scope = (Verb, ResourceKind);
 
 const READ_KEYS: Scope = (Verb::Read, ResourceKind::Keys);
@@ -25,10 +26,10 @@ const GRANTS: [Scope; 6] = [
     (Verb::Write, ResourceKind::Locks),
 ];
 
-/// Names, and whether each lies in the granted range.
+/// Key or lock names, and whether each lies in the granted range `b..d`.
 const NAMES: [(&str, bool); 4] = [("az", false), ("b", true), ("cz", true), ("d", false)];
 
-/// Returns ranges, and whether each lies entirely in the granted range.
+/// Returns key ranges, and whether each lies entirely in the granted range `b..d`.
 fn ranges() -> [(KeyRange, bool); 7] {
     [
         (KeyRange::between("b", "d"), true),
@@ -81,7 +82,8 @@ fn transactions_with(operation: Operation) -> Vec<Vec<Operation>> {
     [operation].into_iter().chain(once).chain(twice).map(after_put).collect()
 }
 
-/// Asserts that every listed variant has a row. Fails to compile if a variant is not listed.
+/// Asserts that the test table `$rows` has a row for every listed enum variant. Fails to compile if
+/// a variant is not listed.
 macro_rules! assert_rows {
     ($rows:ident: $($kind:pat_param),+) => {
         for (row, ..) in &$rows {
@@ -91,7 +93,8 @@ macro_rules! assert_rows {
     };
 }
 
-/// Returns every kind of query, the grant that it needs, and whether it lies in the granted range.
+/// Returns every kind of query, the grant that it needs, and whether its keys lie in the granted
+/// range `b..d`.
 fn queries() -> Vec<(Query, Scope, bool)> {
     let mut queries = vec![(Query::Readers, TAIL, true)];
     for (name, is_within) in NAMES {

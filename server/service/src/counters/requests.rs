@@ -1,8 +1,8 @@
 //! Request counts and latencies, recorded by the connections.
 //!
 //! The counters are sharded by client to avoid contention, and summed when read. Recording reads no
-//! clock: a latency runs from the start of the replica turn in which the request arrived to the
-//! start of the turn that answered it.
+//! clock: a latency runs from the start of the replica's turn (event-loop iteration) in which the
+//! request arrived to the start of the turn that answered it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -127,7 +127,7 @@ impl AtomicLatencies {
 /// Request counters for all clients of a process.
 #[derive(Debug)]
 pub struct Requests {
-    /// Start of the replica's latest turn, on the replica's clock.
+    /// Start time of the replica's latest event-loop iteration, on the replica's clock.
     turn_us: AtomicU64,
     shards: [Shard; SHARDS],
     /// Failed requests: one row per entry of [`KINDS`], one column per error code.
@@ -170,12 +170,12 @@ impl Default for Requests {
 }
 
 impl Requests {
-    /// Records the start of a replica turn.
+    /// Records the start time of an iteration of the replica's event loop.
     pub fn begin_turn(&self, now: Micros) {
         self.turn_us.store(now.0, Ordering::Relaxed);
     }
 
-    /// Returns the start time of the replica's latest turn.
+    /// Returns the start time of the replica's latest event-loop iteration.
     pub fn last_turn(&self) -> Micros {
         Micros(self.turn_us.load(Ordering::Relaxed))
     }

@@ -17,11 +17,13 @@ use crate::service::shutting_down;
 use crate::sink::ReplySink;
 
 impl<S: ReplySink> Dispatcher<S> {
-    /// Takes the answers of the replica and the wakeups of the watch hub from the queue.
+    /// Takes the replica's answers and the wakeups for waiting watches from the connection's queue,
+    /// and handles them.
     pub fn receive(&mut self) {
         let mut messages = std::mem::take(&mut self.messages);
         self.registration.queue.take_messages(&mut messages);
-        // Wakeups come first: an answer may begin a progress barrier, which must see all of them.
+        // Handle watch wakeups first. An answer may start a progress request, which must know of
+        // every watch that has pending events.
         for wakeup in messages.wakeups.drain(..) {
             self.handle_wakeup(wakeup);
         }
@@ -61,7 +63,8 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Some(Slot::Reads(reads)) => self.confirm_reads(reads, to.since, &answer),
             Some(Slot::Fetch { pending, fetch }) => {
-                // If the read needed no confirmation, the fetch was its first visit to the replica.
+                // A read that needed no read-index confirmation first reached the replica with this
+                // disk fetch, so measure its latency from the fetch.
                 let pending = if pending.since.0 == 0 { pending.since(to.since) } else { pending };
                 self.log_slow_fetch(pending, to.since);
                 let reply = self.finish_fetch(*fetch, answer);
@@ -99,7 +102,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.reply(pending, &response);
     }
 
-    /// The results of an applied transaction are read from the history, like a confirmed read.
+    /// Handles the replica's answer to a transaction. If the transaction was applied, queues a read
+    /// that builds its results from the MVCC history.
     fn complete_transaction(
         &mut self,
         pending: PendingRequest,
@@ -113,7 +117,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.confirmed.push(Read { pending, query: Query::Transaction(record) });
     }
 
-    /// A denial is final only if the permissions did not change while the node caught up.
+    /// Fails a request that this node's permissions denied, once the node has caught up with the
+    /// leader. If the permissions changed in the meantime, the error is retryable instead.
     fn complete_denial(
         &mut self,
         pending: PendingRequest,
@@ -158,7 +163,8 @@ impl<S: ReplySink> Dispatcher<S> {
         );
     }
 
-    /// Logs a read that was slow because of its values, which were requested at `fetched`.
+    /// Logs a read that fetched values from disk, if the read was slow. `fetched` is the time at
+    /// which the values were requested.
     fn log_slow_fetch(&self, pending: PendingRequest, fetched: Micros) {
         let counters = &self.service.clients.counters;
         let now = counters.requests.last_turn();

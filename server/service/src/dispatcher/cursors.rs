@@ -1,10 +1,12 @@
-//! The watches of one connection: their positions, their queues, and their progress barriers.
+//! The watches of one connection: their positions, their queues, and the barriers that hold back a
+//! progress reply until the watches have delivered their earlier events.
 //!
-//! A stream and a long poll are the same kind of cursor; a long poll ends with its first page.
+//! A watch stream and a long poll are the same kind of cursor; a long poll ends with its first page
+//! of events.
 //!
-//! Invariant: a cursor is in exactly one place. It awaits a confirmation, is ready to be read,
-//! awaits values from disk, or is parked in the hub. The queues may also hold keys of cursors that
-//! have been removed.
+//! Invariant: a cursor is in exactly one state. It awaits a read-index confirmation, is ready to be
+//! read, awaits values from disk, or is parked: registered with the node's watch hub to wait for
+//! changes. The queues may also hold keys of cursors that have been removed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,24 +17,25 @@ use super::inflight::{PendingRequest, Route};
 use crate::queue::WatchKey;
 use crate::watch::Parked;
 
-/// One watch.
+/// The position and delivery state of one watch, which is either a stream or a long poll.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Cursor {
     pub(super) pending: PendingRequest,
-    /// The next read. `after` is the position that the client knows, and `wait` is false if the
-    /// read must deliver a page even without events.
+    /// The parameters for the next read of events. `after` is the position that the client knows,
+    /// and `wait` is false if the read must deliver a page even without events.
     pub(super) watch: Watch,
     /// The watch has no events between `watch.after` and this position.
     pub(super) matched: Option<ChangePosition>,
-    /// The next read stops after this revision.
+    /// The watch's next read of events stops after this revision.
     pub(super) until: u64,
-    /// Whether the watch counts as a waiting request: a stream always does, and a long poll once it
-    /// has been parked.
+    /// Whether the watch counts against the connection's limit on waiting requests. A stream always
+    /// does, and a long poll does once it has begun to wait for changes.
     pub(super) is_waiting: bool,
-    /// Whether the client accepts a page that is not linearizable.
+    /// Whether the client accepts an empty page that only reports progress, without a read-index
+    /// confirmation.
     pub(super) accepts_progress: bool,
-    /// Whether the client has received a page.
+    /// Whether the client has received a page of events for this watch.
     pub(super) is_answered: bool,
     is_parked: bool,
 }
@@ -60,12 +63,13 @@ impl Cursor {
         self.is_parked
     }
 
-    /// Where the next read starts; `None` until a watch from the current revision is first read.
+    /// The position at which the next read of events starts. For a watch that starts at the current
+    /// revision, it is `None` until the first read.
     pub(super) fn position(&self) -> Option<ChangePosition> {
         self.matched.max(self.watch.after)
     }
 
-    /// The next read, from the cursor's position.
+    /// Returns the parameters for reading the next events, starting at the cursor's position.
     pub(super) fn next_read(&self) -> Watch {
         Watch { after: self.position(), ..self.watch.clone() }
     }
@@ -76,11 +80,13 @@ impl Cursor {
     }
 }
 
-/// A revision, and the streams that it applies to.
+/// A revision up to which events must be delivered, and the set of watch streams that must deliver
+/// them.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mark {
     revision: u64,
-    /// The mark applies to the streams with a lower key, which were open when it was set.
+    /// Only streams with a lower key are covered, because later streams were opened after this mark
+    /// was set.
     next_key: WatchKey,
 }
 
@@ -90,11 +96,13 @@ impl Mark {
     }
 }
 
-/// Completes when the streams have delivered all their events up to a revision.
+/// Holds back a reply until the connection's watch streams have delivered all their events up to a
+/// revision.
 #[derive(Debug)]
 struct Barrier {
     mark: Mark,
-    /// The progress request to answer; `None` if a reply of a FIFO connection waits instead.
+    /// The progress request to answer when the barrier completes; `None` if the barrier holds back
+    /// a reply of a FIFO connection instead.
     request: Option<PendingRequest>,
 }
 
@@ -102,25 +110,28 @@ struct Barrier {
 #[derive(Debug, Default)]
 pub(super) struct Cursors {
     by_key: BTreeMap<WatchKey, Cursor>,
-    /// The keys of the streams, by the IDs that the client chose.
+    /// The internal key of each watch stream, by the stream ID that the client chose.
     streams: BTreeMap<u64, WatchKey>,
     next_key: WatchKey,
-    /// The highest key that any stream has had.
+    /// The [`WatchKey`] of the most recently opened watch stream.
     newest_stream: WatchKey,
-    /// The number of parked cursors, including those in `to_park`.
+    /// The number of cursors that wait for changes, whether in the watch hub or still in `to_park`.
     parked: usize,
     unconfirmed: Vec<WatchKey>,
     ready: VecDeque<WatchKey>,
-    /// Cursors that go to the hub together, once the state is unlocked.
+    /// Watches that have caught up. They are handed to the node's watch hub in one batch once the
+    /// state is unlocked.
     to_park: Vec<Parked>,
-    /// The pending barriers, in revision order.
+    /// The barriers that still wait for watch streams to deliver their events, in revision order.
     barriers: VecDeque<Barrier>,
-    /// The mark of the last barrier that has completed.
+    /// The revision and the streams of the last completed barrier: those streams have delivered all
+    /// events up to that revision.
     reached: Mark,
 }
 
 impl Cursors {
-    /// Whether there is nothing to read, park or complete.
+    /// Whether no watch is ready to be read or handed to the watch hub, and no progress barrier is
+    /// pending.
     #[inline]
     pub(super) fn is_idle(&self) -> bool {
         self.ready.is_empty() && self.to_park.is_empty() && self.barriers.is_empty()
@@ -149,7 +160,8 @@ impl Cursors {
         self.by_key.get_mut(&key)
     }
 
-    /// Adds a cursor, which the caller must then queue.
+    /// Adds a cursor and returns its key. The caller must then queue the key with `push_ready` or
+    /// `push_unconfirmed`.
     pub(super) fn insert(&mut self, cursor: Cursor) -> WatchKey {
         let key = self.next_key;
         self.next_key.0 += 1;
@@ -191,7 +203,9 @@ impl Cursors {
         self.ready.pop_front()
     }
 
-    /// Parks a cursor that has finished its read, unless a barrier needs it to read further.
+    /// Makes a cursor that has finished its read wait for new changes. If a pending progress
+    /// barrier needs events beyond the cursor's position, queues the cursor for another read
+    /// instead.
     pub(super) fn park(&mut self, key: WatchKey) {
         let goal = self.barriers.back().map_or(0, |barrier| barrier.mark.revision_for(key));
         let cursor = self.by_key.get_mut(&key).expect("the cursor has just been read");
@@ -208,34 +222,38 @@ impl Cursors {
         self.to_park.push(Parked { key, range, kind, delivered, matched });
     }
 
-    /// The cursors that must be handed to the hub.
+    /// The watches that have caught up and must be handed to the node's watch hub to wait for
+    /// changes.
     pub(super) fn parking_mut(&mut self) -> &mut Vec<Parked> {
         &mut self.to_park
     }
 
-    /// Takes a cursor back from the hub, which has matched it up to `matched`. The caller must then
-    /// queue it.
+    /// Takes a waiting cursor back from the watch hub, which found no events for it up to
+    /// `matched`. The caller must then queue the cursor.
     pub(super) fn unpark(&mut self, key: WatchKey, matched: ChangePosition) -> Option<&mut Cursor> {
         let cursor = self.by_key.get_mut(&key)?;
         assert!(std::mem::take(&mut cursor.is_parked), "only a parked cursor is woken");
         self.parked -= 1;
-        // The client may have advanced to a barrier's revision, and its position must not go back.
+        // A progress reply may have moved the client's position up to the last barrier's revision,
+        // so the cursor must not be behind that revision.
         let reached = if cursor.is_stream() { self.reached.revision_for(key) } else { 0 };
         cursor.matched = cursor.matched.max(Some(matched.max(reached.into())));
         Some(cursor)
     }
 
-    /// Adds a barrier at `revision`.
+    /// Adds a barrier that completes when all open streams have delivered their events up to
+    /// `revision`.
     ///
-    /// Before the next [`Cursors::pop_barrier`], the caller must wake every parked stream that has an
-    /// undelivered event up to `revision`.
+    /// Before the next [`Cursors::pop_barrier`], the caller must wake every stream in the watch hub
+    /// that has an undelivered event up to `revision`.
     pub(super) fn add_barrier(&mut self, revision: u64, request: Option<PendingRequest>) {
         let earlier = self.barriers.back().map_or(self.reached, |barrier| barrier.mark);
         let mark = Mark { revision: revision.max(earlier.revision), next_key: self.next_key };
         self.barriers.push_back(Barrier { mark, request });
     }
 
-    /// Removes the oldest barrier if it is complete, and returns its revision and its request.
+    /// Removes the oldest barrier if all its streams have delivered their events. Returns the
+    /// barrier's revision and the progress request to answer, if any.
     pub(super) fn pop_barrier(&mut self) -> Option<(u64, Option<PendingRequest>)> {
         let mark = self.barriers.front()?.mark;
         let has_passed = |(_, cursor): (_, &Cursor)| {

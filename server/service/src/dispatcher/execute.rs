@@ -1,4 +1,5 @@
-//! Admits, validates and authorizes an operation, and sends it on its way.
+//! Admits, validates and authorizes an operation, and then executes it locally or passes it to the
+//! replica.
 
 use protocol::{
     Consistency, Error, ErrorCode, IfNotLeader, Operation, Request, Response, Scan, Tally,
@@ -76,8 +77,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Rejects a request that was checked against this node's state. That state may lag, so a
-    /// denial waits for the same confirmation as a linearizable read.
+    /// Rejects a request that failed a check against this node's state. That state may lag, so a
+    /// permission error is sent only after a read-index confirmation, as for a linearizable read.
     fn reject(&mut self, pending: PendingRequest, error: Error) {
         if error.code != ErrorCode::PermissionDenied || mutant::is(Mutant::DenialNotConfirmed) {
             return self.fail(pending, error);

@@ -12,13 +12,14 @@ use crate::clients::Closing;
 use crate::queries::{Fetch, Query};
 use crate::queue::WatchKey;
 
-/// Which method of the sink receives the result of a request.
+/// Which [`ReplySink`](crate::ReplySink) method receives the result of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Route {
     Reply,
     /// The request opens a watch stream.
     Stream,
-    /// The request is a batched keep-alive, and its ID is the session.
+    /// The request is a keep-alive sent by `Dispatcher::touch`, and its request ID is the session
+    /// ID.
     Touch,
 }
 
@@ -48,32 +49,33 @@ impl PendingRequest {
     }
 }
 
-/// What an answer of the replica belongs to.
+/// An entry in a connection's table of requests to the replica. It records how to handle the
+/// replica's answer.
 #[derive(Debug)]
 pub(super) enum Slot {
     /// An unused slot in the free list.
     Free { next: usize },
-    /// A request whose answer is its reply.
+    /// A request whose reply follows directly from the replica's answer.
     One(PendingRequest),
-    /// Linearizable reads that share one confirmation.
+    /// Linearizable reads that share one read-index confirmation.
     Reads(Vec<Read>),
     /// A transaction, with the operations from which its reply is built.
     Transaction { pending: PendingRequest, operations: Arc<[Operation]> },
-    /// A request that this node's permissions deny. The denial is final only if they have not
-    /// changed by the time the node has caught up with the leader.
+    /// A request that this node's copy of the permissions denies. The denial is final only if the
+    /// permissions are unchanged when the node has caught up with the leader.
     Denial {
         pending: PendingRequest,
         error: Box<Error>,
-        /// The generation of the permissions that denied the request.
+        /// The version of the permissions that denied the request.
         generation: Option<u64>,
     },
     /// An acquire that may wait for its lock.
     Acquire(PendingRequest),
     /// A read whose values come from disk.
     Fetch { pending: PendingRequest, fetch: Box<Fetch> },
-    /// A progress request that awaits its confirmation.
+    /// A watch progress request that awaits its read-index confirmation.
     Progress(PendingRequest),
-    /// Watches that share one confirmation.
+    /// Watches that share one read-index confirmation.
     Watches(Vec<WatchKey>),
     /// A page of events whose values come from disk.
     WatchFetch { key: WatchKey, fetch: Box<Fetch> },
@@ -86,11 +88,11 @@ pub(super) struct Read {
     pub(super) query: Query,
 }
 
-/// The reads that may be answered from the current state.
+/// A queue of reads that need no further confirmation, and may be answered from the current state.
 #[derive(Debug, Default)]
 pub(super) struct Confirmed {
     reads: VecDeque<Read>,
-    /// The memory that their requests hold.
+    /// The memory that the queued reads hold.
     pub(super) bytes: u64,
 }
 
@@ -107,8 +109,8 @@ impl Confirmed {
         self.reads.iter().any(|read| read.pending.id == id)
     }
 
-    /// Searches the keys of the gets among the next `reads_max` reads together, and prefetches
-    /// their values into the CPU cache.
+    /// For the gets among the next `reads_max` reads, looks up the keys in one batch and prefetches
+    /// the values into the CPU cache.
     pub(super) fn prefetch(&mut self, state: &State, reader: &Reader, reads_max: usize) {
         let keys = self.reads.iter().take(reads_max).filter_map(|read| {
             let Query::Get { key, .. } = &read.query else { return None };
@@ -151,32 +153,34 @@ impl Confirmed {
     }
 }
 
-/// The requests that the replica has not answered, by slot number, and the totals that the
-/// connection's limits apply to.
+/// The requests of one connection that the replica has not answered, and the totals that the
+/// connection's limits apply to. A request's index in the table is its slot number.
 #[derive(Debug, Default)]
 pub(super) struct Inflight {
     slots: Vec<Slot>,
     /// The first slot of the free list; `slots.len()` if the list is empty.
     free: usize,
-    /// The requests in flight, which are answered in bounded time.
+    /// The number of requests at the replica that are answered in bounded time, which excludes
+    /// blocking lock acquires and waiting watches.
     pub(super) requests: usize,
     /// The reads among `requests`.
     pub(super) reads: usize,
-    /// Long polls that have not waited yet, and confirmed progress requests. They may be held up by
-    /// their own client, so they do not count as load on the node.
+    /// The number of long polls that have not begun to wait for changes, and of confirmed progress
+    /// requests. A slow client can hold these up, so they do not count as load on the node.
     pub(super) local: usize,
-    /// The size of `requests` and `local`.
+    /// The total size of the requests counted in `requests` and `local`.
     pub(super) bytes: u64,
-    /// Blocking acquires, streams and waiting long polls, which have a limit of their own.
+    /// The number of blocking lock acquires, watch streams and waiting long polls. They may wait
+    /// indefinitely, so they have a separate limit.
     pub(super) waiting: usize,
     /// The streams and long polls among `waiting`.
     pub(super) waiting_watches: usize,
-    /// The size of `waiting`.
+    /// The total size of the requests counted in `waiting`.
     pub(super) waiting_bytes: u64,
 }
 
 impl Inflight {
-    /// Returns the number of the new slot.
+    /// Stores a request to the replica, and returns the slot number that identifies its answer.
     pub(super) fn insert(&mut self, slot: Slot) -> u64 {
         if let Slot::Acquire(pending) = slot {
             self.waiting += 1;
@@ -214,8 +218,8 @@ impl Inflight {
         Some(slot)
     }
 
-    /// Counts a watch or a progress request, which is not tracked in a slot, as a waiting request
-    /// or as a local one.
+    /// Counts a watch or a progress request, which has no entry in `slots`. It is added to
+    /// `waiting` if `is_waiting` is true, and to `local` otherwise.
     pub(super) fn add_untracked(&mut self, bytes: u64, is_waiting: bool) {
         if is_waiting {
             self.waiting += 1;
@@ -239,7 +243,7 @@ impl Inflight {
         }
     }
 
-    /// The request in a slot, or the first of the reads in it.
+    /// Returns the request with this slot number. For a batch of reads, returns the first read.
     pub(super) fn pending(&self, number: u64) -> Option<PendingRequest> {
         match self.slots.get(usize::try_from(number).ok()?)? {
             Slot::Free { .. } | Slot::Watches(_) | Slot::WatchFetch { .. } => None,
@@ -253,12 +257,13 @@ impl Inflight {
         }
     }
 
-    /// The memory that all these requests hold.
+    /// The memory that all unanswered requests hold, including those that wait indefinitely.
     pub(super) fn held_bytes(&self) -> u64 {
         self.bytes + self.waiting_bytes
     }
 
-    /// The slots whose requests certainly had no effect, given that the replica has ended.
+    /// Returns the slot numbers of the requests that certainly had no effect, given that the
+    /// replica has stopped or failed as `closing` states.
     pub(super) fn without_effect(&self, closing: Closing) -> Vec<u64> {
         let is_certain = |slot: &Slot| match slot {
             Slot::Free { .. } => false,
@@ -290,11 +295,13 @@ impl Slot {
         }
     }
 
-    /// The number and the size of the requests in flight that the slot stands for.
+    /// Returns how many in-flight requests, and how many bytes, this entry counts against the
+    /// connection's limits.
     fn cost(&self) -> (usize, u64) {
         match self {
             Slot::Free { .. } | Slot::Acquire(_) => (0, 0),
-            // The slot outlives a canceled watch, so it counts in addition to the watch.
+            // The confirmation stays in flight even if its watches are canceled, so it counts as a
+            // separate request.
             Slot::Watches(keys) => (1, size_of_val(&keys[..]) as u64),
             Slot::WatchFetch { .. } => (1, 0),
             Slot::One(pending)

@@ -16,14 +16,15 @@ use crate::queries::{Fetch, Query, QueryStep, View, answer_exceeds};
 use crate::service::Service;
 use crate::sink::ReplySink;
 
-/// The state stays locked for about this many bytes of replies, so that applying never waits long.
+/// The state lock is released after about this many bytes of replies, so that the replica never
+/// waits long to apply entries.
 pub(super) const LOCKED_BYTES: usize = 64 << 10;
 /// The number of gets whose keys are searched in the index together.
 const PREFETCHED_GETS: usize = 64;
 
 impl<S: ReplySink> Dispatcher<S> {
-    /// Requests one confirmation for all linearizable reads since the last call, and one for all
-    /// watches that need it.
+    /// Requests one read-index confirmation for all linearizable reads since the last call, and one
+    /// for all watches that need a confirmation.
     #[inline]
     pub(super) fn request_confirmation(&mut self) {
         if self.cursors.has_unconfirmed() {
@@ -42,7 +43,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.inputs.push(Input::Read(reply_to));
     }
 
-    /// The state of a sole voter is always current, so its reads need no confirmation.
+    /// Whether this node is the only voter. Its state is then always current, so linearizable reads
+    /// need no read-index confirmation.
     pub(super) fn is_sole_voter(&self) -> bool {
         self.service.replica.is_sole_voter.load(Ordering::SeqCst)
     }
@@ -57,13 +59,15 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Whether a confirmed read is queued and there is room for its reply.
+    /// Whether a read is ready to be answered from the state, and the output buffer has room for
+    /// its reply.
     #[inline]
     pub(super) fn may_answer_read(&self) -> bool {
         if self.confirmed.is_empty() {
             return false;
         }
-        // Replies that a FIFO connection holds back must not block the read that they wait for.
+        // A FIFO connection buffers replies until earlier ones are sent. Even if those replies fill
+        // the buffer, the earlier read that they wait for must be answered.
         let is_awaited = || {
             let is_needed = |id| self.confirmed.contains(id) || self.closing != Closing::No;
             self.out.awaited_id().is_some_and(is_needed)
@@ -71,8 +75,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.unwritten_bytes() < self.unwritten_bytes_max() || is_awaited()
     }
 
-    /// Answers confirmed reads while there is room. Any later state is as good for them as the
-    /// confirmed one, so the state is unlocked between batches.
+    /// Answers the reads whose read index is confirmed, while the output buffer has room. Any later
+    /// state is also linearizable for these reads, so the state is unlocked between batches.
     #[inline]
     pub(super) fn answer_reads(&mut self) {
         while !self.is_unfinished && self.may_answer_read() {
@@ -95,9 +99,9 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Answers a read from whatever this node has applied. After a start without a quorum, that may
-    /// be less than the node had before. A key that exists is then returned, but nothing is
-    /// reported as absent.
+    /// Answers a stale read from the state that this node has applied. After a restart without a
+    /// quorum, that state may be older than before the restart. In that case only a get of an
+    /// existing key succeeds, so that no key is wrongly reported as absent.
     pub(super) fn answer_stale(&mut self, read: &Read) {
         let service = Arc::clone(&self.service);
         let state = service.replica.state.read();
@@ -118,7 +122,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.authorizer.refresh_from(state);
         if let Err(error) = self.authorizer.check_query(&read.query) {
             self.is_logged_out |= error.code == ErrorCode::Unauthenticated;
-            // A transaction has been applied, even if the permission for its reads is gone now.
+            // A transaction has already been applied at this point, so the error must say so,
+            // although the client may no longer read the results.
             let is_done = matches!(read.query, Query::Transaction(_));
             let certainty = if is_done { Certainty::Done } else { error.certainty };
             return self.fail(pending, Error { certainty, ..error });
@@ -131,7 +136,8 @@ impl<S: ReplySink> Dispatcher<S> {
             QueryStep::Answered => self.count_done(pending),
             QueryStep::Found(reply) => self.reply(pending, &reply),
             QueryStep::Unfinished(query) => {
-                // Other reads go first, unless the connection is FIFO.
+                // Requeue the unfinished read behind the other reads, unless the connection must
+                // answer in FIFO order.
                 if self.out.sequencer.is_some() {
                     self.confirmed.push_front(Read { pending, query });
                 } else {

@@ -22,17 +22,19 @@ struct Started {
     reply: Option<Response>,
 }
 
-/// Holds back the operations and the replies of a FIFO connection.
+/// Enforces FIFO order on a connection by delaying the start of operations and the sending of
+/// replies.
 #[derive(Debug, Default)]
 pub(super) struct Sequencer {
     held: VecDeque<(Envelope, Op)>,
     held_bytes: u64,
-    /// The current run, in order.
+    /// The operations that have started and whose replies have not been sent, in submission order.
     run: VecDeque<Started>,
-    /// What the operations of the run do; `None` for an operation that runs alone.
+    /// Whether the started operations are all writes or all linearizable reads; `None` for an
+    /// operation that must run alone.
     access: Option<Access>,
-    /// The revisions of the first replies of the run. A reply gets its revision when it and all
-    /// earlier ones are complete, so revisions never decrease.
+    /// The revisions assigned to the oldest replies in `run`. A reply gets its revision when it and
+    /// all earlier replies are complete, so revisions never decrease.
     revisions: VecDeque<u64>,
     reply_bytes: usize,
 }
@@ -44,13 +46,14 @@ impl Sequencer {
     }
 }
 
-/// Buffers replies until it is their turn.
+/// Buffers each reply until all earlier replies have been sent.
 impl ReplySink for Sequencer {
     fn reply(&mut self, request_id: u64, reply: &Response) {
         let mut unstamped = self.run.range_mut(self.revisions.len()..);
         match unstamped.find(|it| it.id == request_id && it.reply.is_none()) {
             Some(started) => started.reply = Some(reply.clone()),
-            // The front end has used one ID for a stream and for a request.
+            // No started operation has this ID, because the front end used one ID for both a watch
+            // stream and a request. Queue the reply at the end.
             None => self.run.push_back(Started { id: request_id, reply: Some(reply.clone()) }),
         }
         self.reply_bytes += reply_bytes(reply);
@@ -78,14 +81,15 @@ impl<S: ReplySink> Outlet<S> {
         Outlet { sink, sequencer: (order == Order::Fifo).then(Box::default) }
     }
 
-    /// The number of operations that wait to start or to be released, and the size of the former.
+    /// For a FIFO connection, returns the number of operations that wait to start plus replies that
+    /// wait to be sent, and the size of the operations that wait to start.
     #[inline]
     pub(super) fn held_ops(&self) -> (usize, u64) {
         let sequencer = self.sequencer.as_ref();
         sequencer.map_or((0, 0), |it| (it.held.len() + it.revisions.len(), it.held_bytes))
     }
 
-    /// Returns the next operation if it may start now.
+    /// Returns the next held operation of a FIFO connection, if the order allows it to start now.
     pub(super) fn start_next(&mut self) -> Option<(Envelope, Op)> {
         let sequencer = self.sequencer.as_mut()?;
         let (_, next) = sequencer.held.front()?;
@@ -100,8 +104,9 @@ impl<S: ReplySink> Outlet<S> {
         Some((envelope, op))
     }
 
-    /// Gives the complete replies at the front of the run a revision. Returns the revisions of the
-    /// first and the last reply that may leave, if there is one.
+    /// Assigns a revision to each reply of a FIFO connection that is complete and follows only
+    /// complete replies. Returns the revisions of the first and the last such reply, if there is
+    /// one.
     pub(super) fn stamp_replies(&mut self, revision: impl FnOnce() -> u64) -> Option<(u64, u64)> {
         let sequencer = self.sequencer.as_mut()?;
         let stamped = sequencer.revisions.len();
@@ -112,9 +117,9 @@ impl<S: ReplySink> Outlet<S> {
         Some((*sequencer.revisions.front()?, *sequencer.revisions.back()?))
     }
 
-    /// Passes the first reply to the sink.
+    /// Passes the oldest buffered reply of a FIFO connection to the sink.
     ///
-    /// Requires: [`Outlet::stamp_replies`] has returned its revision.
+    /// Requires: [`Outlet::stamp_replies`] has returned that reply's revision.
     pub(super) fn release_reply(&mut self) {
         let sequencer = self.sequencer.as_mut().expect("only a FIFO connection holds replies");
         let (Some(revision), Some(Started { id, reply: Some(reply) })) =
@@ -126,14 +131,16 @@ impl<S: ReplySink> Outlet<S> {
         self.sink.ordered_reply(id, revision, reply);
     }
 
-    /// The operation that all output waits for, if the client has read everything else.
+    /// Returns the ID of a FIFO connection's oldest operation, if it has no reply yet and the
+    /// client has read all earlier output.
     pub(super) fn awaited_id(&self) -> Option<u64> {
         let first = self.sequencer.as_ref()?.run.front()?;
         (first.reply.is_none() && self.sink.unwritten_bytes() == 0).then_some(first.id)
     }
 
-    /// Ends the run of a watch operation, which runs alone and writes to the sink directly. Does
-    /// nothing if another operation is running.
+    /// Marks the watch operation `id` as finished, so that later operations of a FIFO connection
+    /// may start. A watch operation runs alone and writes to the sink directly. Does nothing if
+    /// another operation is running.
     pub(super) fn finish_unbuffered(&mut self, id: u64) {
         if let Some(sequencer) = &mut self.sequencer
             && sequencer.access.is_none()

@@ -121,15 +121,16 @@ fn confirm(connection: &mut Dispatcher<impl ReplySink>) {
     connection.receive();
 }
 
-/// From 50,000 keys on, puts and gets look up their keys in batches and rely on the resulting
-/// hints.
+/// In an index of 50,000 keys or more, puts and gets look up their keys in batches, and then rely
+/// on the index positions (hints) that the lookup found.
 #[test]
 fn hinted_puts_and_gets_in_a_large_index_find_the_right_values() {
     let key = |number: usize| format!("{number:06}").into_bytes();
     // Some values are inline in the index, some are in the log, and every fourth key is absent.
     let put = |number: usize, round: usize| (key(number), key(number + round).repeat(number % 15));
     let first = (0..67_000).filter(|number| number % 4 != 0).map(|number| put(number, 0));
-    // Inserting a key shifts later keys, which invalidates their hints before they are used.
+    // Inserting a key shifts later keys in the index, so their prefetched positions are outdated by
+    // the time they are used.
     let puts: Vec<_> = first.chain((0..300).rev().map(|number| put(number, 1))).collect();
     let expected: BTreeMap<_, _> = puts.iter().cloned().collect();
     let mut connection = Connection::new(&node_after(puts), Caller::Nobody, BytesMut::new());
@@ -301,8 +302,8 @@ fn trickling_client_is_disconnected_but_slow_client_is_not() {
     }
 }
 
-/// The exempt requests let an overloaded node recover, and keep clients from losing their locks
-/// during the overload.
+/// Keep-alives, deletes, stale reads and pings are exempt from load shedding. That lets an
+/// overloaded node recover, and keeps clients from losing their locks during the overload.
 #[test]
 fn overloaded_node_rejects_only_sheddable_requests() {
     let budget = Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT));
@@ -336,8 +337,8 @@ fn overloaded_node_rejects_only_sheddable_requests() {
     assert_eq!(connection.dispatcher.inflight.requests, 2);
 }
 
-/// Regression test: waiting acquires counted as in flight and filled the window, so the release
-/// that they waited for was never read.
+/// Regression test: waiting lock acquires filled the connection's limit on requests in flight, so
+/// the node never read the release that they waited for.
 #[test]
 fn waiting_acquires_do_not_block_the_release() {
     let mut connection = connection(1);
@@ -402,7 +403,7 @@ fn change(connection: &Dispatcher<impl ReplySink>, key: &[u8], count: u64) {
     }
 }
 
-/// Applies the entry that enables history on a new cluster.
+/// Applies the entry that raises a new cluster's feature level so that it keeps MVCC history.
 fn begin_history(connection: &Dispatcher<impl ReplySink>) {
     let (location, raise) = (engine::Location::new(0, 1 << 16), encode_raise(1, HISTORY_LEVEL));
     let mut state = connection.service.state().write();
@@ -425,8 +426,8 @@ fn watch_waits_until_a_restarted_node_has_applied_its_history_level() {
     assert_eq!(connection.dispatcher.service.clients.watches.stat().value, 1);
 }
 
-/// Progress requests that waited for their own slow client counted as load on the node, which then
-/// rejected the reads of all other clients.
+/// Regression test: watch progress requests that waited for their own slow client counted as load
+/// on the node, which then rejected the reads of all other clients.
 #[test]
 fn progress_requests_that_wait_for_their_client_are_no_load_on_the_node() {
     let service = node_after([(b"k".to_vec(), Vec::new())]);

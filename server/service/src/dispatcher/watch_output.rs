@@ -1,25 +1,28 @@
-//! Shares a connection's output between watches and replies.
+//! Shares a connection's output buffer between watch events and replies.
 //!
-//! Watches may fill only part of the output, so that a stream that is catching up leaves room for
-//! requests, such as its own cancellation. Replies must not crowd watches out either. So watches
-//! earn half of what the client reads, whatever else is in the output.
+//! Watches may fill only part of the buffer, so that a stream that is catching up leaves room for
+//! the replies to requests, such as the stream's cancellation. Replies must not crowd watches out
+//! either. So for every two bytes that the client reads, of any kind, watches may write one more
+//! byte.
 
-/// Watches fill at most this fraction of the output limit, plus one page.
+/// Watch events fill at most `1 / OUTPUT_DIVISOR` of a connection's limit on unread output, plus
+/// one page.
 const OUTPUT_DIVISOR: usize = 4;
 
 /// The part of a connection's output that is attributed to its watches.
 #[derive(Debug, Default)]
 pub(super) struct WatchOutput {
-    /// An estimate of the pages that the client has not read.
+    /// The estimated size of the event pages that the client has not read.
     unread_bytes: usize,
     /// The memory reserved for pages whose values are being read from disk.
     pub(super) fetching_bytes: usize,
-    /// The size of the whole output when it was last observed.
+    /// The size of all the connection's unread output at the last call of `observe`.
     observed_bytes: usize,
 }
 
 impl WatchOutput {
-    /// Records the size of the whole output, which shows how much the client has read.
+    /// Records the size of all the connection's unread output. A decrease means that the client has
+    /// read that many bytes, and half of them are credited to the watches.
     #[inline]
     pub(super) fn observe(&mut self, output_bytes: usize) {
         let read_bytes = self.observed_bytes.saturating_sub(output_bytes);
@@ -27,12 +30,13 @@ impl WatchOutput {
         self.observed_bytes = output_bytes;
     }
 
-    /// Records that a page was written.
+    /// Records that a page of events of `bytes` bytes was added to the output.
     pub(super) fn add(&mut self, bytes: usize) {
         self.unread_bytes += bytes;
     }
 
-    /// Whether another page may be written to an output of `output_bytes` with this limit.
+    /// Whether another page of events may be written, given `output_bytes` of unread output and a
+    /// limit of `output_bytes_max`.
     #[inline]
     pub(super) fn has_room(&self, output_bytes: usize, output_bytes_max: usize) -> bool {
         self.unread_bytes.min(output_bytes) + self.fetching_bytes
@@ -46,8 +50,8 @@ mod tests {
 
     const LIMIT: usize = 4_000;
 
-    /// Lets the client read 100 bytes at a time while watches, and replies up to the limit, always
-    /// have more. Returns the bytes that each wrote.
+    /// Simulates a client that reads 100 bytes at a time, while watches and, if `has_replies`,
+    /// replies write as much as they may. Returns the bytes written by watches and by replies.
     fn share(has_replies: bool) -> (usize, usize) {
         let (mut watches, mut output, mut written) = (WatchOutput::default(), 0_usize, (0, 0));
         for _ in 0..1_000 {

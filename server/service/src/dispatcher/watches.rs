@@ -1,4 +1,5 @@
-//! Serves watch streams and long polls: reads their events, delivers them, and parks them.
+//! Serves watch streams and long polls: reads their events and delivers them. A watch that has
+//! caught up is parked in the node's watch hub until a change wakes it.
 //!
 //! Events and progress replies go to the same sink in order, and a progress reply waits until the
 //! streams have passed its revision. So progress never overtakes an event.
@@ -20,12 +21,13 @@ use crate::requests::hide_reserved_keys;
 use crate::sink::ReplySink;
 use crate::watch::EventPage;
 
-/// A watch that is further behind than this many revisions reads on instead of parking. The hub
-/// would have to match those changes again, which delays all other watches.
+/// A watch that lags by more than this many revisions keeps reading instead of waiting in the
+/// node's watch hub. The hub would have to match those old changes again, which delays all other
+/// watches.
 const PARKED_LAG_MAX: u64 = 1_024;
 
 impl<S: ReplySink> Dispatcher<S> {
-    /// Starts a stream or a long poll.
+    /// Starts a watch, as a stream or as a long poll.
     pub(super) fn open_watch(
         &mut self,
         pending: PendingRequest,
@@ -38,13 +40,15 @@ impl<S: ReplySink> Dispatcher<S> {
         {
             return self.fail(pending, error);
         }
-        // A node that has just started may not know yet that history is kept. Nor may a lagging
-        // node reject a watch for a permission that it has not applied yet.
+        // Catch up with the leader before rejecting a watch. A node that has just started may not
+        // know yet that history is enabled, and a lagging node may not have applied a new
+        // permission.
         let needs_confirmation = consistency == Consistency::Linearizable
             || self.service.replica.state.read().retained().is_none()
             || !self.authorizer.may_watch(&cursor.watch.range);
         if cursor.is_stream() && cursor.accepts_progress {
-            // The position is fixed and the first page may be far off, so nothing waits for it.
+            // The stream has a fixed start position, and its first event may be far in the future.
+            // So later operations of a FIFO connection do not wait for its first page.
             self.out.finish_unbuffered(pending.id);
         }
         self.inflight.add_untracked(pending.bytes, cursor.is_waiting);
@@ -56,7 +60,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Ends a stream without output. Returns whether it was open.
+    /// Closes the watch stream `id` without sending anything to the client. Returns whether the
+    /// stream was open.
     pub(super) fn remove_stream(&mut self, id: u64) -> bool {
         let Some(key) = self.cursors.stream(id) else { return false };
         self.recall(key);
@@ -89,8 +94,9 @@ impl<S: ReplySink> Dispatcher<S> {
                 cursor.until = until;
                 self.cursors.push_ready(key);
             }
-            // A node that cannot keep up with its leader fails the confirmation, which sends the
-            // client to another node.
+            // An idle watch reports progress after a read-index confirmation. A node that cannot
+            // keep up with its leader fails the confirmation, which sends the client to another
+            // node.
             WakeReason::Idle => {
                 (cursor.watch.wait, cursor.until) = (false, u64::MAX);
                 self.cursors.push_unconfirmed(key);
@@ -105,18 +111,21 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Whether a watch is ready and there is room for its page.
+    /// Whether a watch is ready to be read, and the output buffer has room for a page of its
+    /// events.
     #[inline]
     pub(super) fn may_serve_watch(&self) -> bool {
         self.cursors.ready() > 0 && self.has_room_for_page()
     }
 
-    /// Replies that a FIFO connection holds back do not count, because they wait for events.
+    /// Whether the output buffer has room for another page of events. Replies that a FIFO
+    /// connection holds back do not count, because they wait for those events.
     fn has_room_for_page(&self) -> bool {
         self.watch_output.has_room(self.out.sink.unwritten_bytes(), self.unwritten_bytes_max())
     }
 
-    /// Reads the ready watches in turn while there is room, and parks those that have caught up.
+    /// Reads and delivers events for the ready watches, round-robin, while the output buffer has
+    /// room. Hands the watches that have caught up to the watch hub.
     pub(super) fn serve_watches(&mut self) {
         // A long read on this connection does not hold up its watches.
         let was_unfinished = std::mem::take(&mut self.is_unfinished);
@@ -132,14 +141,16 @@ impl<S: ReplySink> Dispatcher<S> {
         self.finish_barriers();
     }
 
-    /// Starts to bring all streams up to `revision`, which this node has applied.
+    /// Makes all open watch streams deliver their events up to `revision`, which this node has
+    /// applied. The progress `request`, if any, is answered once they have.
     pub(super) fn begin_barrier(&mut self, revision: u64, request: Option<PendingRequest>) {
         let is_matched = self.cursors.have_reached(revision) || self.cursors.will_reach(revision);
         if let Some(request) = request {
             self.inflight.add_untracked(request.bytes, false);
         }
         self.cursors.add_barrier(revision, request);
-        // The barrier exists first, so that no stream below it is parked again during the match.
+        // The barrier is added before the waiting streams are woken, so that a stream below its
+        // revision reads on instead of returning to the watch hub.
         if !is_matched {
             self.match_parked(revision);
         }
@@ -204,8 +215,9 @@ impl<S: ReplySink> Dispatcher<S> {
             return self.deliver(key, &page);
         }
         if bytes_max < usize::MAX {
-            // Memory is short: read only as many whole revisions as are small enough. A read that
-            // does not wait must reach the current revision.
+            // Memory is short, so read only as many whole revisions as fit in a small page. A watch
+            // with `wait` unset must reach the current revision in one page, and fails if it
+            // cannot.
             match last_revision_within(&state, &watch, bytes_max) {
                 Some(last) if last >= until || watch.wait => until = until.min(last),
                 _ => {
@@ -239,8 +251,9 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Returns the cursor if it exists and the permissions in `state` allow it; otherwise ends it.
-    /// A stream outlives changes of the permissions, so every read checks them again.
+    /// Returns the watch's cursor if it exists and the permissions in `state` allow the watch;
+    /// otherwise fails the watch. Permissions can change while a stream is open, so every read
+    /// checks them again.
     fn authorize_watch(&mut self, key: WatchKey, state: &State) -> Option<&mut Cursor> {
         self.authorizer.refresh_from(state);
         let range = &mut self.cursors.get_mut(key)?.watch.range;
@@ -256,7 +269,8 @@ impl<S: ReplySink> Dispatcher<S> {
 
     fn deliver(&mut self, key: WatchKey, page: &Arc<EventPage>) {
         if let Some(cursor) = self.send_page(key, page) {
-            // A page that another watch has read may end before this cursor's own limit.
+            // A page shared by another watch may end before revision `until`, which this cursor
+            // must reach. In that case the cursor reads again.
             let until = cursor.until;
             if page.more() || until != u64::MAX && page.upto().revision < until {
                 self.cursors.push_ready(key);
@@ -266,7 +280,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Parks a cursor that has nothing to deliver now, unless it is far behind.
+    /// Makes a watch that has no events to deliver wait for changes. A watch that lags far behind
+    /// is queued for another read instead.
     fn park(&mut self, key: WatchKey) {
         let revision = self.service.revision();
         let Some(cursor) = self.cursors.get_mut(key) else { return };
@@ -287,7 +302,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.cursors.park(key);
     }
 
-    /// Writes a page and advances the cursor. Returns the cursor unless it was a long poll.
+    /// Sends a page of events and advances the watch's cursor. Returns the cursor of a stream, or
+    /// `None` for a long poll, which ends with this page.
     fn send_page(&mut self, key: WatchKey, page: &Arc<EventPage>) -> Option<&mut Cursor> {
         let cursor = self.cursors.get_mut(key).expect("the caller has checked the cursor");
         assert!(Some(page.upto()) >= cursor.position(), "a watch never moves back");
@@ -306,8 +322,9 @@ impl<S: ReplySink> Dispatcher<S> {
         self.cursors.get_mut(key)
     }
 
-    /// Ends a watch that the client should resume elsewhere, and first reports its progress. A long
-    /// poll that has progress gets only that; its next request gets the error.
+    /// Ends a watch with `error` after reporting its progress, so that the client can resume on
+    /// another node. A long poll with new progress gets only the progress, and the client's next
+    /// request gets the error.
     fn interrupt_watch(&mut self, key: WatchKey, error: Error) {
         self.report_progress(key);
         self.fail_watch(key, error);
@@ -343,7 +360,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Wakes every parked watch of this connection that has events up to `revision`.
+    /// Wakes every watch of this connection that waits in the watch hub and has events up to
+    /// `revision`.
     fn match_parked(&mut self, revision: u64) {
         self.hand_to_hub();
         self.service.clients.watches.match_through(revision, &self.service.replica.state);
@@ -352,7 +370,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Takes a watch out of the hub, if it is parked, before it is removed.
+    /// Withdraws a watch from the node's watch hub, if it is waiting there. Call this before
+    /// removing the watch.
     fn recall(&mut self, key: WatchKey) {
         self.hand_to_hub();
         let Some(cursor) = self.cursors.get_mut(key).filter(|it| it.is_parked()) else { return };

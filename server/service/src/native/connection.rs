@@ -15,10 +15,12 @@ use crate::op::{Envelope, Op, Order};
 use crate::service::Service;
 use crate::sink::ReplySink;
 
-/// A client is disconnected after this many consecutive checks without progress.
+/// A client that stalls while sending a request or reading replies is disconnected after this many
+/// consecutive checks without progress.
 pub(crate) const STALLS_MAX: u32 = 4;
-/// Fewer bytes between two checks are no progress. Otherwise a client that sends an occasional byte
-/// could hold the memory of a large request for days.
+/// A client must transfer at least this many bytes between two stall checks to count as making
+/// progress. Otherwise a client that sends an occasional byte could hold the memory of a large
+/// request for days.
 const PROGRESS_BYTES: usize = 10 << 10;
 
 /// Decodes a client's frames into operations, and encodes the replies.
@@ -33,17 +35,18 @@ pub struct Connection {
     pub(super) is_unflushed: bool,
 }
 
-/// The progress of a transfer that depends on the client.
+/// Detects a client that stalls while sending a request or while reading its replies.
 #[derive(Debug, Default)]
 pub(crate) struct Transfer {
-    /// The bytes transferred since the last check.
+    /// The bytes transferred since the last stall check.
     pub(crate) bytes: usize,
     /// The number of consecutive checks that found too little progress.
     stalls: u32,
 }
 
 impl Transfer {
-    /// Returns whether the client may continue.
+    /// Runs one stall check. Returns false if the client has made too little progress for too long
+    /// and must be disconnected.
     fn check(&mut self) -> bool {
         let bytes = std::mem::take(&mut self.bytes);
         self.stalls = if bytes < PROGRESS_BYTES { self.stalls + 1 } else { 0 };
@@ -52,7 +55,8 @@ impl Transfer {
 }
 
 impl Connection {
-    /// Opens a connection for an authenticated client. `input` is what followed its hello.
+    /// Opens a connection for an authenticated client. `input` holds the bytes that arrived after
+    /// the client's hello frame.
     pub fn new(service: &Arc<Service>, caller: Caller, input: BytesMut) -> Connection {
         Connection {
             dispatcher: service.open(caller, Order::Any, Frames::default()),
@@ -73,7 +77,8 @@ impl Connection {
         self.intake.buffer.extend_from_slice(bytes);
     }
 
-    /// Takes the messages of the replica and the watch hub; see [`Dispatcher::receive`].
+    /// Handles the replica's answers and the wakeups for waiting watches; see
+    /// [`Dispatcher::receive`].
     pub fn take_answers(&mut self) {
         self.dispatcher.receive();
     }
@@ -93,14 +98,17 @@ impl Connection {
         self.dispatcher.is_unfinished() || self.dispatcher.has_ready_work()
     }
 
-    /// Answers and parses as much as there is room for. Returns false if the connection must be
-    /// closed after its output: the client has sent an invalid frame, or must log in again.
+    /// Writes replies and parses requests while the connection has capacity. Returns false if the
+    /// connection must be closed once its output is sent: the client has sent an invalid frame, or
+    /// must log in again.
     pub fn work(&mut self) -> bool {
         let parsed = loop {
-            // Replies come first, so that a full output stops the parsing of more reads.
+            // Write replies before parsing, so that a full output buffer stops the connection from
+            // accepting more reads.
             self.dispatcher.process();
             let parsed = if self.dispatcher.has_capacity() { self.parse() } else { Ok(()) };
-            // Reads that need no confirmation can be answered at once.
+            // Loop again if the parsed requests include reads that can be answered without waiting
+            // for the replica.
             let is_done = self.dispatcher.is_unfinished() || !self.dispatcher.has_ready_work();
             if parsed.is_err() || is_done {
                 break parsed;
@@ -179,7 +187,8 @@ impl Connection {
         self.has_unsent_output() || self.is_request_awaited()
     }
 
-    /// Fails if the client has kept the node waiting for too many checks.
+    /// Runs the periodic stall check. Fails if the client has been too slow, for too many checks,
+    /// to finish a request or to read its replies.
     pub(crate) fn check_stall(&mut self) -> Result<(), Error> {
         let activity = if self.is_request_awaited() && !self.sending.check() {
             "sending its request"

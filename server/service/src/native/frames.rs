@@ -79,7 +79,7 @@ impl ReplySink for Frames {
 
 /// The body of an `Events` frame, which is the same for every watch that shares the page.
 fn encode_events_body(page: &EventPage) -> Bytes {
-    /// More than the frame header and the fields that precede the events.
+    /// An upper bound on the size of the frame header and the fields that precede the events.
     const PREFIX_BYTES: usize = 64;
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + page.bytes());
     let mut reply = EventsReply::begin(1, page.upto(), &mut out);

@@ -20,12 +20,13 @@ use crate::simulated::Cluster;
 
 /// Input length limit. Longer inputs add no coverage.
 const BYTES_MAX: usize = 4_096;
-/// Simulated duration of a replica turn.
+/// Simulated duration of one turn (event-loop iteration) of the replica.
 const TURN_US: u64 = 10_000;
-/// Simulated duration of a turn on a busy node, which runs many turns per clock tick.
+/// Simulated duration of one event-loop iteration of a busy replica, which runs many iterations per
+/// clock tick.
 const BUSY_TURN_US: u64 = 50;
-/// Number of turns within which every request must be answered, unless it waits for a lock
-/// or a change.
+/// Number of the replica's event-loop iterations within which every request must be answered,
+/// unless it waits for a lock or a change.
 const TURNS_MAX: usize = 50;
 
 /// Runs one connection from its first byte until it closes.
@@ -60,13 +61,14 @@ pub fn client_frames(data: &[u8]) {
     }
 }
 
-/// The size of one chunk of the client's stream, and the events that follow the chunk.
+/// The size of one chunk of the fuzzed client's byte stream, and what the replica and the client do
+/// after the chunk is sent.
 #[derive(Clone, Copy)]
 struct Chunk {
     bytes: usize,
-    /// Whether the replica runs a turn.
+    /// Whether the replica runs one event-loop iteration after the chunk.
     runs_turn: bool,
-    /// Whether the client reads its replies.
+    /// Whether the client reads its replies after the chunk.
     reads_replies: bool,
 }
 
@@ -272,7 +274,8 @@ impl Requester {
     /// Starts a node and connects an anonymous client, skipping the handshake.
     pub fn start() -> Requester {
         let mut server = Server::start(Limits::default());
-        // Without watches, a node runs the hub only once a second.
+        // Skip the watch matching pass in each step. A real node without watches runs that pass
+        // only once a second.
         server.cluster.pause_hubs(true);
         let connection = Connection::new(&server.service, Caller::Nobody, BytesMut::new());
         Requester { server, connection }

@@ -20,7 +20,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the node waits for a client after it has decided to close the connection.
 pub(super) const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The first frame of a connection, or the reason why its first bytes are no frame.
+/// The first frame of a connection, or the reason why its first bytes are not a valid frame.
 pub(super) type FirstFrame = Result<Frame, FrameError>;
 
 impl Service {
@@ -118,8 +118,8 @@ pub(super) async fn greet(
     Ok(is_welcome)
 }
 
-/// Closes the sending side. With TLS this is a write, which a client that does not read could
-/// block.
+/// Closes the sending side of the connection, with a timeout. A TLS shutdown writes to the socket,
+/// so a client that does not read could block it.
 pub(super) async fn shut_down(write: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     timeout(LINGER_TIMEOUT, write.shutdown()).await?
 }

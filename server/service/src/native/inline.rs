@@ -1,25 +1,29 @@
-//! Decides when a connection moves to an [inline slot](crate::inline_slots) and back.
+//! Decides when a connection moves to the replica's thread, where it runs
+//! [inline](crate::inline_slots), and when it moves back.
 //!
-//! A connection that gets busier moves back before its work is done, so an inline connection delays
-//! the replica by one small request at most.
+//! A connection that gets busier moves back before it processes the new requests, so an inline
+//! connection delays the replica by one small request at most.
 
 use std::time::Duration;
 
 use crate::dispatcher::Load;
 use crate::inline_slots::{INLINE_SLOTS, InlineSlot, InlineSlots};
 
-/// A connection that holds more bytes is too busy to run inline.
+/// A connection that holds more bytes of requests and replies than this is too busy to run on the
+/// replica's thread.
 const LIGHT_BYTES_MAX: usize = 16 << 10;
-/// A connection moves inline after this many consecutive waits for the replica, because the move
-/// itself costs several system calls.
+/// A connection moves to the replica's thread only after this many consecutive waits for the
+/// replica, because the move itself costs several system calls.
 const WAITS_MIN: u32 = 32;
-/// An inline connection moves back after this time, so that an idle client does not keep a slot.
+/// A connection leaves the replica's thread after this time, so that an idle client does not keep
+/// one of the few permits to run there.
 pub(super) const INLINE_TERM: Duration = Duration::from_secs(1);
 
 /// The thread that serves a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Placement {
-    /// A client thread. `waits` counts the consecutive waits for the replica under light load.
+    /// One of the I/O threads that serve clients. `waits` counts the connection's consecutive waits
+    /// for the replica under light load.
     ClientThread { waits: u32 },
     /// The replica's thread.
     Inline,
@@ -34,7 +38,8 @@ pub(super) enum Move {
 }
 
 impl Placement {
-    /// Returns the move that a connection with this load must make, if any.
+    /// Returns the thread change that a connection with this load must make, if any: to the
+    /// replica's thread when its load is light, and back when its load grows.
     pub(super) fn review(&mut self, load: Load, slots: &InlineSlots) -> Option<Move> {
         let is_light =
             load.bytes <= LIGHT_BYTES_MAX && !load.has_more && load.requests <= INLINE_SLOTS.into();
@@ -63,7 +68,7 @@ mod tests {
         Load { requests: 64, ..LIGHT },
     ];
 
-    /// The first move of a connection that cycles through these loads.
+    /// Returns the first thread change of a connection whose load cycles through `loads`.
     fn first_move(loads: &[Load], slots: &InlineSlots) -> Option<Move> {
         let mut placement = Placement::ClientThread { waits: 0 };
         loads.iter().cycle().take(1_000).find_map(|load| placement.review(*load, slots))

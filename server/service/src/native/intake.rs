@@ -13,8 +13,8 @@ use crate::dispatcher::RETRY_AFTER_MS;
 const READ_BYTES: usize = 64 << 10;
 /// Read size for a client that sends little data.
 const SMALL_READ_BYTES: usize = 4 << 10;
-/// Read size for a client that has sent only its hello. It is small so that 10,000 idle connections
-/// use little memory.
+/// Read size for a client that has sent only its handshake frame. The size is small so that 10,000
+/// idle connections use little memory.
 pub(crate) const FIRST_READ_BYTES: usize = 512;
 
 /// The receive buffer and framing state of a connection.

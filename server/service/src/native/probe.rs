@@ -23,10 +23,10 @@ use crate::connection_slots::{ConnectionSlot, EvictionClass};
 use crate::requests::{Plan, plan};
 use crate::service::Service;
 
-/// A probe connection is closed after this time.
+/// The connection of a readiness probe is closed after this time.
 const LIFETIME: Duration = Duration::from_secs(30);
 
-/// Limits the rate of test writes on one connection.
+/// The pause after each request of a readiness probe, which limits the rate of its test writes.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns whether the client identifies itself as a probe and qualifies as one: it is on this
@@ -63,7 +63,8 @@ pub(crate) async fn serve(
         return Ok(());
     }
     let requests = async {
-        // A probe's requests are no larger than a hello.
+        // A readiness probe's requests are small, so the handshake's frame size limit applies to
+        // them.
         while let Some(Ok(Frame { header, body })) =
             read_small_frame(&mut stream, &mut input).await?
         {

@@ -26,7 +26,7 @@ use crate::service::shutting_down;
 const STALL_CHECK: Duration = Duration::from_secs(10);
 /// How long a client may take to read the last replies of a connection.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(30);
-/// After a read of this size, the task yields to others.
+/// After a socket read of at least this size, the connection's task yields to other tasks.
 const LARGE_READ_BYTES: usize = 32 << 10;
 
 /// A connection with its socket.
@@ -39,7 +39,8 @@ impl Task {
     /// Serves the connection to its end, on a client thread or on the replica's thread.
     pub(super) async fn run(mut self: Box<Self>) -> io::Result<()> {
         while let Move::Inline(slot) = self.serve(Placement::ClientThread { waits: 0 }).await? {
-            // A set aborts its task when this one is aborted, as happens on eviction.
+            // Spawn through a `JoinSet`, which aborts the spawned task if this task is aborted, as
+            // happens when the connection is evicted.
             let mut inline = JoinSet::new();
             inline.spawn_on(self.run_inline(), &slot.runtime);
             let Some(back) = inline.join_next().await.expect("the task was just spawned")?? else {
@@ -51,7 +52,8 @@ impl Task {
         Ok(())
     }
 
-    /// Serves the connection on the replica's thread, and returns it unless it has ended.
+    /// Serves the connection on the replica's thread. Returns the connection if it must move back
+    /// to a client thread, or `None` if it has closed.
     async fn run_inline(mut self: Box<Self>) -> io::Result<Option<Box<Task>>> {
         tracing::trace!(client = self.connection.client().0, "client moved to the replica thread");
         self.adopt_socket();
@@ -78,7 +80,7 @@ impl Task {
     }
 }
 
-/// Serves a connection until it ends or belongs on another thread.
+/// Serves a connection until it closes or must move to another thread.
 async fn serve(
     connection: &mut Connection,
     (mut read, mut write): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
@@ -90,8 +92,9 @@ async fn serve(
     let mut stall_check = interval(STALL_CHECK);
     stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        // The check before the work keeps a burst off the replica's thread. The check after it
-        // sees whether a request waits for the replica.
+        // Decide which thread should serve the connection, both before and after processing. The
+        // first check keeps a burst of requests off the replica's thread. The second sees whether a
+        // request waits for the replica.
         if let Some(next) = placement.review(connection.load(), &service.inline_slots) {
             return Ok(next);
         }
@@ -117,8 +120,8 @@ async fn serve(
                 connection.sending.bytes += bytes;
                 connection.intake.record_read(bytes);
                 if bytes >= LARGE_READ_BYTES {
-                    // Otherwise other connections, and their keep-alives, would wait until this
-                    // client stops sending.
+                    // Without this yield, other connections and their keep-alives would wait until
+                    // this client stops sending.
                     yield_now().await;
                 }
             }
@@ -157,7 +160,8 @@ async fn write_last_replies(
         }
     }
     if closing == Closing::Stopped {
-        // This tells the client that the requests which the node has not read had no effect.
+        // The final error tells the client that the requests which the node has not read had no
+        // effect.
         connection.write_error(shutting_down());
         write.write_all_buf(connection.output()).await?;
     }
@@ -190,7 +194,7 @@ async fn write_without_waiting(write: &mut (impl AsyncWrite + Unpin), output: &[
 /// Waits for the client to close its side. Closing a socket with unread input resets the
 /// connection, which can discard replies that the client has not read yet.
 async fn linger(read: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-    // On the heap, because an array would enlarge the task of every connection.
+    // The buffer is on the heap, because an array would enlarge the future of every connection.
     let mut discarded = vec![0; 4096];
     let until_closed = async {
         while read.read(&mut discarded).await? > 0 {}

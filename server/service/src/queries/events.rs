@@ -12,11 +12,12 @@ use state::{ChangeRef, ItemRef, RevisionError, State};
 
 use super::{Page, Query, QueryStep, STEP_COST_MAX, View};
 
-/// The events that one step has collected.
+/// The watch events collected under one lock of the state.
 struct Collected {
     events: Vec<Event>,
     page: Page,
-    /// The position at which the step stopped, if it did not reach the current revision.
+    /// The position at which collection stopped because of a size or work limit; `None` if it
+    /// covered all requested revisions.
     stopped_at: Option<ChangePosition>,
 }
 
@@ -58,7 +59,8 @@ fn event_bytes(state: &State, watch: &Watch, change: &ChangeRef<'_>) -> usize {
     )
 }
 
-/// Returns the encoded size of each pending event of `watch`, within the cost limit of one step.
+/// Returns the encoded size of each pending event of `watch`. Examines at most [`STEP_COST_MAX`]
+/// changes.
 pub(super) fn event_sizes(state: &State, watch: &Watch) -> impl Iterator<Item = usize> {
     let changes = watch.after.and_then(|after| changes_after(state, after, u64::MAX).ok());
     let changes = changes.into_iter().flatten().take(STEP_COST_MAX);

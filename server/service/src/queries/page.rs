@@ -16,11 +16,12 @@ const READS_MAX: usize = 1_024;
 /// The space used by a reply under construction.
 #[derive(Debug)]
 pub(super) struct Page {
-    /// Number of entries that may still be added.
+    /// Number of entries (keys, versions, events or locks) that may still be added to the reply.
     entries_left: u32,
     entries: usize,
     bytes: usize,
-    /// Number of items in the entries so far. An entry has up to two items.
+    /// Number of key versions (`Item`s) in the reply so far. A watch event can have two: the new
+    /// and the previous version.
     items: usize,
     missing: Vec<Missing>,
 }
@@ -47,7 +48,8 @@ impl Page {
         self.entries_left = if limit == 0 { u32::MAX } else { limit };
     }
 
-    /// Reserves `bytes` for the parts of the reply that are not entries.
+    /// Reserves `bytes` of the reply's size limit for its fixed parts, which are not added with
+    /// `try_add`.
     pub(super) fn reserve(&mut self, bytes: usize) {
         self.bytes += bytes;
     }
@@ -71,7 +73,8 @@ impl Page {
         self.entries == 0
     }
 
-    /// Records the next item of the last entry, with the disk read for its value if one is needed.
+    /// Records that one more `Item` was added to the reply. `missing` is the disk read for the
+    /// item's value, if the value is not in memory.
     pub(super) fn record_item(&mut self, missing: Option<ValueRequest>) {
         self.missing.extend(missing.map(|request| Missing { item: self.items, request }));
         self.items += 1;
@@ -88,11 +91,11 @@ impl Page {
         self.missing.truncate(self.missing.partition_point(|missing| missing.item < items));
     }
 
-    /// Returns `reply`, or a fetch if values are missing. `reply` must contain the recorded items
-    /// in order.
+    /// Returns `reply`, or a fetch if values must be read from disk. `reply` must contain the
+    /// recorded items in order.
     ///
-    /// Requires: the state is still locked, so that the log slots of the values cannot be reused
-    /// before they are pinned.
+    /// Requires: the state is still locked, so that the log files that hold the values cannot be
+    /// reused before they are pinned.
     pub(super) fn finish(self, reply: Response, reader: &Reader) -> QueryStep {
         if self.missing.is_empty() {
             return QueryStep::Found(reply);
@@ -117,13 +120,14 @@ pub struct Fetch {
     /// Indexes of the reply items whose values are missing.
     item_indexes: Vec<usize>,
     bytes: usize,
-    /// The values to read, and the pin that keeps their log slots from being reused.
+    /// The values to read from disk, and the pin that keeps the log files that hold them from being
+    /// reused.
     requests: Option<(Vec<ValueRequest>, Pin)>,
 }
 
 impl Fetch {
-    /// Takes the values to read, and the pin that keeps their log slots from being reused. Panics
-    /// if called twice.
+    /// Takes the values to read from disk, and the pin that keeps the log files that hold them from
+    /// being reused. Panics if called twice.
     pub fn take_requests(&mut self) -> (Vec<ValueRequest>, Pin) {
         self.requests.take().expect("the values of a read are fetched once")
     }

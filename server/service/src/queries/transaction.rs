@@ -16,7 +16,7 @@ use state::{ChangeRef, RevisionError, sequential_key};
 
 use super::{Page, QueryStep, ScanEnd, View, results_unavailable, scan_step};
 
-/// Maximum encoded size of a result's fixed fields.
+/// Maximum encoded size of the fixed fields in the result of one transaction operation.
 const RESULT_BYTES: usize = 9;
 
 /// An applied transaction.
@@ -65,11 +65,11 @@ struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
     view: &'v View<'v>,
     record: &'v TxnRecord,
     changes: Peekable<I>,
-    /// Number of changes consumed so far.
+    /// Number of the transaction's changes that have been matched to operations so far.
     consumed: u64,
-    /// Index of the next `if`.
+    /// Index of the transaction's next `if` operation, which is its bit in [`TxnRecord::branches`].
     branch: u32,
-    /// The page that all reads of the transaction share.
+    /// The reply size limit that all reads of the transaction share.
     page: Page,
     /// Total scan cost of the transaction's reads.
     cost: usize,
@@ -138,8 +138,8 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
             Operation::Add { .. } => {
                 let after = self.next_change_if(|_| true).and_then(|change| change.after);
                 let number = after.and_then(|item| item.number());
-                // If there is no number, the client reused a sequence number, and the recorded
-                // outcome belongs to a different request.
+                // The number is missing only if the client reused a session sequence number, so
+                // that the recorded outcome belongs to a different request.
                 number.map_or(OperationResult::Done, OperationResult::Added)
             }
             Operation::PutSequential { .. } => {
@@ -184,7 +184,8 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
         Some(change)
     }
 
-    /// Evaluates a read on the state between the last consumed change and the next one.
+    /// Evaluates a read operation on the state as it was at that point of the transaction: after
+    /// the changes consumed so far, and before the rest.
     fn read(&mut self, scan: &Scan) -> Result<OperationResult, RevisionError> {
         let (view, revision) = (self.view, self.record.revision);
         let at = if self.changes.peek().is_none() {

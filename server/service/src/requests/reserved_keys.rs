@@ -1,5 +1,5 @@
-//! Hides the reserved keys from range requests. Reserved keys sort after all application keys, so a
-//! request for all keys covers only application keys.
+//! Hides the reserved keys, which store users and roles, from range requests. Reserved keys sort
+//! after all application keys, so a request for all keys covers only application keys.
 
 use bytes::Bytes;
 use protocol::{Condition, KeyRange, Operation, Request};
@@ -72,7 +72,8 @@ fn hide_in_condition(condition: &mut Condition) {
     }
 }
 
-/// Ends a range before the reserved keys, unless it starts among them.
+/// Truncates `range` so that it excludes the reserved keys, which store users and roles. A range
+/// that starts among the reserved keys is left unchanged.
 pub(crate) fn hide_reserved_keys(range: &mut KeyRange) {
     if let Some(limit) = truncated_end(&range.start, range.end.as_ref()) {
         range.end = Some(limit);

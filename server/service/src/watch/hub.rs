@@ -1,10 +1,12 @@
-//! Decides when changes are matched against the parked watches.
+//! The watch hub, which decides when changes are matched against the parked watches: those that
+//! have delivered all their events and wait for more.
 //!
-//! The hub runs on a client thread. The replica only sends it notices, which need no hub lock.
+//! The hub runs on one of the threads that serve clients. The replica only sends it notices, which
+//! need no hub lock.
 //!
-//! While a watch is parked, only this node knows that its keys have not changed. The hub therefore
-//! reports that progress before the node rejects the watch, and when compaction approaches the
-//! client's position. Otherwise the client could not resume on another connection.
+//! While a watch is parked, only this node knows that the watched keys have not changed. The hub
+//! therefore reports that progress before the node rejects the watch, and when compaction
+//! approaches the client's position. Otherwise the client could not resume on another connection.
 //!
 //! Lock order: the hub, then the state, then the notices. A connection must not hold the state lock
 //! when it calls the hub.
@@ -25,38 +27,48 @@ use crate::queue::{ClientQueue, WakeReason, WatchKey};
 
 /// How often the hub looks for idle watches and empties the page cache.
 const SWEEP_US: u64 = 1_000_000;
-/// The delay of the next pass for each connection that a pass has woken. Waking a connection costs
-/// the node and the client several system calls, so the changes of a pause are sent together.
+/// The next matching pass is delayed by this much for each connection that a pass has woken. Waking
+/// a connection costs the node and the client several system calls, and the delay lets more changes
+/// be sent in one batch.
 const PAUSE_US: u64 = 500;
 const PAUSE_US_MAX: u64 = 50_000;
-/// Progress is reported this long after the last compaction that a client requested. Such a
-/// compaction can remove the entire history, so a watch is safer parked than on its way back.
+/// After the last compaction that a client requested, waiting watches report their progress only
+/// after this delay. Another such compaction may follow and remove the entire history. A watch that
+/// is still waiting in the hub survives that, but a long poll that its client is just resending
+/// does not.
 const REQUESTED_COMPACTION_US: u64 = 500_000;
-/// The changes that one pass matches, which takes about a millisecond.
+/// The maximum number of changes that one pass matches against the waiting watches: about a
+/// millisecond of work.
 const PASS_CHANGES_MAX: usize = 8_192;
 
-/// The result of one pass of the watch hub.
+/// The result of one pass that matches new changes against a node's waiting watches.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct MatchPass {
-    /// When the next pass is due, unless the replica applies an entry or a watch is parked first.
+    /// When the next matching pass is due. An applied entry or a newly waiting watch may require
+    /// one earlier.
     pub due: Micros,
     /// The connections that must call [`Dispatcher::receive`](crate::Dispatcher::receive). Their
     /// queues have been woken.
     pub woken: Vec<Arc<ClientQueue>>,
 }
 
-/// Matches changes to the parked watches of a node.
+/// Matches changes to a node's parked watches: those that have delivered all their events and wait
+/// for more.
 #[derive(Debug, Default)]
 pub(crate) struct WatchHub {
     inner: Mutex<Inner>,
-    /// Notices that the hub has not handled yet, apart from [`Notice::Applied`].
+    /// Notices from the replica that the hub has not handled yet. [`Notice::Applied`] is never
+    /// queued here.
     notices: Mutex<Vec<Notice>>,
-    /// One more than the revision of the registry's cursor; 0 while no watch is parked.
+    /// The first revision that has not been fully matched against all waiting watches; 0 while no
+    /// watch is waiting.
     next_revision: AtomicU64,
-    /// The number of parked watches, which the replica's thread reads without the lock.
+    /// The number of watches that wait in the hub. The replica's thread reads this count without
+    /// the hub's lock.
     parked: AtomicU64,
-    /// Whether a timer will start the next pass, so that applied entries need not wake the hub.
+    /// Whether a timer will start the next matching pass, so that the replica need not wake the hub
+    /// when it applies entries.
     is_paused: AtomicBool,
     notified: Notify,
     pub(crate) pages: PageCache,
@@ -67,24 +79,25 @@ struct Inner {
     registry: Registry,
     /// The error with which all watches fail, while the node is isolated or shutting down.
     unavailable: Option<Error>,
-    /// The compactions since the last pass.
+    /// The compactions that the replica has announced since the last matching pass.
     compactions: Vec<Compaction>,
     paused_until: Micros,
     sweep_at: Micros,
-    /// When progress is reported because of a compaction.
+    /// When waiting watches must next report their progress because of a compaction.
     report_at: Option<Micros>,
 }
 
-/// The result of matching one slice of changes.
+/// The result of matching one batch of changes against the waiting watches.
 #[derive(Default)]
 struct Matched {
     has_advanced: bool,
-    /// Whether the state has more changes that parked watches need.
+    /// Whether the state has more changes that must be matched against the waiting watches.
     is_behind: bool,
 }
 
 impl WatchHub {
-    /// Receives a notice on the replica's thread.
+    /// Queues a notice from the replica, and wakes the hub's task if necessary. Runs on the
+    /// replica's thread.
     pub(crate) fn notify(&self, notice: Notice) {
         if !matches!(notice, Notice::Applied) {
             self.notices.lock().push(notice);
@@ -94,34 +107,38 @@ impl WatchHub {
         self.notified.notify_one();
     }
 
-    /// Waits until a pass may be needed before it is due.
+    /// Waits until a notice or a newly waiting watch may require a matching pass before the
+    /// scheduled time.
     pub(crate) async fn notified(&self) {
         self.notified.notified().await;
     }
 
-    /// The revision up to which all parked watches are matched; `None` if there are none.
+    /// The revision up to which changes have been matched against all waiting watches; `None` if no
+    /// watch is waiting.
     pub(crate) fn matched_revision(&self) -> Option<u64> {
         self.next_revision.load(Ordering::SeqCst).checked_sub(1)
     }
 
-    /// The number of parked watches.
+    /// Returns the `watches` statistic: the number of watches that wait for changes.
     pub(crate) fn stat(&self) -> Stat {
         Stat { name: "watches".to_owned(), value: self.parked.load(Ordering::Relaxed) }
     }
 
-    /// The ranges of the parked watches, each with its number of watches.
+    /// The key ranges of the watches that wait for changes, each with its number of watches.
     pub(crate) fn ranges(&self) -> Vec<(KeyRange, usize)> {
         self.inner.lock().registry.ranges()
     }
 
-    /// Parks watches of one connection, and leaves `watches` empty.
+    /// Registers watches of one connection to wait for changes, and leaves `watches` empty.
     pub(crate) fn park(&self, queue: &Arc<ClientQueue>, watches: &mut Vec<Parked>) {
         let mut inner = self.inner.lock();
         let (was_empty, cursor) = (inner.registry.len() == 0, inner.registry.cursor());
         for watch in watches.drain(..) {
             inner.registry.park(queue, watch);
         }
-        // In all other cases, the replica has notified the hub of every change behind the cursor.
+        // Wake the hub only if no watch was waiting, a new watch starts before the matched
+        // position, or watches must fail. In all other cases, the replica has already notified the
+        // hub of every unmatched change.
         let needs_pass =
             was_empty || inner.registry.cursor() < cursor || inner.unavailable.is_some();
         self.unlock(inner);
@@ -130,7 +147,8 @@ impl WatchHub {
         }
     }
 
-    /// Removes a parked watch, and returns its progress unless it has already been woken.
+    /// Removes a waiting watch, and returns the position up to which it has no undelivered events.
+    /// Returns `None` if the watch has already been woken.
     pub(crate) fn unpark(
         &self,
         range: &KeyRange,
@@ -142,8 +160,9 @@ impl WatchHub {
         progress
     }
 
-    /// Matches all watches up to `revision` now, in spite of any pause. Afterwards, each watch that
-    /// was parked is either in its connection's queue, or has no events up to that revision.
+    /// Matches changes up to `revision` against all waiting watches now, even if the next pass is
+    /// delayed. Afterwards, each of those watches either has a wakeup in its connection's queue, or
+    /// has no events up to that revision.
     ///
     /// Requires: the state has applied `revision`.
     pub(crate) fn match_through(&self, revision: u64, state: &RwLock<State>) {
@@ -153,21 +172,24 @@ impl WatchHub {
                 .match_changes(&mut inner, PASS_CHANGES_MAX, state)
                 .is_some_and(|it| it.is_behind)
         {}
-        // The notices that this call has handled have also woken the hub's task.
+        // This call may have handled notices that need a follow-up pass. The hub's task runs that
+        // pass, because each notice also woke the task.
         self.unlock(inner);
     }
 
     /// Handles the replica's notices, matches new changes, and runs the timers.
     pub(crate) fn run_pass(&self, now: Micros, state: &RwLock<State>) -> MatchPass {
         let mut inner = self.inner.lock();
-        // This store precedes the read of the state, so no applied entry goes unnoticed.
+        // Clear the flag before reading the state. Every applied entry is then either seen by this
+        // pass or wakes the hub again.
         self.is_paused.store(false, Ordering::SeqCst);
         let was_paused = now < inner.paused_until && inner.unavailable.is_none();
         let changes_max = if was_paused { 0 } else { PASS_CHANGES_MAX };
         let matched = self.match_changes(&mut inner, changes_max, state).unwrap_or_default();
         let is_behind = matched.is_behind;
         if matched.has_advanced {
-            // Even a pass that wakes no connection costs a thread wake-up, unless more is waiting.
+            // Delay the next pass even if no connection was woken, because each pass costs a thread
+            // wake-up. The exception is a hub that has more changes to match.
             let pauses = inner.registry.woken().max(usize::from(!is_behind)) as u64;
             inner.paused_until = Micros(now.0 + (pauses * PAUSE_US).min(PAUSE_US_MAX));
         }
@@ -189,8 +211,8 @@ impl WatchHub {
         MatchPass { due, woken }
     }
 
-    /// Handles the notices, and matches up to `changes_max` changes. Returns `None` if no watch is
-    /// parked.
+    /// Handles the replica's notices, and matches up to `changes_max` changes against the waiting
+    /// watches. Returns `None` if no watch is waiting.
     fn match_changes(
         &self,
         inner: &mut Inner,
@@ -201,8 +223,9 @@ impl WatchHub {
             inner.handle(std::mem::take(&mut *self.notices.lock()));
             return None;
         }
-        // The replica sends a compaction's notice with the state locked. So every change is either
-        // in one of these notices or still in this state.
+        // Before a compaction, the replica sends the changes that it will remove in a notice, with
+        // the state locked. So every change is either in one of the notices taken here or still in
+        // the state.
         let state = state.read();
         let notices = std::mem::take(&mut *self.notices.lock());
         let changes = state.change_slice(inner.cursor_after(&notices), changes_max);
@@ -216,7 +239,8 @@ impl WatchHub {
         })
     }
 
-    /// Publishes the cursor, releases the lock, and wakes the connections that have new wakeups.
+    /// Publishes how far changes have been matched, releases the hub's lock, and wakes the
+    /// connections whose watches were woken.
     fn unlock(&self, mut inner: MutexGuard<'_, Inner>) -> Vec<Arc<ClientQueue>> {
         let registry = &mut inner.registry;
         let next = registry.cursor().revision.saturating_add(1);
@@ -232,7 +256,8 @@ impl WatchHub {
 }
 
 impl Inner {
-    /// Where the registry's cursor will be after `notices` have been handled.
+    /// Returns the position up to which changes will have been matched once the compaction notices
+    /// in `notices` are handled.
     fn cursor_after(&self, notices: &[Notice]) -> ChangePosition {
         let ends = notices.iter().filter_map(|notice| {
             let Notice::Compacting { changes, .. } = notice else { return None };

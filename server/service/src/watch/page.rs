@@ -1,4 +1,4 @@
-//! Pages of events, and the cache through which equal watches share them.
+//! Pages of watch events, and the cache through which watches with the same parameters share them.
 //!
 //! The events between two positions never change. So when many clients watch the same keys, one
 //! connection reads the page and encodes it, and the others only copy the encoding.
@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use protocol::{ChangePosition, Event, EventRef, Watch};
 
 const CACHED_PAGES_MAX: usize = 256;
-/// Encodings are not counted, and add about as much again for each protocol in use.
+/// Limit on the memory of the cached event pages. Their wire encodings are not counted, and add
+/// about as much again for each protocol in use.
 const CACHED_BYTES_MAX: usize = 16 << 20;
 
 /// The events of a watch between two positions, in order.
@@ -21,7 +22,7 @@ pub struct EventPage {
     upto: ChangePosition,
     more: bool,
     bytes: usize,
-    /// The encodings that front ends have made, by protocol name.
+    /// The cached wire encodings of this page, by protocol name.
     encodings: Mutex<Vec<(&'static str, Bytes)>>,
 }
 
@@ -31,7 +32,8 @@ impl EventPage {
         Arc::new(EventPage { events, upto, more, bytes, encodings: Mutex::default() })
     }
 
-    /// The events. The events of one revision are in one page unless they exceed its size.
+    /// Returns the events. The events of one revision are never split across pages unless they
+    /// exceed the page size limit.
     pub fn events(&self) -> &[Event] {
         &self.events
     }
@@ -68,7 +70,7 @@ impl EventPage {
     }
 }
 
-/// The most recent pages, by the watch and the position that they were read for.
+/// A cache of recently read event pages, keyed by the watch's parameters and start position.
 #[derive(Debug, Default)]
 pub(crate) struct PageCache(Mutex<Pages>);
 
@@ -92,8 +94,9 @@ impl PageCache {
         is_shareable(watch).then(|| self.0.lock().find(watch))?
     }
 
-    /// Stores the page that was read for `watch`, and returns the page to deliver. If another
-    /// connection was faster, its page wins, so that both watches reach the same position.
+    /// Caches the page that was read for `watch`, and returns the page to deliver. If another
+    /// connection has already cached a page for an identical watch, returns that page, so that both
+    /// watches reach the same position.
     pub(crate) fn share(&self, watch: &Watch, page: Arc<EventPage>) -> Arc<EventPage> {
         if !is_shareable(watch) {
             return page;
@@ -117,7 +120,8 @@ impl PageCache {
     }
 }
 
-/// A watch that does not wait, or has no position, needs a page that is current.
+/// Whether `watch` may use a cached page. A watch that does not wait for events, or has no start
+/// position, needs a page that reaches the current revision.
 fn is_shareable(watch: &Watch) -> bool {
     watch.wait && watch.after.is_some()
 }

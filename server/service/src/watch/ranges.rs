@@ -10,7 +10,8 @@ use protocol::KeyRange;
 
 /// Capacity of the unsorted buffer, which every lookup scans linearly.
 const BUFFERED_MAX: usize = 64;
-/// Ranges without values are dropped early once they outnumber the values by this many.
+/// Ranges without values are dropped before the next [`Ranges::compact`] once the index has more
+/// than two ranges per value plus this many.
 const EMPTY_MAX: usize = 1_024;
 
 /// A multimap from key ranges to values.
@@ -30,8 +31,8 @@ pub(super) struct Ranges<T> {
 struct Entry<T> {
     range: KeyRange,
     values: Vec<T>,
-    /// Whether the entry was empty at the last [`Ranges::compact`]. An empty entry is kept for one
-    /// more interval, because a woken watch usually parks again soon.
+    /// Whether the entry had no values at the last [`Ranges::compact`]. An empty entry is kept
+    /// until the following call, because a woken watch usually waits on the same range again soon.
     was_empty: bool,
 }
 
@@ -85,7 +86,8 @@ impl<T> Ranges<T> {
         self.count -= taken.len() - before;
     }
 
-    /// Removes one value that `is_selected` selects from exactly this range.
+    /// Removes and returns the first value that is stored under exactly `range` and satisfies
+    /// `is_selected`.
     pub(super) fn remove(
         &mut self,
         range: &KeyRange,
@@ -209,8 +211,8 @@ mod tests {
             let mut numbered: Vec<(usize, &KeyRange)> = ranges.iter().enumerate().collect();
             let first = first.min(numbered.len());
             for later in [numbered.split_off(first), numbered] {
-                // After this call, the ranges of the first round are sorted, and most others stay
-                // buffered.
+                // Compact between the two rounds of inserts, so that the first round's ranges are
+                // in the sorted vector and most of the second round's are in the unsorted buffer.
                 index.compact();
                 for (number, range) in &later {
                     index.insert(range, *number);
@@ -248,7 +250,8 @@ mod tests {
         assert_eq!((index.sorted.len(), index.len()), (0, 0));
     }
 
-    /// Canceled watches left their ranges in the index for two sweeps, outside any limit.
+    /// Regression test: canceled watches left their ranges in the index until the second periodic
+    /// cleanup, and no limit covered that memory.
     #[test]
     fn ranges_of_removed_values_do_not_accumulate() {
         let mut all = Ranges::default();

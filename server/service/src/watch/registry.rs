@@ -1,4 +1,5 @@
-//! The parked watches of a node, and how far each of them has been matched.
+//! The parked watches of a node, which wait for changes, and how far changes have been matched
+//! against each of them.
 //!
 //! Invariant: a parked watch has no undelivered event up to its [progress](Coverage::progress).
 
@@ -13,10 +14,12 @@ use state::mutant::{self, Mutant};
 use super::ranges::Ranges;
 use crate::queue::{ClientQueue, WakeReason, Wakeup, WatchKey};
 
-/// A watch reports progress this long after the first sweep that finds it, so within 31 s.
+/// An idle watch reports progress this long after the hub's once-a-second scan first sees it, so
+/// within 31 s.
 const IDLE_US: u64 = 29_000_000;
 
-/// A watch that a connection hands to the hub.
+/// A watch that has delivered all its events, and that its connection hands to the watch hub to
+/// wait for changes.
 #[derive(Debug)]
 pub(crate) struct Parked {
     pub(crate) key: WatchKey,
@@ -35,21 +38,25 @@ struct Waiter {
     kind: EventKind,
     delivered: ChangePosition,
     matched: ChangePosition,
-    /// The number of waiters that were parked before this one.
+    /// The number of watches that were added to the registry before this one.
     sequence: u64,
-    /// Set by the first sweep, because connections have no clock.
+    /// When the watch counts as idle and must report progress. The first [`Registry::sweep`] sets
+    /// this time, because connections have no clock.
     idle_at: Option<Micros>,
 }
 
-/// Which changes have been matched against which waiters.
+/// Records how far changes have been matched against the waiting watches.
 #[derive(Clone, Copy, Debug, Default)]
 struct Coverage {
-    /// All waiters are matched up to here. Moves back when a watch is parked at an older position.
+    /// Changes up to this position have been matched against all waiting watches. The position
+    /// moves back when a watch with an older position is added.
     cursor: ChangePosition,
-    /// The highest revision that `cursor` has reached. It covers the waiters that were parked at
-    /// the time, so that one late watch does not make the others fail with `compacted`.
+    /// The highest revision that `cursor` has reached. Watches that were waiting at that time keep
+    /// this progress when `cursor` moves back, so that one lagging watch does not make them fail
+    /// with `compacted`.
     high_water: u64,
-    /// The waiters with a lower sequence are matched up to `high_water`.
+    /// Changes up to `high_water` have been matched against every watch whose `Waiter::sequence` is
+    /// below this value.
     high_water_sequence: u64,
 }
 
@@ -62,13 +69,14 @@ impl Coverage {
     }
 }
 
-/// The parked watches, indexed by key range.
+/// The watches of a node that wait for changes, indexed by key range.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
     waiters: Ranges<Waiter>,
     coverage: Coverage,
     next_sequence: u64,
-    /// The connections that have received wakeups and have not been woken yet.
+    /// The connections that have watch wakeups in their queues, but whose tasks have not been
+    /// notified yet.
     woken: Vec<Arc<ClientQueue>>,
 }
 
@@ -86,7 +94,8 @@ impl Registry {
         self.waiters.ranges().map(|(range, count)| (range.clone(), count)).collect()
     }
 
-    /// Adds a watch. Its position may be behind the cursor, or ahead of this node's state.
+    /// Adds a watch that waits for changes. Its position may be older than the changes matched so
+    /// far, or newer than this node's state.
     pub(super) fn park(&mut self, queue: &Arc<ClientQueue>, parked: Parked) {
         let Parked { key, range, kind, delivered, matched } = parked;
         assert!(delivered <= matched);
@@ -101,7 +110,8 @@ impl Registry {
         self.waiters.insert(&range, waiter);
     }
 
-    /// Removes a watch, and returns its progress unless it has already been woken.
+    /// Removes a waiting watch, and returns the position up to which it has no undelivered events.
+    /// Returns `None` if the watch has already been woken.
     pub(super) fn unpark(
         &mut self,
         range: &KeyRange,
@@ -111,12 +121,14 @@ impl Registry {
         self.waiters.remove(range, is_selected).map(|waiter| self.coverage.progress(&waiter))
     }
 
-    /// Wakes the watches that `changes` concern, and advances the cursor to their end.
+    /// Wakes the watches that match a change in `changes`, and records that matching has reached
+    /// the end of `changes`.
     pub(super) fn match_all(&mut self, changes: &ChangeSlice) {
         self.wake_concerned(changes);
         let coverage = &mut self.coverage;
         coverage.cursor = coverage.cursor.max(changes.end());
-        // The cursor is ahead of the state if all watches are.
+        // Cap the revision at the state's. The cursor is ahead of this node's state if every
+        // waiting watch starts at a later revision.
         let revision = coverage.cursor.revision.min(changes.revision());
         if revision >= coverage.high_water {
             coverage.high_water = revision;
@@ -127,8 +139,8 @@ impl Registry {
     fn wake_concerned(&mut self, changes: &ChangeSlice) {
         let (coverage, until) = (self.coverage, changes.revision());
         if changes.start() > coverage.cursor {
-            // The changes in between are gone. The watches that needed them find that out when they
-            // read.
+            // Compaction has removed the changes between the cursor and this slice. Wake the
+            // watches that needed those changes, so that their next read fails with `compacted`.
             let has_gap = |it: &Waiter| coverage.progress(it) < changes.start();
             self.wake_where(has_gap, || WakeReason::Changed { until });
         }
@@ -146,7 +158,8 @@ impl Registry {
         }
     }
 
-    /// Wakes the watches whose clients know a position below `revision` and could advance it.
+    /// Wakes the watches whose clients would resume from below `revision` and that have newer
+    /// progress to report.
     pub(super) fn wake_below(&mut self, revision: u64) {
         let coverage = self.coverage;
         self.wake_where(
@@ -159,7 +172,8 @@ impl Registry {
         self.wake_where(|_| true, reason);
     }
 
-    /// Wakes the watches that have been idle for long, and drops those of closed connections.
+    /// Wakes the watches that have been idle for [`IDLE_US`], and drops the watches of closed
+    /// connections.
     pub(super) fn sweep(&mut self, now: Micros) {
         let mut removed = Vec::new();
         let is_due = |waiter: &mut Waiter| {
@@ -179,7 +193,8 @@ impl Registry {
         self.woken.len()
     }
 
-    /// The connections that have received their first wakeup since the last call.
+    /// Takes the connections whose tasks must be notified because their queues have received watch
+    /// wakeups.
     pub(super) fn take_woken(&mut self) -> Vec<Arc<ClientQueue>> {
         std::mem::take(&mut self.woken)
     }

@@ -29,7 +29,8 @@ impl Client {
         self.last_id
     }
 
-    /// Opens a stream on a prefix after `revision`, and lets it park if it has no events.
+    /// Opens a watch stream on `prefix` after `revision`, and processes it once, so that a stream
+    /// without events starts to wait in the watch hub. Returns the stream's ID.
     pub(crate) fn watch(&mut self, prefix: &'static str, revision: u64) -> u64 {
         let id = self.submit(Op::Watch(Watch::after(KeyRange::prefix(prefix), revision)));
         self.dispatcher.process();
@@ -55,7 +56,7 @@ impl Client {
         page
     }
 
-    /// Returns the next output, which must end a stream.
+    /// Returns the error of the next output, which must be the failure of a watch stream.
     pub(crate) fn failure(&mut self, cluster: &mut Cluster) -> Error {
         let output = self.next(cluster);
         let Output::WatchFailed { error, .. } = output else { panic!("{output:?}") };
@@ -86,7 +87,8 @@ pub(crate) fn execute(cluster: &mut Cluster, requests: impl IntoIterator<Item = 
     let leader = cluster.leader();
     let mut client = Client::of(cluster, leader);
     let mut requests = requests.into_iter().peekable();
-    // Small requests go in batches. Large ones go alone, and slowly enough for the small disks.
+    // Submit small requests in batches. Pause before each large put, so that the small simulated
+    // disks do not fill up.
     let is_small = |it: &Request| !matches!(it, Request::Put { value, .. } if value.len() > 1_000);
     while let Some(first) = requests.next() {
         if !is_small(&first) {

@@ -12,7 +12,7 @@ use service::{Op, Order, Output};
 
 use crate::client::{Client, catch_up, execute, get, put};
 
-/// What a client expects of the reply to one of its operations.
+/// What the test expects of the reply to one pipelined operation.
 struct Expected {
     id: u64,
     /// For a read, the size of the value that the connection wrote last.
@@ -28,7 +28,8 @@ fn run(node_count: u64, order: Order, script: &[u8]) -> Result<(), String> {
     catch_up(&mut cluster, follower, start);
     let mut other = Client::of(&cluster, cluster.leader());
     let mut client = Client::with_order(&cluster, cluster.follower(), order);
-    // Every revision has one event, so a stream's last event shows how far it has come.
+    // Every revision has exactly one event, so the revision of a stream's last event is the
+    // stream's position.
     let mut streams = BTreeMap::from([(client.watch("", start), start)]);
     let (mut expected, mut written) = (VecDeque::new(), 0);
     for (number, choice) in (1..).zip(script) {
@@ -158,7 +159,8 @@ fn closing_answers_held_operations_in_order() {
     assert!(matches!(client.next(&mut cluster), Output::Closed(_)));
 }
 
-/// A put behind a queued acquire was applied while the acquire still waited for its lock.
+/// Regression test: on a FIFO connection, a put submitted after a blocking lock acquire was applied
+/// while the acquire still waited for its lock.
 #[test]
 fn blocking_acquire_holds_up_later_writes() {
     let mut cluster = Cluster::start(1);

@@ -17,7 +17,8 @@ fn many_touches_through_a_follower_cost_two_keep_alives() {
     let mut cluster = Cluster::start(3);
     let mut client = Client::of(&cluster, cluster.follower());
     let session = open_session(&mut cluster, &mut client);
-    // The rounds last much longer than the TTL together.
+    // Ten rounds of 500 ms outlast the session's TTL of 1 s, so the session survives only if the
+    // keep-alives work.
     for _ in 0..10 {
         (0..100).for_each(|_| client.dispatcher.touch(session).unwrap());
         for _ in 0..2 {

@@ -12,7 +12,8 @@ use state::mutant::Mutant;
 
 use crate::client::{Client, catch_up, execute, get, put};
 
-/// A single node, a client of it, and its revision.
+/// Returns a single-node cluster that holds the key `a`, a client of that node, and the current
+/// revision.
 fn single() -> (Cluster, Client, u64) {
     let mut cluster = Cluster::start(1);
     let revision = execute(&mut cluster, [put("a", 1)]);
@@ -40,7 +41,8 @@ fn stat(cluster: &mut Cluster, node: u64, name: &str) -> u64 {
     stats.iter().find(|stat| stat.name == name).unwrap().value
 }
 
-/// A stream on `node` that stays parked while other keys change, and the newest revision.
+/// Opens a watch stream on `node` and then changes only keys that it does not watch. Returns the
+/// stream's client and the newest revision.
 fn quiet_stream(cluster: &mut Cluster, node: u64) -> (Client, u64) {
     let before = execute(cluster, [put("other", 1)]);
     let mut client = Client::of(cluster, node);
@@ -93,7 +95,8 @@ fn revision_larger_than_a_page_starts_a_page_and_spans_several() {
     assert!(events[1..31].is_sorted_by(|a, b| a.key < b.key));
 }
 
-/// A read that had skipped many changes stopped inside a revision, and split it needlessly.
+/// Regression test: a watch that had skipped many unrelated changes hit its work limit inside a
+/// revision, and needlessly split that revision across two pages.
 #[test]
 fn revision_arrives_whole_after_many_unrelated_changes() {
     let (mut cluster, mut client, _) = single();
@@ -115,7 +118,8 @@ fn hub_matches_a_revision_that_exceeds_one_pass() {
     assert_eq!(keys(&client.page(&mut cluster)), ["b/8999"]);
 }
 
-/// The hub has advanced for another watch, between this watch's read and its parking.
+/// After a watch has read one change, and before it waits again, the watch hub matches a second
+/// change on behalf of another watch. The first watch must still receive the second change.
 #[test]
 fn change_before_a_late_parking_is_delivered() {
     let (mut cluster, mut client, revision) = single();
@@ -132,7 +136,8 @@ fn change_before_a_late_parking_is_delivered() {
     idle.assert_silent(&mut cluster, 10);
 }
 
-/// The client had read part of a revision on a node that was ahead, and got that part again.
+/// Regression test: a client read part of a revision on a node that was ahead, resumed its watch on
+/// a lagging node, and received that part again.
 #[test]
 fn position_inside_a_future_revision_gets_only_the_rest() {
     let (mut cluster, mut client, _) = single();
@@ -285,7 +290,8 @@ fn unread_stream_holds_little_memory_blocks_no_request_and_misses_nothing() {
     assert!(events_before_reply.is_some_and(|count| count < 40), "{events_before_reply:?}");
 }
 
-/// A stopping node sent watches away without their progress, and the next node had compacted it.
+/// Regression test: a stopping node ended watches without reporting their progress. Clients resumed
+/// from older positions, which the next node had already compacted.
 #[test]
 fn stopping_node_reports_progress_before_it_ends_a_stream() {
     let mut cluster = Cluster::start(1);
@@ -318,7 +324,7 @@ fn isolated_node_reports_progress_and_rejects_watches_until_it_has_a_leader() {
     cluster.isolate(follower);
     assert_progress(&client.page(&mut cluster), newest);
     assert_eq!(client.failure(&mut cluster).certainty, Certainty::NotDone);
-    // A long poll has one reply, so the error goes to the next one.
+    // A long poll gets only one reply. This one reports progress, so the next poll gets the error.
     assert_progress(&poller.page(&mut cluster), newest);
     poller.submit(poll(newest));
     assert_eq!(poller.reply(&mut cluster).unwrap_err().certainty, Certainty::NotDone);
@@ -329,7 +335,8 @@ fn isolated_node_reports_progress_and_rejects_watches_until_it_has_a_leader() {
     client.assert_silent(&mut cluster, 2_000);
 }
 
-/// A client learned its progress only every 30 s, so it could not resume after a compaction.
+/// Regression test: a client learned the progress of an idle watch only every 30 s, so it could not
+/// resume the watch after a compaction.
 #[test]
 fn compaction_makes_a_node_report_progress() {
     let mut cluster = Cluster::start(1);
@@ -340,7 +347,8 @@ fn compaction_makes_a_node_report_progress() {
     assert_progress(&page, revision);
 }
 
-/// A follower applied changes and their compaction in one turn, and ended all of its watches.
+/// Regression test: a follower applied changes and compacted them in one event-loop iteration,
+/// before matching them to its watches, so all of its watches failed.
 #[test]
 fn quiet_stream_survives_changes_that_are_compacted_before_the_hub_runs() {
     let (mut cluster, mut busy, before) = single();
@@ -356,12 +364,14 @@ fn quiet_stream_survives_changes_that_are_compacted_before_the_hub_runs() {
     assert_eq!(busy.failure(&mut cluster).code, ErrorCode::Compacted);
 }
 
-/// One watch that was parked at a compacted position ended all other watches.
+/// Regression test: when one watch began to wait at a position that was already compacted, all
+/// other watches of the node failed too.
 #[test]
 fn watch_that_is_parked_behind_a_compaction_does_not_end_the_others() {
     let (mut cluster, mut late, before) = single();
     late.watch("late", before);
-    // The page needs a value from disk, so the watch is outside the hub during the compaction.
+    // The event's value must be read from disk, so the watch is not waiting in the watch hub when
+    // the compaction happens.
     execute(&mut cluster, [put("late", 100)]);
     (0..10).for_each(|_| cluster.step());
     assert!(late.dispatcher.poll().is_none());
@@ -372,7 +382,8 @@ fn watch_that_is_parked_behind_a_compaction_does_not_end_the_others() {
     assert_progress(&quiet.page(&mut cluster), revision);
 }
 
-/// The changes that the follower missed are not in its log: they arrive inside the snapshot.
+/// A follower that catches up by snapshot never sees the missed changes in its log. Its watch
+/// streams must get them from the history inside the snapshot.
 #[test]
 fn stream_misses_nothing_when_its_node_installs_a_snapshot() {
     let mut cluster = Cluster::start(3);
@@ -397,8 +408,9 @@ fn stream_misses_nothing_when_its_node_installs_a_snapshot() {
     assert!(cluster.snapshots_sent() > 0);
 }
 
-/// The state gained many revisions while a stream waited for its client. The stream then parked at
-/// its old position, and the hub matched all those revisions again before any new one.
+/// Regression test: the state gained many revisions while a watch stream waited for its slow
+/// client. The stream then returned to the watch hub at its old position, and the hub matched all
+/// those revisions again before any new one.
 #[test]
 fn stream_that_is_far_behind_reads_on_instead_of_rewinding_the_hub() {
     let (mut cluster, mut slow, revision) = single();
@@ -411,7 +423,8 @@ fn stream_that_is_far_behind_reads_on_instead_of_rewinding_the_hub() {
     assert_eq!(cluster.service(1).clients().matched_revision(), Some(newest));
 }
 
-/// Reads whose values came from disk kept a connection's watches from ever getting their turn.
+/// Regression test: while a connection had many reads waiting for values from disk, its watches
+/// were never served.
 #[test]
 fn stream_is_served_beside_many_reads_from_disk() {
     let (mut cluster, mut client, _) = single();
@@ -426,14 +439,15 @@ fn stream_is_served_beside_many_reads_from_disk() {
     assert_eq!(keys(&page), ["a"]);
 }
 
-/// A client that keeps all the node's memory for unread replies.
+/// Returns a client that holds the node's entire client memory budget.
 fn exhaust_memory(cluster: &Cluster) -> Client {
     let mut hoarder = Client::of(cluster, 1);
     hoarder.dispatcher.account(usize::try_from(cluster.budget(1).bytes_max()).unwrap());
     hoarder
 }
 
-/// A stream with more than a small page pending failed, and failed again after each reopening.
+/// Regression test: while memory was short, a watch stream with more than 64 KiB of pending events
+/// failed, and failed again each time that it was reopened.
 #[test]
 fn stream_continues_in_small_pages_while_memory_is_short() {
     let (mut cluster, mut client, revision) = single();
@@ -450,7 +464,8 @@ fn stream_continues_in_small_pages_while_memory_is_short() {
     assert_eq!(client.failure(&mut cluster).code, ErrorCode::TooManyRequests);
 }
 
-/// Every long poll counted as waiting, although it had events and was answered at once.
+/// Regression test: every long poll counted against the connection's limit on waiting requests,
+/// even if it had events and could be answered immediately.
 #[test]
 fn long_poll_with_events_is_answered_at_the_waiting_limit() {
     let limits = Limits { inflight_requests_max: 2, ..Limits::default() };

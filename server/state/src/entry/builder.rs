@@ -18,8 +18,8 @@ const COUNT_OFFSET: usize = 4;
 pub struct EntryBuilder {
     bytes: BytesMut,
     count: u32,
-    /// The number of ordered value comparisons in the entry. Each one loads a value of arbitrary
-    /// length before the entry is applied.
+    /// The number of less-than and greater-than value comparisons in the entry. Each one loads a
+    /// value of arbitrary length before the entry is applied.
     ordered: usize,
 }
 

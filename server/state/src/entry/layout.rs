@@ -65,8 +65,8 @@ pub fn encode_command_ref(origin: Origin, command: &CommandRef<'_>, out: &mut By
     let parts = Parts::of(command, &mut number);
     let bytes = parts.encoded_bytes();
     let start = out.len();
-    // Reserve space for the principal, so that appending it later does not reallocate and copy the
-    // value.
+    // Reserve space for the user ID and credential, so that `set_principal` can append them without
+    // reallocating and copying the value.
     out.reserve(bytes + PRINCIPAL_BYTES);
     out.put_u32_le(length_u32(bytes));
     out.put_u8(parts.kind);
@@ -292,7 +292,7 @@ fn eight_bytes(number: &mut [u8; 16], value: u64) -> &[u8] {
     low.as_slice()
 }
 
-/// The raw fields of a command, with its origin and principal.
+/// The raw fields of a command, with its session, sequence number, user ID and credential.
 pub(super) struct RawCommand<'a> {
     pub(super) parts: Parts<'a>,
     pub(super) origin: Origin,

@@ -21,12 +21,12 @@ pub struct EntryReader<'a> {
     commands: &'a [u8],
 }
 
-/// The origin of a compaction.
+/// Whether the leader or a client initiated a compaction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Compaction {
     /// The leader enforces the retention limits.
     Automatic,
-    /// A client named a revision.
+    /// A client requested compaction up to a revision.
     Requested,
 }
 
@@ -110,7 +110,8 @@ impl<'a> EntryReader<'a> {
         (0..self.count).map(next)
     }
 
-    /// Returns the position of the first command that cannot be applied at the first feature level.
+    /// Returns the position of the first command that cannot be applied at [`FIRST_LEVEL`], the
+    /// feature level without history or users.
     pub(crate) fn first_needing_history(&self) -> Option<u32> {
         let is_it = |DecodedCommand { command, user, .. }: DecodedCommand<'_>| {
             let is_harmless = matches!(

@@ -25,11 +25,11 @@ const PREFETCH_REQUESTS_MIN: usize = 4;
 /// Minimum number of keys for which prefetching pays off. A smaller index fits in the CPU caches.
 const PREFETCH_KEYS_MIN: u64 = 50_000;
 /// Minimum number of sessions for which prefetching pays off. It is low because each session's
-/// window is a separate allocation.
+/// cached responses are a separate allocation.
 const PREFETCH_SESSIONS_MIN: u64 = 100;
 
-/// Commands that are prefetched together. With more, prefetched data would be evicted from the L1
-/// cache before use.
+/// The number of commands whose keys and sessions are prefetched together. With more, prefetched
+/// data would be evicted from the L1 cache before use.
 const PREFETCH_GROUP: usize = 64;
 
 /// An entry is invalid, and none of it was applied. The node must halt, because no leader of this
@@ -55,8 +55,8 @@ impl State {
         compare::values_to_load(&self.store.keys, payload, ranges)
     }
 
-    /// Returns the values that a later entry will probably compare, for prefetching. Ranges are
-    /// left out.
+    /// Returns the values that a later entry will probably compare, for prefetching. Omits the
+    /// values of conditions that compare a whole key range.
     pub fn values_to_prefetch(&self, payload: &[u8]) -> Vec<ValueRequest> {
         compare::values_to_load(&self.store.keys, payload, Ranges::Without)
     }
@@ -140,8 +140,9 @@ impl State {
         self.partial_entry.is_some()
     }
 
-    /// Prefetches the index nodes for the keys of a batch of `requests`. Returns one hint per key,
-    /// or no hints if the batch or the index is too small to benefit.
+    /// Prefetches the index nodes for the keys of a batch of `requests` into the CPU cache. Returns
+    /// each key's probable index position, or an empty vector if the batch or the index is too
+    /// small to benefit.
     pub fn prefetch<'a>(&self, requests: usize, keys: impl Iterator<Item = &'a [u8]>) -> Vec<Hint> {
         if requests < PREFETCH_REQUESTS_MIN || self.store.keys.len() < PREFETCH_KEYS_MIN {
             return Vec::new();
@@ -149,8 +150,8 @@ impl State {
         self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>())
     }
 
-    /// Checks the entry against the feature level, then applies its header: the time and a new
-    /// feature level.
+    /// Checks that the cluster's feature level permits the entry's commands, then applies the
+    /// entry's header: the cluster time and any new feature level.
     fn begin(
         &mut self,
         entry: &EntryReader<'_>,
@@ -206,8 +207,8 @@ impl State {
         None
     }
 
-    /// Prefetches the sessions of `commands`. Returns one hint per command that has a session, or
-    /// no hints if prefetching does not pay off.
+    /// Prefetches the sessions of `commands` into the CPU cache. Returns a probable table position
+    /// for each command that has a session, or an empty vector if prefetching does not pay off.
     fn prefetch_sessions(&self, commands: &[DecodedCommand<'_>]) -> Vec<Hint> {
         if commands.len() < PREFETCH_REQUESTS_MIN
             || self.sessions.table.len() < PREFETCH_SESSIONS_MIN

@@ -23,8 +23,8 @@ use crate::session::{Admission, CachedResponse};
 use crate::source::EntrySource;
 use crate::transaction;
 
-/// The minimum size of a bump. 2^40 exceeds what the lost cluster can have issued: a million
-/// numbers per second for twelve days.
+/// The minimum amount by which a restore advances a counter. 2^40 exceeds what the lost cluster can
+/// have issued since the backup: a million numbers per second for twelve days.
 const BUMP_MIN: u64 = 1 << 40;
 
 /// Each second since 1970 reserves 2^20 numbers, so that clusters restored from one backup at
@@ -39,8 +39,8 @@ pub(super) struct Hints {
 }
 
 impl State {
-    /// Executes a command. Returns `None` if the budget ran out; executing the command again
-    /// resumes it.
+    /// Executes a command. Returns `None` if the apply step's work budget ran out; executing the
+    /// command again resumes it.
     pub(super) fn execute(
         &mut self,
         decoded: &DecodedCommand<'_>,
@@ -112,7 +112,8 @@ impl State {
         source: &EntrySource<'_>,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
-        // Authorize before touching the window: only the session's owner may read or advance it.
+        // Authorize before touching the session's deduplication window, because only the session's
+        // owner may read or advance it.
         if let Some(denial) = self.authorizer().sender_denial(decoded) {
             return Some(Outcome::Forbidden(denial));
         }
@@ -123,7 +124,8 @@ impl State {
                 None => self.perform(decoded, hints.key, source, budget),
             };
         }
-        // The first release stores no request fingerprints.
+        // Request fingerprints detect reused sequence numbers. The format of the first feature
+        // level does not store them, so use 0 there.
         let is_compared = self.level > FIRST_LEVEL && !mutant::is(Mutant::SequenceNotCompared);
         let fingerprint = if is_compared { decoded.fingerprint() } else { 0 };
         let admission =
@@ -320,8 +322,8 @@ impl State {
         Some(Outcome::SessionClosed { session, existed })
     }
 
-    /// Withdraws the queued acquires that the client has abandoned by advancing its session's
-    /// window past them.
+    /// Withdraws the queued lock acquires that the client has abandoned by advancing its session's
+    /// deduplication window past their sequence numbers.
     fn withdraw_evicted(&mut self, session: u64) {
         let sequences = mem::take(&mut self.withdrawn);
         if sequences.is_empty() {
@@ -346,7 +348,8 @@ impl State {
     }
 }
 
-/// Returns a number above every number that a cluster can have issued after `number`.
+/// Returns the value at which a counter continues after a restore. It exceeds every value that the
+/// original cluster can have issued since the backup recorded `number`.
 pub fn bump_counter(number: u64, unix_seconds: u64) -> u64 {
     number.saturating_add(BUMP_MIN).max(unix_seconds << PER_SECOND_BITS)
 }
@@ -367,8 +370,8 @@ impl State {
 
     /// Raises the counters of an empty state to at least `number`. Idempotent.
     fn bump_if_empty(&mut self, number: u64) -> Outcome {
-        // Reserved keys do not count, because the client that imports the data may need a user
-        // account first.
+        // Ignore the reserved keys, which store users and roles, because the client that imports
+        // the data may need a user account first.
         let keys = self.store.keys.count(b"", Some(RESERVED_KEYS));
         let locks = self.locks.table.len();
         if keys > 0 || locks > 0 {

@@ -107,7 +107,8 @@ impl State {
         self.get_hinted(key, Hint::NONE, revision)
     }
 
-    /// Like [`State::get_at`], with a hint from [`State::prefetch`].
+    /// Like [`State::get_at`], but starts the lookup at `hint`, the index position that
+    /// [`State::prefetch`] found.
     pub fn get_hinted(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
         self.store.get_at(key, hint, revision)
     }
@@ -136,7 +137,7 @@ impl State {
     }
 
     /// Returns up to `len_max` changes after a position, as a slice that outlives the borrow of the
-    /// state. If some changes after the position are compacted, the slice starts behind them.
+    /// state. If some of those changes are compacted, the slice starts at the first retained one.
     pub fn change_slice(&self, after: ChangePosition, len_max: usize) -> ChangeSlice {
         self.store.change_slice(after, self.revision(), len_max)
     }
@@ -158,7 +159,8 @@ impl State {
         self.store.versions(key, before)
     }
 
-    /// Returns the extent of the history, or `None` if the feature level keeps no history.
+    /// Returns the extent of the MVCC history, or `None` if the cluster's feature level is too low
+    /// to keep history.
     pub fn retained(&self) -> Option<HistoryExtent> {
         self.store.history.as_ref().map(History::retained)
     }

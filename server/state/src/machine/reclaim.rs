@@ -16,12 +16,13 @@ impl State {
         self.store.history.as_ref()?.compactable(keep, self.store.revision + 1)
     }
 
-    /// Like [`State::compactable`], but also retains the revisions that consumers and a scan at
-    /// revision `scan` still need. This protection ends when old versions outnumber the keys or old
-    /// values take more space than the current ones.
+    /// Like [`State::compactable`], but also retains the revisions that change feed consumers and a
+    /// paginated scan at revision `scan` still need. This protection ends when old versions
+    /// outnumber the keys or old values take more space than the current ones.
     pub fn compactable_with_pins(&self, scan: Option<u64>, keep: &Retention) -> Option<u64> {
         let upto = self.compactable(keep)?;
-        // A consumer or scan whose revision is already compacted retains nothing.
+        // Ignore a consumer or scan whose revision is already compacted: retaining more history
+        // cannot help it.
         let readable = self.oldest_revision()..upto;
         let read = self.consumers().map(|(_, revision)| revision).chain(scan);
         let Some(revision) = read.filter(|read| readable.contains(read)).min() else {
@@ -51,8 +52,8 @@ impl State {
         }
     }
 
-    /// Takes the store that an incremental delete has replaced, so that the caller can drop it in
-    /// steps.
+    /// Takes the old store that a delete of many keys has replaced with a copy, so that the caller
+    /// can free it in steps.
     pub fn take_deferred_drop(&mut self) -> Option<DeferredDrop> {
         self.replaced_store.take().map(|replaced_store| replaced_store.dismantle())
     }
@@ -68,12 +69,13 @@ impl State {
         stores.map(Store::dismantle).chain([tables])
     }
 
-    /// Returns the bytes that current values occupy in a log slot of this node.
+    /// Returns the bytes that current values occupy in one log slot (log file) of this node.
     pub fn live_bytes(&self, slot: u32) -> u64 {
         self.store.keys.live().of(slot)
     }
 
-    /// Returns the bytes that values of old revisions occupy in a log slot of this node.
+    /// Returns the bytes that values of old revisions occupy in one log slot (log file) of this
+    /// node.
     pub fn superseded_bytes(&self, slot: u32) -> u64 {
         self.store.history.as_ref().map_or(0, |history| history.slots().of(slot))
     }
@@ -83,7 +85,8 @@ impl State {
         self.is_stored_at_hinted((key, Hint::NONE), location, checksum)
     }
 
-    /// Like [`State::is_stored_at`], with a hint from [`State::prefetch`].
+    /// Like [`State::is_stored_at`], but starts the lookup at the index position that
+    /// [`State::prefetch`] found.
     pub fn is_stored_at_hinted(
         &self,
         key: (&[u8], Hint),

@@ -7,7 +7,7 @@ use crate::history::History;
 use crate::self_check::BitFlip;
 use crate::self_check::CheckStatus;
 
-/// The table that the verification pass is visiting.
+/// The table that the memory self-check is currently verifying.
 #[derive(Clone, Copy, Default)]
 enum Table {
     #[default]
@@ -16,7 +16,7 @@ enum Table {
     Locks,
 }
 
-/// The progress of the memory self-check, and whether the state is quarantined.
+/// The progress of the memory self-check, and whether the state has been marked as corrupt.
 #[derive(Clone, Default)]
 pub(super) struct Check {
     table: Table,
@@ -59,7 +59,8 @@ impl State {
         scalars.finish().wrapping_add(self.consumers.sum())
     }
 
-    /// Verifies about `items_max` more items. After the last item, the next call starts a new pass.
+    /// Continues the memory self-check, which recomputes item hashes to detect corruption, for
+    /// about `items_max` items. After the last item, the next call starts a new pass.
     ///
     /// Requires: `items_max` is not 0.
     pub fn check(&mut self, items_max: usize) -> CheckStatus {
@@ -92,8 +93,8 @@ impl State {
     /// if no suitable item exists.
     pub fn flip(&mut self, flip: BitFlip, choice: usize) -> bool {
         if self.is_within_entry() {
-            // An incremental delete works on a copy-on-write clone of the store, and the flip would
-            // reach only one of the two copies.
+            // A partially applied entry may be deleting keys in a copy-on-write clone of the store,
+            // and the bit flip would reach only one of the two copies.
             return false;
         }
         match flip {

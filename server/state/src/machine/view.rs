@@ -1,4 +1,5 @@
-//! Opens, streams and closes the view from which checkpoints are written; see [`crate::snapshot`].
+//! Opens, streams and closes the view: a copy-on-write, point-in-time copy of the state from which
+//! a checkpoint is written. See [`crate::snapshot`].
 
 use super::State;
 use crate::deferred_drop::DeferredDrop;
@@ -9,11 +10,11 @@ use crate::snapshot::records::{Counts, Header, HistoryBounds};
 use crate::snapshot::{View, ViewProgress, records};
 
 impl State {
-    /// Opens a view of the state at the current applied index. The view uses memory only for data
-    /// that changes while it is open.
+    /// Opens a view, a point-in-time copy of the state for writing a checkpoint, at the current
+    /// applied index. The view uses memory only for data that changes while it is open.
     ///
-    /// Requires: no view is open, no change is [untrimmed](State::untrimmed), and no entry is
-    /// [partially applied](State::is_within_entry).
+    /// Requires: no view is open, all compacted changes are [freed](State::untrimmed), and no entry
+    /// is [partially applied](State::is_within_entry).
     pub fn view_begin(&mut self) {
         assert!(self.view.is_none(), "only one view may be open");
         assert!(!self.is_within_entry(), "a view cannot start within an entry");
@@ -23,42 +24,45 @@ impl State {
         self.view = Some(view);
     }
 
-    /// Returns the log slots that store the view's values.
+    /// Returns the log slots (log files) that store the values of the checkpoint being written.
     ///
-    /// Requires: a view is open.
+    /// Requires: [`State::view_begin`] has opened a view.
     pub fn view_slots(&self) -> &[u32] {
         self.view.as_ref().expect("a view is open").slots()
     }
 
-    /// Appends up to `bytes_max` further bytes of the view to `out`. The last piece may be empty.
+    /// Appends up to `bytes_max` further bytes of the checkpoint being written to `out`. The last
+    /// piece may be empty.
     ///
-    /// Requires: a view is open, and `bytes_max` is not 0.
+    /// Requires: [`State::view_begin`] has opened a view, and `bytes_max` is not 0.
     pub fn view_next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {
         self.view.as_mut().expect("a view is open").next(bytes_max, out)
     }
 
-    /// Returns whether the streamed items match the state hash. Memory corruption must not reach a
-    /// checkpoint, because the log before a checkpoint is discarded.
+    /// Returns whether the items written to the checkpoint match the state hash. Memory corruption
+    /// must not reach a checkpoint, because the log before a checkpoint is discarded.
     ///
-    /// Requires: a view is open and completely streamed.
+    /// Requires: a view is open, and [`State::view_next`] has returned all of its bytes.
     pub fn view_is_valid(&self) -> bool {
         self.view.as_ref().expect("a view is open").is_valid()
     }
 
-    /// Takes the sessions and locks out of the view once they are streamed, for dropping in steps.
-    /// They change often, and releasing them early avoids copy-on-write costs.
+    /// Takes the checkpoint's copy of the sessions and locks once they are written, so that the
+    /// caller can free it in steps. They change often, and releasing the copy early avoids
+    /// copy-on-write costs.
     pub fn view_release_streamed(&mut self) -> Option<DeferredDrop> {
         self.view.as_mut()?.release_streamed()
     }
 
-    /// Closes the view, even if it is not completely streamed, and returns its trees for dropping
-    /// in steps. Returns `None` if no view is open.
+    /// Closes the checkpoint's point-in-time view, even if it is not completely written, and
+    /// returns its trees so that the caller can free them in steps. Returns `None` if no view is
+    /// open.
     pub fn view_end(&mut self) -> Option<DeferredDrop> {
         self.view.take().map(View::into_deferred_drop)
     }
 
-    /// Returns an upper bound on the size of a view opened now, which is exact without history.
-    /// Scans the sessions and locks, but not the keys.
+    /// Returns an upper bound on the size of a checkpoint taken now, which is exact without
+    /// history. Scans the sessions and locks, but not the keys.
     pub fn view_bytes_estimate(&self) -> u64 {
         let sessions =
             self.sessions.table.iter().map(|(_, session)| records::session_bytes(session));

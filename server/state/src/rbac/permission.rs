@@ -195,7 +195,8 @@ fn of_operation(
     denial: impl Fn(Permission<'_>) -> Option<Denial>,
 ) -> Option<Denial> {
     match *operation {
-        // The caller's walk visits the nested operations.
+        // An `if` needs no permission itself. The caller visits its conditions and branches
+        // separately.
         Operation::If { .. } => None,
         Operation::Condition(condition) | Operation::Require { condition, .. } => match condition {
             Condition::Value { key, .. } => denial(Permission::key(Verb::Read, key)),
@@ -212,7 +213,8 @@ fn of_operation(
             .or_else(|| denial(Permission::key(Verb::Read, key))),
         Operation::Delete { start, end } => denial(Permission::keys(Verb::Write, start, end)),
         Operation::PutSequential { prefix, .. } => {
-            // The revision suffix starts with a decimal digit.
+            // The new key is the prefix followed by decimal digits, so require write permission on
+            // all keys that continue the prefix with a digit.
             let [first, end] = [b'0', b'9' + 1].map(|digit| [prefix, &[digit]].concat());
             denial(Permission::keys(Verb::Write, &first, Some(&end)))
         }

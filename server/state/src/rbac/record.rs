@@ -24,7 +24,8 @@ const TOKEN_HASH_BYTES: usize = 32;
 /// A decoded reserved key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Record<'a> {
-    /// Marks the preparation phase, during which access control is not enforced.
+    /// While this key exists, users can be set up without access control being enforced. It has no
+    /// effect once a user has the admin role.
     Preparation,
     /// Defines a user. The key's value is the password hash, or empty if the user has no password.
     User(&'a str),

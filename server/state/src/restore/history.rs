@@ -18,19 +18,22 @@ pub(super) struct HistoryBuilder {
     revision: u64,
     /// The time and user of the next change, if they differ from those of the previous change.
     meta: Option<RevisionMeta>,
-    /// The previous item of the next change's key, if that change is the key's first.
+    /// The item that the next change replaces, if that change is the first of its key in the
+    /// history.
     previous: Option<(Key, Item)>,
-    /// The keys that have a change so far. The table is never iterated, so its random order cannot
-    /// affect the result.
+    /// The keys for which a change has been restored so far. The table is never iterated, so its
+    /// random order cannot affect the result.
     seen: HashTable<ChangedKey>,
     hasher: RandomState,
     /// The number of changes that produced a key's current item.
     newest: u64,
-    /// The number of keys whose latest change so far does not match their current state.
+    /// The number of keys whose latest restored change does not match the key's current item. It
+    /// must be 0 at the end.
     open: u64,
 }
 
-/// A key that has a change. The key's bytes are stored in its latest change.
+/// A key for which a change has been restored. The key's bytes are not stored here, but in its
+/// latest change.
 struct ChangedKey {
     hash: u64,
     /// The number of the key's latest change so far.
@@ -131,8 +134,8 @@ impl HistoryBuilder {
         (None, newest_revision)
     }
 
-    /// Checks that the revision and sub-revision of `after` follow the last change. Returns the
-    /// number that the change will get.
+    /// Checks that the change that produced `after` directly follows the last restored change, by
+    /// revision and by position within the revision. Returns the change's number in the list.
     fn check_position(&self, after: &Item) -> Result<u64, Problem> {
         let changes = self.history.changes();
         let (number, revision) = (changes.end(), after.mod_revision);
@@ -150,8 +153,8 @@ impl HistoryBuilder {
         Ok(number)
     }
 
-    /// Returns the history if its changes end in the current keys. `recent` is the number of
-    /// current keys that were modified within the history.
+    /// Returns the history, after checking that each key's last change matches its current item.
+    /// `recent` is the number of current keys that were modified within the history.
     pub(super) fn finish(self, recent: u64) -> Result<History, Problem> {
         if self.previous.is_some() || self.open > 0 || self.newest != recent {
             return Err("the latest changes in the history do not match the current keys");

@@ -25,7 +25,7 @@ const VERSION_MAX: u64 = 1 << 47;
 
 pub(super) const LENGTH_MISMATCH: Problem = "its fields do not match its declared length";
 
-/// A bound on slot numbers that no data directory reaches.
+/// An upper bound on the numbers of log slots (log files), which no data directory reaches.
 const SLOTS_MAX: u32 = 1 << 22;
 
 /// Checks that an item's version and revisions are possible in a store at `revision`.
@@ -104,7 +104,7 @@ fn read_response(reader: &mut Cursor<'_>) -> Option<(u64, [u64; 3])> {
     Some((reader.u64()?, [reader.u64()?, reader.u64()?, reader.u64()?]))
 }
 
-/// Decodes the time and user of a run of revisions.
+/// Decodes the time and user that a series of consecutive revisions shares.
 pub(super) fn decode_revision_meta(record: &[u8]) -> Result<RevisionMeta, Problem> {
     let mut reader = Cursor::new(record);
     let ms = reader.u64().ok_or(LENGTH_MISMATCH)?;
@@ -127,9 +127,9 @@ pub(super) fn decode_consumer(record: &[u8]) -> Result<(Key, u64), Problem> {
 /// How records store large values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Values {
-    /// As locations in this node's log, as in a checkpoint.
+    /// A record holds the value's location in this node's log, as in a checkpoint.
     Located,
-    /// Embedded in the record, as in a peer's snapshot.
+    /// A record holds the value itself, as in a peer's snapshot.
     Embedded,
 }
 

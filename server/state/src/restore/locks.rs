@@ -13,7 +13,7 @@ use crate::lock::{Claim, Holder, Lock, Locks, Queue, Waiter};
 use crate::session::Sessions;
 use crate::snapshot::records::{CLAIM_BYTES, Framing, Problem, V2_WAITER_BYTES};
 
-/// The part of a lock record that precedes its claims.
+/// The part of a lock record that precedes its holders and waiters.
 struct Header<'a> {
     holder: Option<Holder>,
     queue: Queue,
@@ -84,7 +84,8 @@ fn read_v2_header<'a>(reader: &mut Cursor<'a>) -> Option<Header<'a>> {
     })
 }
 
-/// Reads a claim, its token or ticket, its terms, and the time at which it was granted or queued.
+/// Reads one holder or waiter: its acquire request, its fencing token or queue ticket, its lock
+/// mode and delay, and the time at which it was granted or queued.
 fn read_claim(reader: &mut Cursor<'_>, framing: Framing) -> Option<(Claim, u64, LockTerms, u64)> {
     let claim = Claim { session: reader.u64()?, sequence: reader.u64()? };
     let number = reader.u64()?;
@@ -94,8 +95,8 @@ fn read_claim(reader: &mut Cursor<'_>, framing: Framing) -> Option<(Claim, u64, 
     Some((claim, number, LockTerms::from_word(reader.u64()?), reader.u64()?))
 }
 
-/// Checks that every claim has a live session, that every waiter is `Queued` in its session's
-/// window, and that a claim has the same status in all of its locks.
+/// Checks a restored lock: every holder has a live session, every waiter is recorded as `Queued` in
+/// its session, and a multi-lock acquire has the same status in all of its locks.
 pub(super) fn check_claims(lock: &Lock, locks: &Locks, sessions: &Sessions) -> Result<(), Problem> {
     if lock.is_idle() {
         return Err("it has no holder and no waiter");
@@ -133,7 +134,8 @@ pub(super) fn check_claims(lock: &Lock, locks: &Locks, sessions: &Sessions) -> R
     if !claims.iter().all(|(.., terms)| agree(terms)) {
         return Err("its holders and waiters have invalid or conflicting modes");
     }
-    // A multi-lock claim may already be known from a previously restored lock.
+    // A multi-lock acquire may already be known from a previously restored lock, and must have the
+    // same token there.
     let elsewhere = |(claim, token, _): &(Claim, u64, LockTerms)| {
         locks.token_of(*claim).is_none_or(|known| known == *token)
     };

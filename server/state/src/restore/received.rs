@@ -14,7 +14,7 @@ use crate::snapshot::records::{Framing, Kind, encode_item, encode_newest, encode
 pub struct ReceivedPrefix {
     /// The newly received records, in checkpoint format.
     pub bytes: Vec<u8>,
-    /// The log slots that store the values of those records.
+    /// The log slots (log files) that store the large values of the newly received records.
     pub slots: BTreeSet<u32>,
     /// The offset in the snapshot stream up to which everything is stored.
     pub upto: u64,
@@ -33,10 +33,11 @@ impl ReceivedPrefix {
         self.add(&record);
     }
 
-    /// Appends an item that is inline or whose value already has a location.
+    /// Appends the record of an item whose value is inline or has already been written to this
+    /// node's log.
     pub(super) fn add_item(&mut self, framing: Framing, kind: Kind, key: &[u8], item: &Item) {
         let before = self.bytes.len();
-        // Only a change that shares its value with the key's current item has no value.
+        // An item lacks its value only in a change record that refers to the key's current value.
         let encode = if item.lacks_value() { encode_newest } else { encode_item };
         framing.put(kind, &mut self.bytes, |out| encode(key, item, out));
         self.upto += (self.bytes.len() - before) as u64;
@@ -46,7 +47,8 @@ impl ReceivedPrefix {
         }
     }
 
-    /// Takes the accumulated records and slots for the caller to persist. The offset is preserved.
+    /// Takes the records received since the last call, with the log files of their values, for the
+    /// caller to persist. `upto` keeps its value.
     #[must_use]
     pub fn take(&mut self) -> ReceivedPrefix {
         let upto = self.upto;

@@ -17,21 +17,23 @@ use crate::value::ValueRef;
 
 pub(super) struct ValueBatcher {
     batch_bytes_max: usize,
-    /// The batch that is being filled; `number` is its ordinal.
+    /// The batch of values that is being filled. `number` counts the batches before it.
     batch: ValueBatch,
     number: u64,
     /// Full batches that the caller has not taken yet.
     pub(super) full: VecDeque<ValueBatch>,
-    /// The number of batches that have a location.
+    /// The number of value batches that the caller has written to the log.
     placed: u64,
-    /// The queued records in order, starting with the first whose value has no location.
+    /// The queued records in order, starting with the first whose value has not been written to the
+    /// log yet.
     waiting: VecDeque<Waiting>,
     pub(super) received: ReceivedPrefix,
     /// Whether the current input replays records that were received before a restart.
     pub(super) is_resuming: bool,
 }
 
-/// A record that is queued until it and all earlier records have their value locations.
+/// A snapshot record. It is added to the state once its value, and those of all earlier records,
+/// have been written to the log.
 pub(super) enum Ready {
     Item(Kind, Key, Item),
     /// The time and user of the changes that follow.
@@ -40,8 +42,8 @@ pub(super) enum Ready {
 
 struct Waiting {
     ready: Ready,
-    /// The number of the batch that holds the value and the offset in it, until the batch has a
-    /// location.
+    /// The number of the batch that holds the record's value, and the offset in that batch. `None`
+    /// if the value is inline or the batch has been written to the log.
     value: Option<(u64, usize)>,
 }
 
@@ -107,7 +109,7 @@ impl ValueBatcher {
         self.placed += 1;
     }
 
-    /// Dequeues the next record, unless it still waits for a location.
+    /// Dequeues the next record, unless its value has not been written to the log yet.
     pub(super) fn next(&mut self, framing: Framing) -> Option<Ready> {
         let waiting = self.waiting.pop_front_if(|waiting| waiting.value.is_none())?;
         match &waiting.ready {

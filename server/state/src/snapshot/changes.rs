@@ -1,4 +1,4 @@
-//! Encodes the retained changes of a view as records.
+//! Encodes the retained history of puts and deletes as checkpoint records.
 
 use std::mem;
 use std::ops::ControlFlow;
@@ -68,8 +68,8 @@ impl ChangesView {
         }
     }
 
-    /// Records the `mod_revision` of a current key. Every key passes through here before the
-    /// changes are streamed.
+    /// Records the `mod_revision` of a current key. Must be called for every key before the changes
+    /// are encoded.
     pub(super) fn pass_key(&mut self, item: &Item) {
         // There are no more retained revisions than changes. A greater offset is corruption and
         // must not cause a large allocation.
@@ -135,7 +135,8 @@ fn encode_change(
     if !before.is_absent() && before.mod_revision < kept_from {
         Framing::Prefixed.put(Kind::Previous, out, |out| records::encode_item(key, before, out));
     }
-    // Repeating an inline value is cheaper than looking up the key.
+    // Omit the value only if it is stored in the log and is the key's current value. Repeating an
+    // inline value is cheaper than looking up the key.
     let has_value = after.location().is_none() || !is_newest();
     let encode = if has_value { records::encode_item } else { records::encode_newest };
     Framing::Prefixed.put(Kind::Change, out, |out| encode(key, after, out));

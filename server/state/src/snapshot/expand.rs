@@ -9,7 +9,7 @@ use super::records::{Counts, Framing, Header, RecordExtent, VALUE_EMBEDDED, VALU
 use crate::bytes_reader::Cursor;
 use crate::record_size::ITEM_HEADER_BYTES;
 
-/// A piece of an expanded snapshot.
+/// A piece of a snapshot for a peer: bytes from the checkpoint, or a value to read from the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Piece {
     /// Bytes to send unchanged.
@@ -23,7 +23,8 @@ pub enum Piece {
 #[derive(Debug, Default)]
 pub struct Expander {
     buffer: Vec<u8>,
-    /// `None` until the header is decoded.
+    /// The record format and the records still expected; `None` until the checkpoint's header is
+    /// decoded.
     remaining: Option<Remaining>,
 }
 
@@ -32,7 +33,8 @@ struct Remaining {
     framing: Framing,
     /// The number of records still expected.
     counts: Counts,
-    /// The total bytes that expansion adds.
+    /// How many bytes longer the snapshot is than the checkpoint, because it embeds the large
+    /// values.
     located_bytes: u64,
 }
 

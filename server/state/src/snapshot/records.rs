@@ -26,7 +26,7 @@ pub(crate) const MAGIC: [u8; 8] = *b"hfstate\0";
 /// The header size in version 2. Version 3 adds three words.
 const HEADER_BYTES_MIN: usize = 112;
 const HISTORY_BOUNDS_BYTES: usize = 24;
-/// The header's checksum and a zero `u32`.
+/// The size of the fields that end the header: its checksum and a zero `u32`.
 const HEADER_END_BYTES: usize = 8;
 pub(crate) const SESSION_HEADER_BYTES: usize = 56;
 pub(crate) const RESPONSE_BYTES: usize = 32;
@@ -52,13 +52,13 @@ pub(crate) enum Kind {
     Lock = 2,
     /// The current item of a key.
     Key = 3,
-    /// The item that a key had before its first retained change, which is the next record.
+    /// The item that a key had before its first retained change. The record of that change follows.
     Previous = 4,
     /// The item or tombstone that a change produced.
     Change = 5,
     /// The time and user of the changes that follow.
     RevisionMeta = 6,
-    /// The offset of a consumer.
+    /// The name and offset of a change feed consumer.
     Consumer = 7,
 }
 
@@ -113,7 +113,8 @@ pub(crate) struct Header {
     pub(crate) grants: u64,
     pub(crate) sessions_opened: u64,
     pub(crate) counts: Counts,
-    /// How many bytes longer the snapshot is than the checkpoint.
+    /// How many bytes longer a snapshot for a peer is than the checkpoint, because it embeds the
+    /// large values.
     pub(crate) located_bytes: u64,
     pub(crate) hash: u128,
     /// The bounds of the history; `None` at the first feature level.
@@ -434,7 +435,7 @@ pub(crate) fn encode_lock(framing: Framing, name: &[u8], lock: &Lock, out: &mut 
     }
 }
 
-/// Encodes a lock in the version 2 format: one holder, without terms or times.
+/// Encodes a lock in the version 2 format: one holder, without lock mode, lock delay or times.
 fn encode_v2_lock((name, waiters): (&[u8], u32), lock: &Lock, out: &mut Vec<u8>) {
     let holder = lock.holders.first().expect("at the first feature level each lock is held");
     put_lengths([length_u32(name.len()), waiters], out);

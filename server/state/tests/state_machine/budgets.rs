@@ -16,8 +16,8 @@ use crate::trial::to_model;
 /// A revision and all keys at that revision.
 pub(crate) type Step = (u64, BTreeMap<Bytes, ModelItem>);
 
-/// Applies an entry with random small budgets. `steps` are the model's states before the entry and
-/// after each command.
+/// Applies an entry in several steps, each with a small random work budget. `steps` are the model's
+/// states before the entry and after each command.
 pub(crate) fn apply(
     node: &mut Node,
     commands: &[(Origin, Command)],
@@ -49,8 +49,8 @@ pub(crate) fn apply(
     }
 }
 
-/// Returns the index of the step that the node's state matches, and checks that all read methods
-/// agree with it.
+/// Returns the index of the model state in `steps` that the node's state matches, and checks that
+/// all read methods agree with it.
 fn matching_step(node: &Node, steps: &[Step]) -> usize {
     let state = &node.state;
     let (mut keys, revision) = (BTreeMap::new(), state.revision());

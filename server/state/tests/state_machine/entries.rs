@@ -83,7 +83,7 @@ proptest! {
     fn any_bytes_never_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let mut out = Vec::new();
         prop_assert!(Node::new().apply_payload(1, &Bytes::from(bytes.clone()), &mut out).is_err());
-        // A valid version lets the decoder reach the later checks.
+        // Set a valid entry version, so that the decoder reaches its later checks.
         if let Some(version) = bytes.get_mut(..4) {
             version.copy_from_slice(&[1, 0, 0, 0]);
         }

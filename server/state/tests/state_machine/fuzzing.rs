@@ -40,7 +40,8 @@ pub(crate) fn snapshot_decode(data: &[u8]) {
     if is_forged && let Some(stated) = bytes.get(88..104).filter(|_| bytes.len() >= 112) {
         let stated = u128::from_le_bytes(stated.try_into().unwrap());
         forge_header(&mut bytes, stated);
-        // Like an attacker, use each error to correct the header.
+        // Use the values in each error to correct the forged header, so that the restorer reaches
+        // its later checks.
         if let Err(RestoreError::LocatedBytes { found, .. }) = read(&bytes) {
             bytes[80..88].copy_from_slice(&found.to_le_bytes());
             forge_header(&mut bytes, stated);

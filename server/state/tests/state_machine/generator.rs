@@ -13,7 +13,8 @@ use state::{
 /// A `SplitMix64` generator, implemented here so that a seed always yields the same sequence.
 pub(crate) struct Random {
     state: u64,
-    /// Fuzzer input, consumed one byte per choice before the generator takes over.
+    /// Fuzzer input. Each random choice consumes one byte, and the generator takes over when none
+    /// is left.
     bytes: VecDeque<u8>,
 }
 
@@ -77,7 +78,8 @@ pub(crate) struct Clients {
     held: Vec<(u64, Bytes, u64)>,
     /// The store's revision, for commands that name a revision.
     revision: u64,
-    /// Whether the feature level allows transactions and the other history-level commands.
+    /// Whether the cluster's feature level allows transactions and the other commands of
+    /// `HISTORY_LEVEL`.
     has_history: bool,
 }
 
@@ -157,8 +159,9 @@ impl Clients {
         self.origin_in(session)
     }
 
-    /// Returns the next origin of a session. Sessions beyond the spread share one counter, which
-    /// just yields more irregular sequence numbers.
+    /// Returns the session and sequence numbers for a session's next command. Sessions with IDs
+    /// above `spread.sessions` share one counter, which just yields more irregular sequence
+    /// numbers.
     fn origin_in(&mut self, session: u64) -> Origin {
         let counted = usize::try_from(session.min(self.spread.sessions)).unwrap();
         let (next, lowest) = &mut self.sequences[counted];

@@ -24,12 +24,14 @@ pub(crate) fn entry(now_ms: u64, commands: &[(Origin, Command)]) -> Bytes {
     builder.finish()
 }
 
-/// Returns the origin of a client that has received all responses before `sequence`.
+/// Returns the session and sequence numbers of a request whose client has received all responses
+/// before `sequence`.
 pub(crate) fn from(session: u64, sequence: u64) -> Origin {
     Origin { session, sequence, lowest_unanswered: sequence }
 }
 
-/// Returns the origin of a client that still waits for the responses from `lowest_unanswered` on.
+/// Returns the session and sequence numbers of a request whose client still waits for the responses
+/// from `lowest_unanswered` on.
 pub(crate) fn waiting_from(session: u64, sequence: u64, lowest_unanswered: u64) -> Origin {
     Origin { session, sequence, lowest_unanswered }
 }
@@ -58,7 +60,7 @@ pub(crate) fn resolved(session: u64, sequence: u64, outcome: Outcome) -> Applied
     Applied { session, sequence, position: RESOLVED, outcome }
 }
 
-/// A fake log that stores each payload in its own slot.
+/// A fake log that stores each payload in its own slot (log file).
 #[derive(Clone, Default)]
 pub(crate) struct FakeLog {
     payloads: Vec<Bytes>,
@@ -284,7 +286,7 @@ impl Download {
 pub(crate) fn forge_header(bytes: &mut [u8], hash: u128) {
     bytes[88..104].copy_from_slice(&hash.to_le_bytes());
     let end = if bytes[8] == 2 { 104 } else { 128 };
-    // A truncated header is rejected without a checksum.
+    // Skip the checksum if the header is truncated: the restorer rejects such a header anyway.
     if let Some((covered, rest)) = bytes.split_at_mut_checked(end)
         && let Some(checksum) = rest.first_chunk_mut()
     {

@@ -93,7 +93,8 @@ fn watch_from_revision_1_works_until_a_change_is_compacted() {
 }
 
 /// Regression test: a replica restored from a snapshot recorded a different time for the next
-/// change than replicas with untrimmed changes, so their snapshots differed.
+/// change than replicas that had not yet freed their compacted changes, so their snapshots
+/// differed.
 #[test]
 fn snapshots_do_not_depend_on_untrimmed_changes() {
     let mut node = node();
@@ -106,8 +107,8 @@ fn snapshots_do_not_depend_on_untrimmed_changes() {
     assert_eq!(snapshot(&restored), snapshot(&node));
 }
 
-/// Regression test: reads of the revisions that a bump skipped returned the data from before the
-/// bump.
+/// Regression test: after a restore had advanced the revision counter, reads of the skipped
+/// revisions returned the data from before the jump.
 #[test]
 fn revisions_skipped_by_a_bump_are_unreadable() {
     let mut node = node();
@@ -182,7 +183,7 @@ fn scan_pins_its_revision_until_old_versions_outnumber_keys() {
     }
     run(&mut node, put("a", "5"));
     assert_eq!(node.state.compactable_with_pins(Some(read), &nothing), Some(read + 1));
-    // A scan of an already compacted revision retains nothing.
+    // A scan at an already compacted revision does not hold back compaction.
     let next = node.state.revision() + 1;
     assert_eq!(node.state.compactable_with_pins(Some(read - 1), &nothing), Some(next));
 }
@@ -240,7 +241,8 @@ fn bump_of_an_empty_store_advances_all_counters() {
     assert_eq!(snapshot(&restore(&snapshot(&node))), snapshot(&node));
 }
 
-/// A revision may have more changes than the 16-bit sub-revision can count.
+/// A revision may have more than 65,536 changes, although an item stores the position of its change
+/// in only 16 bits.
 #[test]
 fn a_revision_of_a_hundred_thousand_changes_can_be_read() {
     let mut node = node();

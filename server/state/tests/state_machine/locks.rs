@@ -198,7 +198,8 @@ fn five() -> (Node, [u64; 5]) {
     (node, sessions)
 }
 
-/// Otherwise a steady stream of readers would starve the writer.
+/// New readers must queue behind a waiting writer. Otherwise a steady stream of readers would
+/// starve the writer.
 #[test]
 fn readers_share_a_lock_and_wait_behind_a_writer_that_came_first() {
     let (mut node, [a, b, writer, c, d]) = five();
@@ -257,7 +258,7 @@ fn multi_lock_acquire_is_atomic() {
     assert_eq!(holder(&node, "x"), None);
     assert_eq!(node.run(from(a, 2), release("y", 1)).1, [resolved(b, 1, granted(3))]);
     assert_eq!((holder(&node, "x"), holder(&node, "y")), (Some((b, 3)), Some((b, 3))));
-    // Releasing one name releases all locks of the claim.
+    // Releasing one lock of a multi-lock acquire releases all of its locks.
     assert_eq!(node.run(from(b, 2), release("y", 3)).1, [resolved(c, 2, granted(4))]);
     assert_eq!((holder(&node, "x"), holder(&node, "y")), (Some((c, 4)), None));
 }
@@ -309,8 +310,8 @@ fn lock_mutants_are_caught() {
         .assert_caught_by("locks::lock_delay_applies_after_session_expiry");
 }
 
-/// Regression test: withdrawing the first acquire granted the second, which had left the window
-/// with it, and every node panicked.
+/// Regression test: a client abandoned two queued acquires at once. Withdrawing the first granted
+/// the lock to the second, which the session no longer recorded, and every node panicked.
 #[test]
 fn abandoned_acquires_are_all_withdrawn_before_any_grant() {
     let (mut node, [a, b, ..]) = five();
@@ -326,8 +327,8 @@ fn abandoned_acquires_are_all_withdrawn_before_any_grant() {
     );
 }
 
-/// Compatibility with the first release: the ticket counter is not reset when a lock passes to its
-/// last waiter.
+/// Compatibility with the first release: the counter that numbers a lock's waiters is not reset
+/// when the lock passes to its last waiter.
 #[test]
 fn ticket_counter_survives_a_lock_handoff() {
     let mut node = Node::new();

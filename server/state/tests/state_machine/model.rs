@@ -43,7 +43,7 @@ struct Answer {
 #[derive(Clone)]
 pub(crate) struct Model {
     pub(crate) revision: u64,
-    /// The time of the last entry.
+    /// The leader's time in the most recently applied entry, in milliseconds.
     pub(crate) time_ms: u64,
     pub(crate) keys: BTreeMap<Bytes, ModelItem>,
     pub(crate) locks: ModelLocks,
@@ -55,7 +55,8 @@ pub(crate) struct Model {
     pub(crate) past: BTreeMap<u64, BTreeMap<Bytes, ModelItem>>,
     /// Every delete as (revision, key), including keys that the same revision created.
     removed: BTreeSet<(u64, Bytes)>,
-    /// The revision and keys before the last entry and after each of its commands.
+    /// The revision and the keys before the most recently applied entry, and after each of its
+    /// commands.
     pub(crate) steps: Vec<Step>,
     sessions: Vec<ModelSession>,
     opened: u64,

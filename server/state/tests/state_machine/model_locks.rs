@@ -1,4 +1,5 @@
-//! A reference model of locks, as simple as possible: one list of all claims in acquire order.
+//! A reference model of locks, as simple as possible: one list of all acquire requests (claims),
+//! held or waiting, in order of arrival.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use state::{LockTerms, Outcome, Wait};
 
 /// The session and sequence number of an acquire.
 pub(crate) type Claim = (u64, u64);
-/// Granted claims with their fencing tokens.
+/// Granted acquire requests with their fencing tokens.
 pub(crate) type Grants = Vec<(Claim, u64)>;
 
 #[derive(Clone)]
@@ -16,14 +17,14 @@ struct ModelClaim {
     claim: Claim,
     names: Vec<Bytes>,
     terms: LockTerms,
-    /// The fencing token, once the claim is granted.
+    /// The fencing token, once the acquire is granted.
     token: Option<u64>,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct ModelLocks {
     claims: Vec<ModelClaim>,
-    /// The end of the lock delay of each closed lock.
+    /// For each lock that is in its lock delay, the time at which the delay ends.
     pub(crate) closed: BTreeMap<Bytes, u64>,
     pub(crate) grants: u64,
 }
@@ -52,8 +53,8 @@ impl ModelLocks {
         names.into_iter().map(see).collect()
     }
 
-    /// Returns whether the claim can be granted: each of its locks has only compatible holders, no
-    /// earlier waiter and no lock delay.
+    /// Returns whether the acquire `claim` can be granted: each of its locks has only compatible
+    /// holders, no earlier waiter and no lock delay.
     fn is_free(&self, claim: &ModelClaim, earlier: &[ModelClaim]) -> bool {
         claim.names.iter().all(|name| {
             let asks = |other: &&ModelClaim| other.names.contains(name);
@@ -133,7 +134,7 @@ impl ModelLocks {
     }
 
     /// Ends a session that expired at `died_ms`, or was closed if that is `None`. Returns its
-    /// withdrawn claims and the resulting grants.
+    /// withdrawn acquires and the resulting grants.
     pub(crate) fn end_session(&mut self, id: u64, died_ms: Option<u64>) -> (Vec<Claim>, Grants) {
         let (mut ended, others) =
             self.claims.drain(..).partition::<Vec<_>, _>(|claim| claim.claim.0 == id);
@@ -166,8 +167,8 @@ impl ModelLocks {
         self.pass_on(due.into_iter().map(|(_, name)| name).collect())
     }
 
-    /// Grants each named lock to its first waiters for as long as possible. A granted claim's other
-    /// locks are revisited afterwards.
+    /// Grants each named lock to its first waiters for as long as possible. After a multi-lock
+    /// acquire is granted, its other locks are checked again.
     fn pass_on(&mut self, mut names: Vec<Bytes>) -> Grants {
         let mut grants = Vec::new();
         let mut at = 0;

@@ -92,8 +92,9 @@ fn one(key: &str) -> KeyRange {
     KeyRange::key(bytes(key))
 }
 
-/// Regression: the length limit of a session record omitted the user ID, so a checkpoint with this
-/// session could not be loaded.
+/// Regression test: the length limit of a session record omitted the user ID, so a checkpoint could
+/// not be loaded if it held an authenticated session with the longest label and a full window of
+/// cached responses.
 #[test]
 fn largest_authenticated_session_is_restored() {
     let (mut node, user) = node(&[(WRITE, KEYS, "missing")]);
@@ -153,8 +154,8 @@ fn revision_author_is_recorded_and_survives_a_snapshot() {
     }
 }
 
-/// Asserts that each variant in the first list has a row. A variant that is in neither list fails
-/// to compile.
+/// Asserts that the test table `$rows` has a row for each enum variant in the first list. A variant
+/// that is in neither list fails to compile.
 macro_rules! assert_rows {
     ($rows:ident have [$($kind:pat_param),+] but not [$($without:pat_param),*]) => {
         for (row, _) in &$rows {
@@ -260,7 +261,8 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
     commands
 }
 
-/// Returns an origin for the command. For lock commands, opens a session that the sender owns.
+/// Returns the session and sequence numbers to send `command` with. For lock commands, opens a
+/// session that the sender owns.
 fn origin(node: &mut Node, user: u64, command: &Command) -> Origin {
     if !matches!(command, Command::LockAcquire { .. } | Command::LockRelease { .. }) {
         return Origin::NONE;
@@ -318,8 +320,8 @@ fn session_ownership_is_enforced_and_survives_a_snapshot() {
     assert_eq!(restored.state.hash(), node.state.hash());
     for node in [&mut node, &mut restored] {
         assert!(is_forbidden(run(node, other, from(session, 1), &put("a", "2"))));
-        // Regression test: another user's command advanced the window past the owner's unanswered
-        // requests.
+        // Regression test: another user's command advanced the session's deduplication window past
+        // the owner's unanswered requests.
         let ahead = Origin { session, sequence: 5_000, lowest_unanswered: 5_000 };
         assert!(is_forbidden(run(node, other, ahead, &put("a", "2"))));
         assert!(is_forbidden(run(node, other, Origin::NONE, &close)));
@@ -364,7 +366,8 @@ fn revision_bump_ignores_reserved_keys() {
     assert_eq!(run(&mut node, ADMINISTRATOR, Origin::NONE, &jump), ahead);
 }
 
-/// The response is lost, and the permission is revoked before the client retries.
+/// A write succeeds but its response is lost, and the user's permission is revoked before the
+/// client retries. The retry must still get the original response.
 #[test]
 fn retry_gets_cached_response_after_permission_is_revoked() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
@@ -420,7 +423,8 @@ fn credential_is_written_only_from_its_feature_level_on() {
     assert_eq!(apply(&mut node, &command), Err(EntryError::TooEarly { position: 0 }));
     assert_eq!(*strip_credential(&command), *signed(user, Origin::NONE, &put("a", "2")));
     assert!(matches!(apply(&mut node, &strip_credential(&command)), Ok(Outcome::Put { .. })));
-    // The last bytes of an unsigned command belong to its value.
+    // A command without a user ID ends with its value, so `strip_credential` must leave its last
+    // bytes alone.
     let unsigned = signed(0, Origin::NONE, &put("a", "fifteen bytes!!"));
     assert_eq!(*strip_credential(&unsigned), *unsigned);
 }

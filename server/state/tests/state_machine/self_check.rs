@@ -21,14 +21,15 @@ fn filled() -> Node {
     node
 }
 
-/// Puts or deletes one of 100 keys, in an order that hits both sides of the verification pass.
+/// Puts or deletes one of 100 keys, in a scattered order that hits both keys that the self-check
+/// has already verified and keys that it has not.
 fn change(node: &mut Node, number: u64) {
     let key = format!("{:02}", number * 37 % 100);
     let command = if number % 7 == 6 { delete(&key) } else { put(&key, "a value") };
     node.run(from(0, 0), command);
 }
 
-/// Runs a verification pass to its end, with a write after every step.
+/// Runs one pass of the memory self-check to its end, with a write after every step.
 fn pass(node: &mut Node, items_max: usize) -> CheckStatus {
     for number in 0.. {
         match node.state.check(items_max) {
@@ -52,7 +53,8 @@ fn bit_flip_is_detected_by_the_next_complete_pass() {
     for flip in FLIPS {
         for choice in 0..40 {
             let mut node = filled();
-            // Advance the pass, so that it may already have visited the flipped item.
+            // Advance the self-check first, so that it may already have verified the item that gets
+            // the bit flip.
             for _ in 0..choice {
                 assert_ne!(node.state.check(3), CheckStatus::Rotten);
             }
@@ -100,7 +102,8 @@ fn bit_flip_is_detected_while_writing_a_checkpoint() {
         node.state.view_end();
         is_valid
     };
-    // Regression test: a flipped revision made the checkpoint allocate all available memory.
+    // Regression test: a bit flip in a key's revision made the checkpoint writer allocate all
+    // available memory.
     for flip in FLIPS.into_iter().chain([BitFlip::Revision]) {
         let mut node = filled();
         node.raise(1);

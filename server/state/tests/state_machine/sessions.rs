@@ -19,7 +19,7 @@ fn retried_put_returns_the_cached_response() {
     let again = node.outcome(origin, put("k", "1"));
     assert_eq!(again, first);
     assert_eq!(node.value("k"), Some(bytes("2")));
-    // The hash differs only because the cluster time advanced.
+    // The retry changed no key. The state hash differs only because the cluster time advanced.
     assert_ne!(node.state.hash(), hash);
     assert_eq!(node.state.revision(), 3);
 }
@@ -136,8 +136,8 @@ fn reused_sequence_number_is_rejected() {
     // A retried acquire may have a different wait mode.
     let waiting = node.outcome(from(session, 2), acquire("lock", Wait::Queue));
     assert_eq!(node.outcome(from(session, 2), acquire("lock", Wait::Try)), waiting);
-    // A response that was cached without a fingerprint is returned for any request with its
-    // sequence number.
+    // A response that was cached at the first feature level has no request fingerprint, so it is
+    // returned for any request with its sequence number.
     let mut node = Node::new();
     let session = node.open(1);
     let first = node.outcome(from(session, 1), put("a", "1"));
@@ -191,8 +191,8 @@ fn cached_responses_survive_a_snapshot() {
     assert_eq!(other.open(1), session);
 }
 
-/// Sessions are prefetched before their commands run, and closing one in between invalidates the
-/// hints of others.
+/// The table positions of sessions are looked up before an entry's commands run. Closing one
+/// session within the entry shifts the others, which must not affect their commands.
 #[test]
 fn batching_commands_of_many_sessions_does_not_change_outcomes() {
     let commands: Vec<_> = (1..=400)

@@ -154,7 +154,8 @@ fn header_with_wrong_value_size_is_rejected() {
     assert!(matches!(refused, Some(RestoreError::LocatedBytes { stated: 0, found: 1.. })));
 }
 
-/// Regression test: the restorer added 1 to the floor before checking its range.
+/// Regression test: the restorer added 1 to the header's oldest readable revision before checking
+/// its range, which overflowed.
 #[test]
 fn header_with_overflowing_floor_is_rejected() {
     const CHECKSUM: usize = 128;
@@ -207,7 +208,8 @@ proptest! {
     }
 }
 
-/// Returns a node whose checkpoint spans several decoder chunks.
+/// Returns a node with enough keys that restoring its checkpoint splits them into several chunks
+/// for the decoder threads.
 fn many_keys() -> Node {
     let mut node = Node::new();
     for first in (0..40_000).step_by(1_000) {

@@ -76,7 +76,8 @@ fn why_undone(outcome: Outcome) -> Option<AbortReason> {
 #[test]
 fn range_value_condition_needs_a_nonempty_range_of_matching_values() {
     let mut node = node();
-    // These values are too long to be inline, so they must be loaded.
+    // These values are too long to be inline in the index, so the conditions must load them from
+    // the log.
     let [low, middle, high] = ["a", "b", "c"].map(|letter| letter.repeat(100));
     for (key, value) in [("j/1", &middle), ("j/2", &middle), ("k", &high)] {
         node.outcome(Origin::NONE, put(key, value));
@@ -97,8 +98,8 @@ fn range_value_condition_needs_a_nonempty_range_of_matching_values() {
     }
 }
 
-/// Values are loaded before the entry is applied, so the limit applies to the state before the
-/// transaction, even if it first deletes keys.
+/// Compared values are loaded before the entry is applied, so the limit on their number and size
+/// applies to the state before the transaction, even if the transaction first deletes keys.
 #[test]
 fn transaction_comparing_too_many_values_aborts_without_loading() {
     let mut node = node();
@@ -148,7 +149,8 @@ fn transaction_that_compares_the_values_of_a_range_is_the_first_of_its_entry() {
     assert_eq!(refused, Some(EntryError::NotFirst { position: 1 }));
 }
 
-/// This matches etcd's semantics, on which its users rely.
+/// The conditions of an `if` ignore earlier operations of the same transaction. This matches etcd's
+/// semantics, on which its users rely.
 #[test]
 fn if_conditions_see_the_state_before_the_transaction() {
     let mut node = node();
@@ -220,7 +222,7 @@ fn counters_are_stored_as_decimal_text() {
     }
 }
 
-/// A holder that was paused beyond its session's TTL must not overwrite the work of the next
+/// A lock holder that was paused beyond its session's TTL must not overwrite the work of the next
 /// holder.
 #[test]
 fn write_with_a_stale_fencing_token_is_rejected() {
@@ -338,7 +340,8 @@ fn sequential_keys_sort_in_creation_order() {
     assert_eq!(twice, Outcome::TransactionUndone { revision: 5, operation: 1, why });
 }
 
-/// A paused holder must not use an external resource after the next holder has raised the register.
+/// A fencing register is a key that stores the highest fencing token seen. Once the next lock
+/// holder has raised it, a paused former holder must be rejected.
 #[test]
 fn fencing_register_rejects_a_lower_token() {
     let mut node = node();

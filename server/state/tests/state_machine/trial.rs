@@ -20,11 +20,11 @@ pub(crate) struct Trial {
     node: Node,
     replica: Node,
     view: Option<Streamed>,
-    /// Chooses the replica's apply budgets.
+    /// The random source for the work budgets with which the replica applies entries.
     sizes: Random,
 }
 
-/// A view that is streamed while entries are applied.
+/// A checkpoint that is written piece by piece while further entries are applied.
 struct Streamed {
     expected: Vec<u8>,
     bytes: Vec<u8>,
@@ -64,7 +64,7 @@ impl Trial {
         expected
     }
 
-    /// Raises the feature level, which may already be raised.
+    /// Raises the feature level so that history is kept. The level may already be raised.
     fn raise(&mut self) {
         self.model.begin_history();
         for node in [&mut self.node, &mut self.replica] {

@@ -34,7 +34,8 @@ fn send(connection: &mut Dispatcher<OutputQueue>, request: Request) {
     connection.flush();
 }
 
-/// Applies a put of a reserved key and publishes the permission change, as the replica would.
+/// Applies a put of `key`, normally a user or role record, and publishes the permission change, as
+/// the replica would.
 fn apply(connection: &Dispatcher<OutputQueue>, key: &[u8]) {
     change(connection, key, 1);
     connection.service.replica.permissions_version.fetch_add(1, Ordering::Release);
@@ -152,8 +153,9 @@ fn watch_is_denied_only_after_the_node_has_caught_up() {
     assert_eq!(error_code(&mut connection), ErrorCode::PermissionDenied);
 }
 
-/// Regression test: the range of a stream was limited only when it was opened, so the stream later
-/// showed password hashes.
+/// Regression test: a watch stream's range was cut off before the reserved keys only when the
+/// stream was opened. A stream that was opened before the first user existed later showed password
+/// hashes.
 #[test]
 fn stream_that_was_opened_before_the_first_user_does_not_show_users() {
     let mut connection = connection_with(&[], Caller::Nobody);
