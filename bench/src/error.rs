@@ -1,4 +1,4 @@
-//! Errors that end a run, and failures of single operations.
+//! Errors that end a benchmark run, and failures of single operations.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,7 @@ pub enum Error {
         /// The error from the last connection attempt.
         problem: String,
     },
-    /// A phase such as writing or reading back the keys stopped making progress.
+    /// A phase of the run, such as writing or reading back the keys, stopped making progress.
     #[error("{what} made no progress for {seconds} s; last error: {problem}")]
     Stuck {
         /// The phase that stalled.
@@ -122,13 +122,13 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure with unknown outcome: the connection broke or was closed while the request was in
-    /// flight.
+    /// Creates a failure with unknown outcome, for a request that was in flight when its connection
+    /// broke or was closed.
     pub fn lost(code: &str, message: &str) -> Failure {
         Failure { code: code.to_owned(), is_unknown: true, message: message.to_owned() }
     }
 
-    /// A failure from the server's error response.
+    /// Creates a failure from the server's error response.
     pub fn rejected(error: &protocol::Error) -> Failure {
         Failure {
             code: error.code.to_string(),
@@ -137,7 +137,7 @@ impl Failure {
         }
     }
 
-    /// A failure from a response whose type does not match the request.
+    /// Creates a failure for a response whose type does not match the request.
     pub fn unexpected(response: &protocol::Response) -> Failure {
         Failure {
             code: "unexpected_reply".to_owned(),

@@ -138,21 +138,23 @@ impl Harness {
     }
 }
 
-/// The running nodes of one target, numbered from 0. Dropping this value kills them.
+/// The running nodes of one system under test, numbered from 0. Dropping this value kills the
+/// nodes.
 #[derive(Debug)]
 pub struct Servers {
     /// The nodes' processes and files.
     pub sandbox: Sandbox,
     /// A description of the nodes' version and configuration, for reports.
     pub setup: String,
-    /// The plan from which each run's plan is derived.
+    /// The base parameters from which the plan of each run on these nodes is derived.
     common: Plan,
     /// Number of keys that earlier runs have inserted.
     inserted: u64,
 }
 
 impl Servers {
-    /// Waits until the nodes in `sandbox` have elected a leader, then writes the keys.
+    /// Waits until the nodes in `sandbox` have elected a leader, then preloads the benchmark's
+    /// keys.
     fn fill(sandbox: Sandbox, setup: String, common: Plan) -> Result<Servers, Error> {
         let mut servers = Servers { sandbox, setup, common, inserted: 0 };
         servers.leader()?;

@@ -2,9 +2,10 @@
 //! line.
 //!
 //! A [`run`] executes a [`plan`] with a fixed number of [workers](worker), each with one task and
-//! one connection. A worker fills its request slots from one of the [`jobs`], at the times that its
-//! [`schedule`] sets. While the load runs, workers share only the [`counters`], the operation
-//! [`mix`], the leader's address and the history file.
+//! one connection. A worker has one request slot per request that it may have in flight. The worker
+//! fills its slots from one of the [`jobs`], at the times that its [`schedule`] sets. While the
+//! load runs, workers share only the [`counters`], the operation [`mix`], the leader's address and
+//! the history file.
 //!
 //! The [`scenarios`] implement the commands that do more than one plain run.
 

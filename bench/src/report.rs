@@ -23,7 +23,8 @@ pub struct Report {
     pub connections: u32,
     /// Requests in flight per connection.
     pub inflight: u32,
-    /// Value size in bytes. With a history, this is a minimum, because values must be unique.
+    /// Value size in bytes. In a run that records a history, values can be longer, because each
+    /// must be unique.
     pub value_bytes: usize,
     /// Number of distinct keys at the start of the run.
     pub keys: u64,

@@ -28,8 +28,8 @@ use engine::{Append, Engine, EngineError, Entry, Event, Opened};
 use parking_lot::Mutex;
 use rustix::thread::futex;
 
-/// How long an idle driver waits for disk operations tied to its thread before it checks the queue
-/// again.
+/// How long the thread that runs the engine waits for disk operations tied to that thread before it
+/// checks for queued entries again.
 const TIED_WAIT: Duration = Duration::from_millis(1);
 
 /// The clock and event handler that a [`SharedLog`] needs from its owner. A closure that returns
@@ -38,7 +38,8 @@ pub trait Environment {
     /// Returns the time in microseconds on a monotonic clock.
     fn now_us(&mut self) -> u64;
 
-    /// Handles an engine event other than a durable write. Called on the current driver's thread.
+    /// Handles an engine event other than a durable write. Called on the appending thread that
+    /// currently runs the engine.
     fn on_event(&mut self, event: Event) {
         drop(event);
     }
@@ -50,10 +51,11 @@ impl<F: FnMut() -> u64> Environment for F {
     }
 }
 
-/// An engine that many threads append to within one term. Each thread waits for its own entries.
+/// A storage engine that many threads append to within one term. Each thread waits for its own
+/// entries.
 ///
-/// The log has no thread of its own: the waiting threads take turns driving the engine. Background
-/// jobs such as checkpoints therefore advance only during an append or in
+/// The log has no thread of its own: one waiting thread at a time, the driver, runs the engine.
+/// Background jobs such as checkpoints therefore advance only during an append or in
 /// [`SharedLog::with_engine`].
 ///
 /// Any disk works, but the driver changes with every batch, so a disk that [can move between
@@ -71,12 +73,12 @@ struct Queue {
     entries: Vec<Entry>,
     last_index: u64,
     batch: Arc<Batch>,
-    /// Whether a driver is active or has been appointed.
+    /// Whether an appending thread is running the engine or has been appointed to run it next.
     is_driven: bool,
     failed: Option<EngineError>,
 }
 
-/// The engine and its write state, locked by the current driver.
+/// The engine and its write state, locked by the appending thread that currently runs the engine.
 struct Driver<D: Disk, S> {
     engine: Engine<D>,
     environment: S,
@@ -183,7 +185,8 @@ impl<D: Disk, S: Environment> SharedLog<D, S> {
         self.driver.into_inner().engine
     }
 
-    /// Drives one batch, and continues for as long as disk operations are tied to this thread.
+    /// Runs the engine on this thread until one batch is durable, and continues for as long as disk
+    /// operations in flight are tied to this thread.
     fn drive(&self) {
         let mut driver = self.driver.lock();
         loop {
@@ -230,11 +233,12 @@ impl<D: Disk, S: Environment> SharedLog<D, S> {
     }
 }
 
-/// The driver's next step after a batch.
+/// What the thread that runs the engine does after it has written a batch.
 enum Next {
-    /// Keep driving, because disk operations are tied to this thread.
+    /// Keep running the engine, because disk operations in flight are tied to this thread.
     Stay,
-    /// Stop driving, and appoint a driver for the waiting batch if there is one.
+    /// Stop running the engine. If another batch is waiting, one of that batch's threads takes
+    /// over.
     Leave(Option<Arc<Batch>>),
 }
 
@@ -278,12 +282,13 @@ const WANTS_DRIVER: u32 = 1;
 const DURABLE: u32 = 2;
 const FAILED: u32 = 3;
 
-/// The futex word on which all threads of one batch sleep.
+/// The futex word on which all threads of one batch sleep. One of these threads, the driver, runs
+/// the engine to write the batch.
 ///
 /// The word changes from `WAITING` to `WANTS_DRIVER` at most once, when the previous driver leaves.
-/// The thread that becomes the driver resets it to `WAITING`. Finally it changes to `DURABLE` or
-/// `FAILED`. The kernel lets a thread sleep only while the word is `WAITING`, so no wake-up is
-/// lost.
+/// The thread that becomes the driver resets the word to `WAITING`. Finally the word changes to
+/// `DURABLE` or `FAILED`. The kernel lets a thread sleep only while the word is `WAITING`, so no
+/// wake-up is lost.
 #[derive(Default)]
 struct Batch(AtomicU32);
 
@@ -314,8 +319,8 @@ impl Batch {
         }
     }
 
-    /// Appoints one thread of this batch as the driver: either one that is not asleep yet, or the
-    /// one that is woken.
+    /// Appoints one thread of this batch to run the engine: either a thread that is not asleep yet,
+    /// or the thread that this call wakes.
     fn appoint_driver(&self) {
         self.0.store(WANTS_DRIVER, Ordering::Release);
         self.wake(1);
@@ -406,8 +411,8 @@ mod tests {
         check_real(|dir| Some(AnyDisk::Syscall(SyscallDisk::open(dir, options).unwrap())));
     }
 
-    /// `io_uring` operations are tied to their thread, so the log would fail if a driver left too
-    /// early.
+    /// `io_uring` operations are tied to their thread, so the log would fail if a thread handed
+    /// over the engine while its operations were in flight.
     #[test]
     fn concurrent_appends_are_recovered_with_io_uring() {
         check_real(|dir| Some(open_disk(dir, Backend::Uring).ok()?.0));

@@ -109,8 +109,8 @@ fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed {what}"))
 }
 
-/// Wraps a value from another system in an `Item`. The metadata is 0, because only histories use it
-/// and only holdfast runs record histories.
+/// Wraps a value from another system in an `Item`. The metadata is 0, because only recorded
+/// histories use it, and histories are recorded only for holdfast.
 fn item(value: Bytes) -> Item {
     Item { value, create_revision: 0, mod_revision: 0, version: 0, session: 0 }
 }

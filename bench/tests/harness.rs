@@ -28,8 +28,8 @@ impl Workdir {
         self.0.path().join(name)
     }
 
-    /// Creates an executable script. A shell writes the file, because a write descriptor inherited
-    /// by another test's fork would make executing it fail.
+    /// Creates an executable script. A shell writes the file: if this process did, another test's
+    /// fork could inherit the write descriptor, and executing the script would fail with `ETXTBSY`.
     fn script(&self, name: &str, body: &str) {
         let write = r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod +x "$0""#;
         let status = Command::new("sh").args(["-c", write]).arg(self.path(name)).arg(body).status();
@@ -68,8 +68,9 @@ impl Workdir {
         self.script("server", &format!("[ $1 = serve ] || exit 0; {serve}"));
         let path = self.path("pipe");
         assert!(Command::new("mkfifo").arg(&path).status().expect("mkfifo is installed").success());
-        // Opening a FIFO for reading and writing does not block. The generator holds this
-        // descriptor, so the reader sees EOF when the generator exits even if no server writes.
+        // Opening a FIFO for reading and writing does not block. The load generator holds this
+        // descriptor, so the reader sees EOF when the load generator exits, even if no server
+        // writes.
         let held = File::options().read(true).write(true).open(&path).expect("the FIFO exists");
         let pipe = BufReader::new(File::open(&path).expect("the FIFO exists"));
         let mut command = self.command("compare --no-rivals --nodes 1 --holdfast ./server");
@@ -127,7 +128,8 @@ fn killed_generator_leaves_no_processes_or_files() {
     generator.kill().unwrap();
     pipe.read_to_string(&mut output).unwrap();
     assert_eq!(output, "up\n");
-    // The generator's stderr stays open until the cleanup shells have exited.
+    // The load generator's stderr stays open until the shells that clean up its sandbox have
+    // exited, so this waits for the cleanup.
     generator.wait_with_output().unwrap();
     workdir.assert_cleaned_up();
 }

@@ -45,8 +45,8 @@ impl Nodes {
         Nodes(runtime.build().expect("the test machine can start threads"))
     }
 
-    /// Starts a fake node whose welcome names `leader` as the leader, or the node itself if
-    /// `leader` is `None`.
+    /// Starts a fake node whose handshake response names `leader` as the leader, or the node itself
+    /// if `leader` is `None`.
     fn start(&self, leader: Option<SocketAddr>, behaviour: Behaviour) -> SocketAddr {
         let listener = self.0.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port is free");
         let addr = listener.local_addr().expect("the listener is bound");
@@ -167,7 +167,7 @@ impl Store {
     }
 }
 
-/// Returns a behaviour that answers every request from `store`.
+/// Returns a fake node's request handler, which answers every request from `store`.
 fn serving(store: &Arc<Store>) -> Behaviour {
     let store = Arc::clone(store);
     Arc::new(move |_, request| Reaction::Reply(store.answer(request)))
@@ -256,7 +256,8 @@ fn disconnect_records_requests_in_flight_as_unknown() {
     let store: Arc<Store> = Arc::default();
     let breaking: Behaviour = Arc::new(move |number, request| {
         let reply = store.answer(request);
-        // The run starts with five deletes. Request 45 is applied but never answered.
+        // Drop the connection after applying request 45, without a response. Requests 1 to 5 only
+        // delete the keys, so request 45 is part of the load.
         if number == 45 { Reaction::HangUp } else { Reaction::Reply(reply) }
     });
     let node = nodes.start(None, breaking);
@@ -310,7 +311,7 @@ fn request_timeout_causes_a_reconnect() {
     let report = run(node, &options).unwrap();
     assert!(report.ops > 5, "{report:?}");
     assert_eq!(report.errors_by_code.keys().collect::<Vec<_>>(), ["no_answer"]);
-    // On a busy machine, other responses may time out as well.
+    // The fake node ignores three requests. On a busy machine, other requests may time out as well.
     assert!(report.unknown >= 3 && report.unknown == report.errors, "{report:?}");
     assert!(report.reconnects >= 1, "{report:?}");
 }

@@ -18,7 +18,8 @@ use support::{Node, Raw, checkpoint_if_due, micros_since, noise, now, on_threads
 
 const COMMAND_BYTES: usize = 256;
 const COMMANDS: [usize; 3] = [1, 64, 1024];
-/// Number of logical writers, whose entries are queued together and awaited together.
+/// Number of simulated concurrent writers. One thread queues an entry for each writer, then waits
+/// until all entries are durable.
 const WRITERS: usize = 64;
 const THREADS: [usize; 2] = [1, 64];
 /// Number of entries that a thread appends between checks for a due checkpoint.
@@ -29,7 +30,8 @@ fn dir() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target directory is writable")
 }
 
-/// Size in bytes of a frame that holds one entry with a payload of `payload` bytes.
+/// Size in bytes of the log frame (one durable write) that holds a single entry with `payload`
+/// bytes of payload.
 fn frame_bytes(payload: usize) -> usize {
     (128 + 32 + payload.next_multiple_of(16)).next_multiple_of(4096)
 }

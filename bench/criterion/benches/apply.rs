@@ -1,5 +1,6 @@
-//! Benchmarks the state machine: applying entries of 64 puts over 100,000 keys, with and without
-//! sessions or an open view, streaming a view, and restoring a snapshot.
+//! Benchmarks the state machine: applying entries of 64 puts over 100,000 keys, streaming a view (a
+//! frozen copy of the state), and restoring a snapshot. Entries are applied with and without
+//! sessions or an open view.
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};

@@ -1,5 +1,5 @@
-//! Benchmarks the index against a plain `BTreeMap`, with 24-byte keys and 48-byte values looked up
-//! in random order.
+//! Benchmarks the state machine's key index against a plain `BTreeMap`, with 24-byte keys and
+//! 48-byte values looked up in random order.
 //!
 //! The "warmed" cases prefetch the tree paths of 16 keys before updating them, as the state machine
 //! does when it applies a batch.

@@ -1,4 +1,4 @@
-//! Benchmarks recovery against raw reads of the same files. The raw reads cover the log slots or a
+//! Benchmarks recovery against raw reads of the same files. The raw reads cover the log files or a
 //! checkpoint sequentially, with direct reads of 1 MiB and eight reads in flight.
 //!
 //! The log holds 1 GiB in entries of 64 commands of 256 bytes, and has no checkpoint. The
@@ -30,7 +30,8 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Opens the engine in `dir`. Each call must pass a different `salt`.
+/// Opens the storage engine in `dir`. `salt` goes into the engine's random seed, and must differ
+/// between calls.
 fn open_engine(dir: &Path, backend: Backend, salt: u64) -> Option<Opened<AnyDisk>> {
     let (disk, _) = open_disk(dir, backend).ok()?;
     let options = Options { seed: [1, salt], ..Options::default() };
@@ -38,7 +39,7 @@ fn open_engine(dir: &Path, backend: Backend, salt: u64) -> Option<Opened<AnyDisk
     Some(open(disk, dir, options, identity).expect("the data directory is valid"))
 }
 
-/// An engine with a minimal event loop.
+/// A storage engine with a minimal event loop.
 struct Node {
     engine: Engine<AnyDisk>,
     started: Instant,
@@ -73,7 +74,7 @@ impl Node {
         }
     }
 
-    /// Fills the log with one entry per frame, as a lightly loaded node does.
+    /// Fills the log with one entry per durable write, as a lightly loaded node does.
     fn fill_log(&mut self) {
         let payload = Bytes::from(vec![7; ENTRY_BYTES]);
         for write in 1..=LOG_BYTES / ENTRY_BYTES as u64 {

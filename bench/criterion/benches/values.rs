@@ -1,5 +1,6 @@
-//! Benchmarks reads of 1 KiB values by location: from recent frames in memory, and from disk in
-//! batches of 1, 32 and 1,000 scattered values or 1,000 adjacent values, as in a scan.
+//! Benchmarks reads of 1 KiB values by their location in the log: from the in-memory cache of
+//! recent writes, and from disk in batches of 1, 32 and 1,000 scattered values or 1,000 adjacent
+//! values, as in a scan.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -12,7 +13,7 @@ use engine::{Append, CachePolicy, Engine, Entry, Event, Identity, Options, Value
 
 const KEY_BYTES: usize = 32;
 const VALUE_BYTES: usize = 1024;
-/// Values per entry. Each entry is written as one frame.
+/// Values per log entry. Each entry is written as one frame (one durable write).
 const VALUES_PER_ENTRY: usize = 64;
 /// Number of entries, chosen to exceed the engine's in-memory cache.
 const ENTRIES: u64 = 2_000;

@@ -22,7 +22,7 @@ pub struct CheckOptions {
 }
 
 impl CheckOptions {
-    /// Converts the options to a plan.
+    /// Converts the command-line options to the parameters of the history check.
     pub fn plan(&self) -> CheckPlan {
         CheckPlan {
             file: self.file.clone(),

@@ -203,7 +203,7 @@ impl Participant {
         match self {
             Participant::Servers(servers) => {
                 if round == 0 && servers.target() == Target::Zookeeper {
-                    // An unmeasured first run warms up the JIT compiler.
+                    // An unmeasured first run warms up the JIT compiler of ZooKeeper's JVM.
                     Sample::of(servers.measure(work))?;
                 }
                 Sample::of(servers.measure(work))

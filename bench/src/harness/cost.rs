@@ -26,7 +26,7 @@ mod threads;
 
 /// Maximum duration of a traced run, in nanoseconds.
 const TRACED_NS_MAX: u64 = 1_000_000_000;
-/// The name of the load generator's process in the report.
+/// The name of the load generator's process in the cost report.
 const LOAD: &str = "load";
 
 /// Options of `cost`.

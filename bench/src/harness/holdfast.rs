@@ -34,8 +34,8 @@ struct Launcher {
 }
 
 impl Holdfast {
-    /// Starts `nodes` nodes of `program`, which defaults to the `holdfast` next to this executable.
-    /// Each node gets `flags` and the `--serve-flag` arguments.
+    /// Starts `nodes` nodes of `program`, which defaults to the `holdfast` binary next to this
+    /// executable. Each node gets `flags` and the `--serve-flag` arguments.
     pub fn start(
         harness: &Harness,
         program: Option<&Path>,

@@ -42,7 +42,7 @@ pub enum Rival {
 }
 
 impl Rival {
-    /// The load target that corresponds to this system.
+    /// The [`Target`] that selects this system's client protocol.
     pub fn target(self) -> Target {
         match self {
             Rival::Etcd => Target::Etcd,

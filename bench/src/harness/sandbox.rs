@@ -20,8 +20,8 @@ use crate::clock::{Clock, pause};
 use crate::error::Error;
 
 const KILL_SCRIPT: &str = "trap '' HUP INT TERM; read line; kill -s KILL 0";
-/// The script that removes the directory. It retries once, because a dying process can still create
-/// a file.
+/// The shell script that removes the sandbox's directory. The script retries once, because a dying
+/// process can still create a file.
 const CLEANUP_SCRIPT: &str =
     r#"trap '' HUP INT TERM; read line; rm -rf "$1" || { sleep 1; rm -rf "$1"; }"#;
 
@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 const POLL: Duration = Duration::from_millis(20);
 /// Number of trailing log lines to include in an error.
 const LAST_LINES: usize = 8;
-/// The first port to try. The range lies below the kernel's ephemeral ports.
+/// The first port to try for a server. The ports tried lie below the kernel's ephemeral range.
 const PORT_FIRST: u16 = 21_000;
 const PORTS_COUNT: u16 = 10_000;
 
@@ -95,8 +95,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Runs a command to completion and returns its output. `takes` is the expected duration, to
-    /// which the timeout is added.
+    /// Runs a command to completion and returns its output. `takes` is the expected duration; the
+    /// command is killed if it runs `TIMEOUT` longer.
     pub fn run(&mut self, command: &mut Command, takes: Duration) -> Result<String, Error> {
         let (number, clock) = (usize::MAX, Clock::start());
         self.start(number, command)?;
@@ -186,7 +186,8 @@ impl Drop for Sandbox {
         while let Some(&number) = self.children.keys().next() {
             self.kill(number);
         }
-        // `wait` first closes the shell's stdin, which triggers the cleanup.
+        // `wait` first closes the helper shell's stdin, which makes the shells kill the remaining
+        // processes and remove the directory.
         self.killer.wait().ok();
         self.cleaner.wait().ok();
     }

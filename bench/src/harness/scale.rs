@@ -19,8 +19,8 @@ use crate::report::table::{Table, write_notes};
 
 pub mod axis;
 
-/// Server flags that allow the maximum number of connections while the previous run's connections
-/// are still closing.
+/// Server flags that raise the connection limit, so that the largest run can connect while the
+/// previous run's connections are still closing.
 const FLAGS: [&str; 1] = ["--connections-max=20000"];
 
 /// Options of `scale`.
@@ -61,18 +61,18 @@ pub struct ScaleOptions {
     pub harness: Harness,
 }
 
-/// The results along one axis. Serialized as one line of the JSON output.
+/// The results of varying one parameter (an axis). Serialized as one line of the JSON output.
 #[derive(Debug, Serialize)]
 pub struct Curve {
     /// The parameter that was varied.
     pub axis: Axis,
-    /// One row for each operation and point.
+    /// One row for each combination of operation and parameter value.
     pub rows: Vec<Row>,
     /// Notes on the method and the server configuration.
     pub notes: Vec<String>,
 }
 
-/// The results of one operation at one point of an axis.
+/// The results of one operation at one value of the varied parameter.
 #[derive(Debug, Serialize)]
 pub struct Row {
     /// The value of the varied parameter.
@@ -88,8 +88,8 @@ pub struct Row {
     pub median: Sample,
 }
 
-/// Returns an iterator that measures one axis per item, so that the caller can print results as
-/// they arrive.
+/// Returns an iterator that measures one axis (varied parameter) per item, so that the caller can
+/// print results as they arrive.
 pub fn run(options: &ScaleOptions) -> Result<impl Iterator<Item = Result<Curve, Error>>, Error> {
     options.harness.check()?;
     let mut axes = options.axis.clone();

@@ -23,7 +23,8 @@ use crate::report::stats::round_to_u64;
 mod event;
 mod report;
 
-/// The fraction of the measured time that passes before the event starts.
+/// The fraction of the measured time that passes before the disruptive event, such as a failover,
+/// is triggered.
 const LEAD_SHARE: f64 = 0.1;
 
 /// Options of `tail`.
@@ -63,7 +64,7 @@ pub struct TailOptions {
     pub harness: Harness,
 }
 
-/// The results of one run with one event.
+/// The results of one run that is disrupted by one event, such as a failover.
 #[derive(Debug, Clone, Copy)]
 struct Trial {
     sample: Sample,
@@ -73,12 +74,12 @@ struct Trial {
     checkpoints: u64,
 }
 
-/// The key times of a run, relative to the start of its load.
+/// The milestones of a run, relative to the start of its load.
 #[derive(Debug, Clone, Copy)]
 struct Timeline {
     /// The end of the warm-up.
     from: Duration,
-    /// The start of the event.
+    /// The time at which the disruptive event is triggered.
     lead: Duration,
     /// The end of the measurement.
     until: Duration,
@@ -90,9 +91,9 @@ impl Timeline {
         Timeline { from: at(0.0), lead: at(LEAD_SHARE), until: at(1.0) }
     }
 
-    /// Triggers the event on time. `trigger` returns the time at which the event completed. Returns
-    /// whether the event completed within the measurement, and the number of checkpoints during the
-    /// measurement.
+    /// Triggers the disruptive event at `self.lead`. `trigger` returns the time at which the event
+    /// completed. Returns whether the event completed within the measurement, and the number of
+    /// checkpoints during the measurement.
     ///
     /// An event that overruns delays the final checkpoint count. That is harmless, because only
     /// events whose nodes take no automatic checkpoints can overrun.
@@ -112,7 +113,7 @@ impl Timeline {
     }
 }
 
-/// Measures tail latency for every event at every rate.
+/// Measures tail latency for every combination of disruptive event and request rate.
 pub fn run(options: &TailOptions) -> Result<TailReport, Error> {
     let TailOptions { work, harness, .. } = options;
     harness.check()?;
@@ -170,7 +171,8 @@ fn measure(options: &TailOptions, work: Workload, event: Event) -> Result<Trial,
     let timeline = Timeline::new(warmup, seconds);
     let mut scenario = Scenario::new(start(options, event)?, keys)?;
     scenario.prepare(event, timeline.lead)?;
-    // The keys' TTLs are already running, so the expiry run must start immediately.
+    // `prepare` has already started the TTLs of the keys that must expire during the run, so the
+    // expiry run cannot wait for an idle machine.
     if event != Event::Expiry {
         options.harness.wait_until_idle();
     }

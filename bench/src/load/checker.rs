@@ -27,7 +27,7 @@ pub struct CheckResult {
     pub operations: usize,
     /// Number of operations with an unknown outcome.
     pub unknown: usize,
-    /// Whether the history is legal, illegal or undecided.
+    /// The checker's verdict: the history is legal, is illegal, or could not be decided.
     pub verdict: Verdict,
 }
 

@@ -5,10 +5,10 @@ use crate::load::random::Random;
 /// The length of every key in bytes.
 pub const KEY_BYTES: usize = 24;
 
-/// The prefix of every key.
+/// The prefix of every generated key.
 const KEY_PREFIX: &[u8] = b"bench/";
 
-/// Number of distinct values in the pool.
+/// Number of distinct values that a [`Values`] pool can return.
 const VALUES_COUNT: u64 = 4096;
 
 /// Returns key number `index`: the prefix followed by the zero-padded decimal number.
@@ -63,8 +63,8 @@ pub fn value_of(index: u64, seed: u64, value_bytes: usize, value: &mut Vec<u8>) 
     value.truncate(value_bytes);
 }
 
-/// Returns a value that is unique in a history: the client ID and sequence number, padded to at
-/// least `value_bytes`.
+/// Returns a value that no other write in a recorded history uses: the client ID and sequence
+/// number, padded to at least `value_bytes`.
 pub fn unique_value(client: u64, seq: u64, value_bytes: usize) -> String {
     let mut value = format!("{client}-{seq}");
     while value.len() < value_bytes {

@@ -70,7 +70,7 @@ impl Mix {
         }
     }
 
-    /// Records a completed insert, which shifts later reads of the latest keys.
+    /// Records a completed insert, so that workloads that read the latest keys include the new key.
     pub fn record_insert(&self) {
         self.inserts_done.fetch_add(1, Ordering::Relaxed);
     }

@@ -25,7 +25,7 @@ pub async fn show_keys(shared: Arc<Shared>, what: &'static str, keys: u64) {
     let before = shared.ops.load(Ordering::Relaxed);
     let mut ticker = interval(SAMPLE_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    // The caller aborts this task when the phase ends.
+    // The loop never exits; the caller aborts this task once every key has been visited.
     loop {
         ticker.tick().await;
         bar.set_position(shared.ops.load(Ordering::Relaxed) - before);

@@ -48,7 +48,8 @@ impl HistoryFile {
     }
 }
 
-/// Records one worker's operations. Each slot of the worker is a separate client in the history.
+/// Records one worker's operations. Each request slot of the worker appears as a separate client in
+/// the history.
 #[derive(Debug, Clone)]
 pub struct Recorder {
     file: Arc<HistoryFile>,
@@ -88,8 +89,8 @@ impl Recorder {
         Recorder { file, first_client, sequences: vec![0; inflight as usize] }
     }
 
-    /// Begins an operation on `key` for the client of `slot`. `op` builds the operation from the
-    /// client ID and sequence number.
+    /// Begins an operation on `key` for the history client that corresponds to request slot `slot`.
+    /// `op` builds the operation from the client ID and sequence number.
     pub fn invoke(&mut self, slot: u32, key: &[u8], op: impl FnOnce(u64, u64) -> Op) -> Invocation {
         let client = self.first_client + u64::from(slot);
         let seq = &mut self.sequences[slot as usize];

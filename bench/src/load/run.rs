@@ -28,7 +28,7 @@ use crate::report::Report;
 
 mod summary;
 
-/// Number of connections that prepare the keys.
+/// Number of connections that write or delete the keys before the load starts.
 const FILL_WORKERS: u32 = 4;
 const FILL_INFLIGHT_MAX: usize = 256;
 const FILL_BYTES_MAX: usize = 4 << 20;
@@ -128,7 +128,8 @@ impl Run {
         Ok(build_report(&self.plan, &counters, totals))
     }
 
-    /// Runs the pacer of an open loop. Returns only if the pacer fails, and never in a closed loop.
+    /// Runs the pacer, which wakes workers when open-loop operations are due. Returns only if the
+    /// pacer fails, and never in a closed loop.
     async fn run_pacer(&self, begin: u64) -> Error {
         let Some(rate) = self.plan.rate else { return std::future::pending().await };
         let Err(error) = pacer::wake_round_robin(self.shared.clock, begin, rate, &self.wakes).await;
@@ -172,8 +173,8 @@ impl Run {
         self.fill("writing", |worker| Action::Put(Arc::clone(&self.values), random(worker))).await
     }
 
-    /// Applies an action to every key. Dedicated workers keep this phase fast regardless of the
-    /// run's concurrency.
+    /// Writes or deletes every key once, as `action` specifies. Dedicated workers keep this phase
+    /// fast regardless of the run's concurrency.
     async fn fill(&self, what: &'static str, action: impl Fn(u32) -> Action) -> Result<(), Error> {
         let inflight = (FILL_BYTES_MAX / self.plan.value_bytes.max(1)).clamp(1, FILL_INFLIGHT_MAX);
         let inflight = u32::try_from(inflight).expect("the value is clamped");

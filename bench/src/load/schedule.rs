@@ -1,9 +1,10 @@
 //! Decides when operations start.
 //!
-//! In a closed loop, a slot starts its next operation as soon as the previous one completes. In an
-//! open loop, operations start on a fixed schedule regardless of responses. An operation that finds
-//! no free slot waits, and its latency counts from its *scheduled* start. A cluster stall therefore
-//! shows in every operation that it delayed, which avoids coordinated omission.
+//! A worker has one request slot per request that it may have in flight. In a closed loop, a slot
+//! starts its next operation as soon as the previous one completes. In an open loop, operations
+//! start on a fixed schedule regardless of responses. An operation that finds no free slot waits,
+//! and its latency counts from its *scheduled* start. A cluster stall therefore shows in every
+//! operation that it delayed, which avoids coordinated omission.
 
 pub mod pacer;
 
@@ -49,7 +50,8 @@ struct OpenLoop {
 }
 
 impl Schedule {
-    /// Creates a closed-loop schedule, which starts an operation whenever a slot is free.
+    /// Creates a closed-loop schedule, which starts an operation whenever the worker can have
+    /// another request in flight.
     pub fn closed(begin: u64, window: Window) -> Schedule {
         Schedule { begin, window, open: None }
     }
@@ -164,7 +166,8 @@ mod tests {
     #[test]
     fn operations_that_never_started_are_counted() {
         let mut schedule = Schedule::open(0, WINDOW, 4, 1, 2);
-        // Due at 0.25, 0.75, 1.25 and 1.75 s; the last two are in the window.
+        // This worker's operations are due at 0.25, 0.75, 1.25 and 1.75 s. The last two fall in the
+        // measurement window from 1 s to 2 s.
         assert_eq!(schedule.unstarted(), 2);
         assert_eq!(starts(&mut schedule, SECOND + SECOND / 2).len(), 3);
         assert_eq!(schedule.unstarted(), 1);

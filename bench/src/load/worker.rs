@@ -1,4 +1,5 @@
-//! A worker drives one connection with a fixed number of request slots.
+//! A worker drives one connection with a fixed number of request slots, each of which holds at most
+//! one request in flight.
 //!
 //! The worker finds the leader, fills its slots with requests from a [`Job`], and reconnects when
 //! it loses the leader. After an error that indicates a leader change, the worker waits for its
@@ -29,10 +30,11 @@ pub mod job;
 pub mod leader_cache;
 mod pending;
 
-/// Timer interval while a worker is idle, backing off or draining, in nanoseconds.
+/// Timer interval in nanoseconds while a worker is idle, backs off, or waits for its last responses
+/// before a disconnect.
 const TIMER_NS_MIN: u64 = 20_000_000;
-/// Longest timer interval while a worker waits for responses or the pacer, in nanoseconds. The
-/// interval is long because there can be thousands of workers.
+/// Longest timer interval while a worker waits for responses or for its next open-loop operation,
+/// in nanoseconds. The interval is long because there can be thousands of workers.
 const TIMER_NS_MAX: u64 = 1_000_000_000;
 /// Timeout for connecting to one node, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -68,7 +70,7 @@ pub struct Shared {
 /// Runs jobs on a connection to the leader, and reconnects as needed.
 pub struct Worker {
     shared: Arc<Shared>,
-    /// The pacer's wake-up signal, set only in an open loop. An open loop sends requests on
+    /// Signals that a scheduled operation is due. Set only in an open loop, which sends requests on
     /// schedule and ignores backoff.
     wake: Option<Arc<Notify>>,
     link: Option<Box<dyn Link>>,
@@ -199,7 +201,8 @@ impl Worker {
         self.link = Some(link);
     }
 
-    /// Queues due keep-alives, then a request for each free slot.
+    /// Queues the session keep-alives that are due, then one of the job's requests for each free
+    /// request slot.
     fn submit(&mut self, job: &mut impl Job, now: u64) {
         let Some(link) = self.link.as_deref_mut() else { return };
         if self.draining_since.is_some() || now < self.paused_until {
@@ -244,7 +247,8 @@ impl Worker {
         }
     }
 
-    /// Sends the queued requests, and waits for replies, a pacer wake-up or the timer.
+    /// Sends the queued requests, and waits until replies arrive, an open-loop operation is due, or
+    /// the timer fires.
     async fn wait(&mut self) -> io::Result<()> {
         let Some(link) = &mut self.link else { return Ok(()) };
         let mut woken = pin!(self.wake.as_deref().map(Notify::notified));
@@ -295,7 +299,8 @@ impl Worker {
         }
     }
 
-    /// Starts draining the connection or backs off, depending on the error code.
+    /// Reacts to an error response: stops sending and prepares to reconnect if the leader may have
+    /// changed, or backs off if the node is overloaded.
     fn handle_error(&mut self, error: &protocol::Error, now: u64) {
         if requires_reconnect(error.code) {
             self.shared.leader_cache.invalidate(&self.addr);
@@ -309,7 +314,8 @@ impl Worker {
         }
     }
 
-    /// Closes the connection once draining has finished or the oldest request has timed out.
+    /// Closes the connection if the worker is leaving a former leader and has finished waiting for
+    /// responses, or if the oldest request has timed out.
     fn disconnect_if_due(&mut self, job: &mut impl Job, now: u64) {
         if let Some(since) = self.draining_since {
             if self.pending.is_empty() || now - since > DRAIN_TIMEOUT_NS {

@@ -10,7 +10,7 @@ const COLUMNS: usize = 2;
 const PANEL_WIDTH: f64 = 460.0;
 const PANEL_HEIGHT: f64 = 310.0;
 const LEGEND_LINE_HEIGHT: f64 = 18.0;
-// The edges of the plot within a panel.
+// The edges of the plot area within a panel, in SVG units.
 const LEFT: f64 = 70.0;
 const RIGHT: f64 = PANEL_WIDTH - 30.0;
 const TOP: f64 = 40.0;

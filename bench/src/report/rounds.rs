@@ -33,8 +33,8 @@ impl Sample {
     /// The column headers for [`Sample::cells`].
     pub const HEADERS: [&str; 4] = ["ops/s", "p50", "p99", "errors"];
 
-    /// Converts the result of a run. A run without a successful operation counts as zero
-    /// throughput, so that it does not abort the other rounds.
+    /// Converts the result of a run to a sample. A run without a successful operation counts as
+    /// zero throughput instead of an error, so that the other rounds still run.
     pub fn of(run: Result<Report, Error>) -> Result<Sample, Error> {
         match run {
             Ok(report) => Ok(Sample {
@@ -100,9 +100,9 @@ pub fn ratio(above: &[Sample], below: &[Sample], metric: Metric) -> Option<f64> 
 
 /// Returns the order in which `count` participants run in a round.
 ///
-/// An odd round reverses the previous round, so that no participant always follows the same one.
-/// The order rotates only after each pair of rounds, because with two participants a rotation would
-/// undo the reversal.
+/// An odd round reverses the previous round, so that no participant always has the same
+/// predecessor. The order rotates only after each pair of rounds, because with two participants a
+/// rotation would undo the reversal.
 pub fn round_order(round: usize, count: usize) -> impl Iterator<Item = usize> {
     (0..count).map(move |turn| {
         let position = if round.is_multiple_of(2) { turn } else { count - 1 - turn };

@@ -44,7 +44,8 @@ impl Channel {
             .initial_connection_window_size(WINDOW_BYTES)
             .handshake(tokio::io::join(read, Unvectored(write)));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
-        // The calls report connection errors, so the task's result is not needed.
+        // Each gRPC call reports connection errors itself, so the connection task's result is not
+        // needed.
         tokio::spawn(connection);
         Ok(Channel { sender, authority })
     }

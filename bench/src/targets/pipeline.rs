@@ -111,7 +111,7 @@ impl<D: Codec> Link for Pipeline<D> {
         let before = replies.len();
         while replies.len() == before {
             // Keep reading while the send buffer is full, because the server may be blocked on
-            // writing to us.
+            // writing its responses.
             while !self.out.is_empty()
                 && let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(cx, &self.out)
             {

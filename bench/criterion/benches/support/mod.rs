@@ -1,8 +1,8 @@
-//! Helpers shared by the log benchmarks: an engine with an event loop, raw writes as a baseline,
-//! and worker threads.
+//! Helpers shared by the log benchmarks: a storage engine with an event loop, raw writes as a
+//! baseline, and worker threads.
 //!
 //! Small checkpoints recycle the log, as in a running node, so that appends go to previously used
-//! slots.
+//! log files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ pub(crate) fn checkpoint_if_due(engine: &mut Engine<AnyDisk>) {
     }
 }
 
-/// An engine with a minimal event loop.
+/// A storage engine with a minimal event loop.
 pub(crate) struct Node {
     pub(crate) engine: Engine<AnyDisk>,
     started: Instant,
@@ -108,8 +108,8 @@ impl Node {
         }
     }
 
-    /// Blocks until I/O completes or the engine's next deadline. Usually there is no deadline,
-    /// which saves a timer.
+    /// Blocks until I/O completes or the engine's next deadline arrives. The engine usually has no
+    /// deadline, and the wait then needs no timer.
     pub(crate) fn wait(&mut self) {
         let now_us = micros_since(self.started);
         let left = |due_us: u64| Duration::from_micros(due_us.saturating_sub(now_us));
@@ -140,8 +140,8 @@ pub(crate) struct Raw {
 }
 
 impl Raw {
-    /// Creates the file in an empty directory, for writes of `bytes` bytes. Returns `None` if the
-    /// backend is unavailable.
+    /// Creates and pre-writes the baseline file in the empty directory `dir`, for writes of `bytes`
+    /// bytes each. Returns `None` if the I/O backend is unavailable.
     pub(crate) fn new(dir: &Path, backend: Backend, bytes: usize) -> Option<Raw> {
         let (mut disk, _) = open_disk(dir, backend).ok()?;
         let path = "raw".to_owned();

@@ -13,7 +13,7 @@ use okaywal::{
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Config, LogBatch, MessageExt, ReadableSize};
 
-/// Size of a log file, equal to a holdfast slot.
+/// Size of a third-party log's files. holdfast's log files have the same size.
 const FILE_BYTES: u32 = 64 << 20;
 /// Log growth in bytes that triggers a purge of old files.
 const INTERVAL_BYTES: u64 = 128 << 20;
@@ -34,7 +34,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Creates a writer. Writers that share an engine must have distinct numbers.
+    /// Creates a writer. Writers that share a raft-engine instance must have distinct numbers,
+    /// because the number selects the Raft group.
     pub(crate) fn new(number: u64) -> Writer {
         Writer { group: number + 1, index: 0, batch: LogBatch::default(), entries: Vec::new() }
     }

@@ -20,8 +20,8 @@ const WRITERS: usize = 64;
 const BATCHES: usize = 16;
 const BATCH: usize = 64;
 const FRAME_BYTES: usize = 4096;
-/// Frame size limit for batches: half of the outstanding bytes, so that one half is encoded while
-/// the other is in flight.
+/// The limit on one durable write (frame) in the `Batches` workload: half of the outstanding bytes,
+/// so that one half is encoded while the other half is in flight.
 const HALF_BYTES: usize = 160 << 10;
 /// Number of entries that a thread appends between checks for a due checkpoint.
 const CHECK_EVERY: u64 = 512;
@@ -134,8 +134,9 @@ impl Bench {
         let missing = "the backend is unavailable on this machine";
         let batched = Options { frame_bytes_max: HALF_BYTES, ..Options::default() };
         let shared = create_subdir(dir, "shared")?;
-        // The driving thread changes with every batch, which the system call backend permits. The
-        // driver blocks anyway, so it commits inline.
+        // A different thread drives the shared log for each batch, which the system call backend
+        // permits. That thread blocks until the batch is durable anyway, so it performs the write
+        // itself.
         let syscalls = SyscallOptions { inline_commits: true, ..SyscallOptions::default() };
         let disk = AnyDisk::Syscall(SyscallDisk::open(&shared, syscalls)?);
         let opened = open_new(disk, &shared, Options::default());
@@ -209,7 +210,7 @@ impl Bench {
         (writes * entries, writes * bytes as f64)
     }
 
-    /// Measures holdfast's log. Returns entries/s and frame bytes/s.
+    /// Measures holdfast's log. Returns entries/s and bytes/s written to the log.
     fn holdfast(&mut self, work: Workload) -> (f64, f64) {
         let before = self.status(work);
         let mut samples = InFlightSamples::default();
@@ -308,7 +309,7 @@ fn repeat_on_threads<F: FnMut() -> u64>(
     on_threads(threads, |number| repeat(length, writer(number))).into_iter().sum()
 }
 
-/// Samples of the number of frames in flight.
+/// Samples of how many log writes (frames) are in flight.
 #[derive(Clone, Copy, Default)]
 struct InFlightSamples {
     frames: usize,
@@ -351,13 +352,13 @@ impl EngineStats {
         self.entries() as f64 / self.frames() as f64
     }
 
-    /// Mean frame size, rounded up to whole blocks.
+    /// Mean size of a log write (frame) in bytes, rounded up to whole blocks.
     fn frame_bytes(&self) -> usize {
         let bytes = usize::try_from(self.bytes() / self.frames()).expect("a frame fits in memory");
         bytes.next_multiple_of(FRAME_BYTES)
     }
 
-    /// Mean number of frames in flight, rounded up.
+    /// Mean number of log writes (frames) in flight, rounded up.
     fn in_flight(&self) -> usize {
         self.samples.frames.div_ceil(self.samples.count.max(1)).max(1)
     }

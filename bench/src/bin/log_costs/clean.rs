@@ -26,7 +26,7 @@ const INFLIGHT: usize = 8;
 /// Maximum garbage collection steps per event-loop iteration.
 const STEPS_MAX: usize = 8;
 
-/// Limits the rate of user writes.
+/// Limits the rate at which the workload writes values.
 struct RateLimit {
     from_us: u64,
     /// Number of values that had been written at `from_us`.
@@ -35,7 +35,7 @@ struct RateLimit {
 }
 
 impl RateLimit {
-    /// Whether it is too early to write value `number`.
+    /// Whether writing value `number` at `now_us` would exceed the rate limit.
     fn is_early_for(&self, number: u64, now_us: u64) -> bool {
         (number - self.from) > (now_us - self.from_us) * self.values_per_second / 1_000_000
     }
@@ -135,7 +135,7 @@ impl Store {
         }
     }
 
-    /// Returns the slots that contain live values.
+    /// Returns the slots (log files) that contain live values.
     fn slots(&self, driver: &Driver) -> Vec<u32> {
         let slots = u32::try_from(driver.status().slots).expect("slots are numbered in 32 bits");
         (0..slots).filter(|slot| self.state.live_bytes(*slot) > 0).collect()

@@ -13,7 +13,8 @@ use engine::{
 };
 use state::{CommandRef, EntryBuilder, Origin, encode_command_ref};
 
-/// Checkpoint bytes pushed per event-loop iteration, as in a replica.
+/// Checkpoint bytes handed to the engine per event-loop iteration. A real replica uses the same
+/// size.
 const PIECE_BYTES: usize = 256 << 10;
 
 #[expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]
@@ -27,7 +28,7 @@ struct Checkpoint {
     is_finished: bool,
 }
 
-/// An engine in a scratch directory that is removed on drop.
+/// A storage engine in a scratch directory that is removed on drop.
 pub(crate) struct Driver {
     pub(crate) engine: Engine<AnyDisk>,
     dir: PathBuf,
@@ -91,7 +92,8 @@ impl Driver {
         self.write
     }
 
-    /// Runs one event-loop iteration, and feeds the checkpoint in progress.
+    /// Runs one event-loop iteration, and hands the engine the next piece of any checkpoint in
+    /// progress.
     pub(crate) fn turn(&mut self) -> io::Result<()> {
         self.push();
         let now_us = self.now_us();
@@ -126,8 +128,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Begins a checkpoint of `bytes` bytes that references values in `slots`. Does nothing if a
-    /// checkpoint is in progress or the log has no new entries.
+    /// Begins a checkpoint of `bytes` bytes that references values in the log files `slots`. Does
+    /// nothing if a checkpoint is in progress or the log has no new entries.
     pub(crate) fn begin_checkpoint(&mut self, bytes: u64, slots: Vec<u32>) {
         let slots = self.engine.value_slots(slots);
         let (at, origin) = (self.engine.status().durable, CheckpointOrigin::Local);
@@ -197,7 +199,8 @@ pub(crate) fn entry_of(keys: impl Iterator<Item = u64>, value_bytes: usize) -> B
     builder.finish()
 }
 
-/// Tracks the slot that holds each key's value, to tell which slots are live.
+/// Tracks the slot (log file) that holds each key's value, to determine which slots still contain
+/// live values.
 #[derive(Default)]
 pub(crate) struct LiveSlots {
     slot_of: BTreeMap<u64, u32>,

@@ -25,8 +25,8 @@ const PEAK_INFLIGHT: u64 = 64;
 const PEAK_US: u64 = 2_000_000;
 /// The overwrite workload for measuring garbage collection.
 const CLEAN_LOAD: Load = Load { value_bytes: 1_024, entry_bytes: 64 << 10, is_skewed: false };
-/// Log growth that triggers a small checkpoint, which recycles slots when no large checkpoint is
-/// running.
+/// Log growth in bytes that triggers a small checkpoint, which lets the engine reuse log files when
+/// no large checkpoint is running.
 const INTERVAL_BYTES: u64 = 256 << 20;
 
 /// Latency percentiles in microseconds.
@@ -130,7 +130,8 @@ pub(crate) fn measure(
     Ok(table)
 }
 
-/// The state of the background work.
+/// The state of the work that competes with the measured appends: a scan, garbage collection or
+/// checkpoints.
 struct BackgroundWork {
     /// The scan to run. If `scan` and `store` are both `None`, the background work is checkpoints.
     scan: Option<Scan>,
@@ -144,12 +145,13 @@ impl BackgroundWork {
         self.store.as_mut().map_or_else(|| payload.clone(), Store::entry)
     }
 
-    /// Applies durable entries to the store, if there is one. Runs in both phases.
+    /// Applies durable entries to the garbage collection workload's store, if there is one. Runs
+    /// both with and without background work.
     fn apply(&mut self, driver: &mut Driver) -> io::Result<()> {
         self.store.as_mut().map_or(Ok(()), |store| store.advance(driver))
     }
 
-    /// Begins a small checkpoint if one is due, so that slots can be reused.
+    /// Begins a small checkpoint if one is due, so that the engine can reuse log files.
     fn recycle(&self, driver: &mut Driver) {
         if self.store.is_none() && driver.engine.log_bytes_since_checkpoint() > INTERVAL_BYTES {
             driver.begin_checkpoint(4_096, self.slots());
@@ -195,7 +197,8 @@ fn line(table: &mut String, name: &str, alone: Latency, beside: Latency, ratio: 
         .expect("writing to a String cannot fail");
 }
 
-/// Measures closed-loop throughput in entries/s. The first two of three passes only allocate slots.
+/// Measures closed-loop throughput in entries/s. Only the last of three passes counts; the first
+/// two allocate the log files.
 fn peak(driver: &mut Driver, payload: &Bytes, work: &mut BackgroundWork) -> io::Result<u64> {
     let mut counted = (0, 0);
     for _ in 0..3 {

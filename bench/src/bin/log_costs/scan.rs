@@ -7,12 +7,12 @@ use engine::{CachePolicy, Location, ValueRequest};
 
 use crate::driver::Driver;
 
-/// Number of entries that the scan reads.
+/// Number of log entries whose values the background scan reads.
 const ENTRIES: u64 = 512;
-/// Payload size of an entry. Each entry is written as one frame.
+/// Payload size of a log entry. Each entry is written as one frame (one durable write).
 const ENTRY_BYTES: usize = VALUE_STRIDE * 3_840;
-/// Filler appended after the scanned entries, to evict them from the engine's cache of recent
-/// frames.
+/// Bytes appended after the scanned entries, to evict those entries from the engine's cache of
+/// recent writes.
 const FILLER_BYTES: usize = 40 << 20;
 const KEY_BYTES: usize = 16;
 /// Size of a key plus its value, which is the distance between values in an entry.
@@ -20,7 +20,7 @@ const VALUE_STRIDE: usize = 272;
 /// Number of concurrent read requests, simulating as many clients.
 const OUTSTANDING: usize = 16;
 
-/// The values that one read request covers.
+/// The access pattern of the scan: which values one read request covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Shape {
     /// Adjacent values of 256 bytes.
@@ -48,7 +48,8 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// Writes the entries to scan, and begins a checkpoint that keeps their slots live.
+    /// Writes the entries to scan, and begins a checkpoint that keeps their log files from being
+    /// reused.
     pub(crate) fn prepare(driver: &mut Driver, shape: Shape) -> io::Result<Scan> {
         let payload: Vec<u8> =
             (0..ENTRY_BYTES).map(|at| u8::try_from(at / 7 % 251).expect("below 251")).collect();
@@ -87,7 +88,8 @@ impl Scan {
         })
     }
 
-    /// The slots that every checkpoint must keep live for the scan.
+    /// The slots (log files) that hold the scanned values. Every checkpoint must reference them, or
+    /// the engine would reuse them.
     pub(crate) fn slots(&self) -> Vec<u32> {
         self.slots.clone()
     }

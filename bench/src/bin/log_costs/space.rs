@@ -42,21 +42,21 @@ impl Written {
     }
 }
 
-/// Overwrites keys sequentially with one entry per frame. Returns a table with a row per frame
-/// size.
+/// Overwrites keys sequentially with one entry per durable write (frame). Returns a table of write
+/// amplification with a row per frame size.
 pub(crate) fn measure(dir: &Path, user_bytes: u64) -> io::Result<String> {
     let mut driver = Driver::new(dir)?;
     let mut live = LiveSlots::default();
     let mut next = 0;
-    // Warm up until the log recycles its slots.
+    // Warm up until the engine reuses its log files.
     run(&mut driver, &mut live, &mut next, 64, 8 * INTERVAL_BYTES)?;
     let mut table = String::from(
         "commands per frame | log / user | padding / log | pre-written / log | checkpoints / log \
          | counters / device\n",
     );
     for commands in COMMANDS {
-        // First rewrite every key at this frame size, because padding between live values also
-        // occupies slots.
+        // First rewrite every key at this frame size, because the padding between live values also
+        // takes space in the log files.
         rewrite_all_keys(&mut driver, &mut live, &mut next, commands)?;
         let before = Written::read(&driver)?;
         let user = run(&mut driver, &mut live, &mut next, commands, user_bytes)?;
@@ -99,8 +99,8 @@ fn rewrite_all_keys(
     Ok(())
 }
 
-/// Writes at least `user_bytes` of keys and values, or a tenth of that with small frames. Returns
-/// the bytes written.
+/// Writes at least `user_bytes` of keys and values, or a tenth of that if an entry has fewer than
+/// 64 commands. Returns the bytes written.
 fn run(
     driver: &mut Driver,
     live: &mut LiveSlots,
@@ -109,7 +109,8 @@ fn run(
     user_bytes: u64,
 ) -> io::Result<u64> {
     let mut user = 0;
-    // Small frames are slow, and a tenth of the bytes is enough to measure their ratio.
+    // Entries with few commands are slow to write, and a tenth of the bytes is enough to measure
+    // their write amplification.
     let wanted = if commands < 64 { user_bytes / 10 } else { user_bytes };
     while user < wanted {
         step(driver, live, next, commands)?;

@@ -20,7 +20,7 @@ const LIMITS: &str = "- Results are per operation; `all` includes threads with l
 /// The results of `cost`. Serialized as the JSON output.
 #[derive(Debug, Serialize)]
 pub struct Costs {
-    /// One case for each workload and cluster size.
+    /// The measured costs, with one element for each combination of workload and cluster size.
     pub cases: Vec<Case>,
     /// Notes on the method, and the reasons for missing measurements.
     pub notes: Vec<String>,
@@ -29,11 +29,11 @@ pub struct Costs {
 /// The costs of one workload on one cluster.
 #[derive(Debug, Serialize)]
 pub struct Case {
-    /// The workload.
+    /// The workload whose costs were measured.
     pub work: Workload,
     /// The number of nodes in the cluster.
     pub nodes: usize,
-    /// Operations per second in the untraced run.
+    /// Operations per second, measured in the run without `perf` tracing.
     pub ops_per_s: f64,
     /// The server thread that used the most CPU time.
     pub busiest: Option<String>,
@@ -106,7 +106,8 @@ impl Case {
         let busiest = threads.iter().find(|cost| cost.process != LOAD && cost.weight() > 0.0);
         let bound_ops_per_s = busiest.map(|cost| 1e6 / cost.weight());
         let busiest = busiest.map(|cost| format!("{}: {}", cost.process, cost.thread));
-        // Reverse alphabetical order follows the path of a request: load, leader, followers.
+        // Sorting process names in reverse alphabetical order follows the path of a request: load,
+        // leader, followers.
         threads.sort_by(|a, b| b.process.cmp(&a.process));
         Case { work, nodes, ops_per_s, busiest, bound_ops_per_s, threads }
     }

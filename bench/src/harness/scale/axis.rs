@@ -13,7 +13,8 @@ use crate::load::workload::{CONNECTIONS, Concurrency, INFLIGHT};
 
 const KIB: u32 = 1 << 10;
 const MIB: u32 = 1 << 20;
-/// Limit on the size of the data set. Larger values use fewer keys to stay within it.
+/// Limit on the total size of the stored values. A run with larger values uses fewer keys to stay
+/// within the limit.
 const STORED_BYTES_MAX: u32 = 128 * MIB;
 const INFLIGHT_BYTES_MAX: u32 = 16 * MIB;
 
@@ -33,7 +34,8 @@ pub enum Axis {
     Nodes,
 }
 
-/// An axis and the points to measure on it, parsed from `keys` or `keys=1000,50000`.
+/// A parameter to vary and the values at which to measure it, parsed from `keys` or
+/// `keys=1000,50000`.
 #[derive(Debug, Clone)]
 pub(super) struct Points {
     pub(super) axis: Axis,
@@ -87,7 +89,7 @@ impl Axis {
         setting
     }
 
-    /// Formats a point in the largest unit that represents it exactly.
+    /// Formats the parameter value `at` in the largest unit that represents it exactly.
     pub(super) fn label(self, at: u32) -> String {
         let units = if self == Axis::ValueBytes {
             [(MIB, " MiB"), (KIB, " KiB"), (1, " B")]

@@ -19,8 +19,9 @@ use crate::report::rounds::Sample;
 
 pub(super) const NODES: usize = 3;
 
-/// Flags for a node without checkpoints or garbage collection. Its history is as short as a busy
-/// node's, because a growing history would add page faults to only one side of the comparison.
+/// Flags for a node without checkpoints or garbage collection. The node keeps as little revision
+/// history as a node with `BUSY_FLAGS`, because a growing history would add page faults to only one
+/// side of the comparison.
 const QUIET_FLAGS: [&str; 4] = [
     "--slot-bytes=16MiB",
     "--checkpoint-interval-bytes=64GiB",
@@ -39,9 +40,11 @@ const BUSY_FLAGS: [&str; 4] = [
     "--history=1s",
 ];
 
-/// After this many checkpoints, the log no longer contains entries from before the first of them.
+/// After this many checkpoints, a node's log no longer contains the entries from before the first
+/// of these checkpoints.
 const CHECKPOINTS_TO_TRUNCATE: u64 = 3;
-/// Duration of one burst of puts that prepares an event, in nanoseconds.
+/// Duration of one burst of puts, in nanoseconds. Bursts build up the log or history that the
+/// snapshot and compaction events need.
 const BURST_NS: u64 = 500_000_000;
 const BURSTS_MAX: u64 = 1_200;
 
@@ -182,7 +185,8 @@ impl Scenario {
         for (node, before) in others.into_iter().zip(before) {
             self.put_until_checkpoint(node, before + CHECKPOINTS_TO_TRUNCATE)?;
         }
-        // Restart without background work, so that the run measures only the snapshot.
+        // Restart the other nodes without checkpoints or garbage collection, so that the run
+        // measures only the snapshot transfer.
         others.iter().try_for_each(|node| self.cluster.restart(*node, &QUIET_FLAGS))?;
         self.leader = self.cluster.servers.leader()?;
         Ok(())

@@ -30,23 +30,25 @@ pub struct TailReport {
     pub work: Workload,
     /// The workload's peak throughput in a closed loop.
     pub peak_ops_per_s: u64,
-    /// One row for each rate and event.
+    /// One row for each combination of request rate and disruptive event.
     pub rows: Vec<Row>,
     /// Notes on the method, the server configuration and the events.
     pub notes: Vec<String>,
 }
 
-/// The results of one event at one rate.
+/// The latency results of one disruptive event, such as a failover, at one request rate.
 #[derive(Debug, Serialize)]
 pub struct Row {
     /// The open-loop rate, in percent of the peak throughput.
     pub percent: u8,
     /// The event that occurred during the runs.
     pub event: Event,
-    /// The medians over all rounds. The p99.9 uses only rounds that covered the event.
+    /// The medians over all rounds. The p99.9 uses only the rounds in which the event completed
+    /// before the load ended.
     #[serde(flatten)]
     pub median: Sample,
-    /// The p99.9 divided by the baseline's p99.9, as the median over rounds that covered the event.
+    /// The p99.9 divided by the p99.9 of the baseline run without an event, as the median over the
+    /// rounds in which the event completed before the load ended.
     pub p999_ratio: Option<f64>,
     /// The leader's checkpoints during the measurement, summed over rounds.
     pub checkpoints: u64,

@@ -23,7 +23,7 @@ pub struct KvJob {
     op: OpKind,
     keys: u64,
     mix: Arc<Mix>,
-    /// The follow-up action of each slot, taken when its response arrives.
+    /// For each request slot, the action to take when the response to the slot's request arrives.
     follow_ups: Vec<FollowUp>,
     schedule: Schedule,
     random: Random,
@@ -48,7 +48,7 @@ enum FollowUp {
 struct Recording {
     recorder: Recorder,
     value_bytes: usize,
-    /// The key index and invocation of each slot's operation in flight.
+    /// For each request slot, the key number and the history invocation of the operation in flight.
     invocations: Vec<Option<(usize, Invocation)>>,
     /// The last value that this worker observed for each key, used as the expected value of a
     /// compare-and-set.
@@ -166,8 +166,8 @@ impl Job for KvJob {
 }
 
 impl Recording {
-    /// Chooses and records the next operation of `slot`, and returns its request. Every written
-    /// value is unique.
+    /// Chooses the next operation for request slot `slot`, begins its history record, and returns
+    /// its request. Every written value is unique.
     fn invoke(
         &mut self,
         slot: u32,
@@ -246,7 +246,7 @@ fn request(op: &Op, key: &[u8]) -> Request {
     }
 }
 
-/// Converts a response to a history reply and its revision.
+/// Converts a server response to the reply that the history records, and the response's revision.
 fn reply(op: &Op, response: Response) -> Result<(Reply, u64), Failure> {
     match (op, response) {
         (Op::Put { .. }, Response::Put { revision }) => Ok((Reply::Put, revision)),

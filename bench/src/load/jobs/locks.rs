@@ -1,5 +1,5 @@
-//! The lock job: repeatedly acquires and releases locks. Each slot has its own session, so slots
-//! exclude each other.
+//! The lock job: repeatedly acquires and releases locks. Each request slot of a worker acts as one
+//! client with its own session, so slots contend for the locks.
 //!
 //! One operation is an acquire plus its release, and its latency runs from the start of the acquire
 //! to the release response. A slot that cannot tell whether it holds a lock closes its session,
@@ -32,14 +32,14 @@ pub struct LockJob {
     slots: Vec<Slot>,
     /// Number of sessions that are or may be open. The job closes them before it finishes.
     open_count: usize,
-    /// The slot at which the scan for due keep-alives resumes.
+    /// The index in `slots` at which the scan for due session keep-alives resumes.
     keep_alive_cursor: usize,
     keep_alive_due_ns: u64,
     meter: Meter,
     recorder: Option<Recorder>,
 }
 
-/// The session and lock state of one request slot.
+/// The session and lock state of one request slot, which acts as one lock client.
 #[derive(Debug, Default)]
 struct Slot {
     session: Option<Session>,
@@ -57,21 +57,22 @@ struct Session {
     is_renewing: bool,
 }
 
-/// A slot's position in the cycle of session and lock requests.
+/// The position of one lock client (request slot) in its cycle of session and lock requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum State {
-    /// The slot is idle. If it has a session, it can start an operation.
+    /// The client is idle. A client with a session can start an acquire.
     #[default]
     Free,
     /// The session is being opened.
     Opening,
     /// An acquire of the given lock number is in flight.
     Acquiring(u64),
-    /// The slot holds a lock. The fields are the lock number and the fencing token.
+    /// The client holds a lock. The fields are the lock number and the fencing token.
     Holding(u64, u64),
     /// A release is in flight. The fields are the lock number and the fencing token.
     Releasing(u64, u64),
-    /// The session may or may not hold a lock, so the slot must close it.
+    /// A request had an unknown outcome, so the session may hold a lock. The client must close the
+    /// session.
     Unknown,
     /// The session is being closed.
     Closing,
@@ -106,7 +107,8 @@ impl LockJob {
         self.meter.counters().add_errors("never_started", self.schedule.unstarted());
     }
 
-    /// Advances the state of `slot` and returns its next request, or `None` if the slot is idle.
+    /// Advances the lock client in request slot `slot`. Returns its next request, or `None` if the
+    /// client is idle.
     fn request(&mut self, slot: u32, now: u64) -> Option<Request> {
         let is_ending = self.schedule.is_over(now);
         let entry = &mut self.slots[slot as usize];
@@ -177,7 +179,8 @@ impl LockJob {
                 entry.session = Some(Session { id, sequence: 0, renewed_ns, is_renewing: false });
                 entry.state = State::Free;
             }
-            // If the session was opened despite the error, it holds no locks and will expire.
+            // If the server opened the session despite the error, that session holds no locks and
+            // will expire.
             Ok(_) | Err(_) => self.end_session(slot),
         }
     }
@@ -336,8 +339,8 @@ impl Job for LockJob {
         None
     }
 
-    /// Ignores the result: if the session has expired, the slot's next request fails and reveals
-    /// that.
+    /// Ignores the keep-alive's result: if the session has expired, the next lock request of that
+    /// session fails, which reveals the expiry.
     fn keep_alive_finished(&mut self, slot: u32, _result: Result<Response, Failure>) {
         if let Some(session) = &mut self.slots[slot as usize].session {
             session.is_renewing = false;

@@ -1,4 +1,5 @@
-//! A job that deletes, writes or reads every key once, and retries each key until it succeeds.
+//! A sweep: a job that deletes, writes or reads every key once, and retries each key's request
+//! until it succeeds.
 
 use std::sync::Arc;
 
@@ -12,10 +13,10 @@ use crate::load::recorder::{Completion, Invocation, Recorder};
 use crate::load::worker::job::{Completed, Job, Next};
 use crate::targets::Link;
 
-/// Seconds without progress after which a sweep fails.
+/// Seconds without a successful request after which the pass over all keys fails.
 const STUCK_SECONDS: u64 = 30;
 
-/// The operation that a sweep applies to each key.
+/// The operation that a sweep (one pass over all keys) applies to each key.
 #[derive(Debug, Clone)]
 pub enum Action {
     /// Deletes the key.
@@ -26,7 +27,7 @@ pub enum Action {
     Get(Recorder),
 }
 
-/// One worker's share of a sweep.
+/// One worker's share of a pass that writes, reads or deletes every key once.
 #[derive(Debug)]
 pub struct Sweep {
     action: Action,
@@ -35,8 +36,8 @@ pub struct Sweep {
     keys: u64,
     /// Keys whose request failed and must be retried.
     retries: Vec<u64>,
-    /// The key number of each slot's request in flight, with its invocation if the request is
-    /// recorded.
+    /// For each request slot, the key number of the request in flight, and its history invocation
+    /// if the request is recorded.
     in_flight: Vec<Option<(u64, Option<Invocation>)>>,
     progress_ns: u64,
     last_error: String,
@@ -44,8 +45,8 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Creates a sweep over the keys below `keys`, starting at `worker` with a stride of `workers`.
-    /// `now` is in nanoseconds.
+    /// Creates one worker's pass over the key numbers below `keys`, starting at `worker` with a
+    /// stride of `workers`. `now` is in nanoseconds.
     pub fn new(
         action: Action,
         keys: u64,
@@ -67,10 +68,10 @@ impl Sweep {
         }
     }
 
-    /// Checks that the sweep has processed every key.
+    /// Checks that this worker has processed all of its keys.
     ///
     /// # Errors
-    /// Fails if the sweep made no progress for 30 seconds.
+    /// Fails if no request succeeded for 30 seconds.
     pub fn finish(self) -> Result<(), Error> {
         let what = match self.action {
             Action::Delete => "deleting the keys",

@@ -24,9 +24,9 @@ use crate::load::run;
 use crate::load::scenarios::sessions::find_leader;
 use crate::report::stats::median;
 
-/// Value size of the put that slow and unfinished clients never complete.
+/// Value size of the put that misbehaving clients start to send and never complete.
 const UPLOAD_BYTES: usize = 1 << 20;
-/// Number of pages that a non-reading client requests.
+/// Number of scan pages that a non-reading client requests without reading the responses.
 const UNREAD_PAGES: u64 = 64;
 /// Delay before a client reconnects after its connection has closed.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
@@ -104,7 +104,8 @@ enum Behaviour {
     NonReading,
 }
 
-/// Runs all rounds of `plan`.
+/// Runs all rounds of `plan`. Each round measures the load without and then with misbehaving
+/// clients.
 pub fn run(plan: &StrainPlan) -> Result<StrainReport, Error> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
@@ -185,7 +186,8 @@ async fn start_clients(plan: &StrainPlan, leader: &str) -> (u32, JoinSet<()>) {
 async fn misbehave(behaviour: Behaviour, leader: String, ready: UnboundedSender<()>) {
     let mut ready = Some(ready);
     loop {
-        // The server is expected to close these connections, so errors are ignored.
+        // The server is expected to close the connections of misbehaving clients, so errors are
+        // ignored.
         connect(behaviour, &leader, &mut ready).await.ok();
         ready = None;
         sleep(RECONNECT_DELAY).await;

@@ -25,8 +25,8 @@ use crate::targets::{Link, Target};
 /// Seconds without progress after which a worker fails.
 const STUCK_SECONDS: u64 = 60;
 
-/// Number of consecutive keys that one slot verifies, page by page. Writes claim one key at a time,
-/// so that keys arrive in order.
+/// Number of consecutive keys that one request slot claims and verifies with paginated range reads.
+/// Writes claim one key at a time, so that keys arrive in order.
 const SPAN_KEYS: u64 = 4_096;
 
 /// The operation to perform on the data set.
@@ -102,7 +102,7 @@ struct Dataset {
     keys: u64,
     value_bytes: usize,
     seed: u64,
-    /// The first key number that no slot has claimed yet.
+    /// The first key number that no worker has started to write or verify yet.
     next: AtomicU64,
     wrong: AtomicU64,
     first_wrong: AtomicU64,
@@ -125,7 +125,7 @@ impl Dataset {
     }
 }
 
-/// The consecutive key numbers `at..end`, claimed by one slot.
+/// The consecutive key numbers `at..end`, which one request slot writes or verifies.
 #[derive(Clone, Copy, Debug)]
 struct KeySpan {
     at: u64,
@@ -164,8 +164,8 @@ impl DatasetJob {
         Ok(())
     }
 
-    /// Compares a page with the expected keys and values. Returns the first key number that the
-    /// page does not cover.
+    /// Compares one page of a range read with the expected keys and values of `span`. Returns the
+    /// first key number that the page does not cover.
     fn compare(&mut self, span: KeySpan, items: &[RangeItem], more: bool) -> u64 {
         let mut items = items.iter().peekable();
         let mut index = span.at;
@@ -236,8 +236,8 @@ impl Job for DatasetJob {
                 reached - span.at
             }
             Err(failure) => {
-                // The slot retries its request. A retried put is safe because it writes the same
-                // value.
+                // The key span stays assigned to this request slot, so the request is retried. A
+                // retried put is safe because it writes the same value.
                 self.problem = format!("{}: {}", failure.code, failure.message);
                 0
             }

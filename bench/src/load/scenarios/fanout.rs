@@ -15,7 +15,7 @@ use crate::clock::Clock;
 use crate::error::Error;
 
 const PREFIX: &str = "fanout/";
-/// The number of keys under the prefix.
+/// The number of keys under the watched prefix.
 const KEYS: u32 = 100;
 /// The timeout for a request, and for a watcher's next event.
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -29,13 +29,13 @@ pub struct FanoutPlan {
     pub watchers: u32,
     /// The number of clients over which the watchers are spread.
     pub clients: u32,
-    /// The number of puts.
+    /// The number of puts to the watched prefix.
     pub changes: u32,
     /// The number of concurrent puts.
     pub inflight: u32,
-    /// The size of each value.
+    /// The size of each value in bytes.
     pub value_bytes: usize,
-    /// Whether to print JSON.
+    /// Whether to print one JSON line instead of a table.
     pub json: bool,
 }
 
@@ -44,11 +44,11 @@ pub struct FanoutPlan {
 pub struct FanoutReport {
     /// The number of watchers.
     pub watchers: u32,
-    /// The number of events that all watchers received together.
+    /// The number of events received, summed over all watchers.
     pub events: u64,
-    /// The time from the first put to the last event.
+    /// The time from the first put until the last watcher received its last event, in seconds.
     pub seconds: f64,
-    /// `events` divided by `seconds`.
+    /// Events received per second, summed over all watchers.
     pub events_per_s: f64,
     /// The number of watchers whose events differ from the puts in content or order.
     pub failed: usize,
@@ -62,7 +62,7 @@ impl fmt::Display for FanoutReport {
     }
 }
 
-/// Runs the measurement.
+/// Starts the watchers, writes to the watched prefix, and measures the rate of delivered events.
 pub fn run(plan: &FanoutPlan) -> Result<FanoutReport, Error> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(Error::Runtime)?.block_on(measure(plan))

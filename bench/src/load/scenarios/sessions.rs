@@ -19,7 +19,7 @@ use crate::error::Error;
 const KEEP_ALIVE_EVERY_S: u32 = 30;
 /// Number of keep-alive batches sent per second.
 const BATCHES_PER_S: u32 = 100;
-/// Limit on requests in flight. A slow leader would reject some requests above this limit.
+/// Limit on requests in flight. With more in flight, a slow leader would reject some requests.
 const INFLIGHT_MAX: usize = 500;
 /// A conservative estimate of the sessions opened per millisecond, used to choose TTLs.
 const OPENED_PER_MS: u64 = 10;
@@ -53,7 +53,7 @@ pub struct SessionsReport {
     /// The leader's CPU usage, in cores, for one keep-alive per session every 30 seconds. `None`
     /// without the leader's PID.
     pub keep_alive_cores: Option<f64>,
-    /// The results of the mass expiry.
+    /// The results of letting many sessions expire at the same time.
     pub ending: EndingReport,
 }
 
@@ -64,9 +64,9 @@ pub struct EndingReport {
     pub sessions: u32,
     /// Time from the first expiry to the last, in milliseconds.
     pub took_ms: f64,
-    /// Maximum latency of sequential puts before the expiry, in milliseconds.
+    /// Maximum latency of sequential puts before the first session expired, in milliseconds.
     pub put_ms_max: f64,
-    /// Maximum latency of sequential puts during the expiry, in milliseconds.
+    /// Maximum latency of sequential puts while the sessions were expiring, in milliseconds.
     pub put_beside_ms_max: f64,
 }
 
@@ -95,8 +95,9 @@ async fn measure(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
     let mut connection = Connection::connect(&leader, &Hello::new("holdfast-bench")).await?;
 
     let clock = Clock::start();
-    // The short TTL must exceed the time to open the expiring sessions. The long TTL covers the
-    // whole run, but not much more, so that a failed run's sessions soon expire.
+    // The TTL of the sessions that expire together must exceed the time needed to open them. The
+    // TTL of the long-lived sessions covers the whole run, but not much more, so that a failed
+    // run's sessions soon expire.
     let ending_ttl_ms = 10_000 + u64::from(plan.ending) / OPENED_PER_MS;
     let measured_ms = 2_000 * u64::from(plan.seconds) + 1_000 * EXPIRY_GRACE_S;
     let long_ttl_ms =
@@ -111,7 +112,8 @@ async fn measure(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
     };
     let others = client.status(&leader).await?.sessions;
     let ending = open(&mut connection, plan.ending, ending_ttl_ms).await?;
-    // One keep-alive each gives the expiring sessions nearly the same deadline.
+    // Sending one keep-alive per expiring session gives all of these sessions nearly the same
+    // deadline.
     send_all(&mut connection, ending.into_iter().map(keep_alive_request)).await?;
     let all = others + u64::from(plan.ending);
     let deadline_ns = clock.now_ns() + ending_ttl_ms * 1_000_000 + EXPIRY_GRACE_S * 1_000_000_000;

@@ -75,7 +75,7 @@ async fn put_until_stdin_closes(plan: &SteadyPlan) -> Result<SteadyReport, Error
     client.delete_range(KeyRange::prefix(prefix.to_string())).await?;
     let (stop, mut stopped) = watch::channel(false);
     thread::spawn(move || {
-        // A read error stops the run just as end of input does.
+        // An error while reading stdin stops the run, as the end of the input does.
         copy(&mut stdin(), &mut sink()).ok();
         stop.send_replace(true);
     });

@@ -108,7 +108,7 @@ impl fmt::Display for WatchReport {
     }
 }
 
-/// Runs all rounds of `plan`.
+/// Runs all rounds of `plan`. Each round measures the put load without and then with watchers.
 pub fn run(plan: &WatchPlan) -> Result<WatchReport, Error> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
@@ -196,7 +196,8 @@ async fn transfer_periodically(client: Client, every: Option<Duration>) {
 
 /// All watchers of one run.
 struct Watchers {
-    /// The revision of the last write, published when the writer has stopped.
+    /// The revision of the last write to the watched keys, sent to the watcher tasks once the
+    /// writer has stopped.
     last: watch::Sender<Option<u64>>,
     followers: Vec<JoinHandle<Vec<u64>>>,
     idle: JoinSet<()>,
@@ -324,7 +325,8 @@ async fn connect_non_reader(plan: &WatchPlan) -> Result<client::Connection, Erro
     for _ in 0..UNREAD_WATCHES {
         connection.submit(&watch);
     }
-    // The timeout is long enough to send all watch requests.
+    // The server's responses are not wanted: the exchange only needs to run long enough to send all
+    // watch requests.
     let sent = timeout(Duration::from_millis(100), connection.exchange(&mut Vec::new())).await;
     sent.unwrap_or(Ok(()))?;
     Ok(connection)

@@ -6,7 +6,7 @@ use protocol::Response;
 use crate::error::Failure;
 use crate::targets::Link;
 
-/// A job's decision for a free request slot.
+/// A job's answer when its worker has room for another request in flight (a free request slot).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
     /// The job queued a request.
@@ -16,16 +16,16 @@ pub enum Next {
         /// The request's scheduled start, in nanoseconds.
         start_ns: u64,
     },
-    /// This slot has no request to send now.
+    /// The job has no request for this request slot now, but may have one for another slot.
     Idle,
-    /// No slot has a request to send now.
+    /// The job has no request for any request slot now.
     AllIdle,
 }
 
 /// A request that has succeeded or failed.
 #[derive(Debug)]
 pub struct Completed {
-    /// The slot that issued the request.
+    /// The index of the worker's request slot that issued the request.
     pub slot: u32,
     /// The request's scheduled start, in nanoseconds.
     pub start_ns: u64,
@@ -39,9 +39,10 @@ pub struct Completed {
     pub result: Result<Response, Failure>,
 }
 
-/// Generates the requests of one worker. Each slot has at most one operation in flight.
+/// Generates the requests of one worker. The worker has a fixed number of request slots, each with
+/// at most one operation in flight.
 pub trait Job {
-    /// Queues the next request for the free slot `slot`.
+    /// Queues the next request on `link` for the free request slot `slot`.
     fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next;
 
     /// Handles a completed request. Returns the number of operations that it completes, for
@@ -52,8 +53,8 @@ pub trait Job {
     /// connect.
     fn is_over(&self, now: u64) -> bool;
 
-    /// Queues a session keep-alive if one is due. Returns its slot and request ID. A keep-alive
-    /// does not occupy the slot.
+    /// Queues a session keep-alive if one is due. Returns the request slot that owns the session,
+    /// and the request ID. The slot remains free for an operation.
     fn submit_keep_alive(&mut self, _now: u64, _link: &mut dyn Link) -> Option<(u32, u64)> {
         None
     }

@@ -2,19 +2,21 @@
 
 use std::collections::VecDeque;
 
-/// The slot and purpose of a request.
+/// Whether a request is an operation or a keep-alive, and which of the worker's request slots it
+/// belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The operation of a slot.
+    /// A workload operation, which occupies the given request slot.
     Slot(u32),
-    /// A keep-alive for a slot's session, which does not occupy the slot.
+    /// A keep-alive for the session of the given request slot. The slot remains free for an
+    /// operation.
     KeepAlive(u32),
 }
 
 /// A request in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// The slot and purpose of the request.
+    /// Whether the request is an operation or a keep-alive, and its request slot.
     pub(super) purpose: Purpose,
     /// The request's scheduled start, in nanoseconds.
     pub(super) start_ns: u64,
