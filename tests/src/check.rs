@@ -14,13 +14,13 @@ pub enum Verdict {
     Ok,
     /// The history violates the property.
     Illegal {
-        /// The key, or the name of the lock.
+        /// The key or lock on which the violation occurred.
         key: String,
         /// A description of the violation, with the operations involved.
         explanation: String,
     },
-    /// The check was inconclusive: too few operations, no final read, or the search exceeded its
-    /// budget. Callers treat this as a failure (pitfall rule P55).
+    /// The check was inconclusive: too few operations, no read after a key's last write, or the
+    /// search exceeded its budget. This verdict does not count as a pass (pitfall P55).
     Unknown {
         /// Why the check was inconclusive.
         reason: String,

@@ -1,7 +1,7 @@
 //! Starts and controls a cluster of real processes, on loopback by default.
 //!
 //! Every loopback cluster gets its own address, so concurrent tests never collide and can use fixed
-//! ports. Data is stored under the build directory, on a real disk (pitfall rule P53). Dropping a
+//! ports. Data is stored under the build directory, on a real disk (pitfall P53). Dropping a
 //! `Cluster` kills its processes and removes its files.
 
 use std::fs::{self, File};
@@ -27,7 +27,8 @@ pub const POLL: Duration = Duration::from_millis(5);
 const CLIENT_PORT: u64 = 7400;
 const PEER_PORT: u64 = 7410;
 
-/// Where the nodes of a cluster run.
+/// The environment in which a cluster's nodes run: their addresses, launch commands and data
+/// directories.
 pub trait Site: Send + Sync {
     /// The IP address of a node.
     fn address(&self, id: u64) -> Ipv4Addr;
@@ -97,7 +98,7 @@ impl Cluster {
         cluster
     }
 
-    /// Creates a cluster of `count` nodes at `site` without starting them.
+    /// Creates a cluster of `count` nodes in the environment `site`, without starting them.
     pub fn at(
         site: Arc<dyn Site>,
         program: impl Into<PathBuf>,

@@ -56,7 +56,7 @@ pub enum Op {
     Del,
     /// Set the key to `value` if it now holds `expect` (`None`: if it is absent).
     Cas {
-        /// What the key must hold.
+        /// The value that the key must hold, or `None` if the key must be absent.
         expect: Option<String>,
         /// The new value.
         value: String,
@@ -99,14 +99,14 @@ pub enum Outcome {
 /// The response to a successful operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// The value was set.
+    /// The put set the key's value.
     Put,
     /// The key was read.
     Get {
         /// The value, or `None` if the key was absent.
         value: Option<String>,
     },
-    /// The key is absent now.
+    /// The delete succeeded, so the key is now absent.
     Del {
         /// Number of keys deleted: 0 or 1.
         deleted: u64,
@@ -214,7 +214,7 @@ pub fn read(mut input: impl BufRead) -> Result<Vec<Record>, HistoryError> {
     Ok(records)
 }
 
-/// The names of operations in the file.
+/// The names of operations in a history file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Name {
@@ -227,7 +227,7 @@ enum Name {
     Txn,
 }
 
-/// The names of outcomes in the file.
+/// The names of outcomes in a history file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum OutcomeName {
@@ -259,14 +259,14 @@ struct Line {
     error: Option<String>,
 }
 
-/// `args` of `put`.
+/// The `args` field of a `put` line in a history file.
 #[derive(Deserialize)]
 struct PutArgs {
     value: String,
 }
 
-/// `args` of `cas`. `expect` must be present even if null, so that a misspelled field is not read
-/// as "key absent".
+/// The `args` field of a `cas` line in a history file. `expect` must be present even if null, so
+/// that a misspelled field is not read as "key absent".
 #[derive(Deserialize)]
 struct CasArgs {
     #[serde(deserialize_with = "Option::deserialize")]
@@ -274,7 +274,8 @@ struct CasArgs {
     value: String,
 }
 
-/// `args` of a non-exclusive `lock`: either shared, or a semaphore with `limit` holders.
+/// The `args` field of a history line for a non-exclusive `lock`: either shared, or a semaphore
+/// with `limit` holders.
 #[derive(Deserialize)]
 #[serde(default)]
 struct LockArgs {
@@ -288,45 +289,45 @@ impl Default for LockArgs {
     }
 }
 
-/// `args` of `unlock`.
+/// The `args` field of an `unlock` line in a history file.
 #[derive(Deserialize, Default)]
 struct UnlockArgs {
     token: Option<u64>,
 }
 
-/// `args` of `txn`.
+/// The `args` field of a `txn` line in a history file.
 #[derive(Deserialize)]
 struct TxnArgs {
     reads: Vec<String>,
     writes: BTreeMap<String, String>,
 }
 
-/// `result` of `get`.
+/// The `result` field of a `get` line in a history file.
 #[derive(Deserialize)]
 struct GetResult {
     #[serde(deserialize_with = "Option::deserialize")]
     value: Option<String>,
 }
 
-/// `result` of `del`.
+/// The `result` field of a `del` line in a history file.
 #[derive(Deserialize)]
 struct DelResult {
     deleted: u64,
 }
 
-/// `result` of `cas`.
+/// The `result` field of a `cas` line in a history file.
 #[derive(Deserialize)]
 struct CasResult {
     swapped: bool,
 }
 
-/// `result` of `lock` and `unlock`.
+/// The `result` field of a `lock` or `unlock` line in a history file.
 #[derive(Deserialize)]
 struct TokenResult {
     token: u64,
 }
 
-/// `result` of `txn`.
+/// The `result` field of a `txn` line in a history file.
 #[derive(Deserialize)]
 struct TxnResult {
     reads: BTreeMap<String, Option<String>>,
@@ -442,7 +443,7 @@ fn reply_from(name: Name, result: Json) -> Result<Reply, String> {
     })
 }
 
-/// Name and `args` of an operation.
+/// Serializes an operation as the `op` and `args` fields of a history line.
 fn op_into(op: Op) -> (Name, Json) {
     match op {
         Op::Put { value } => (Name::Put, json!({ "value": value })),

@@ -22,9 +22,10 @@ mod tokens;
 struct Package {
     /// The package's directory, relative to the workspace root.
     dir: PathBuf,
-    /// The directories of the workspace packages that it depends on, without dev-dependencies.
+    /// The directories of the workspace packages that this package depends on, without
+    /// dev-dependencies.
     dependencies: Vec<PathBuf>,
-    /// The root files of its library and binaries under `src/`.
+    /// The root source files of the package's library and binaries under `src/`.
     roots: Vec<PathBuf>,
 }
 
@@ -76,7 +77,7 @@ fn assert_no_violations(violations: &[String]) {
     assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
 }
 
-/// Guards the other checks against passing on empty input.
+/// Ensures that the structure checks cannot pass merely because no package or module was found.
 #[test]
 fn packages_and_their_modules_are_discovered() {
     let packages = packages();

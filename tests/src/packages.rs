@@ -34,7 +34,8 @@ fn packages() -> Vec<Value> {
 
 fn published() -> Vec<Value> {
     let mut packages = packages();
-    // `publish = false` is an empty list of registries.
+    // `cargo metadata` shows `publish = false` as an empty list of registries, and the default as
+    // null.
     packages.retain(|package| package["publish"].is_null());
     packages
 }

@@ -2,7 +2,7 @@
 //!
 //! The replica loop, the log, the consensus core, the state machine and the client core are the
 //! production code, down to the bytes on the wire. Disk, network, time and processes are simulated.
-//! The same seed gives the same sequence of events, which the trace hash verifies.
+//! The same seed gives the same sequence of events, which a hash of the event trace verifies.
 //!
 //! - [`world`]: the phases of a run and the event loop;
 //! - [`node`], [`links`], [`connections`], [`power`]: a node's disk and processes;

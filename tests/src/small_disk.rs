@@ -21,8 +21,8 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Creates and mounts the file system. If that is not allowed, prints a notice and returns
-    /// `None`.
+    /// Creates and mounts a file system of `bytes` bytes. If this machine does not allow that,
+    /// prints a notice and returns `None`.
     pub fn mount(bytes: u64) -> Option<SmallDisk> {
         let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
         let mut disk = SmallDisk { dir, is_mounted: false };
@@ -91,7 +91,7 @@ impl Drop for SmallDisk {
 pub struct HeldWrites {
     group: PathBuf,
     limit: PathBuf,
-    /// The cgroup setting that removes the limit.
+    /// The value to write to the cgroup's `limit` file to unblock the writes.
     no_limit: String,
 }
 

@@ -287,7 +287,8 @@ mod revisions {
         expect_illegal(&history, "two writes have the same revision");
     }
 
-    /// Regression test: these two writes were mistaken for one multi-key request.
+    /// Regression test: the checker mistook two simultaneous writes of one key by different clients
+    /// for one multi-key request.
     #[test]
     fn simultaneous_writes_of_one_key_cannot_share_a_revision() {
         let history = [at(2, put(1, 3, 9, "a")), at(2, put(2, 3, 8, "b"))];
@@ -501,13 +502,14 @@ mod locks {
     }
 }
 
-/// A brute-force checker that tries every order. It shares no code with the real search.
+/// A brute-force linearizability checker that tries every order. It shares no code with the checker
+/// under test.
 mod naive {
     use super::*;
 
     /// Whether operations of unknown outcome may change the key between two responses with the same
-    /// revision. The real search allows this in some cases, when all the responses are failed
-    /// comparisons.
+    /// revision. The production checker allows this in some cases, when all the responses are
+    /// failed comparisons.
     #[derive(Clone, Copy, PartialEq, Eq)]
     pub(super) enum WithinRevision {
         NoChange,
@@ -518,10 +520,11 @@ mod naive {
         records: Vec<&'a Record>,
         done: Vec<bool>,
         state: Option<String>,
-        /// Revision of the last response placed.
+        /// Revision of the last response in the order being tried.
         last_revision: Option<u64>,
         within: WithinRevision,
-        /// Whether an operation of unknown outcome has changed the state since the last response.
+        /// Whether an operation of unknown outcome has changed the register since the last response
+        /// in the order being tried.
         is_changed: bool,
     }
 
@@ -653,9 +656,9 @@ mod generated {
         )
     }
 
-    /// Runs the plans sequentially on a register, ten time units apart, and records them with their
-    /// planned spans. `fate` 0 is executed with an unknown outcome, 1 is not executed with an
-    /// unknown outcome, and 2 fails.
+    /// Runs the planned operations sequentially on a register, ten time units apart, and records
+    /// them with their planned call and return times. An operation with `fate` 0 takes effect and
+    /// has an unknown outcome, 1 has no effect and an unknown outcome, and 2 fails.
     pub(super) fn run(plans: &[Plan], is_revisioned: bool) -> Vec<Record> {
         let mut state: Option<String> = None;
         let mut revision = 1;
@@ -766,7 +769,8 @@ proptest! {
 mod large {
     use super::*;
 
-    /// A small local generator, so that the history never changes with a dependency.
+    /// A small random number generator, defined here so that a dependency update cannot change the
+    /// generated histories.
     struct Draw(u64);
 
     impl Draw {
@@ -849,7 +853,8 @@ mod large {
         records
     }
 
-    /// Makes the first read in the second half return the oldest value. Returns the read's client.
+    /// Makes the first read in the second half of `history` return a long-overwritten value.
+    /// Returns the read's client.
     fn make_one_read_stale(history: &mut [Record]) -> u64 {
         let half = history.len() / 2;
         let is_read = |record: &&mut Record| record.op == Op::Get && record.reply().is_some();

@@ -1,9 +1,9 @@
-//! Mutation testing of the simulator: each mutant in [`tests::sim::catches`] must be caught within
-//! its seed budget.
+//! Mutation testing of the simulator: each mutant (deliberate bug) in [`tests::sim::catches`] must
+//! be caught within its seed budget.
 //!
 //! Each mutant runs in its own process, because some are process-wide and because a panic also
-//! counts as a catch. The failing seed must pass without the mutant; otherwise it found a different
-//! bug.
+//! counts as a catch. The failing seed must pass without the mutant; otherwise the seed found a
+//! different bug.
 
 use std::num::NonZero;
 use std::process::Command;
@@ -58,9 +58,9 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")))
 }
 
-/// The full list takes an hour. `HOLDFAST_HUNT_SECONDS` stops starting new mutants after that many
-/// seconds, and `HOLDFAST_HUNT_FIRST` sets the starting position in the list, so that repeated
-/// short runs cover all mutants.
+/// Testing every mutant takes an hour. `HOLDFAST_HUNT_SECONDS` stops starting new mutants after
+/// that many seconds, and `HOLDFAST_HUNT_FIRST` sets the starting position in the list, so that
+/// repeated short runs cover all mutants.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 #[expect(clippy::disallowed_methods, reason = "the time limit is in real time")]
@@ -95,7 +95,8 @@ fn every_mutant_of_the_list_is_caught() {
     assert!(missed.is_empty(), "mutants not caught: {missed:#?}");
 }
 
-/// Release 0.1.1 expired keys early after a state reload, and accepted writes with revoked tokens.
+/// The simulator must catch two bugs of release 0.1.1: keys expired early after a node reloaded its
+/// in-memory state, and writes with revoked tokens were accepted.
 #[test]
 fn early_expiry_and_revoked_credentials_are_caught() {
     for (mutant, symptom) in

@@ -37,8 +37,8 @@ fn calm_cluster_keeps_what_it_acknowledges_and_elects_once() {
     assert!(summary.number("elections") <= 3 * summary.seeds(), "{summary}");
 }
 
-/// Regression test: sending a large value took longer than an election timeout, so each one deposed
-/// the leader and was never acknowledged.
+/// Regression test: sending a large value took longer than an election timeout, so every such write
+/// deposed the leader and was never acknowledged.
 #[test]
 fn slow_links_do_not_depose_the_leader() {
     let summary = run_seeds(Profile::Slow);

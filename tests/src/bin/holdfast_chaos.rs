@@ -1,8 +1,8 @@
 //! Chaos testing with real processes and real faults: `holdfast-chaos --seconds 120 --seed 1`.
 //!
-//! Requires root, `ip` and `unshare`. If it cannot create namespaces, it reports that and skips the
-//! run. With `serve` as the first argument it runs a node, so no other binary has to be built
-//! first.
+//! Requires root, `ip` and `unshare`. If the program cannot create namespaces, it prints the reason
+//! and skips the run. With `serve` as the first argument the program runs a node, so no other
+//! binary has to be built first.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -50,7 +50,8 @@ async fn run_until_signal(args: &Args) -> ExitCode {
     let program = std::env::current_exe().expect("the running executable has a path");
     let length = Duration::from_secs(args.seconds);
     let options = Options { program, seed: args.seed, nodes: args.nodes, length };
-    // PID 1 of a namespace ignores any signal for which it has no handler.
+    // This process is PID 1 of its namespace, and PID 1 ignores any signal for which it has no
+    // handler.
     let mut terminate = signal(SignalKind::terminate()).expect("signal handlers can be installed");
     tokio::select! {
         ran = run(options, journal) => match ran {

@@ -104,7 +104,8 @@ fn main() -> ExitCode {
         "took       {seconds:.1} s, {rate:.1} seeds/s on {} threads",
         args.threads
     ));
-    // Coverage marks apply only to complete runs without a mutant.
+    // Check coverage only if every seed passed, without a mutant (a deliberate bug) or a limit on
+    // faults.
     let is_complete = is_ok && mutant.is_none() && args.faults.is_none();
     let missed = if is_complete { coverage::missed(&summary, args.profile) } else { Vec::new() };
     for mark in &missed {
@@ -181,8 +182,8 @@ fn run_input(path: &Path, trace: bool) -> ExitCode {
     }
 }
 
-/// Activates the mutant named by `--mutant`. For `list` or an unknown name, prints the available
-/// mutants and returns an exit code.
+/// Activates the deliberate bug (mutant) named by `--mutant`. For `list` or an unknown name, prints
+/// the available mutants and returns an exit code.
 fn chosen_mutant(args: &Args) -> Result<Option<Mutant>, ExitCode> {
     let Some(name) = &args.mutant else { return Ok(None) };
     if let Some(mutant) = Mutant::by_name(name) {
@@ -201,7 +202,7 @@ fn chosen_mutant(args: &Args) -> Result<Option<Mutant>, ExitCode> {
     Err(ExitCode::from(2))
 }
 
-/// Formats a mutant's name and the number of seeds needed to catch it.
+/// Formats the name of a mutant (a deliberate bug) and the number of seeds needed to catch it.
 fn describe_mutant(name: &str) -> String {
     match catches::of(name) {
         Some(catch) => {

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use super::network::{CLIENTS, Host, Link};
 use crate::sim::random::Random;
 
-/// A fault type. The target node is chosen from the seed; half of the time it is the leader.
+/// A fault type. For most faults the seed chooses the target node, which is the leader at least
+/// half of the time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Fault {
     /// SIGKILL to a node.
@@ -33,17 +34,18 @@ pub enum Fault {
     CutClients,
     /// Limits the bandwidth and adds latency on the link to a node.
     SlowLink,
-    /// The wall clock of node 3 jumps by an hour or a day in either direction, or runs ten times as
-    /// fast. Monotonic time is unaffected.
+    /// The wall clock of one node jumps by an hour or a day in either direction, or runs ten times
+    /// as fast. Monotonic time is unaffected.
     WallClock,
-    /// The small disk of node 1 runs out of space.
+    /// The data disk of one node runs out of space.
     FullDisk,
-    /// Every write of node 2 takes 30 ms longer.
+    /// Every disk write of one node takes 30 ms longer.
     SlowDisk,
-    /// Every write and sync of node 2 fails. The node must report the first error and exit.
+    /// Every disk write and sync of one node fails with `EIO`. The node must report the first error
+    /// and exit.
     FailingWrites,
-    /// Every read of node 2 fails. The node must respond without the unreadable values, or report
-    /// the error and exit.
+    /// Every disk read of one node fails with `EIO`. The node must respond without the unreadable
+    /// values, or report the error and exit.
     FailingReads,
     /// Requests a leadership transfer to a node.
     Transfer,

@@ -19,29 +19,30 @@ use super::wall_clock::WallClock;
 use crate::cluster::{Site, clusters_dir};
 use crate::small_disk::SmallDisk;
 
-/// The node with the small disk.
+/// The id of the node whose data is on a small disk that a fault can fill.
 pub const SMALL_DISK: u64 = 1;
-/// The node whose system calls can be intercepted.
+/// The id of the node whose disk system calls `strace` can delay or fail.
 pub const TRACED: u64 = 2;
-/// The node with the adjustable wall clock.
+/// The id of the node whose wall clock a fault can adjust.
 pub const SKEWED_CLOCK: u64 = 3;
 
 const DISK_BYTES: u64 = 192 << 20;
 
 /// The fault injection facilities of the hosts, limited to the tools installed on this machine.
 pub struct Hosts {
-    /// Holds the file with the wall clock offset.
+    /// The temporary directory of the file from which `libfaketime` reads the wall clock offset.
     _dir: TempDir,
-    /// The small disk of node 1, if it could be mounted.
+    /// The small disk that the full-disk fault fills, if it could be mounted.
     pub disk: Option<SmallDisk>,
-    /// Whether node 2 can be traced.
+    /// Whether `strace` is available to delay or fail a node's disk system calls.
     pub has_tracer: bool,
-    /// The wall clock of node 3, if `faketime` is installed.
+    /// The adjustable wall clock of one node, if `faketime` is installed.
     pub clock: Option<WallClock>,
 }
 
 impl Hosts {
-    /// Probes for the tools, and reports which faults are skipped because a tool is missing.
+    /// Probes for `faketime`, `strace` and a mountable small disk, and reports which faults are
+    /// skipped because one of them is missing.
     pub fn new() -> Hosts {
         let dir = tempfile::tempdir_in(clusters_dir()).expect("the build directory is writable");
         let clock = WallClock::new(dir.path());

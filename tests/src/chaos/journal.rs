@@ -22,7 +22,7 @@ const EVENTS_SHOWN: usize = 40;
 /// How long the panic hook waits for a mutex that another thread may hold.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The journal of one run.
+/// The event log and client histories of one chaos run, which are dumped if the run fails.
 pub struct Journal {
     seed: u64,
     start: Instant,

@@ -16,7 +16,7 @@ const LOCKS: u64 = 2;
 /// Session TTL. When a session expires, its lock passes to the next waiter.
 const TTL: Duration = Duration::from_secs(1);
 const WAIT: Wait = Wait::Millis(1_000);
-/// How long a lock is held.
+/// How long a client holds a lock before releasing it.
 const HOLD: Duration = Duration::from_millis(5);
 /// Backoff after a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
@@ -67,7 +67,8 @@ impl LockLoad {
     }
 }
 
-/// Opens one session after another and runs the workload in each until `stop` is set.
+/// Opens one session after another, and acquires and releases locks in each session until `stop` is
+/// set.
 async fn run_client(locks: Arc<Locks>, client: Client, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::SeqCst) {
         match client.session(TTL, "chaos").await {
@@ -77,7 +78,8 @@ async fn run_client(locks: Arc<Locks>, client: Client, stop: Arc<AtomicBool>) {
     }
 }
 
-/// One session. Locks are held by sessions, so each session is a separate client in the history.
+/// The lock client of one session. Locks are held by sessions, so each session is a separate client
+/// in the history.
 struct Holder<'a> {
     locks: &'a Locks,
     id: u64,

@@ -20,8 +20,8 @@ use crate::cluster::{Cluster, POLL, WAIT_TIMEOUT};
 use crate::sim::random::Random;
 
 const FAULTS_PER_EPISODE_MAX: u64 = 3;
-/// How long a fault is held, in milliseconds. The range extends well below and above the election
-/// timeout of 250 to 500 ms.
+/// How long a fault stays active before the next step, in milliseconds. The range extends well
+/// below and above the election timeout of 250 to 500 ms.
 const HOLD_MS: std::ops::RangeInclusive<u64> = 10..=4_000;
 /// Timeout for finding the current leader.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -44,13 +44,13 @@ pub struct Nemesis {
     random: Random,
     journal: Arc<Journal>,
     paused: BTreeSet<u64>,
-    /// Nodes with a tracer attached, and the fault that each tracer injects.
+    /// The nodes that have `strace` attached, and the disk fault that it injects into each.
     traced: BTreeMap<u64, (Tracer, Injection)>,
     counts: BTreeMap<Fault, u64>,
 }
 
 impl Nemesis {
-    /// Creates a nemesis with no active faults.
+    /// Creates a fault injector with no active faults.
     pub fn new(
         cluster: Cluster,
         hosts: Arc<Hosts>,
@@ -132,20 +132,22 @@ impl Nemesis {
             Fault::FailingReads => self.trace(node, Injection::FailingReads).await,
             Fault::Transfer => {
                 let client = self.cluster.client().with_timeout(TRANSFER_TIMEOUT);
-                // The transfer may be rejected; only the client history is checked.
+                // The leadership transfer may be rejected, which is not a failure; only the client
+                // history is checked.
                 client.transfer(Some(node)).await.ok();
             }
         }
     }
 
-    /// Picks the target node. `None` if the fault is impossible now or unsupported on this machine.
+    /// Picks the node that `fault` targets. `None` if the fault is impossible now or unsupported on
+    /// this machine.
     async fn victim(&self, fault: Fault, random: &mut Random) -> Option<u64> {
         let is_traced =
             matches!(fault, Fault::SlowDisk | Fault::FailingWrites | Fault::FailingReads);
         let is_signal = matches!(fault, Fault::Kill | Fault::Stop | Fault::Pause);
         let node = if is_traced {
-            // Until the node serves requests, an injected error could hit the loading of its
-            // executable.
+            // Inject disk faults only once the node serves requests. Before that, an injected error
+            // could hit the loading of the node's executable.
             let serves = self.hosts.has_tracer && self.cluster.status(TRACED).await.is_some();
             serves.then_some(TRACED)?
         } else if fault == Fault::FullDisk {
@@ -229,8 +231,8 @@ impl Nemesis {
         self.wait_for_failing_node().await;
         for (node, (tracer, injection)) in std::mem::take(&mut self.traced) {
             drop(tracer);
-            // The node may have hit an error and be about to exit, so kill it now for a clean
-            // restart.
+            // The node may have hit an injected disk error and be about to exit, so kill it now for
+            // a clean restart.
             if injection != Injection::SlowWrites && self.cluster.is_running(node) {
                 self.cluster.kill(node);
             }
@@ -239,7 +241,7 @@ impl Nemesis {
         self.journal.note("all faults healed");
     }
 
-    /// Waits until the node with failing writes has exited.
+    /// Waits until the node whose disk writes fail, if there is one, has exited.
     ///
     /// Requires: all other faults are healed. While partitioned, the node may have had nothing to
     /// write. Now it either follows a leader that receives writes or votes in an election, and its

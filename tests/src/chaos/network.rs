@@ -25,13 +25,13 @@ pub const CLIENTS: Host = 0;
 /// A directed link: `(from, to)`.
 pub type Link = (Host, Host);
 
-/// Traffic shaping for a slow host: about ten small frames per second, with packets dropped after
-/// 400 ms in the queue.
+/// The `tc` traffic shaping for a slow host: 400 kbit/s, with packets dropped after 400 ms in the
+/// queue.
 const SLOW: &str = "tbf rate 400kbit burst 4kb latency 400ms";
 
 const FORWARD: &str = "echo 1 > /proc/sys/net/ipv4/ip_forward";
 
-/// The state of the switch: cut links and throttled hosts.
+/// The state of the virtual switch between the hosts: cut links and throttled hosts.
 pub struct Network {
     cut: BTreeSet<Link>,
     slow: BTreeSet<Host>,
@@ -42,7 +42,8 @@ impl Network {
     ///
     /// Requires: this process runs in private namespaces.
     pub fn new(count: u64) -> Result<Network, String> {
-        // A private mount keeps the namespace names from colliding with those of other runs.
+        // A private mount on `/run/netns` keeps the network namespace names from colliding with
+        // those of other runs.
         tool("mkdir", "-p /run/netns")?;
         tool("mount", "-t tmpfs tmpfs /run/netns")?;
         tool("ip", "netns add switch")?;

@@ -22,22 +22,25 @@ use crate::history::{Outcome, Record, Reply};
 use crate::sim::random::Random;
 use crate::workload::{Finished, Workload};
 
-/// Small slots and frequent checkpoints, so that the log is recycled while nodes are down and some
-/// nodes catch up by snapshot.
+/// Server flags for small log files and frequent checkpoints, so that the log is recycled while
+/// nodes are down and some nodes catch up by snapshot.
 const FLAGS: [&str; 6] =
     ["--slot-bytes", "1MiB", "--value-bytes-max", "64KiB", "--checkpoint-interval-bytes", "4MiB"];
 const KEY_CLIENTS: u64 = 6;
 const LOCK_CLIENTS: u64 = 3;
-/// Episodes per round. After a round its history is checked, and the next round uses new keys.
+/// Number of episodes, each of one to three overlapping faults, in a round. After a round its
+/// history is checked, and the next round uses new keys.
 const EPISODES_PER_ROUND: u64 = 5;
 const KEY_READERS: u64 = 2;
-/// Request timeout, short enough that a client leaves an unresponsive node during the fault.
+/// Request timeout, short enough that a client leaves an unresponsive node while a fault is still
+/// active.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Writes that must be acknowledged after each episode.
+/// Number of writes that must be acknowledged after each group of faults is healed, to show that
+/// the cluster makes progress.
 const PROGRESS: u64 = 50;
 
-/// Average rates below which a run reports a coverage gap. They depend on the seed and on the
-/// machine's load, so they never fail a run.
+/// A run reports a coverage gap if its average rates fall below these minimums. The rates depend on
+/// the seed and on the machine's load, so a low rate never fails a run.
 const OPS_PER_SECOND_MIN: f64 = 50.0;
 const GRANTS_PER_SECOND_MIN: f64 = 1.0;
 const FAULTS_PER_SECOND_MIN: f64 = 0.2;
@@ -105,7 +108,8 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
         report.check_locks(&locks.history().lock());
         nemesis.cluster.converged().await;
     }
-    // Reread the keys of every round: only a request with an unknown outcome may have changed them.
+    // Reread the keys of every round. Since the round's own check, only a request with an unknown
+    // outcome may have changed them.
     for mut load in rounds {
         journal.register_history("keys", load.history());
         report.check_keys(&load.read().await);
@@ -164,7 +168,8 @@ impl Report {
         }
     }
 
-    /// Panics on a violation. A checker that reaches no verdict is a coverage gap.
+    /// Panics if a checker found a violation. An inconclusive verdict is recorded as a coverage
+    /// gap.
     fn record_verdict(&mut self, verdict: Verdict) {
         if let Verdict::Unknown { reason } = verdict {
             self.undecided.insert(reason);
@@ -230,7 +235,8 @@ mod tests {
 
     #[test]
     fn slow_or_undecided_run_is_a_coverage_gap_and_not_a_failure() {
-        // A run on a busy machine panicked although the cluster had done nothing wrong.
+        // Regression test: a run on a busy machine failed for its low rates, although the cluster
+        // had violated no guarantee.
         let mut report = Report { seconds: 10.0, ..Report::default() };
         report.check_keys(&[]);
         report.check_locks(&[]);

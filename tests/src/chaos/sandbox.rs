@@ -15,7 +15,7 @@ const NAMESPACES: [&str; 6] =
 /// Environment variable that is set for the process inside the namespaces.
 const INSIDE: &str = "HOLDFAST_CHAOS_INSIDE";
 
-/// Whether this process runs inside the sandbox.
+/// Whether this process already runs inside the private namespaces.
 pub fn is_inside() -> bool {
     env::var_os(INSIDE).is_some()
 }

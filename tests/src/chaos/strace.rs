@@ -10,16 +10,17 @@ use tempfile::NamedTempFile;
 
 use crate::cluster::{POLL, WAIT_TIMEOUT};
 
-/// A fault in the disk system calls of the system-call backend.
+/// A fault in the disk system calls of a node. The node must use the system-call I/O backend, not
+/// `io_uring`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Injection {
-    /// Every write takes 30 ms longer.
+    /// Every disk write takes 30 ms longer.
     SlowWrites,
-    /// Every write and sync fails.
+    /// Every disk write and sync fails with `EIO`.
     FailingWrites,
-    /// Every read fails.
+    /// Every disk read fails with `EIO`.
     FailingReads,
-    /// Every rename blocks for ten minutes.
+    /// Every file rename blocks for ten minutes.
     StalledRenames,
 }
 
@@ -45,7 +46,8 @@ impl Injection {
     }
 }
 
-/// A tracer attached to one process. Dropping it detaches, and the process continues normally.
+/// An `strace` process that injects faults into another process. Dropping the tracer detaches it,
+/// and the traced process continues normally.
 pub struct Tracer {
     strace: Strace,
     log: NamedTempFile,
@@ -98,7 +100,7 @@ fn is_traced(pid: u32) -> bool {
 impl Drop for Strace {
     fn drop(&mut self) {
         let pid = Pid::from_raw(self.0.id().cast_signed()).expect("a child has a process id");
-        // `strace` has already exited if the traced process has.
+        // `strace` exits together with the traced process, so the signal may find no process.
         kill_process(pid, Signal::TERM).ok();
         self.0.wait().ok();
     }

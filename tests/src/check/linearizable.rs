@@ -1,9 +1,9 @@
 //! Checks that the single-key operations of a history are strictly serializable.
 //!
-//! First, the revision order is checked against real time across all keys (`revision`). Then each
-//! key is checked as an initially absent register. If every response has a revision, the revision
-//! order is the only candidate, and only operations of unknown outcome need to be placed in it.
-//! Otherwise the checker searches for an order (`wgl`).
+//! First, the order of the revisions in the responses is checked against real time across all keys
+//! (module `revision`). Then each key is checked as an initially absent register. If every response
+//! has a revision, the revision order is the only candidate, and only operations of unknown outcome
+//! need to be placed in it. Otherwise the checker searches for an order (module `wgl`).
 //!
 //! Failed operations are dropped (so reading the value of a failed write is illegal), as are reads
 //! without a response. A write of unknown outcome may take effect at any time after its call, or
@@ -17,18 +17,20 @@ use super::revision::{self, Claim, Position};
 use super::wgl::{self, ABSENT, Action, Found, NEVER, Operation, Value};
 use crate::history::{Op, Outcome, Record, Reply};
 
-/// How many operations an explanation shows.
+/// How many preceding operations, and how many concurrent ones, the description of a violation
+/// lists.
 const WINDOW_OPERATIONS: usize = 16;
 
 /// Minimum requirements for a conclusive check, and the search budget.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Minimum number of operations with outcome `ok`; at least 1.
+    /// Minimum number of successful operations for a conclusive verdict. A value of 0 counts as 1.
     pub ops_min: usize,
     /// Whether every written key must be read after its last acknowledged write. Without such a
-    /// read, losing the last write goes undetected (pitfall rule P55).
+    /// read, losing the last write goes undetected (pitfall P55).
     pub final_reads: bool,
-    /// Budget of the search, in operations placed, per key.
+    /// Limit on the linearization search for one key, counted in operations placed in a candidate
+    /// order.
     pub steps_max: u64,
 }
 
@@ -60,7 +62,8 @@ pub fn check(history: &[Record], options: &Options) -> Verdict {
 struct Step<'a> {
     record: &'a Record,
     operation: Operation,
-    /// Position in the revision order. `None` if there is no response or it has no revision.
+    /// The operation's position in the order given by response revisions. `None` if there is no
+    /// response or it has no revision.
     position: Option<Position>,
 }
 
@@ -152,7 +155,8 @@ impl<'a> Interner<'a> {
     }
 }
 
-/// Checks the revision order against real time. `None` if there is no contradiction.
+/// Checks that the order of the responses' revisions agrees with real time. `None` if there is no
+/// contradiction.
 fn check_claims(keys: &[Register<'_>]) -> Option<Verdict> {
     let steps = keys.iter().flat_map(|register| &register.steps);
     let claims: Vec<Claim<'_>> = steps.filter_map(claim).collect();
@@ -167,7 +171,8 @@ fn claim<'a>(step: &Step<'a>) -> Option<Claim<'a>> {
     step.position.map(|position| Claim { record: step.record, position, call, ret })
 }
 
-/// Checks every key. An illegal key takes precedence over an inconclusive one.
+/// Checks each key for linearizability. A violation on one key takes precedence over an
+/// inconclusive check of another.
 fn check_keys(keys: &[Register<'_>], options: &Options) -> Verdict {
     let mut inconclusive = None;
     for register in keys {
@@ -235,7 +240,8 @@ fn disagreement<'a>(steps: &[Step<'a>]) -> Option<(&'a Record, &'a Record)> {
     None
 }
 
-/// Sort key: by position, and within a revision, operations that observed a specific value first.
+/// Sort key: revision order first. Among the reads of one revision, those that observed a specific
+/// value precede failed comparisons.
 fn order(position: Position, operation: &Operation) -> (Position, bool, u64) {
     (position, matches!(operation.action, Action::ReadOther(_)), operation.call)
 }
@@ -282,7 +288,8 @@ fn latest_by_return(ordered: &[(Position, Operation)]) -> Vec<(u64, u64)> {
     latest
 }
 
-/// Whether a read was called after the last acknowledged write had returned, if there was one.
+/// Whether some read was called after the key's last acknowledged write had returned. True if no
+/// write was acknowledged.
 fn has_final_read(steps: &[Step<'_>]) -> bool {
     let mut last_write = None;
     let mut last_read = None;
@@ -351,8 +358,8 @@ fn undecided<'a>(step: &Step<'a>) -> Option<Step<'a>> {
     Some(Step { operation, position: None, ..*step })
 }
 
-/// The operations most relevant to `culprit`: the last ones in `before`, the writers of the value
-/// that it observed, and concurrent writes.
+/// The operations that help explain why `culprit` cannot be linearized: the last ones in `before`,
+/// the writers of the value that `culprit` observed, and concurrent writes.
 fn window<'a>(
     register: &Register<'a>,
     culprit: &Step<'a>,

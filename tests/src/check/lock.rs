@@ -16,7 +16,7 @@ use protocol::LockMode;
 use super::Verdict;
 use crate::history::{Op, Outcome, Record, Reply};
 
-/// A grant that was reported to its client.
+/// A lock grant that was reported to its client.
 struct Grant<'a> {
     record: &'a Record,
     mode: LockMode,
@@ -78,8 +78,8 @@ fn grants(history: &[Record]) -> Result<Vec<Grant<'_>>, Verdict> {
     Ok(grants.into_values().collect())
 }
 
-/// Records the release of `token`. The token must have been granted to this client, not released
-/// before, and not granted again afterwards.
+/// Records the release of the grant with fencing token `token`. The token must have been granted to
+/// the releasing client, not released before, and not granted again afterwards.
 fn release<'a>(
     grants: &mut Grants<'a>,
     token: u64,
@@ -145,7 +145,7 @@ fn tokens_against_real_time(grants: &[Grant<'_>]) -> Option<Verdict> {
     None
 }
 
-/// The most recently called releases of one lock.
+/// The successful releases of one lock that have the latest call times.
 #[derive(Default)]
 struct Releases<'a> {
     /// The latest release by an exclusive holder.

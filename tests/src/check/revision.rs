@@ -7,7 +7,8 @@
 use super::wgl::Action;
 use crate::history::Record;
 
-/// An operation's position in the revision order. Observers follow the write of their revision.
+/// An operation's position in the order given by response revisions. An operation that only reads
+/// sorts after the write whose revision it observed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub(super) revision: u64,
@@ -56,8 +57,8 @@ fn two_writes_at_one_revision<'a>(claims: &[Claim<'a>]) -> Option<Contradiction<
     })
 }
 
-/// Writes with the same call time count as one multi-key request, unless different clients wrote
-/// the same key.
+/// Whether two writes belong to one multi-key request: they have the same call time, and are not
+/// writes of the same key by different clients.
 fn is_one_request(a: &Claim<'_>, b: &Claim<'_>) -> bool {
     a.call == b.call && (a.record.key != b.record.key || a.record.client == b.record.client)
 }

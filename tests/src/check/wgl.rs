@@ -99,14 +99,14 @@ pub(super) struct Operation {
     pub(super) action: Action,
 }
 
-/// The result of the search.
+/// The result of the search for a linearization.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
     /// A linearization exists.
     Order,
     /// No linearization exists.
     NoOrder,
-    /// The step budget was exhausted.
+    /// The search exhausted its step budget without a verdict.
     GaveUp,
 }
 
@@ -130,22 +130,23 @@ struct Event {
     next: u32,
 }
 
-/// One level of the depth-first search. Its untried choices are `moves[next..]` of the shared
-/// stack.
+/// One level of the depth-first search. The level's untried choices are `Search::moves[next..]`.
 struct Frame {
-    /// The operation placed to enter this frame; `None` at the root.
+    /// The operation that was appended to the candidate order to reach this search level; `None` at
+    /// the root.
     placed: Option<u32>,
-    /// The register state before `placed`.
+    /// The register state before this level's operation was placed, restored on backtracking.
     state_before: Value,
-    /// The value of `Search::prior` before `placed`.
+    /// The value of `Search::prior` before this level's operation was placed, restored on
+    /// backtracking.
     prior_before: Option<Value>,
-    /// Index of this frame's first choice in `moves`.
+    /// Index of this search level's first choice in `Search::moves`.
     start: usize,
-    /// Index of this frame's next untried choice in `moves`.
+    /// Index of this search level's next untried choice in `Search::moves`.
     next: usize,
 }
 
-/// The state of the search.
+/// The state of the depth-first search for a linearization.
 struct Search<'a> {
     operations: &'a [Operation],
     /// Linked list, in time order, of the calls and returns of completed operations not yet placed.
@@ -153,21 +154,24 @@ struct Search<'a> {
     events: Vec<Event>,
     /// Indexes in `events` of each completed operation's call and return.
     places: Vec<(u32, u32)>,
-    /// Operations of unknown outcome in order of their calls, and whether each is placed.
+    /// The operations of unknown outcome, in order of their calls.
     unknown: Vec<u32>,
     unknown_placed: Vec<bool>,
-    /// Per value, the number of unplaced operations that must observe it and that could write it.
+    /// For each register value, the number of operations not yet in the candidate order that must
+    /// observe the value. `writers` counts those that could write it.
     observers: Vec<u32>,
     writers: Vec<u32>,
-    /// Per value, bounds on the time at which it is written.
+    /// For each register value, bounds on the time at which the value is written.
     spans: Vec<Span>,
-    /// Number of completed operations not yet placed.
+    /// Number of completed operations that are not yet in the candidate order.
     remaining: usize,
-    /// Zobrist hash of the set of placed operations. Two sets collide with probability 2^-128.
+    /// Zobrist hash of the set of operations in the candidate order. Two sets collide with
+    /// probability 2^-128.
     placed_set: u128,
     state: Value,
-    /// After placing an operation of unknown outcome, the state before it. The next operation must
-    /// be impossible in that state.
+    /// If the last operation in the candidate order has an unknown outcome, the register state
+    /// before that operation. The next operation must be impossible in that state; otherwise the
+    /// unknown operation would be unnecessary.
     prior: Option<Value>,
     frames: Vec<Frame>,
     moves: Vec<u32>,
@@ -220,7 +224,8 @@ impl<'a> Search<'a> {
         if self.remaining == 0 { Found::Order } else { Found::GaveUp }
     }
 
-    /// Takes the next choice of the current frame, if there is one.
+    /// Places the next untried operation of the current search level. Returns false if none is
+    /// left.
     fn descend(&mut self) -> bool {
         let frame = self.frames.last_mut().expect("the root stays until the search ends");
         let Some(&op) = self.moves.get(frame.next) else {
@@ -231,7 +236,8 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Backtracks out of the current frame. Returns false at the root.
+    /// Undoes the current search level's operation and returns to the previous level. Returns false
+    /// at the root.
     fn backtrack(&mut self) -> bool {
         let frame = self.frames.pop().expect("the root stays until the search ends");
         self.moves.truncate(frame.start);
@@ -242,7 +248,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Places `op` and lists the choices that follow.
+    /// Appends `op` to the candidate order, and lists the operations that may follow it.
     fn enter(&mut self, op: Option<u32>) {
         let frame = Frame {
             placed: op,
@@ -324,7 +330,8 @@ impl<'a> Search<'a> {
         self.events[next as usize].prev = event;
     }
 
-    /// Lists the choices of the state just entered, in the order in which they are tried.
+    /// Lists the operations that may come next in the candidate order, in the order in which the
+    /// search tries them.
     fn list_moves(&mut self) {
         let start = self.moves.len();
         let mut needed = NeededStates::default();
@@ -383,8 +390,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whether `action` depends on the operation of unknown outcome that was just placed. True if
-    /// none was just placed.
+    /// Whether `action` is possible only because of the operation of unknown outcome that ends the
+    /// candidate order. True if the order does not end in such an operation.
     fn depends_on_prior(&self, action: Action) -> bool {
         self.prior.is_none_or(|prior| action.step(prior).is_none())
     }
@@ -424,7 +431,8 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Drops the choices in `moves[start..]` if the search has already visited this state.
+    /// Drops the candidate operations in `moves[start..]` if the search has already visited the
+    /// current combination of placed operations and register state.
     fn drop_if_seen(&mut self, start: usize) {
         let choices = self.moves.len() - start;
         if choices > 1 && !self.seen.insert((self.placed_set, self.state, self.prior)) {
@@ -433,7 +441,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Bounds on the time at which a value is written.
+/// Bounds on the time at which one register value is written.
 #[derive(Clone, Copy)]
 struct Span {
     /// Number of operations that may write the value.
@@ -498,9 +506,9 @@ fn due(operation: Operation, spans: &[Span]) -> u64 {
     operation.ret.min(sees)
 }
 
-/// The states that would unblock a currently impossible operation. If there are none, placing an
-/// operation of unknown outcome is useless, because the eligible operations reach the same state
-/// without it.
+/// The register states that would make a currently impossible operation possible. If there are
+/// none, placing an operation of unknown outcome is useless, because the eligible operations reach
+/// the same state without it.
 #[derive(Default)]
 struct NeededStates {
     values: Vec<Value>,

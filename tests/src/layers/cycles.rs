@@ -1,5 +1,5 @@
-//! Sibling modules form no import cycle, at any level of any crate, so that every directory can be
-//! read from its lowest module up.
+//! Checks that sibling modules form no import cycle, at any level of any crate, so that every
+//! directory can be read from its lowest module up.
 //!
 //! A module's imports include those of its descendants. A child may use the items that its parent
 //! defines, but a name that the parent only re-exports counts as an import of its source.
@@ -17,8 +17,8 @@ fn imports(parsed: &Crate) -> Imports {
     for (id, module) in parsed.modules.iter().filter(|(id, _)| !is_exempt(id)) {
         for path in &module.paths {
             let visited = parsed.resolve(id, path).visited;
-            // The first module that is not an ancestor is a sibling of `id` or of an ancestor, or
-            // else a child of `id`.
+            // The import's target is the first visited module that is not an ancestor of `id`. That
+            // module is a sibling of `id` or of an ancestor, or else a child of `id`.
             let Some(target) = visited.into_iter().find(|other| !id.starts_with(other)) else {
                 continue;
             };

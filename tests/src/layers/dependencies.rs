@@ -1,10 +1,12 @@
-//! Dependencies between the crates of the workspace go one way. Dev-dependencies are exempt.
+//! Checks that dependencies between the crates of the workspace go one way. Dev-dependencies are
+//! exempt.
 
 use std::path::Path;
 
 use super::{Package, assert_no_violations, packages};
 
-/// Each package's directory, and the packages that it may depend on. A row names only earlier rows.
+/// Each package's directory, and the packages that it may depend on. A row names only packages of
+/// earlier rows, which rules out cycles.
 ///
 /// `server/ctl` and `server/backup` are clients of a cluster: no part of a node depends on them,
 /// and only the binary combines the two sides. A front end for another client protocol may depend

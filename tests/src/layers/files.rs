@@ -1,4 +1,5 @@
-//! A module with children is `x.rs` beside `x/`, never `x/mod.rs`.
+//! Checks that a module with children is the file `x.rs` next to the directory `x/`, never
+//! `x/mod.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -15,7 +15,7 @@ pub(super) type Segments = Vec<String>;
 const DEFINITIONS: [&str; 8] =
     ["const", "enum", "fn", "static", "struct", "trait", "type", "union"];
 
-/// A library or a binary.
+/// The parsed module tree of a library or a binary.
 #[derive(Default)]
 pub(super) struct Crate {
     pub(super) modules: BTreeMap<Segments, Module>,
@@ -39,8 +39,8 @@ pub(super) struct Module {
     globs: Vec<Segments>,
 }
 
-/// Returns whether a module may reach into the rest of its crate: fuzz entry points and the aliases
-/// of renamed items do.
+/// Returns whether a module is exempt from the structure checks. The `fuzzing` modules and the
+/// `compat` modules, which alias renamed items, need to import from their whole crate.
 pub(super) fn is_exempt(module: &[String]) -> bool {
     module.iter().any(|name| name == "fuzzing" || name == "compat")
 }
@@ -80,7 +80,8 @@ pub(super) struct Resolution {
 struct Resolver<'a> {
     parsed: &'a Crate,
     visited: Vec<Segments>,
-    /// The lookups in progress. They can recur: `use x::x`, or two globs that import each other.
+    /// The name lookups in progress, kept to stop infinite recursion on `use x::x` or on two glob
+    /// imports of each other.
     active: Vec<Segments>,
 }
 
@@ -147,7 +148,8 @@ impl Parser<'_> {
         self.parsed.modules.insert(id.to_vec(), module);
     }
 
-    /// Adds the contents of one group to `module`. `is_top_level` is false inside an item.
+    /// Adds the items, imports and paths in `tokens` to `module`. `is_top_level` is false inside an
+    /// item.
     fn scan(
         &mut self,
         id: &[String],
@@ -180,7 +182,8 @@ impl Parser<'_> {
                     module.import(Vec::new(), &rest[..end]);
                     at += end;
                 }
-                // In any other position, `impl` starts a type.
+                // `impl` starts a block only at the start of an item. Elsewhere it starts an
+                // `impl Trait` type.
                 "impl" if is_top_level && matches!(previous, "" | ";" | "{" | "[" | "unsafe") => {
                     module.impls.push(impl_type(rest));
                 }
@@ -231,7 +234,8 @@ fn excludes_item(attribute: &Token<'_>) -> bool {
 
 /// Returns the number of tokens in the leading item, statement, field or variant.
 fn item_length(tokens: &[Token<'_>]) -> usize {
-    // A comma ends a field or a variant, but not the generics of an item.
+    // A comma ends a field or a variant, but a comma in an item's generic parameters does not end
+    // the item.
     let mut is_item = false;
     let end = tokens.iter().position(|token| {
         is_item |= token.text == "impl" || DEFINITIONS.contains(&token.text);

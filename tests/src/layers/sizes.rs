@@ -7,13 +7,14 @@ use std::path::Path;
 use super::modules::{Crate, Segments, is_exempt};
 use super::{Package, assert_no_violations, packages};
 
-/// Bounds the code that one edit recompiles.
+/// Maximum lines in one crate, which bounds the code that one edit recompiles.
 const CRATE_LINES_MAX: usize = 15_000;
 
-/// A longer file usually has several jobs.
+/// Maximum lines in one file. A longer file usually has several jobs.
 const FILE_LINES_MAX: usize = 800;
 
-/// Bounds the files that a reader must search for the code that changes a type's fields.
+/// Maximum number of files with `impl` blocks for one type, which bounds the files that a reader
+/// must search for the code that changes the type's fields.
 const IMPL_FILES_MAX: usize = 8;
 
 fn violations(parsed: &Crate) -> Vec<String> {

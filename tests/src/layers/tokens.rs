@@ -6,7 +6,7 @@
 pub(super) struct Token<'a> {
     /// A word, `::`, `->`, one punctuation character, or the opening bracket of a group.
     pub(super) text: &'a str,
-    /// The contents of a group.
+    /// The tokens between the brackets, if this token is a bracketed group.
     pub(super) inner: Vec<Token<'a>>,
     /// The line on which the token starts.
     pub(super) first_line: usize,

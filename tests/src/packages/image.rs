@@ -1,4 +1,4 @@
-//! The build context of the container image contains everything that its build reads.
+//! Checks that the build context of the container image contains every file that the build reads.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -66,8 +66,9 @@ fn included_by(source: &Path) -> Vec<PathBuf> {
     names.map(|rest| source.with_file_name(rest.split('"').next().unwrap())).collect()
 }
 
-/// Cargo loads the manifest and finds the targets of every workspace member, build scripts
-/// included. It compiles only the server and its dependencies, which are all published.
+/// Returns the files that the image build reads. Cargo loads the manifest and finds the targets of
+/// every workspace member, build scripts included. Cargo compiles only the server and its
+/// dependencies, which are all published.
 fn build_inputs() -> Vec<PathBuf> {
     let mut inputs = Vec::new();
     for package in packages() {
@@ -92,7 +93,8 @@ fn build_inputs() -> Vec<PathBuf> {
     inputs.iter().map(|path| relative(path)).collect()
 }
 
-/// Regression test: the context lacked the workspace member `tls`, so the image did not build.
+/// Regression test: the Docker build context lacked the workspace member `tls`, so the image did
+/// not build.
 #[test]
 fn build_context_contains_every_input_of_the_build() {
     let dockerignore = read("deploy/docker/Dockerfile.dockerignore");
@@ -109,7 +111,8 @@ fn build_context_excludes_build_output_and_stray_files() {
     }
 }
 
-/// The context has no `.git`, so the commit in `--version` has to come from a build argument.
+/// The Docker build context has no `.git`, so the commit in `--version` has to come from a build
+/// argument.
 #[test]
 fn dockerfile_passes_the_commit_to_the_build() {
     let dockerfile = read("deploy/docker/Dockerfile");

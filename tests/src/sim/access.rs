@@ -22,7 +22,8 @@ use super::profile::Plan;
 use super::random::Random;
 use super::watch_checker::WatchChecker;
 
-/// Number of clients in this workload: one administrator and the tenants.
+/// Number of clients in the credential rotation workload: one administrator, and tenants that write
+/// with the rotated credentials.
 pub const CLIENTS: usize = 3;
 
 const USER: &str = "app";
@@ -50,14 +51,15 @@ struct Tenant {
 #[derive(Debug)]
 pub struct Access {
     random: Random,
-    /// How many of the administrator's steps were acknowledged.
+    /// Number of the administrator's transactions that were acknowledged. Each grants a new key
+    /// prefix, and every second one rotates the credentials.
     steps: u64,
     administrator: Activity,
     tenants: [Tenant; CLIENTS - 1],
 }
 
 impl Access {
-    /// Returns the workload and its clients, whose hosts begin at `first`.
+    /// Returns the workload and its clients. The clients' host indexes begin at `first`.
     pub fn new(first: usize, plan: &Plan, mut random: Random) -> (Access, Vec<Client>) {
         let mut clients = vec![Client::without_workers(first, plan, random.split())];
         let tenant_plan = Plan { workers: 0, watchers: 0, pinned_ppm: 700_000, ..plan.clone() };
@@ -81,7 +83,8 @@ impl Access {
 
     fn administer(&mut self, client: &mut Client, ctx: &mut Context) {
         if let Some(result) = client.take_result() {
-            // A failed condition means that an earlier attempt has run the step.
+            // A failed condition means that an earlier attempt of this transaction has already
+            // taken effect.
             if result.map_or_else(|error| error.code() == ErrorCode::ConditionFailed, |_| true) {
                 self.steps += 1;
                 ctx.counters.count_op("access-step", "done");
@@ -97,8 +100,9 @@ impl Access {
 }
 
 impl Tenant {
-    /// Processes the tenant's response and sends its next write. `step` is the administrator's last
-    /// acknowledged step.
+    /// Processes the tenant's response and sends its next write. `step` is the number of the
+    /// administrator's last acknowledged transaction, which determines the key prefix and the
+    /// newest credentials.
     fn tick(&mut self, client: &mut Client, step: u64, random: &mut Random, ctx: &mut Context) {
         if let Some(result) = client.take_result() {
             note_result(&result, ctx);
@@ -177,7 +181,9 @@ fn step_key(step: u64) -> String {
     format!("access/{step}")
 }
 
-/// The transaction of one step. It takes effect once, however often it is sent.
+/// The administrator's transaction number `number`: grants a new key prefix and, if `number` is
+/// even, rotates the password and the token. The transaction takes effect once, however often it is
+/// sent.
 fn step(number: u64) -> Vec<Operation> {
     let put = |record: Record<'_>| Operation::put(record.to_key(), "");
     let KeyRange { start, end } = KeyRange::prefix(prefix(number));
@@ -205,9 +211,11 @@ fn step(number: u64) -> Vec<Operation> {
     operations
 }
 
-/// Checks all applied changes, including those of writes whose responses were lost.
+/// Checks that no write used a revoked credential and that no token expired early. The check covers
+/// all applied changes, including writes whose responses were lost.
 pub fn check(watch_checker: &WatchChecker) -> Result<(), String> {
-    // The current generation, the revision that began it, and its token's deadline while it exists.
+    // The number of the current password and token, the revision that created them, and the token's
+    // deadline while the token exists.
     let (mut generation, mut began, mut token_deadline_ms) = (0, 0, None);
     for (revision, time_ms, key) in watch_checker.keys() {
         let text = String::from_utf8_lossy(key);

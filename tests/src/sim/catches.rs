@@ -1,18 +1,20 @@
-//! The mutants that the simulator must catch, and the number of seeds allowed for each.
+//! The mutants (deliberate bugs) that the simulator must catch, and the number of seeds allowed for
+//! each.
 //!
 //! An unlisted mutant has no effect in a simulated cluster, has no externally visible effect, or
-//! triggers too rarely. The tests of its own crate catch it.
+//! triggers too rarely. The tests of that mutant's own crate catch it.
 
 use super::profile::Profile;
 
-/// A mutant that the simulator must catch.
+/// A mutant (a deliberate bug) that the simulator must catch.
 #[derive(Clone, Copy, Debug)]
 pub struct Catch {
     /// The mutant's name, as accepted by [`super::Mutant::by_name`].
     pub mutant: &'static str,
-    /// The profile that catches the mutant.
+    /// The fault profile under which the simulator catches the mutant.
     pub profile: Profile,
-    /// The mutant was caught within seeds `1..=seeds` when it was listed.
+    /// The simulator must catch the mutant within seeds `1..=seeds`, as it did when the mutant was
+    /// listed.
     pub seeds: u64,
 }
 

@@ -27,9 +27,11 @@ use names::{BALLAST_KEYS, ballast, key_of};
 use watcher::Watcher;
 use worker::{RequestKind, Session, Worker, outcome_of};
 
-/// Divisor of the think time while the run is behind its target number of successful requests.
+/// Divisor of a worker's pause between requests while the run is behind its target number of
+/// successful requests.
 const THINK_TIME_DIVISOR: u64 = 8;
-/// Multiplier of the think time while the run is on target.
+/// Multiplier of a worker's pause between requests while the run meets its target number of
+/// successful requests.
 const THINK_TIME_MULTIPLIER: u64 = 2;
 
 /// The phase of a client's workers.
@@ -59,7 +61,7 @@ pub struct Client {
     wake_us: Option<u64>,
     phase: ClientPhase,
     to_audit: Vec<String>,
-    /// The in-flight request from `send_request`, and its result.
+    /// The ticket of the in-flight request that was passed to [`Client::send_request`].
     external_ticket: Option<Ticket>,
     external_result: Option<Result<Response, Error>>,
     plan: Plan,
@@ -71,7 +73,7 @@ pub struct Client {
 #[derive(Clone, Copy, Debug)]
 struct NodePin {
     node: NodeId,
-    /// Whether connections to other nodes are refused. Otherwise they hang.
+    /// Whether connection attempts to other nodes are refused. Otherwise the attempts hang.
     refuses: bool,
 }
 
@@ -196,7 +198,8 @@ impl Client {
     /// Moves the workers to another phase.
     pub fn set_phase(&mut self, phase: ClientPhase, ctx: &mut Context) {
         self.phase = phase;
-        // Nodes other than node 1 may stay down at the end; see `World::keep_partition`.
+        // Only node 1 is certain to be reachable in the final phases of a run (see
+        // `World::keep_partition`), so lift a firewall that restricts the client to another node.
         self.pin = self.pin.filter(|pin| phase == ClientPhase::Working || pin.node == NodeId(1));
         if phase == ClientPhase::Auditing {
             let is_large = self.plan.ops.iter().any(|(kind, _)| *kind == OpKind::Ballast);
@@ -229,7 +232,7 @@ impl Client {
         in_flight.chain(behind.map(|watcher| format!("client {}: {watcher:?}", self.at))).collect()
     }
 
-    // Inputs.
+    // Event handlers.
 
     /// Handles a scheduled wake-up: runs timers and sends the requests that are due.
     pub fn tick(&mut self, ctx: &mut Context, recorder: &mut Recorder) {
@@ -326,7 +329,7 @@ impl Client {
         }
     }
 
-    // Outputs.
+    // Handling of the client core's outputs.
 
     fn process_outputs(&mut self, ctx: &mut Context, recorder: &mut Recorder) {
         while let Some(output) = self.core.poll_output() {
@@ -476,14 +479,15 @@ fn new_core(plan: &Plan, pin: Option<NodePin>, random: &mut Random) -> Core {
         endpoints.sort_by_key(|endpoint| *endpoint != address_of(pin.node));
     }
     let known = random.index(plan.nodes) + 1;
-    // A firewalled client may never learn of other nodes, and its own node may stay down at the
-    // end.
+    // A firewalled client may never learn of other nodes, and the one node that it reaches may stay
+    // down at the end of the run. Give the client a second endpoint.
     let known = if pin.is_some_and(|pin| pin.node != NodeId(1)) { known.max(2) } else { known };
     // With membership changes, the client needs all endpoints so that some of them remain members.
     let known = if plan.operator_plan.is_some() { plan.machines() } else { known };
     let endpoints = endpoints.get(..known).expect("the count is within bounds");
     let (mut hello, seed) = (Hello::new("sim"), random.number());
-    // One process in five speaks the last protocol version without watch streams.
+    // One client process in five uses the last protocol version that has no watch streams, so its
+    // watches use long polls.
     if seed.is_multiple_of(5) {
         hello.version_max = StreamRequest::SINCE - 1;
     }

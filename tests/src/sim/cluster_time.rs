@@ -1,4 +1,5 @@
-//! Checks that the cluster time never runs ahead, so that no TTL, token or lock delay ends early.
+//! Checks that the cluster time, which is the timestamp of the last applied log entry, never runs
+//! ahead, so that no TTL, token or lock delay ends early.
 //!
 //! All three expire when an entry's timestamp reaches their deadline. Between any two entries, the
 //! timestamp may therefore advance only as fast as the fastest monotonic clock, whatever restarts,
@@ -8,18 +9,20 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// Timestamps are whole milliseconds.
+/// Tolerance for rounding errors, because entry timestamps are whole milliseconds.
 const ROUNDING_MS: i64 = 2;
 
 /// The proposals for one log index. Several leaders may have used the index.
 #[derive(Clone, Copy, Debug)]
 struct Proposed {
     first_us: u64,
-    /// The greatest offset of a proposer's wall clock.
+    /// The furthest that a proposing leader's wall clock was ahead of the fastest possible
+    /// monotonic clock.
     wall_offset_ms: i64,
 }
 
-/// The checker. An *offset* is a timestamp minus the reading of the fastest clock at that moment.
+/// Checks that log entry timestamps do not advance too fast. An *offset* is a timestamp minus the
+/// reading of the fastest possible monotonic clock at that moment.
 #[derive(Debug)]
 pub struct ClusterTime {
     rate_ppm: u64,
@@ -27,7 +30,8 @@ pub struct ClusterTime {
     proposed: BTreeMap<u64, Proposed>,
     applied_index: u64,
     time_ms: u64,
-    /// The greatest offset that the applied entries allow.
+    /// The furthest that a timestamp may be ahead of the fastest possible monotonic clock, given
+    /// the entries applied so far.
     offset_ms_max: i64,
 }
 
@@ -53,7 +57,8 @@ impl ClusterTime {
         }
     }
 
-    /// Checks the cluster time `time_ms` of a node that has applied the log up to `index`.
+    /// Checks `time_ms`, the timestamp of the last entry on a node that has applied the log up to
+    /// `index`.
     pub fn applied(&mut self, index: u64, time_ms: u64, now_us: u64) -> Result<(), String> {
         if index <= self.applied_index {
             return Ok(());
@@ -70,7 +75,8 @@ impl ClusterTime {
                 self.time_ms
             ));
         }
-        // A deadline that these entries set counts from their proposal.
+        // A TTL that the newly applied entries start counts from the time of their proposal, which
+        // limits how far later timestamps may be ahead.
         let first_us = entries.values().map(|entry| entry.first_us).min();
         if let Some(first_us) = first_us.filter(|_| time_ms > self.time_ms) {
             self.offset_ms_max = self.offset_ms_max.min(self.offset_ms(time_ms, first_us));
@@ -88,7 +94,8 @@ impl ClusterTime {
 mod tests {
     use super::*;
 
-    /// Entry 1 was proposed at second 1 by a leader whose wall clock showed second 50.
+    /// Returns a checker that has seen entry 1, proposed at second 1 by a leader whose wall clock
+    /// showed second 50.
     fn started() -> ClusterTime {
         let mut time = ClusterTime::new(0);
         time.proposed(1..=1, 50_000, 1_000_000);

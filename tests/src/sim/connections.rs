@@ -33,7 +33,8 @@ pub struct Connections {
     has_users: bool,
     conns: BTreeMap<ConnId, Conn>,
     by_client: BTreeMap<ClientId, ConnId>,
-    /// Session events observed on the connections, for the TTL checker.
+    /// The session opens, keep-alives and closes observed on the connections, for the check that
+    /// sessions do not expire early.
     pub session_events: Vec<SessionEvent>,
 }
 
@@ -123,7 +124,8 @@ impl Connections {
         self.by_client.get(&to.client).copied().filter(|_| is_first)
     }
 
-    /// Runs a pass of the watch hub, and returns the connections that must be woken.
+    /// Matches the open watches against new changes, and returns the connections that must be woken
+    /// to send events.
     pub fn match_watches(&self, now: Micros, serving: &Service) -> Vec<ConnId> {
         let woken = serving.match_watches(now).woken;
         woken.iter().filter_map(|queue| self.by_client.get(&queue.client()).copied()).collect()

@@ -34,14 +34,16 @@ pub enum Event {
     Turn {
         /// The node to run.
         node: NodeId,
-        /// The process generation that scheduled the event.
+        /// The number of the node's process start that scheduled the event. A later process ignores
+        /// the event.
         start: u64,
     },
     /// A client connection sends its queued replies.
     Replies {
         /// The node that owns the connection.
         node: NodeId,
-        /// The process generation that scheduled the event.
+        /// The number of the node's process start that scheduled the event. A later process ignores
+        /// the event.
         start: u64,
         /// The connection to wake.
         conn: ConnId,
@@ -50,7 +52,8 @@ pub enum Event {
     Links {
         /// The node that owns the links.
         node: NodeId,
-        /// The process generation that scheduled the event.
+        /// The number of the node's process start that scheduled the event. A later process ignores
+        /// the event.
         start: u64,
         /// The timer that fired.
         event: LinkEvent,
@@ -70,7 +73,8 @@ pub enum Event {
     Resume {
         /// The paused node.
         node: NodeId,
-        /// The process generation that was paused.
+        /// The number of the node's process start that was paused. A later process ignores the
+        /// event.
         start: u64,
     },
     /// A network partition ends.
@@ -85,7 +89,7 @@ pub enum Event {
     },
     /// A period without new faults begins.
     QuietPeriod,
-    /// The simulator checks whether the current phase is complete.
+    /// The simulator checks whether the current phase of the run is complete.
     CheckPhase,
 }
 
@@ -116,19 +120,19 @@ pub struct Counters {
     pub refusals: u64,
     /// Nodes that were rebuilt from their peers.
     pub rebuilds: u64,
-    /// State reloads after a node found its in-memory state corrupt.
+    /// How often a node reloaded its in-memory state after finding that state corrupt.
     pub state_reloads: u64,
-    /// Corrupt entries found at startup.
+    /// Corrupt log entries that nodes found at startup.
     pub entries_damaged: u64,
-    /// Entries sent to a peer for repair.
+    /// Log entries that a node sent to a peer to repair the peer's corrupt copy.
     pub entries_served: u64,
-    /// Values sent to a peer for repair.
+    /// Values that a node sent to a peer to repair the peer's corrupt copy.
     pub values_served: u64,
-    /// Corrupt checkpoints quarantined at startup.
+    /// Corrupt checkpoints that nodes set aside at startup.
     pub checkpoints_discarded: u64,
     /// Sessions that were opened.
     pub sessions: u64,
-    /// Sessions that were lost.
+    /// Sessions that their client reported as lost.
     pub sessions_lost: u64,
     /// Watch events delivered to clients.
     pub watch_events: u64,
@@ -209,7 +213,7 @@ pub struct Context {
     pub oracle: Oracle,
     /// Checks that sessions do not expire before their TTL.
     pub ttl_checker: TtlChecker,
-    /// Checks the timestamps of entries.
+    /// Checks that the timestamps of log entries never run ahead of the clocks.
     pub cluster_time: ClusterTime,
     /// Checks watch events against the applied changes.
     pub watch_checker: WatchChecker,
@@ -221,7 +225,8 @@ pub struct Context {
     pub counters: Counters,
     /// Whether fault injection has stopped.
     pub faults_stopped: bool,
-    /// See [`Plan::preserves_durable_data`].
+    /// Whether no injected fault can destroy durable data, so that missing data is a bug. See
+    /// [`Plan::preserves_durable_data`].
     preserves_durable_data: bool,
 }
 
@@ -244,7 +249,7 @@ impl Context {
         }
     }
 
-    /// Simulated microseconds since the seed began.
+    /// Simulated microseconds since the run began.
     pub fn now_us(&self) -> u64 {
         self.schedule.now_us()
     }
@@ -349,8 +354,8 @@ impl Context {
         }
     }
 
-    /// Checks that a leader's unacknowledged bytes per peer stay within the window, unless a single
-    /// entry is larger.
+    /// Checks that a leader's unacknowledged bytes per peer stay within the replication window,
+    /// unless a single entry is larger.
     fn check_bounds(&mut self, raft: &Raft) {
         let config = raft.config();
         let bytes_max = config.window_bytes_max.max(u64::from(config.entry_bytes_max));

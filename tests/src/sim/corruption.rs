@@ -1,10 +1,10 @@
 //! Injects disk and memory corruption.
 //!
-//! Persistent corruption hits only victims of the
-//! [`FaultBudget`](super::fault_budget::FaultBudget), and only data covered by a later frame's
-//! durability watermark, because a bad frame without such cover counts as a torn write. A bad read
-//! leaves the disk unchanged, so it may hit any node, but only one at a time: a device that returns
-//! the same wrong bytes twice cannot be detected.
+//! Persistent corruption hits only the nodes that the
+//! [`FaultBudget`](super::fault_budget::FaultBudget) admits. It hits only frames (durable writes)
+//! that a later frame's durability watermark covers, because recovery treats any other bad frame as
+//! a torn write. A bad read leaves the disk unchanged, so it may hit any node, but only one read at
+//! a time: a device that returns the same wrong bytes twice cannot be detected.
 //!
 //! Memory bit flips may hit any node. They affect only data that clients cannot observe before the
 //! node can detect the flip, and they persist until then.
@@ -27,7 +27,8 @@ use super::profile::corruption::Corruption;
 use super::random::Random;
 use super::trace::digest;
 
-/// Probability of rebuilding an unhealed victim to make room for another, in parts per million.
+/// Probability, in parts per million, of rebuilding a node whose disk is still corrupt, so that the
+/// fault budget allows corrupting another node.
 const REBUILT_PPM: u32 = 200_000;
 
 /// Probability of restarting a node after corrupting its disk, in parts per million.
@@ -80,7 +81,8 @@ impl Corrupter {
             ctx.counters.count_fault(name);
             ctx.note(&[digest(name.as_bytes()), id.0], || format!("fault: {name} (node {id})"));
         }
-        // Most data on disk is read only at startup.
+        // Usually restart the node, because most data on disk is read only at startup and the
+        // corruption would otherwise go unnoticed.
         let restarts = is_done && corruption.changes_disk() && self.random.chance(RESTARTED_PPM);
         restarts.then(|| FaultAction::Down {
             node: node.id(),
@@ -89,8 +91,8 @@ impl Corrupter {
         })
     }
 
-    /// Tries to make room in the fault budget: releases a victim that has healed, or sometimes
-    /// rebuilds one.
+    /// Tries to let the fault budget admit another corrupt node: releases a node whose disk is
+    /// intact again, or sometimes rebuilds a corrupt node.
     fn free_budget(&mut self, nodes: &[Node], ctx: &mut Context) -> Option<FaultAction> {
         let victims = nodes.iter().filter(|node| ctx.fault_budget.is_victim(node.id()));
         let victims: Vec<&Node> = victims.collect();
@@ -107,7 +109,8 @@ impl Corrupter {
         self.random.chance(REBUILT_PPM).then_some(FaultAction::Rebuild { node: id })
     }
 
-    /// Corrupts consecutive frames, preferring recent ones because the log still needs them.
+    /// Corrupts consecutive frames (durable log writes), preferring recent ones because the log
+    /// still needs them.
     fn corrupt_frames(&mut self, node: &Node, ctx: &mut Context) -> bool {
         let frames = Contents::of(node.disk()).covered_frames();
         if frames.is_empty() {
@@ -118,8 +121,9 @@ impl Corrupter {
         let end = frames.len() + 1 - usize::try_from(from_newest).expect("the index fits in usize");
         let start = end.saturating_sub(usize::try_from(count).expect("the number is small"));
         for frame in frames.get(start..end).unwrap_or_default() {
-            // Once the log no longer needs a frame, only a later frame in the same slot can reveal
-            // its corruption.
+            // Once the log no longer needs a frame, only a later frame in the same log file can
+            // reveal its corruption. Without one, assume that the corruption remains until a
+            // rebuild.
             if frame.is_last {
                 ctx.fault_budget.mark_persistent(node.id());
             }
@@ -138,7 +142,8 @@ impl Corrupter {
         let CoveredFrame { slot, offset, bytes, .. } = *self.random.pick(&frames);
         let block = self.random.below(bytes / BLOCK_BYTES as u64);
         node.disk().make_page_unreadable(&slot_path(slot), offset + block * BLOCK_BYTES as u64);
-        // An unreadable block does not show in the disk copy that verification uses.
+        // The check for a healed disk inspects a copy, in which an unreadable block does not show.
+        // Assume that the corruption remains until a rebuild.
         ctx.fault_budget.mark_persistent(node.id());
         true
     }
@@ -220,13 +225,14 @@ fn inject_bad_write(corruption: Corruption, node: &Node, ctx: &mut Context) -> b
     true
 }
 
-/// A frame covered by a later frame's durability watermark.
+/// A frame (one durable write) that a later frame's watermark declares durable, so that recovery
+/// can tell corruption from a torn write.
 #[derive(Clone, Copy, Debug)]
 struct CoveredFrame {
     slot: u32,
     offset: u64,
     bytes: u64,
-    /// Whether the covering watermark exists only in another slot.
+    /// Whether only frames in other log files declare this frame durable.
     is_last: bool,
 }
 
@@ -234,7 +240,8 @@ struct CoveredFrame {
 #[derive(Debug, Default)]
 struct Contents {
     checkpoints: Vec<String>,
-    /// Slot, kind and first frame of each segment.
+    /// For each segment, its slot (log file number), its kind, and the sequence number of its first
+    /// frame.
     segments: Vec<(u32, SegmentKind, u64)>,
     frames: Vec<(u32, SegmentKind, FrameView)>,
 }
@@ -263,11 +270,13 @@ impl Contents {
             ControlFlow::Continue(())
         };
         let shown = engine::dump(durable_copy(disk).handle(), Path::new("simulated"), &mut show);
-        // A disk that is already too corrupt to dump offers no further targets.
+        // If the disk is already too corrupt to parse, report no contents, so that no further
+        // corruption is injected.
         shown.map_or_else(|_| Contents::default(), |()| contents)
     }
 
-    /// The frames covered by a durability watermark, in write order, with log frames last.
+    /// The frames that a later frame's watermark declares durable, in write order. Frames of log
+    /// segments come after those of other segments.
     fn covered_frames(&self) -> Vec<CoveredFrame> {
         let by_slot = self.watermarks_by_slot();
         let of_log = self.frames.iter().filter(|(_, kind, _)| *kind == SegmentKind::Log);
@@ -285,7 +294,8 @@ impl Contents {
         found.into_iter().map(|(_, frame)| frame).collect()
     }
 
-    /// Slots whose segment is known to have existed even if its header is lost.
+    /// The slots (log files) whose frames prove that the segment was durable, so that recovery can
+    /// detect the loss of the segment header.
     fn covered_segments(&self) -> Vec<u32> {
         let by_slot = self.watermarks_by_slot();
         let segments = self.segments.iter();
@@ -295,7 +305,8 @@ impl Contents {
         covered.map(|(slot, ..)| *slot).collect()
     }
 
-    /// The highest durability watermark in each slot.
+    /// For each slot (log file), the highest frame sequence number that a frame in that slot
+    /// declares durable.
     fn watermarks_by_slot(&self) -> BTreeMap<u32, u64> {
         let mut watermarks = BTreeMap::new();
         for (slot, _, frame) in &self.frames {

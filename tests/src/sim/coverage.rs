@@ -6,8 +6,8 @@
 use super::profile::Profile;
 use super::report::Summary;
 
-/// The percentage of seeds that may miss their minimum activity. With unlimited corruption, some
-/// clusters become unavailable early.
+/// The percentage of seeds that may complete fewer than their minimum number of requests. In the
+/// `ruin` profile, corruption is unlimited, so some clusters become unavailable early.
 fn below_minimum_percent_max(profile: Profile) -> u64 {
     if profile == Profile::Ruin { 40 } else { 10 }
 }
@@ -66,7 +66,8 @@ const MARKS: &[(Profile, &[(&str, u64)])] = &[
             ("nodes rebuilt", 60),
         ],
     ),
-    // A few seeds contribute most of these counts, which vary by a factor of 100 between runs.
+    // In the `ruin` profile, a few seeds contribute most of these counts, which vary by a factor of
+    // 100 between runs.
     (Profile::Ruin, &[("corrupt entries", 400), ("startups failed on corruption", 400)]),
     (
         Profile::Chaos,
@@ -114,17 +115,18 @@ const MARKS: &[(Profile, &[(&str, u64)])] = &[
     ),
 ];
 
-/// Minimum number of seeds for which the rates in [`MARKS`] are enforced.
+/// Minimum number of seeds in a run for which the per-100-seed counts in [`MARKS`] are enforced.
 const SEEDS_FOR_RATES: u64 = 100;
 
-/// A run below [`SEEDS_FOR_RATES`] must only hit each frequent mark once. A mark is frequent if its
-/// rate predicts at least this many hits.
+/// A run with fewer than [`SEEDS_FOR_RATES`] seeds must only produce each frequent event in
+/// [`MARKS`] once. An event is frequent if its rate predicts at least this many occurrences.
 const FREQUENT_HITS: u64 = 25;
 
-/// A mark that is frequent only in seeds with leases enabled, which a short run may not contain.
+/// The event in [`MARKS`] that short runs need not produce. It occurs only in seeds with leader
+/// leases enabled, which a short run may not contain.
 const OPTIONAL: &str = "turns under a lease";
 
-/// Describes each coverage mark that a run of this profile missed.
+/// Describes each expected fault or code path that a run of `profile` exercised too rarely.
 pub fn missed(summary: &Summary, profile: Profile) -> Vec<String> {
     let seeds = summary.seeds();
     let below_minimum = summary.below_minimum().len() as u64;

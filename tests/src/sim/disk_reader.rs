@@ -21,9 +21,9 @@ const LOG_SEGMENT: u64 = 1;
 /// The contents of a data directory.
 #[derive(Debug, Default)]
 pub struct Found {
-    /// The term of the hard state.
+    /// The term in the stored Raft hard state.
     pub term: u64,
-    /// The vote of the hard state.
+    /// The vote in the stored Raft hard state.
     pub vote: u64,
     /// The last index of the newest checkpoint; 0 without one.
     pub checkpoint: u64,
@@ -54,18 +54,19 @@ impl<'a> Bytes<'a> {
     }
 }
 
-/// A log segment: one use of a slot.
+/// A log segment: the contents of a reusable log file (slot) during one use.
 struct Segment {
     number: u64,
     slot: u64,
     salt: u64,
-    /// The previous segment's number, and the last valid frame in that segment.
+    /// The previous segment's number, and the sequence number of the last valid frame in that
+    /// segment.
     before: (u64, u64),
     content: Vec<u8>,
 }
 
-/// Reads what would survive a power failure now. Frames after `durable_seq` are ignored because
-/// they may be torn.
+/// Reads what would survive a power failure now. Frames (log writes) with a sequence number above
+/// `durable_seq` are ignored because they may be torn.
 pub fn read(disk: &SimDisk, durable_seq: u64) -> Result<Found, String> {
     let mut segments = Vec::new();
     let mut found = Found::default();
@@ -83,8 +84,8 @@ pub fn read(disk: &SimDisk, durable_seq: u64) -> Result<Found, String> {
             found.checkpoint = found.checkpoint.max(index);
         }
     }
-    // Each segment points to its predecessor. Unreferenced segments are obsolete, and frames after
-    // the referenced end were truncated.
+    // Each segment's header names the previous segment and that segment's last valid frame.
+    // Segments outside this chain are obsolete, and frames after the named one were truncated.
     let newest = segments.iter().map(|segment| segment.number).max().unwrap_or(0);
     let mut chain = Vec::new();
     let mut wanted = (newest, durable_seq);
@@ -116,7 +117,7 @@ fn check_checkpoint(bytes: &Bytes<'_>, index: u64) -> Result<(), String> {
     if is_whole { Ok(()) } else { Err("the header or footer is missing".to_owned()) }
 }
 
-/// Parses the log segment in a slot, if it holds one.
+/// Parses the contents of a log file. `None` if the file holds no log segment.
 fn segment(content: Vec<u8>) -> Result<Option<Segment>, String> {
     let header = Bytes(&content);
     let is_log = header.slice(0, 8)? == b"HFSEG\0\0\x01" && header.number(36, 4)? == LOG_SEGMENT;

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 
 use raft::NodeId;
 
-/// The maximum number of frames in flight, plus one. A frame this far after a write has a
-/// durability watermark that covers the write.
+/// The maximum number of log writes (frames) in flight, plus one. A frame this far after a write is
+/// certain to record that the write was durable.
 const FRAMES_UNCOVERED_MAX: u64 = 5;
 
 /// The guarantee that must hold under a profile's disk corruption.
@@ -37,7 +37,7 @@ pub enum StartAction {
     None,
     /// The node is rebuilt from its peers.
     Rebuild,
-    /// The node never starts again.
+    /// The node stays down for the rest of the run.
     GiveUp,
 }
 
@@ -46,8 +46,8 @@ pub enum StartAction {
 struct Victim {
     /// Whether only a rebuild is certain to remove the corruption.
     is_persistent: bool,
-    /// Set after a lost write: no durability watermark covers the write until this frame is
-    /// durable.
+    /// Set after the disk has silently lost a write. Recovery cannot detect the loss until the log
+    /// frame with this sequence number is durable.
     uncovered_upto: Option<u64>,
     /// Number of consecutive processes that failed to start or hit a fatal error.
     failures: u32,
@@ -63,7 +63,7 @@ pub struct FaultBudget {
 }
 
 impl FaultBudget {
-    /// Creates a budget with no victims.
+    /// Creates a budget in which no node's disk is corrupt yet.
     pub fn new(guarantee: Guarantee, nodes: usize) -> FaultBudget {
         let victims_max = match guarantee {
             Guarantee::Survival => nodes / 2,
@@ -87,7 +87,8 @@ impl FaultBudget {
         self.victims.keys().copied().collect()
     }
 
-    /// Makes `node` a victim if the budget allows. Returns whether it is a victim now.
+    /// Allows corruption of `node`'s disk, unless too many nodes are corrupt already. Returns
+    /// whether the disk may be corrupted.
     pub fn admit(&mut self, node: NodeId) -> bool {
         if self.victims.len() < self.victims_max {
             self.victims.entry(node).or_default();
@@ -95,38 +96,40 @@ impl FaultBudget {
         self.is_victim(node)
     }
 
-    /// Removes a victim that has a readable copy of everything committed and no other corruption.
+    /// Stops counting `node` as corrupt, because it has a readable copy of everything committed and
+    /// no other corruption.
     pub fn healed(&mut self, node: NodeId) {
         assert!(!self.is_persistent(node));
         self.victims.remove(&node);
     }
 
-    /// Whether only a rebuild is certain to remove a victim's corruption.
+    /// Whether only a rebuild from peers is certain to remove the corruption on `node`'s disk.
     pub fn is_persistent(&self, node: NodeId) -> bool {
         self.victims.get(&node).is_some_and(|victim| victim.is_persistent)
     }
 
-    /// Marks a victim's corruption as persistent: inspecting its directory may not reveal it.
+    /// Records that only a rebuild is certain to remove `node`'s corruption, because inspecting the
+    /// data directory may not reveal it.
     pub fn mark_persistent(&mut self, node: NodeId) {
         self.change(node, |victim| victim.is_persistent = true);
     }
 
-    /// Records that a victim's disk will lose or misdirect its next write, which is frame `seq` or
-    /// something before it. The affected bytes may not be verifiable.
+    /// Records that `node`'s disk will lose or misdirect its next write, which is the log frame
+    /// with sequence number `seq` or an earlier write. The affected bytes may not be verifiable.
     pub fn record_lost_write(&mut self, node: NodeId, seq: u64) {
         self.mark_persistent(node);
         self.change(node, |victim| victim.uncovered_upto = Some(seq + FRAMES_UNCOVERED_MAX));
     }
 
-    /// Records that a node considers all frames up to `durable_seq` durable.
+    /// Records that `node` considers all log frames up to sequence number `durable_seq` durable.
     pub fn durable(&mut self, node: NodeId, durable_seq: u64) {
         if let Some(victim) = self.victims.get_mut(&node) {
             victim.uncovered_upto = victim.uncovered_upto.filter(|upto| *upto > durable_seq);
         }
     }
 
-    /// Records a fatal error of a victim's process. After more than `failures_max` failures, the
-    /// node is scheduled for a rebuild.
+    /// Records a fatal error on a node whose disk may be corrupt. After more than `failures_max`
+    /// failures, the node is scheduled for a rebuild.
     pub fn failed(&mut self, node: NodeId, failures_max: u32) {
         self.change(node, |victim| {
             victim.failures += 1;
@@ -134,13 +137,13 @@ impl FaultBudget {
         });
     }
 
-    /// Schedules a rebuild of a victim before its next start.
+    /// Schedules a rebuild from peers for a corrupt node, before its next start.
     pub fn rebuild(&mut self, node: NodeId) {
         self.change(node, |victim| victim.is_to_be_rebuilt = true);
     }
 
     /// The action to take before `node` starts. A rebuild removes all corruption, but the node
-    /// remains a victim until it has caught up.
+    /// still counts against the budget until it has caught up.
     pub fn start_action(&mut self, node: NodeId) -> StartAction {
         let Some(victim) = self.victims.get_mut(&node) else { return StartAction::None };
         let is_undecidable = victim.uncovered_upto.is_some();

@@ -30,7 +30,8 @@ const LOCK: &str = "state";
 /// A key that is written only while holding [`LOCK`].
 const GUARDED: &str = "state";
 
-/// An in-flight request, with the lower bounds that were known when it was sent.
+/// An in-flight request of the ledger workload, with the lowest update count and fencing token that
+/// its response may show.
 #[derive(Debug)]
 pub struct LedgerRequest {
     kind: Kind,
@@ -66,23 +67,25 @@ struct Balance {
 pub struct Ledger {
     /// Number of requests generated.
     requested: u64,
-    /// Number of updates that were requested and have not certainly failed.
+    /// Number of update transactions that were requested and have not certainly failed, which is an
+    /// upper bound on the value of the count key.
     count_max: i64,
     balances: BTreeMap<u64, Balance>,
     /// The fencing tokens that were granted.
     tokens: BTreeSet<u64>,
-    /// The lowest token that can still be held.
+    /// The lowest fencing token with which the workload's lock can still be held.
     token_min: u64,
-    /// The tokens of guarded writes, by revision.
+    /// The fencing token of each write that was conditional on holding the lock, by revision.
     guarded: BTreeMap<u64, u64>,
-    /// Each consumer's offset. It never changes, because a retried request may be applied late.
+    /// The revision committed as each consumer's offset. A consumer never gets a second offset,
+    /// because a retried request may be applied late.
     offsets: BTreeMap<Bytes, u64>,
     /// Consumers whose offset was committed and whose removal has not been requested.
     kept: BTreeSet<Bytes>,
 }
 
 impl LedgerRequest {
-    /// The request's name in the summary.
+    /// The request's name in the statistics that the simulator prints.
     pub fn name(&self) -> &'static str {
         match self.kind {
             Kind::Update { .. } => "turn",
@@ -158,16 +161,16 @@ impl Ledger {
             (9 | 10, Some(token)) => Kind::Guarded { token },
             (11, Some(token)) => Kind::Revoke { token },
             (12, _) => Kind::Locks,
-            // The count key is never deleted, so the store is non-empty and must reject the
-            // request.
+            // Once an update has succeeded, the count key exists for good. The store is then
+            // non-empty, and must reject a jump of its revision counter.
             (13, _) if count_min > 0 => Kind::JumpAhead,
             (_, _) => self.next_update(random),
         };
         LedgerRequest { kind, count_min, token_min: self.token_min }
     }
 
-    /// Generates an update. Its values are too long to be stored inline, so comparisons must load
-    /// them from the log.
+    /// Generates an update transaction. Its values are too long to be stored inline in the index,
+    /// so comparisons must load them from the log.
     fn next_update(&mut self, random: &mut Random) -> Kind {
         self.count_max += 1;
         let value = expand(&name_of(random.below(10), self.requested, random.within(&(65..=600))));
@@ -177,7 +180,8 @@ impl Ledger {
         Kind::Update { outer: compare(), inner: compare(), value }
     }
 
-    /// Adds a new consumer, or removes one if there are more than two.
+    /// Generates a request that commits an offset for a new consumer, or that removes a consumer if
+    /// there are more than two.
     fn next_offset_request(&mut self, revision: u64) -> Kind {
         if self.kept.len() > 2
             && let Some(reader) = self.kept.pop_first()
@@ -199,7 +203,8 @@ impl Ledger {
             (_, Ok(response)) => self.fits(ledger_request, response),
             (Kind::Update { .. }, Err(error)) if error.certainty() == Certainty::NotDone => {
                 self.count_max -= 1;
-                // The counter keys hold only numbers, and an update has no preconditions.
+                // The counter keys hold only numbers and an update has no preconditions, so these
+                // two errors would be bugs.
                 !matches!(error.code(), ErrorCode::NotACounter | ErrorCode::ConditionFailed)
             }
             (Kind::Guarded { token } | Kind::Revoke { token }, Err(error))
@@ -301,7 +306,8 @@ impl Ledger {
         fits
     }
 
-    /// Whether a key's history agrees with every known balance from its oldest change up to `upto`.
+    /// Whether the change history of the first twin key agrees with the keys' known contents at
+    /// every revision from the oldest change up to `upto`.
     fn is_history(&self, changes: &[KeyChange], upto: u64) -> bool {
         let agrees = |(revision, balance): (&u64, &Balance)| {
             let last = changes.iter().find(|change| change.revision <= *revision);
@@ -322,8 +328,8 @@ impl Ledger {
 }
 
 impl Balance {
-    /// Parses a scan result. `None` if no sequence of updates can produce these items in this
-    /// order.
+    /// Parses a scan of the ledger's keys. `None` if no sequence of update transactions can produce
+    /// these items in this order.
     fn of(items: &[RangeItem]) -> Option<Balance> {
         // Each update writes the count once, so the key's version equals the count.
         let count = i64::try_from(items.first().map_or(0, |first| first.item.version)).ok()?;
@@ -332,7 +338,7 @@ impl Balance {
         found.eq(balance.items()).then_some(balance)
     }
 
-    /// Keys and values, in ascending order.
+    /// The keys and values that this balance stands for, in ascending key order.
     fn items(&self) -> Vec<(Bytes, Bytes)> {
         let mut items = Vec::new();
         if self.count > 0 {
@@ -345,8 +351,8 @@ impl Balance {
         items
     }
 
-    /// The balance after the transaction from [`update_operations`], and the expected results of
-    /// the operations after its read.
+    /// The contents of the ledger's keys after the transaction from [`update_operations`], and the
+    /// expected results of the operations that follow the transaction's read.
     fn after_update(
         &self,
         outer: &(Relation, Bytes),
@@ -372,8 +378,8 @@ impl Balance {
     }
 }
 
-/// The update transaction: reads the ledger, deletes the twins if both comparisons hold and sets
-/// them otherwise, and adjusts the counters.
+/// The update transaction: reads the ledger's keys, deletes both twin keys if both comparisons hold
+/// and sets them to `value` otherwise, increments the count and decrements the debt.
 fn update_operations(
     outer: &(Relation, Bytes),
     inner: &(Relation, Bytes),

@@ -21,10 +21,11 @@ use replica::peer_message::{Hello, PeerMessage, encode};
 use super::network::{ConnId, Host, Network, Port};
 use super::random::Random;
 
-/// Reports every partial frame and retries a first dial sooner than a real node does. Changing
-/// these values changes the schedule of every seed.
+/// Link options that report progress on every partly received message, and retry a first dial
+/// sooner than a real node does. Changing these values changes the schedule of every seed.
 const OPTIONS: LinkOptions = LinkOptions { progress_interval_us: 0, first_backoff_factor: 1 };
-/// Maximum time for which a replaced link stays open.
+/// Maximum time for which a peer link stays open after a newer link to the same peer has replaced
+/// it, in microseconds.
 const LINGER_US_MAX: u64 = 2_000;
 
 /// A timer of the peer links.
@@ -45,7 +46,8 @@ struct Conn {
     connection: Connection,
     /// The keep-alive timer, once the link is established.
     keep_alive: Option<KeepAlive>,
-    /// The peer's incarnation, known after the handshake.
+    /// The random id of the peer's data directory, which changes when the peer loses its data.
+    /// Known after the handshake.
     incarnation: u128,
     /// When to close this connection, which a newer link has replaced.
     replaced_us: Option<u64>,
@@ -59,7 +61,7 @@ pub struct Links {
     conns: BTreeMap<ConnId, Conn>,
     random: Random,
     now: Micros,
-    /// Inputs for the process's inbox.
+    /// Messages and link events for the simulator to deliver to the replica's inbox.
     pub inputs: Vec<Input>,
     /// Timers for the simulator to schedule.
     pub later: Vec<(u64, LinkEvent)>,
@@ -73,7 +75,8 @@ pub fn host_of(node: NodeId) -> Host {
 }
 
 impl Links {
-    /// Creates the links of a newly started process and schedules the first dials.
+    /// Creates the peer links of a newly started process, and schedules the first connection
+    /// attempts.
     pub fn new(gate: MembershipGate, advertise: String, now_us: u64, random: Random) -> Links {
         let mut links = Links {
             gate,
@@ -114,13 +117,15 @@ impl Links {
         self.now = Micros(now_us);
     }
 
-    /// Notes that this node's membership record is durable.
+    /// Records that this node has durably stored its own cluster membership, and schedules
+    /// connection attempts to its peers.
     pub fn become_member(&mut self, record: &LocalMembership) {
         self.gate.become_member(record);
         self.schedule_dials();
     }
 
-    /// See [`MembershipGate::members`].
+    /// Updates the committed and the latest membership, and schedules connection attempts to new
+    /// peers. See [`MembershipGate::members`].
     pub fn members(&mut self, index: LogIndex, committed: &MemberTable, latest: MemberTable) {
         self.gate.members(index, committed, latest);
         self.schedule_dials();
@@ -188,7 +193,8 @@ impl Links {
         received.expect("the simulated network never alters bytes");
     }
 
-    /// Closes a link at the replica's request. Returns the peer's incarnation.
+    /// Closes a link at the replica's request. Returns the peer's incarnation (the id of its data
+    /// directory).
     pub fn close(&mut self, link: Link, network: &mut Network) -> Option<u128> {
         let (id, conn) = find(&mut self.conns, link)?;
         let incarnation = conn.incarnation;

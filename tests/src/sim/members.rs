@@ -21,7 +21,8 @@ struct NodeMembership {
     transfer: Option<NodeId>,
 }
 
-/// A voter change in progress, and the term of the leader that started it.
+/// A joint-consensus change of the voters that is in progress, and the term of the leader that
+/// started it.
 #[derive(Clone, Debug)]
 struct Joint {
     index: LogIndex,
@@ -47,8 +48,8 @@ impl Members {
         self.committed.as_ref()
     }
 
-    /// Whether `member`, identified by id and incarnation, is in the committed membership. True
-    /// before the first membership is committed.
+    /// Whether the committed membership contains `member`, with the same node id and the same
+    /// incarnation (data directory id). True before the first membership is committed.
     pub fn contains(&self, member: Member) -> bool {
         let Some(membership) = self.committed() else { return true };
         let roster = MemberTable::from_membership(membership).unwrap_or_default();
@@ -56,7 +57,8 @@ impl Members {
             && roster.get(member.id).is_some_and(|card| card.member == member)
     }
 
-    /// Whether no member's log holds a membership that may still be committed.
+    /// Whether no membership change is in progress: the committed membership is not joint, and no
+    /// member's log holds a newer one.
     pub fn is_settled(&self) -> bool {
         let Some(committed) = &self.committed else { return false };
         let is_old = |(id, of): (&NodeId, &NodeMembership)| {

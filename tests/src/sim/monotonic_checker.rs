@@ -1,9 +1,10 @@
 //! Checks values that must be monotonic: the numbers of sequential keys, and the tokens in fencing
-//! registers.
+//! registers. A fencing register is a key that rejects a token lower than the one that it holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A number that was returned to a client or rejected, with the request's call and return times.
+/// A sequential key's number or a fencing token that a response accepted or rejected, with the
+/// request's call and return times.
 #[derive(Clone, Copy, Debug)]
 struct Observation {
     number: u64,
@@ -11,7 +12,8 @@ struct Observation {
     return_ns: u64,
 }
 
-/// The requested, accepted and rejected tokens of one fencing register.
+/// The requested, accepted and rejected tokens of one fencing register, which is a key that rejects
+/// a token lower than the one that it holds.
 #[derive(Debug, Default)]
 struct Register {
     requested: Vec<(u64, u64)>,
@@ -32,13 +34,14 @@ impl MonotonicChecker {
         self.made.push(Observation { number, call_ns, return_ns });
     }
 
-    /// Records a request to advance a register to `token`. The request may never get a response.
+    /// Records a request to advance the fencing register `register` to `token`. The request may
+    /// never get a response.
     pub fn record_request(&mut self, register: &str, token: u64, call_ns: u64) {
         self.registers.entry(register.to_owned()).or_default().requested.push((token, call_ns));
     }
 
-    /// Records that a register accepted a token (`is_seen`), or rejected it because it held a
-    /// higher one.
+    /// Records that a fencing register accepted the token `number` (`is_seen`), or rejected it
+    /// because the register held a higher token.
     pub fn record_result(
         &mut self,
         register: &str,
@@ -128,7 +131,7 @@ mod tests {
     #[test]
     fn accepting_a_previously_rejected_token_is_detected() {
         let mut numbers = MonotonicChecker::default();
-        // This request never gets a response.
+        // The request for token 6 never gets a response, but explains why token 5 is rejected.
         numbers.record_request("r", 6, 1);
         numbers.record_result("r", 5, (2, 3), false);
         numbers.check().unwrap();

@@ -1,8 +1,9 @@
 //! Mutants: deliberate bugs that test whether the simulator detects failures.
 //!
 //! With the `mutants` feature, the mutants of the client, the log, the consensus core and the
-//! server can be selected by their own names. Two more model disks that lose acknowledged writes.
-//! No software can survive those; they show that the oracle detects data loss.
+//! server can be selected by their own names. Two more mutants model disks that lose acknowledged
+//! writes. No software can survive such disks; these mutants show that the simulator detects data
+//! loss.
 
 /// One deliberate bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,8 +64,8 @@ impl Mutant {
         }
     }
 
-    /// Activates a process-wide mutant. Call this before anything else runs. Raft mutants use
-    /// [`Mutant::arm`] instead.
+    /// Activates this mutant for the whole process. Call this before anything else runs. Raft
+    /// mutants use [`Mutant::arm`] instead.
     pub fn choose(self) {
         match self {
             Mutant::DiskLosesWrites | Mutant::DiskForgetsAtCrash => {}

@@ -16,7 +16,7 @@ use super::random::Random;
 use super::script::Script;
 use super::trace::digest;
 
-/// Duration of a fault that should leave a node far behind, in microseconds.
+/// Duration of a fault that should leave a node far behind the leader's log, in microseconds.
 const LONG_US: RangeInclusive<u64> = 2_500_000..=9_000_000;
 
 /// Chooses and injects faults.
@@ -66,9 +66,11 @@ impl Nemesis {
         }
         let id = NodeId(at as u64 + 1);
         let node = nodes.get_mut(at).expect("the index is within bounds");
-        // A node needs free space to bootstrap; afterwards it must tolerate a full disk.
+        // A node needs free space to bootstrap, so the disk is filled only once the node runs a
+        // replica.
         let is_full = fault == Fault::Machine(Machine::DiskFull);
-        // A frozen clock violates the drift bound that leases rely on.
+        // Do not freeze a clock when leader leases are enabled, because leases rely on bounded
+        // clock drift.
         let is_excluded = (fault == Fault::Machine(Machine::Freeze) && self.plan.has_leases())
             || (fault.needs_peers() && self.plan.machines() == 1);
         let is_refused =
@@ -180,7 +182,8 @@ impl Nemesis {
             Cut::Bridge => self.halves(others().collect()),
             Cut::Pair => both_ways(one, other).to_vec(),
             Cut::Clients => {
-                // The extra host is the operator's client, if there is one.
+                // The range includes one extra client host for the simulated operator, if there is
+                // one.
                 let clients = (0..=self.plan.clients).map(Host::Client);
                 clients.flat_map(|client| both_ways(client, one)).collect()
             }
@@ -216,8 +219,8 @@ impl Nemesis {
         }
     }
 
-    /// Forgets all partitions after a global heal, so that their scheduled ends do not undo newer
-    /// ones.
+    /// Forgets all partitions after the whole network has been healed, so that their scheduled heal
+    /// events do not end newer partitions.
     pub fn healed(&mut self) {
         self.cuts.iter_mut().for_each(Vec::clear);
     }

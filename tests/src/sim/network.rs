@@ -29,9 +29,9 @@ use super::random::Random;
 /// A machine, identified by its zero-based index among the nodes or the clients.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Host {
-    /// Runs a replica.
+    /// A machine that runs a cluster node.
     Node(usize),
-    /// Runs clients.
+    /// A machine that runs a client process.
     Client(usize),
 }
 
@@ -39,7 +39,7 @@ pub enum Host {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnId(pub u64);
 
-/// Which listener a connection is for.
+/// The listening port that a connection targets.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Port {
     /// The client port.
@@ -100,13 +100,13 @@ pub struct NetFaults {
 /// A scheduled network event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NetEvent {
-    /// A connection request reaches the acceptor.
+    /// A connection request reaches the listening machine.
     Dial(ConnId),
-    /// The dialler learns that the connection is established.
+    /// The connecting machine learns that the connection is established.
     Made(ConnId),
-    /// The dialler learns that the connection was refused.
+    /// The connecting machine learns that the connection was refused.
     Refused(ConnId),
-    /// Packets sent by this side may be due for delivery.
+    /// Packets sent by the given end of the connection may be due for delivery.
     Arrival(ConnId, Side),
 }
 
@@ -115,34 +115,34 @@ pub enum NetEvent {
 pub enum NetOutput {
     /// `to` has accepted an inbound connection.
     Accepted {
-        /// The connection.
+        /// The accepted connection.
         conn: ConnId,
-        /// The acceptor.
+        /// The machine that accepted the connection.
         to: Host,
-        /// The port that was dialled.
+        /// The listening port on which the connection arrived.
         port: Port,
     },
     /// An outbound connection is established.
     Connected {
-        /// The connection.
+        /// The established connection.
         conn: ConnId,
-        /// The dialler.
+        /// The machine that initiated the connection.
         to: Host,
     },
     /// The connection was refused or has closed.
     Closed {
-        /// The connection.
+        /// The connection that was refused or closed.
         conn: ConnId,
         /// The machine that is notified.
         to: Host,
     },
     /// The next bytes of the stream have arrived.
     Data {
-        /// The connection.
+        /// The connection on which the bytes arrived.
         conn: ConnId,
-        /// The receiver.
+        /// The machine that receives the bytes.
         to: Host,
-        /// The bytes.
+        /// The received bytes.
         bytes: Bytes,
     },
 }
@@ -161,7 +161,7 @@ enum Packet {
 struct Channel {
     queue: VecDeque<(u64, Packet)>,
     last_due_us: u64,
-    /// Whether an arrival is scheduled.
+    /// Whether a delivery event for this direction's next packet is already scheduled.
     is_scheduled: bool,
 }
 
@@ -209,11 +209,12 @@ pub struct Network {
     conns: BTreeMap<ConnId, Conn>,
     next_conn: u64,
     power: BTreeMap<Host, Power>,
-    /// Number of active blocks on each direction.
+    /// For each `(from, to)` direction, the number of active partitions that block it.
     blocked: BTreeMap<(Host, Host), u32>,
     /// For each congested direction, when the congestion ends and the extra delay, in microseconds.
     clogged: BTreeMap<(Host, Host), (u64, u64)>,
-    /// Until when each bandwidth-limited direction is busy sending.
+    /// For each bandwidth-limited `(from, to)` direction, the time at which it finishes sending its
+    /// queued bytes.
     busy_us: BTreeMap<(Host, Host), u64>,
     counters: NetCounters,
     now_us: u64,
@@ -238,7 +239,7 @@ impl Network {
         }
     }
 
-    /// The statistics so far.
+    /// The traffic and fault statistics so far.
     pub fn counters(&self) -> NetCounters {
         self.counters
     }
@@ -254,8 +255,8 @@ impl Network {
         self.now_us
     }
 
-    /// Drains the new events and their times. The caller passes each to [`Network::handle`] when it
-    /// is due.
+    /// Drains the newly scheduled events and their due times. The caller passes each event to
+    /// [`Network::handle`] when it is due.
     pub fn scheduled(&mut self) -> impl Iterator<Item = (u64, NetEvent)> + '_ {
         self.scheduled.drain(..)
     }
@@ -351,7 +352,8 @@ impl Network {
         }
     }
 
-    /// Blocks these directions. Blocks are counted, so they can overlap.
+    /// Blocks traffic in each `(from, to)` direction of `cut`. Blocks are counted, so partitions
+    /// can overlap.
     pub fn block(&mut self, cut: &[(Host, Host)]) {
         for direction in cut {
             *self.blocked.entry(*direction).or_default() += 1;
@@ -376,7 +378,7 @@ impl Network {
         self.clogged.insert((from, to), (self.now_us + for_us, extra_us));
     }
 
-    /// Removes all blocks and all congestion.
+    /// Removes all partitions and all congestion.
     pub fn heal(&mut self) {
         self.blocked.clear();
         self.clogged.clear();
@@ -516,7 +518,8 @@ impl Network {
         self.schedule_delivery(id, side);
     }
 
-    /// Schedules delivery of the next packet from `side`, if there is one and it is not held.
+    /// Schedules delivery of the next packet from `side`, unless there is none or a partition or a
+    /// paused receiver holds it back.
     fn schedule_delivery(&mut self, id: ConnId, side: Side) {
         let Some(conn) = self.conns.get(&id) else { return };
         let held = self.is_held(conn.host(side), conn.host(side.other()));
@@ -537,8 +540,8 @@ impl Network {
         self.scheduled.push((due_us, NetEvent::Arrival(id, side)));
     }
 
-    /// Schedules the packets held by a block or a pause that has ended, after a retransmission
-    /// delay.
+    /// Schedules the packets that were held back by a partition or a process pause that has now
+    /// ended, after a retransmission delay.
     fn release(&mut self) {
         let ids: Vec<ConnId> = self.conns.keys().copied().collect();
         for id in ids {

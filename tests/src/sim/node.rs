@@ -43,15 +43,18 @@ use super::random::Random;
 mod memory;
 mod repair;
 
-/// Bound on the inbox length: several seconds' worth of heartbeats, as after a pause. All other
-/// senders stop when they get no response.
+/// A run fails if more inputs than this wait in a replica's inbox. The bound allows for several
+/// seconds of heartbeats, as after a pause; all other senders stop when they get no response.
 const INPUTS_MAX: usize = 2_000;
-/// Maximum duration of an event-loop iteration that applies part of an entry, in microseconds.
+/// Maximum duration of an event-loop iteration that applies part of a large log entry, in
+/// microseconds.
 const PARTIAL_APPLY_US_MAX: u64 = 10_000;
-/// Maximum delay before a value read reaches the replica, in microseconds.
+/// Maximum injected delay before a connection's request to read a value from the log reaches the
+/// replica, in microseconds.
 const LATE_US_MAX: u64 = 1_000_000;
 
-/// The watch hub does not run after one in this many turns.
+/// Matching watches against new changes is skipped after one in this many event-loop iterations. In
+/// production the matching runs on another thread, which can fall behind.
 const TURNS_PER_MISSED_PASS: u64 = 3;
 
 /// The replica's outbox: the output queued during one event-loop iteration.
@@ -59,12 +62,13 @@ const TURNS_PER_MISSED_PASS: u64 = 3;
 pub struct SimOutbox {
     messages: Vec<(NodeId, Link, Lane, PeerMessage)>,
     answers: Vec<(ReplyTo, Answer)>,
-    /// The current leader, and whether the connections still have to be notified of it.
+    /// The current leader, as the replica last reported it.
     leader: Option<LeaderHint>,
     is_leader_changed: bool,
     members: Option<(LogIndex, MemberTable, MemberTable)>,
     closed: Vec<(NodeId, Link)>,
-    /// Receives notices at once, as in production.
+    /// The client connections' queues, which receive the replica's notices immediately, as in
+    /// production.
     clients: Arc<Clients>,
 }
 
@@ -156,8 +160,8 @@ struct Process {
     inbox: Vec<Input>,
     /// Buffer for requests just taken from the client connections.
     new_requests: Vec<Input>,
-    /// Delayed value reads and their delivery times. They model a connection thread that holds on
-    /// to value locations while the replica continues.
+    /// Delayed requests to read values from the log, with their delivery times. They model a
+    /// connection thread that still holds a value's location while the replica moves on.
     late: Vec<(u64, Input)>,
     /// When the next event-loop iteration is scheduled.
     turn_us: Option<u64>,
@@ -169,8 +173,9 @@ struct Process {
 }
 
 impl Process {
-    /// Moves client requests to the inbox, and fills membership requests with the peers known to
-    /// the links. `late_us` returns the time until which to delay a value read.
+    /// Moves client requests to the inbox, and adds the peers known to the links to each request
+    /// for the member list. `late_us` returns the time until which to delay a value read, if at
+    /// all.
     fn take_requests(&mut self, mut late_us: impl FnMut() -> Option<u64>) {
         let Phase::Serving { serving, .. } = &self.phase else { return };
         serving.inbox().take(&mut self.new_requests);
@@ -196,7 +201,8 @@ pub enum Exit {
     Stopped,
     /// The process learned that its node is no longer a member.
     Left(String),
-    /// The in-memory state was corrupt, and a new replica must reload it.
+    /// The process found its in-memory state corrupt, and the next replica must reload the state
+    /// from disk.
     Reloaded(Finding),
     /// The process hit a fatal error.
     Failed(String),
@@ -207,11 +213,11 @@ pub enum Exit {
 enum MachineRole {
     /// An initial member, which bootstraps the cluster.
     MembershipGate,
-    /// Has an empty disk and waits to be added to the cluster.
+    /// A machine that has an empty disk and waits to be added to the cluster.
     Joining,
-    /// Was added to a running cluster.
+    /// A machine that was added to a running cluster.
     Joined,
-    /// Is never started.
+    /// A machine on which no process starts: a spare, or a destroyed or removed node.
     Retired,
 }
 
@@ -223,7 +229,7 @@ pub struct Node {
     machine_role: MachineRole,
     disk: SimDisk,
     process: Option<Process>,
-    /// The process generation, incremented at every start.
+    /// The number of process starts on this node, which identifies the current process.
     start: u64,
     random: Random,
     wall_ms: u64,
@@ -231,18 +237,21 @@ pub struct Node {
     plan: Plan,
     /// The disk's count of injected errors when the current process started.
     errors_before: u64,
-    /// Totals of earlier processes; see [`Node::background_work`].
+    /// The values moved by the garbage collector and the bytes read by the scrubber, summed over
+    /// this node's earlier processes.
     background_work: (u64, u64),
     /// Whether a sync failure was injected, after which readable data may never become durable.
     must_cycle: bool,
     mutant: Option<Mutant>,
-    /// The disk image at process start, for [`Mutant::DiskForgetsAtCrash`].
+    /// The disk image at process start. The deliberate bug [`Mutant::DiskForgetsAtCrash`] restores
+    /// it after a power failure.
     before: Option<SimImage>,
-    /// A backup of `META`, from when the node became a member.
+    /// A backup of `META`, the file that identifies the data directory, taken when the node became
+    /// a member.
     meta: Option<Vec<u8>>,
     /// Memory limits of the current process.
     bounds: Bounds,
-    /// The record of state reloads, handed to the next replica.
+    /// The record of earlier reloads of a corrupt in-memory state, handed to the next replica.
     renewals: StateReloads,
 }
 
@@ -292,7 +301,7 @@ impl Node {
         &self.disk
     }
 
-    /// The generation of the current process, counted from 1.
+    /// The number of process starts on this node, which identifies the current process.
     pub fn start(&self) -> u64 {
         self.start
     }
@@ -307,9 +316,9 @@ impl Node {
         self.is_paused
     }
 
-    /// Notes that a sync will fail. From then on, the machine is power-cycled whenever its process
-    /// exits after a disk error. Otherwise readable and durable data could differ, which no
-    /// software can detect.
+    /// Records that a disk sync will fail. From then on, the machine is power-cycled whenever its
+    /// process exits after a disk error. Otherwise the next process could read data that is not
+    /// durable, which no software can detect.
     pub fn must_cycle(&mut self) {
         self.must_cycle = true;
     }
@@ -335,8 +344,9 @@ impl Node {
         })
     }
 
-    /// Removes the process and applies the crash or kill to the disk, unless `disk_knows` says that
-    /// this has already happened. Returns whether the machine lost power.
+    /// Removes the node's process, and simulates the power failure (`is_power`) or the kill on the
+    /// disk. `disk_knows` means that the disk has already simulated it. Returns whether the machine
+    /// lost power.
     pub fn end_process(&mut self, is_power: bool, disk_knows: bool) -> bool {
         self.background_work = self.background_work();
         self.process = None;
@@ -367,7 +377,7 @@ impl Node {
         self.machine_role = MachineRole::Retired;
     }
 
-    /// Whether the node is kept from starting; see [`Node::retire`].
+    /// Whether the node is prevented from starting until its disk is replaced.
     pub fn is_retired(&self) -> bool {
         self.machine_role == MachineRole::Retired
     }
@@ -377,7 +387,8 @@ impl Node {
         self.machine_role == MachineRole::Joining
     }
 
-    /// The node's id and the incarnation of its data directory, if it has a process.
+    /// The node's id and its incarnation (the random id of its data directory), if the node has a
+    /// process.
     pub fn member(&self) -> Option<Member> {
         self.process.as_ref().map(|process| process.links.gate().me())
     }
@@ -563,12 +574,12 @@ impl Node {
         replica.resume(std::mem::take(&mut self.renewals));
         replica.remove_in_portions_of(self.plan.turn_keys);
         let options = ServiceOptions {
-            // The inbox needs no waker, because the schedule wakes the process.
+            // The inbox needs no waker, because the simulator's event queue wakes the process.
             inbox: Arc::default(),
             clients: Arc::clone(&replica.outbox().clients),
             budget: Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)),
-            // Only a snapshot: `take_requests` fills membership requests with the links' current
-            // knowledge.
+            // This copy of the membership is never updated. `take_requests` adds the links' current
+            // knowledge to each request for the member list instead.
             gate: Arc::new(Mutex::new(process.links.gate().clone())),
             inline_slots: InlineSlots::default(),
             limits: Limits::default(),
@@ -615,7 +626,7 @@ impl Node {
         }
     }
 
-    // Inputs.
+    // Event handlers.
 
     /// Handles a network event.
     pub fn receive(&mut self, output: NetOutput, ctx: &mut Context) -> Result<(), Exit> {
@@ -663,7 +674,8 @@ impl Node {
             ctx.schedule.at(at_us, Event::Links { node: id, start, event });
         }
         for input in &process.links.inputs {
-            // Messages on a replaced link are ignored, so the oracle must not count them.
+            // The replica ignores messages on a link that a newer one has replaced, so the
+            // invariant checker must not count them as contact.
             if let Input::Peer { from, link, message } = input
                 && process.links.is_current(*from, *link)
             {
@@ -720,7 +732,8 @@ impl Node {
         }
     }
 
-    /// Runs a scheduled event-loop iteration, unless an earlier one has superseded it.
+    /// Runs a scheduled event-loop iteration, unless the iteration has been rescheduled to an
+    /// earlier time.
     pub fn turn(&mut self, ctx: &mut Context) -> Result<(), Exit> {
         let now_us = ctx.now_us();
         let Some(process) = &mut self.process else { return Ok(()) };
@@ -739,7 +752,8 @@ impl Node {
             ctx.oracle.fail(|| format!("{inputs} inputs wait for node {}", self.id));
         }
         ctx.counters.turns += 1;
-        // Delayed reads need no wake-up of their own; the next tick is soon enough.
+        // Delayed value reads are delivered by the first iteration after they are due. They
+        // schedule no wake-up, because the next Raft tick is soon enough.
         let due = process.late.extract_if(.., |(until_us, _)| *until_us <= now_us);
         process.inbox.extend(due.map(|(_, input)| input));
         let (led, last) = (replica.raft().role() == RoleKind::Leader, replica.raft().last_index());
@@ -784,8 +798,8 @@ impl Node {
         Ok(())
     }
 
-    /// Closes the links that the replica asked to close, which must lead to removed or replaced
-    /// nodes. No simulated fault makes a member violate the protocol.
+    /// Closes the peer links that the replica asked to close. Fails the run if such a link leads to
+    /// a current member, because no simulated fault makes a member violate the protocol.
     fn close_links(&mut self, ctx: &mut Context) -> Result<(), Exit> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let Phase::Serving { replica, .. } = &mut process.phase else { return Ok(()) };
@@ -810,7 +824,8 @@ impl Node {
         let cost_us = if self.random.chance(self.plan.hiccup_ppm) && !ctx.faults_stopped {
             self.random.skewed(&(100..=50_000))
         } else if replica.state().read().is_within_entry() {
-            // Make each part of the entry take long enough for other requests to interleave.
+            // The replica applies a large entry over several iterations. Make each iteration long
+            // enough for other requests to interleave.
             self.random.below(PARTIAL_APPLY_US_MAX) + 1
         } else {
             self.random.below(15) + 1
@@ -851,7 +866,8 @@ impl Node {
                 ctx.schedule.at(soon_us, Event::Replies { node, start, conn });
             }
         }
-        // The watch hub runs on another thread, so it misses some turns.
+        // In production, watches are matched on another thread, which does not run after every
+        // event-loop iteration. Skip some passes to model that.
         if !ctx.counters.turns.is_multiple_of(TURNS_PER_MISSED_PASS) {
             let now = process.clock.now(ctx.now_us());
             for conn in process.connections.match_watches(now, serving) {
@@ -871,8 +887,8 @@ impl Node {
                 Phase::Serving { serving, .. } => serving.state().read().applied_index(),
                 Phase::Founding { .. } | Phase::Ended => 0,
             };
-            // A follower may relay its leader's response about a session that it has not applied
-            // yet.
+            // A follower may relay its leader's response about a session that the follower has not
+            // applied yet, so use at least the cluster's commit index.
             let applied_index = applied_index.max(ctx.oracle.committed());
             if let Err(reason) = ctx.ttl_checker.record(event, applied_index, now_us) {
                 ctx.oracle.fail(|| format!("node {node}: {reason}"));
@@ -935,7 +951,7 @@ impl Node {
 
 /// Passes the state of a node with intact memory to the checkers.
 fn check_state(state: &State, ctx: &mut Context) -> Result<(), String> {
-    // An entry that is applied in part has already set the time.
+    // A partly applied entry has already set the state's timestamp, so count that entry as applied.
     let index = state.applied_index() + u64::from(state.is_within_entry());
     ctx.cluster_time.applied(index, state.time_ms(), ctx.now_us())?;
     ctx.watch_checker.record(state)
@@ -962,7 +978,8 @@ fn exit_of(fuse: &Fuse, error: &impl ToString) -> Exit {
     if fuse.is_blown() { Exit::Power } else { Exit::Failed(error.to_string()) }
 }
 
-/// Picks random history limits, from almost none to more than a run produces.
+/// Picks random limits on the revision history that a node retains, from almost none to more than a
+/// run produces.
 fn history_limits(random: &mut Random) -> Option<HistoryLimits> {
     let all = HistoryLimits::default();
     *random.pick(&[

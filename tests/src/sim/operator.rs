@@ -24,17 +24,19 @@ use super::node::Node;
 use super::profile::operator::{Kind, OperatorPlan};
 use super::random::Random;
 
-/// Interval at which the operator polls for the completion of a step, in microseconds.
+/// Interval at which the operator polls the member list to see whether a membership change has
+/// completed, in microseconds.
 const POLL_US: u64 = 50_000;
 /// Timeout of one operator request, in microseconds.
 const DEADLINE_US: u64 = 2_000_000;
-/// Interval after which the request for an incomplete step is retried, in microseconds.
+/// Interval after which the operator repeats the request for a membership change that has not
+/// completed, in microseconds.
 const RETRY_US: u64 = 2_000_000;
-/// A joining node that has not contacted the leader for this long is reinstalled, because its
-/// configured peers may be gone. In microseconds.
+/// The operator reinstalls a joining node that has not contacted the leader for this many
+/// microseconds, because the node's configured peers may be gone.
 const SILENCE_US: u64 = 6_000_000;
 
-/// A step of a job, expressed as the condition that completes it.
+/// A step of an operator's membership job, expressed as the condition that completes the step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     /// The node has an empty disk, and the leader lists it as waiting to join.
@@ -58,13 +60,13 @@ struct Job {
     loses_disk: bool,
     steps: VecDeque<Step>,
     begun_us: u64,
-    /// When the current step's request was last sent.
+    /// When the operator last sent the request for the job's current step.
     requested_us: Option<u64>,
-    /// When the current step began.
+    /// When the job's current step began.
     step_us: u64,
 }
 
-/// An operator action on a machine, which the world carries out.
+/// An operator action on a machine, which the simulator's main loop carries out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MachineAction {
     /// Give the machine an empty disk and start a process that joins through these peers.
@@ -190,7 +192,8 @@ impl Operator {
         if members.changing {
             return Vec::new();
         }
-        // The node was added, but was reinstalled before it learned of that.
+        // Find a node that was added to the cluster, but whose disk was wiped before it learned of
+        // that. Such a node must be removed and added again.
         let is_reinstalled = |id: &NodeId| {
             members.waiting.contains(&id.0)
                 && member(members, *id).is_some()
@@ -295,8 +298,8 @@ impl Step {
             Step::Removed(id) => role(id).is_none() && !members.changing,
             Step::Leader(id) => members.leader == id.0,
             Step::ElectionQuorum(0) => !members.changing,
-            // An abandoned change may still have been applied, making this quorum size invalid for
-            // the current voters.
+            // An abandoned membership change may still have been applied and made this quorum size
+            // invalid for the current voters. The step then counts as done.
             Step::ElectionQuorum(election) => {
                 let is_so = members.election_quorum == election || !may_elect(election, members);
                 is_so && !members.changing
@@ -309,7 +312,8 @@ impl Step {
         let change = match self {
             Step::Waiting(_) => return None,
             Step::Leader(id) => return Some(Request::Transfer { node: Some(id.0) }),
-            // An older incarnation still holds the id of the waiting node.
+            // The node id still belongs to a member with an older data directory, which must be
+            // removed before the waiting node can join.
             Step::Voter(NodeId(node)) | Step::Member(NodeId(node))
                 if members.waiting.contains(&node) && member(members, NodeId(node)).is_some() =>
             {
@@ -338,7 +342,7 @@ fn may_elect(election: u8, members: &Members) -> bool {
     (voters / 2 + 1..=voters).contains(&usize::from(election))
 }
 
-/// The peers to configure for the joining node `but`.
+/// The peers to configure for a joining node: all members except `but`, the joining node itself.
 fn listed(members: &Members, but: NodeId) -> Vec<NodeId> {
     let ids = members.members.iter().map(|member| NodeId(member.peer.node));
     ids.filter(|id| *id != but).collect()

@@ -36,7 +36,7 @@ const STICKY_US_MIN: u64 = 150_000;
 pub struct NodeView {
     /// The node's id.
     pub node: NodeId,
-    /// The process generation.
+    /// The number of the node's process start, which identifies the process.
     pub start: u64,
     /// The current term.
     pub term: u64,
@@ -61,7 +61,8 @@ pub struct NodeView {
 /// The invariant checker, with everything that it has observed so far.
 #[derive(Debug, Default)]
 pub struct Oracle {
-    /// The leader of each term: its id, and the number of disks that it had lost by then.
+    /// The leader of each term: its node id, and the number of disks that the node had lost by
+    /// then, which distinguishes a node from its replacement under the same id.
     leaders: BTreeMap<u64, (NodeId, u64)>,
     /// How many disks each node has lost.
     lost: BTreeMap<NodeId, u64>,
@@ -72,7 +73,7 @@ pub struct Oracle {
     term_min: BTreeMap<NodeId, u64>,
     /// The term and index of each node's latest acknowledgement.
     acknowledged: BTreeMap<NodeId, (u64, u64)>,
-    /// The generation of each node's last process with an injected memory bit flip.
+    /// For each node, the start number of its last process that had a memory bit flip injected.
     flipped: BTreeMap<NodeId, u64>,
     /// The highest committed index that each node is known to have stored.
     kept: BTreeMap<NodeId, u64>,
@@ -80,7 +81,7 @@ pub struct Oracle {
     /// Term and payload digest of each committed entry, from the first disk inspected.
     held: BTreeMap<u64, Option<(u64, u64)>>,
     states: BTreeMap<u64, (u128, u64, NodeId)>,
-    /// The highest commit index reported by any node, and that node's term.
+    /// The highest commit index reported by any node.
     committed: u64,
     committed_in: u64,
     /// The number of voters to assume when no membership is known.
@@ -92,17 +93,18 @@ pub struct Oracle {
     begun: BTreeMap<NodeId, u64>,
     /// The newest term that each node has seen, and when it last heard from that term's leader.
     led: BTreeMap<NodeId, (u64, Option<u64>)>,
-    /// Vote requests that arrived shortly after the voter heard from a leader, with the elapsed
-    /// time.
+    /// Vote requests that must be rejected, because the voter had just heard from a leader. Maps
+    /// `(voter, candidate, term)` to the microseconds since that contact.
     sticky: BTreeMap<(NodeId, NodeId, u64), u64>,
-    /// For each leader with pending writes, its durable index and since when that has not advanced.
+    /// For each leader with pending writes, its durable index and the time at which that index last
+    /// advanced.
     stalled: BTreeMap<NodeId, (u64, u64)>,
     now_us: u64,
     failure: Option<String>,
 }
 
 impl Oracle {
-    /// Creates an oracle for a cluster with `voters` initial voters.
+    /// Creates the invariant checker for a cluster with `voters` initial voters.
     pub fn new(voters: usize) -> Oracle {
         Oracle { voters, ..Oracle::default() }
     }
@@ -117,8 +119,9 @@ impl Oracle {
         self.committed
     }
 
-    /// Forgets the votes and acknowledgements of a rebuilt node. It counts towards no quorum until
-    /// its peers readmit it; `spec/README.md` explains why it may then vote again in the same term.
+    /// Forgets the votes and acknowledgements of a node whose log was discarded to be rebuilt from
+    /// its peers. The node counts towards no quorum until its peers readmit it; `spec/README.md`
+    /// explains why the node may then vote again in the same term.
     pub fn rebuilt(&mut self, node: NodeId) {
         self.term_min.remove(&node);
         self.acknowledged.remove(&node);
@@ -145,9 +148,11 @@ impl Oracle {
         self.flipped.get(&node) == Some(&start)
     }
 
-    /// Checks that a process that exits to reload its state really had a corrupt state.
+    /// Checks that a process that exits to reload its in-memory state from disk really had a
+    /// corrupt state.
     pub fn check_reload(&mut self, node: NodeId, start: u64, finding: Finding) {
-        // Without a majority for one hash, the nodes cannot tell which state is corrupt.
+        // If no majority agrees on one state hash, the nodes cannot tell which state is corrupt, so
+        // an intact node may reload too.
         let is_split = matches!(finding, Finding::Split(_)) && !self.flipped.is_empty();
         let is_right = is_split || self.is_flipped(node, start);
         self.expect(is_right, || {
@@ -198,7 +203,8 @@ impl Oracle {
     /// [`Oracle::observe`].
     pub fn check_members(&mut self, raft: &Raft) {
         if self.members.observe(raft) {
-            // The leader has had no chance to hear from new members yet.
+            // Postpone the check that a leader hears from a quorum, because the leader has had no
+            // chance to hear from new members yet.
             self.exempt(raft.id(), self.now_us);
         }
         let (from, upto) = (self.committed, raft.commit_index().0);
@@ -210,7 +216,7 @@ impl Oracle {
     }
 
     /// Forgets the votes and acknowledgements of a node whose disk was destroyed. A node that
-    /// returns under this id is a new incarnation.
+    /// returns under this id counts as a different member.
     pub fn lost(&mut self, node: NodeId) {
         self.members.forget(node);
         *self.lost.entry(node).or_default() += 1;
@@ -320,7 +326,7 @@ impl Oracle {
                 let highest = self.acknowledged.entry(from).or_default();
                 *highest = (*highest).max((term, match_index.0));
                 // Every leader from term `committed_in` on has all committed entries, so the
-                // acknowledged ones match.
+                // entries that the sender acknowledges in such a term are the committed ones.
                 if term >= self.committed_in {
                     let kept = self.kept.entry(from).or_default();
                     *kept = (*kept).max(match_index.0.min(self.committed));
@@ -370,17 +376,18 @@ impl Oracle {
                 self.record_term_seen(to, term, Some(self.now_us));
             }
             Message::Vote { transfer: false, .. } => self.record_vote_request(to, from, term),
-            // A leadership transfer lifts leader stickiness at the receiver, including for later
-            // vote requests.
+            // A vote request for a leadership transfer may be granted despite recent contact with a
+            // leader, and so may later vote requests to this receiver.
             Message::Vote { transfer: true, .. } => {
                 self.sticky.remove(&(to, from, term));
                 self.record_term_seen(to, term, None);
             }
-            // The node campaigns immediately, so its leader's messages no longer count, even if
-            // they arrive later.
+            // The receiver campaigns immediately, so messages from its old leader no longer forbid
+            // it to vote, even if they arrive later.
             Message::TimeoutNow { .. } => self.record_term_seen(to, term + 1, None),
             Message::PreVote { .. } | Message::PreVoteReply { granted: true, .. } => {}
-            // A higher term in any other message ends stickiness to the previous leader.
+            // Once a node sees a higher term in any other message, recent contact with the previous
+            // leader no longer forbids it to vote.
             Message::AppendReply { .. }
             | Message::HeartbeatReply { .. }
             | Message::PreVoteReply { granted: false, .. }
@@ -392,7 +399,7 @@ impl Oracle {
     }
 
     /// Records that `node` has lost its link to `peer`. If `peer` is its leader, the node may vote
-    /// immediately. Only valid without leases.
+    /// immediately. Call this only if leader leases are disabled.
     pub fn unlinked(&mut self, node: NodeId, peer: NodeId) {
         if let Some((term, led_us)) = self.led.get_mut(&node)
             && self.leaders.get(term).is_some_and(|leader| leader.0 == peer)
@@ -401,8 +408,9 @@ impl Oracle {
         }
     }
 
-    /// Records that `node` has seen `term`, from that term's leader at `led_us` if given. This ends
-    /// stickiness to earlier leaders.
+    /// Records that `node` has seen `term`. `led_us` is the current time if the message came from
+    /// that term's leader. Contact with leaders of earlier terms no longer forbids the node to
+    /// vote.
     fn record_term_seen(&mut self, node: NodeId, term: u64, led_us: Option<u64>) {
         let newest = self.led.entry(node).or_default();
         if newest.0 < term || (newest.0 == term && led_us.is_some()) {
@@ -417,8 +425,8 @@ impl Oracle {
         self.stalled.remove(&node);
     }
 
-    /// Exempts `node` from the step-down checks for the time before `until_us`. A later exemption,
-    /// as for a frozen clock, is kept.
+    /// Exempts `node` until `until_us` from the checks that a leader steps down. An existing
+    /// exemption that ends later, as for a frozen clock, is kept.
     fn exempt(&mut self, node: NodeId, until_us: u64) {
         let begun_us = self.begun.entry(node).or_default();
         *begun_us = until_us.max(*begun_us);
@@ -600,7 +608,8 @@ mod tests {
         assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on only 1")));
     }
 
-    /// A deposed leader's log is long enough, but its entries are from an older term.
+    /// Node 2's log is long enough to cover the commit index, but its entries are from an older
+    /// term, as in a deposed leader's log.
     #[test]
     fn commit_that_counts_entries_of_an_older_term_is_detected() {
         let mut oracle = Oracle::new(3);
@@ -610,7 +619,8 @@ mod tests {
         assert!(oracle.failure().is_some_and(|reason| reason.contains("durable on only 1")));
     }
 
-    /// A leader counts itself towards the quorum without sending an acknowledgement.
+    /// A leader counts itself towards the commit quorum without sending an acknowledgement, so the
+    /// checker must also track what the leader has stored.
     #[test]
     fn leader_that_loses_committed_entries_is_detected_at_restart() {
         let reason = failure(|oracle| {
@@ -640,8 +650,8 @@ mod tests {
         assert!(oracle.failure().is_some_and(|reason| reason.contains("only 1 nodes")));
     }
 
-    /// A leader with a frozen clock cannot measure silence, and a shorter exemption must not
-    /// override that.
+    /// A leader with a frozen clock cannot notice that its peers are silent, so it need not step
+    /// down. A second, shorter exemption must not end that exemption early.
     #[test]
     fn leader_with_a_frozen_clock_is_exempt_until_it_resumes() {
         let mut oracle = Oracle::new(3);
@@ -680,8 +690,8 @@ mod tests {
         assert!(reason.contains("requested 1000 us after"), "{reason}");
     }
 
-    /// The leader's heartbeat arrives together with `TimeoutNow`, when the node is already a
-    /// candidate.
+    /// The old leader's heartbeat arrives together with its `TimeoutNow`, when the node is already
+    /// a candidate. That heartbeat must not count as leader contact that forbids a vote.
     #[test]
     fn transfer_target_may_vote_despite_recent_leader_contact() {
         let mut oracle = Oracle::new(3);
@@ -727,8 +737,8 @@ mod tests {
         assert!(reason.contains("vote for 0 in term 4"), "{reason}");
     }
 
-    /// Covers a missing entry, an entry that differs between disks, and an entry that was never
-    /// sent.
+    /// Covers a committed entry that is missing from a disk, one that differs between disks, and
+    /// one whose payload differs from what the leader sent.
     #[test]
     fn missing_or_wrong_committed_entry_on_disk_is_detected() {
         let reason = failure(|oracle| oracle.holds(NodeId(1), 5, None));
@@ -760,8 +770,8 @@ mod tests {
         assert!(reason.contains("entries up to 8"), "{reason}");
     }
 
-    /// A new incarnation is not bound by the old one's votes, and must not be mistaken for it as
-    /// leader.
+    /// A node that returns with an empty disk is not bound by its earlier votes. The checker must
+    /// also treat it as a second leader if it leads the same term again.
     #[test]
     fn node_with_a_new_disk_is_a_new_incarnation() {
         let mut oracle = Oracle::new(3);

@@ -21,7 +21,8 @@ pub struct Fuse {
 }
 
 impl Fuse {
-    /// Creates a fuse that blows at the `operations`-th operation from now, or never for `None`.
+    /// Creates a countdown that cuts the power at the `operations`-th disk operation from now, or
+    /// never for `None`.
     ///
     /// Requires: `operations` is not 0.
     pub fn new(operations: Option<u64>) -> Fuse {
@@ -30,7 +31,8 @@ impl Fuse {
         Fuse { left: Arc::new(AtomicU64::new(left)), blown: Arc::default() }
     }
 
-    /// Resets the countdown of a running process. Has no effect on a blown fuse.
+    /// Makes the power fail at the `operations`-th disk operation from now. Has no effect if the
+    /// power has already failed.
     pub fn set(&self, operations: u64) {
         assert!(operations > 0);
         self.left.store(operations, Ordering::Relaxed);
@@ -52,7 +54,8 @@ impl Fuse {
     }
 }
 
-/// A process's handle to the simulated disk, with a fuse that can cut the power.
+/// A process's handle to the simulated disk, which cuts the power when its countdown of disk
+/// operations ends.
 pub struct Power {
     disk: SimDisk,
     handle: SimHandle,

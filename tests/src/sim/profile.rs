@@ -1,6 +1,5 @@
 //! Simulation parameters. A profile defines which faults may happen. The seed enables a subset of
-//! them and draws the other parameters, so that seeds differ widely (swarm testing, pitfall rule
-//! P54).
+//! them and draws the other parameters, so that seeds differ widely (swarm testing, pitfall P54).
 
 use std::ops::RangeInclusive;
 
@@ -32,21 +31,24 @@ pub enum Profile {
     /// Disks lose, corrupt and misdirect durable data, within what the cluster can survive. Crashes
     /// and partitions happen too.
     Rot,
-    /// Like `Rot` without a limit on corruption. The only guarantee is that no response is wrong.
+    /// Disks lose, corrupt and misdirect durable data on any number of nodes. The only guarantee is
+    /// that no response is wrong.
     Ruin,
-    /// All faults except corruption.
+    /// All crash, network and disk faults except corruption.
     Chaos,
     /// Membership changes and permanent disk loss, together with crashes and partitions.
     Churn,
     /// Each seed picks one of `Calm`, `Crash`, `Partition`, `Disk`, `Churn`, `Rot` and `Chaos`.
     Mixed,
-    /// Like `Mixed`, but half of the requests belong to the [ledger](super::ledger) workload.
+    /// Like `Mixed`, but half of the requests belong to the [ledger](super::ledger) workload, which
+    /// covers nested transactions, counters and historical reads.
     State,
-    /// Chaos in a cluster with [users](super::access), whose credentials are revoked.
+    /// The faults of `Chaos`, in a cluster with [users](super::access) whose credentials are
+    /// repeatedly revoked.
     Access,
 }
 
-/// A fault that the nemesis can inject.
+/// A fault that the simulator can inject.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Fault {
     /// One process or all processes are terminated.
@@ -124,7 +126,7 @@ pub enum Cut {
     Clog,
 }
 
-/// The part of a fault that the nemesis leaves to the world's event loop.
+/// The part of a fault that the fault injector leaves to the simulator's main loop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FaultAction {
     /// A node's process is killed, optionally by a power failure.
@@ -146,7 +148,7 @@ pub enum FaultAction {
 }
 
 impl Fault {
-    /// The fault's name in the summary.
+    /// The fault's name in the statistics that the simulator prints.
     pub fn name(self) -> &'static str {
         match self {
             Fault::Down(Down::Crash) => "crash",
@@ -321,7 +323,8 @@ pub enum OpKind {
     Compact,
     /// Acquire or release a lock.
     Lock,
-    /// Create a sequential key, and advance a fencing register to a lock's token.
+    /// Create a sequential key, and advance a fencing register (a key that rejects lower tokens) to
+    /// a lock's token.
     Number,
     /// Query a lock's state.
     LockQuery,
@@ -338,7 +341,7 @@ pub enum OpKind {
 }
 
 impl OpKind {
-    /// The request type's name in the summary.
+    /// The request type's name in the statistics that the simulator prints.
     pub fn name(self) -> &'static str {
         match self {
             OpKind::Put => "put",
@@ -381,9 +384,9 @@ const OPS: &[(OpKind, u32)] = &[
 /// The timing of the periods without new faults.
 #[derive(Clone, Debug)]
 pub struct QuietPeriod {
-    /// Time from the end of one period to the start of the next, in microseconds.
+    /// Time from the end of one fault-free period to the start of the next, in microseconds.
     pub pause_us: RangeInclusive<u64>,
-    /// Length of each period, in microseconds.
+    /// Length of each fault-free period, in microseconds.
     pub length_us: RangeInclusive<u64>,
 }
 
@@ -401,8 +404,9 @@ pub struct Plan {
     pub profile: Profile,
     /// Number of initial members.
     pub nodes: usize,
-    /// Duration of the fault phase in simulated microseconds. It is extended to at most twice this
-    /// if the run has not reached its minimum activity.
+    /// Duration of the phase in which faults are injected, in simulated microseconds. The phase is
+    /// extended to at most twice this if too few requests have succeeded or too few faults were
+    /// injected.
     pub duration_us: u64,
     /// Number of client processes.
     pub clients: usize,
@@ -435,7 +439,7 @@ pub struct Plan {
     pub faults: Vec<(Fault, u32)>,
     /// Fraction of single-node faults that target the leader, in parts per million.
     pub leader_ppm: u32,
-    /// Whether all machines lose power before the final reads.
+    /// Whether all machines lose power before every key is read back at the end of the run.
     pub final_crash: bool,
     /// Pause between two faults, in microseconds.
     pub fault_pause_us: RangeInclusive<u64>,
@@ -455,7 +459,7 @@ pub struct Plan {
     pub hiccup_ppm: u32,
     /// Fraction of starts that are interrupted by a power failure, in parts per million.
     pub crash_in_start_ppm: u32,
-    /// Bytes of a log slot.
+    /// Size of one log file (slot), in bytes.
     pub slot_bytes: u64,
     /// Log bytes between two checkpoints.
     pub checkpoint_interval_bytes: u64,
@@ -464,13 +468,14 @@ pub struct Plan {
     /// Whether lease reads are requested. They also need a small clock drift; see
     /// [`Plan::has_leases`].
     pub leases: bool,
-    /// Fraction of value reads that reach the replica late, in parts per million.
+    /// Fraction of a connection's requests to read values from the log that reach the replica late,
+    /// in parts per million.
     pub late_read_ppm: u32,
     /// Maximum number of keys that a node deletes in one event-loop iteration.
     pub turn_keys: u64,
     /// Fraction of client processes that can reach only one node, in parts per million.
     pub pinned_ppm: u32,
-    /// Whether the cluster has users.
+    /// Whether the cluster authenticates clients and runs the credential rotation workload.
     pub has_users: bool,
 }
 
@@ -529,8 +534,9 @@ impl Plan {
         }
     }
 
-    /// Adds the ledger workload and disables memory bit flips. An add preserves its key's expiry,
-    /// so clients could observe a flipped expiry before the node detects it.
+    /// Adds the [ledger](super::ledger) workload and disables memory bit flips. That workload's
+    /// counter increments preserve a key's expiry time, so clients could observe a flipped expiry
+    /// time before the node detects the flip.
     fn with_ledger(mut self) -> Plan {
         let others: u32 = self.ops.iter().map(|(_, weight)| *weight).sum();
         self.ops.push((OpKind::Ledger, others));
@@ -558,8 +564,8 @@ impl Plan {
 /// Maximum clock drift at which leases are enabled, in parts per million.
 const LEASE_DRIFT_PPM_MAX: u64 = 20_000;
 
-/// Target number of requests per seed. It exceeds the minimum because the last requests may hit a
-/// fault.
+/// Range of the target number of successful requests per seed. The target exceeds the required
+/// minimum of 1,000, because the last requests may hit a fault.
 const REQUESTS: RangeInclusive<u64> = 1_050..=1_600;
 
 /// The think-time range at which `workers` send about `requests` requests in `duration_us`. Think
@@ -614,8 +620,8 @@ fn operator_plan(random: &mut Random) -> OperatorPlan {
     OperatorPlan::draw(jobs, random)
 }
 
-/// Picks about two thirds of the request types, always with puts and gets. Some seeds add ballast
-/// or leadership transfers.
+/// Picks about two thirds of the request types, always with puts and gets. Some seeds add writes of
+/// large filler keys, or leadership transfers.
 fn ops(profile: Profile, random: &mut Random) -> Vec<(OpKind, u32)> {
     let mut ops = swarm(OPS, &[OpKind::Put, OpKind::Get], random);
     if random.chance(250_000) && profile != Profile::Slow {
@@ -710,7 +716,8 @@ impl Shape {
     }
 }
 
-/// The minimum activity that makes a run meaningful (pitfall rule P55).
+/// The minimum numbers of successful requests and injected faults that make a run meaningful
+/// (pitfall P55).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MinimumActivity {
     /// Minimum number of successful requests.
@@ -725,7 +732,7 @@ impl Plan {
         self.requests * now_us / self.duration_us
     }
 
-    /// The minimum activity for this run.
+    /// The minimum numbers of successful requests and injected faults for this run.
     pub fn minimum(&self) -> MinimumActivity {
         MinimumActivity { ops: 1_000, faults: if self.faults.is_empty() { 0 } else { 10 } }
     }

@@ -41,9 +41,9 @@ pub struct Recorder {
     stale: Vec<StaleRead>,
     last_ns: u64,
     ranges: u64,
-    /// Responses for values that must be monotonic: sequential keys and fencing registers.
+    /// Checks the responses for values that must be monotonic: sequential keys and fencing tokens.
     pub monotonic: MonotonicChecker,
-    /// Responses to the workload of the `state` profile.
+    /// Checks the responses to the workload of the `state` profile.
     pub ledger: Ledger,
 }
 
@@ -90,12 +90,13 @@ impl Recorder {
         self.records.push(Record { outcome, revision, ..pending.record });
     }
 
-    /// Creates a record for another key of the same request as `first`.
+    /// Creates a history record for another key of the multi-key request that `first` belongs to.
     pub fn begin_part(&self, first: &PendingOp, client: u64, key: String, op: Op) -> PendingOp {
         PendingOp { record: Record { client, key, op, ..first.record.clone() }, kind: first.kind }
     }
 
-    /// Records that all parts of a request succeeded atomically.
+    /// Records that a multi-key request succeeded, with one history record per key and a common
+    /// revision.
     pub fn ok_together(&mut self, parts: Vec<(PendingOp, Reply)>, revision: u64, now_us: u64) {
         let return_ns = self.stamp(now_us);
         for (pending, reply) in parts {
@@ -169,7 +170,7 @@ impl Recorder {
 
     /// Checks that every acknowledged write appears among the applied changes with the right value.
     pub fn check_changes(&self, watch_checker: &WatchChecker) -> Result<(), String> {
-        // A range delete does not report which keys existed.
+        // Skip range deletes, whose responses do not report which keys existed.
         let is_reported =
             |record: &&Record| changes(record) && record.reply() != Some(&Reply::Cleared);
         for record in self.records.iter().filter(is_reported) {

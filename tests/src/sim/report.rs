@@ -13,17 +13,17 @@ use super::recorder::Recorder;
 /// The statistics of one seed.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The seed.
+    /// The seed of the run.
     pub seed: u64,
     /// The concrete profile, after resolving `Mixed`.
     pub profile: Profile,
-    /// The minimum activity for this seed.
+    /// The minimum numbers of successful requests and injected faults for this seed.
     pub minimum: MinimumActivity,
-    /// The trace's hash.
+    /// The hash of all events of the run, which is equal for equal seeds.
     pub trace_hash: u128,
     /// Number of events in the trace.
     pub events: u64,
-    /// Simulated microseconds.
+    /// The simulated duration of the run, in microseconds.
     pub simulated_us: u64,
     /// Number of terms that had a leader.
     pub elections: u64,
@@ -40,7 +40,7 @@ pub struct Report {
 }
 
 impl MinimumActivity {
-    /// Whether `counters` reach the minimum.
+    /// Whether `counters` show enough successful requests and injected faults.
     pub fn is_reached(&self, counters: &Counters) -> bool {
         counters.ops_with("ok") >= self.ops && counters.faults_total() >= self.faults
     }
@@ -75,7 +75,8 @@ impl Report {
         }
     }
 
-    /// Whether the run missed its minimum activity (pitfall rule P55).
+    /// Whether the run had too few successful requests or injected faults to be meaningful (pitfall
+    /// P55).
     pub fn is_below_minimum(&self) -> bool {
         !self.minimum.is_reached(&self.counters)
     }
@@ -123,12 +124,12 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// How many seeds there were.
+    /// Number of seeds that were run.
     pub fn seeds(&self) -> u64 {
         self.seeds
     }
 
-    /// The seeds that missed their minimum activity.
+    /// The seeds that had too few successful requests or injected faults to be meaningful.
     pub fn below_minimum(&self) -> &[u64] {
         &self.below_minimum
     }
@@ -144,7 +145,7 @@ impl Summary {
         self.ops.get(&(kind, outcome)).copied().unwrap_or(0)
     }
 
-    /// Adds one seed.
+    /// Adds the statistics of one seed.
     pub fn add(&mut self, report: &Report, is_ok: bool) {
         self.seeds += 1;
         self.failed += u64::from(!is_ok);
@@ -157,7 +158,8 @@ impl Summary {
         add_all(&mut self.faults, &report.counters.faults);
         add_all(&mut self.disk, &report.disk);
         self.simulated_us += report.simulated_us;
-        // The sum does not depend on the order in which threads finish.
+        // Combine the trace hashes by addition, so that the result does not depend on the order in
+        // which threads finish.
         self.trace_hash = self.trace_hash.wrapping_add(report.trace_hash);
         let counters = &report.counters;
         let numbers = [

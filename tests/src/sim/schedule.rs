@@ -45,7 +45,7 @@ impl<E> Default for Schedule<E> {
 }
 
 impl<E> Schedule<E> {
-    /// Simulated microseconds since the seed began.
+    /// Simulated microseconds since the run began.
     pub fn now_us(&self) -> u64 {
         self.now_us
     }

@@ -7,7 +7,7 @@
 use super::profile::{Plan, Profile};
 use super::random::Random;
 
-/// Header length: one byte selects the profile, and two are the seed.
+/// Length of a fuzzer input's header: one byte selects the profile, and two are the seed.
 const HEAD_BYTES: usize = 3;
 const FAULT_BYTES: usize = 3;
 /// Duration of the fault phase, in simulated microseconds.
@@ -31,7 +31,7 @@ pub struct Script {
     pub seed: u64,
     /// The remaining faults, in reverse order.
     faults: Vec<[u8; FAULT_BYTES]>,
-    /// The random stream of the next fault.
+    /// The random stream that determines the time and effect of the next fault.
     pub due: Option<Random>,
 }
 
@@ -44,7 +44,8 @@ impl Script {
         Some(Script { profile, seed: u64::from(u16::from_le_bytes(*seed)), faults, due: None })
     }
 
-    /// The seed's plan, with a shorter duration and more frequent faults.
+    /// The simulation parameters for this input's profile and seed, with a shorter duration and
+    /// more frequent faults.
     pub fn plan(&self) -> Plan {
         let plan = Plan::new(self.profile, self.seed);
         let requests = plan.requests * DURATION_US / plan.duration_us;

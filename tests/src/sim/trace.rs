@@ -45,7 +45,7 @@ impl Trace {
         self.hash
     }
 
-    /// How many events there were.
+    /// Number of events recorded so far.
     pub fn events(&self) -> u64 {
         self.events
     }

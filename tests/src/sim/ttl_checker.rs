@@ -1,5 +1,5 @@
-//! Checks the session guarantee (pitfall rule P42): once a node confirms a session, the session
-//! lives for its TTL, counted from the request, unless it is closed.
+//! Checks the session guarantee (pitfall P42): once a node confirms a session, the session lives
+//! for its TTL, counted from the request, unless it is closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,21 +10,21 @@ use state::State;
 pub enum SessionEvent {
     /// The node confirms that the session is alive.
     Lives {
-        /// The session.
+        /// The id of the confirmed session.
         session: u64,
         /// The session's TTL, in milliseconds.
         ttl_ms: u64,
-        /// When the node received the request.
+        /// When the node received the open or keep-alive request, in simulated microseconds.
         requested_us: u64,
     },
     /// The node reports that the session has expired or is about to.
     Ended {
-        /// The session.
+        /// The id of the expired session.
         session: u64,
     },
     /// The client closes the session.
     Closed {
-        /// The session.
+        /// The id of the closed session.
         session: u64,
     },
 }
@@ -43,8 +43,8 @@ pub struct TtlChecker {
     closed: BTreeSet<u64>,
 }
 
-/// The guaranteed part of a TTL, in microseconds. A leader's clock may run 20% fast, and it counts
-/// in ticks.
+/// The part of a TTL for which a session certainly lives, in microseconds. The margin allows for a
+/// leader whose clock runs 20% fast and that counts time in ticks.
 fn certain_us(ttl_ms: u64) -> u64 {
     (ttl_ms * 750).saturating_sub(100_000)
 }
@@ -78,8 +78,8 @@ impl TtlChecker {
         Ok(())
     }
 
-    /// Checks that `state` contains every session that is still guaranteed and whose confirmation
-    /// it has applied.
+    /// Checks that `state` contains every session whose TTL has certainly not elapsed, if `state`
+    /// has applied the log up to the session's confirmation.
     pub fn check(&mut self, state: &State, now_us: u64) -> Result<(), String> {
         self.lives.retain(|_, guarantee| guarantee.until_us > now_us);
         let knows = |guarantee: &Guarantee| guarantee.applied_index <= state.applied_index();

@@ -1,8 +1,8 @@
 //! Records every key change from the first node that applies it, and checks that watchers receive
 //! exactly those changes.
 //!
-//! The oracle checks that nodes have the same state at the same applied index, so it does not
-//! matter which node is first.
+//! The [oracle](super::oracle) checks that nodes have the same state at the same applied index, so
+//! it does not matter which node is first.
 
 use std::fmt;
 
@@ -84,9 +84,9 @@ impl Change {
 pub struct WatchResponse {
     /// The watch request.
     pub watch: Watch,
-    /// The position after which the response starts.
+    /// The position in the change history after which the response's events start.
     pub after: ChangePosition,
-    /// The position up to which the response is complete.
+    /// The position in the change history up to which the response contains every matching event.
     pub upto: ChangePosition,
     /// The events in the response.
     pub events: Vec<Event>,
@@ -95,8 +95,8 @@ pub struct WatchResponse {
 /// All key changes in order, against which watch responses are checked.
 #[derive(Debug, Default)]
 pub struct WatchChecker {
-    /// Each change with the position right after it. Changes from before history was enabled are
-    /// missing.
+    /// Each key change, with the history position right after it. Changes from before the cluster
+    /// began to keep history are missing.
     changes: Vec<(ChangePosition, Change)>,
     newest: u64,
     /// The newest revision applied by a node with corrupt memory. Changes from such nodes are not
@@ -143,8 +143,8 @@ impl WatchChecker {
         known.iter().try_for_each(|response: &WatchResponse| self.check(response))
     }
 
-    /// Notes that a node with possibly corrupt state has applied `revision`. No other node may ever
-    /// apply it.
+    /// Records that a node with possibly corrupt state has applied `revision`. That revision is
+    /// exempt from checks, because it is possible that no intact node ever applies it.
     pub fn record_untrusted(&mut self, revision: u64) {
         self.untrusted_revision = self.untrusted_revision.max(revision);
     }
@@ -154,12 +154,13 @@ impl WatchChecker {
         self.newest < revision && revision <= self.untrusted_revision
     }
 
-    /// The revision, the cluster time and the key of every change, in order.
+    /// The revision, the log entry timestamp in milliseconds, and the key of every change, in
+    /// order.
     pub fn keys(&self) -> impl Iterator<Item = (u64, u64, &[u8])> {
         self.changes.iter().map(|(_, change)| (change.revision, change.time_ms, &*change.key))
     }
 
-    /// Whether any node has kept history yet.
+    /// Whether any change has been recorded, which requires a node that keeps revision history.
     pub fn has_begun(&self) -> bool {
         self.newest > 0
     }

@@ -26,18 +26,18 @@ use super::report::Report;
 use super::script::Script;
 use super::trace::Trace;
 
-/// Time limit of each phase after the fault phase, in simulated microseconds.
+/// Time limit of each phase that follows the end of fault injection, in simulated microseconds.
 const PHASE_TIMEOUT_US: u64 = 20_000_000;
 /// Interval between checks for the end of a phase, in microseconds.
 const POLL_US: u64 = 100_000;
 /// Interval between the operator's steps, in microseconds.
 const OPERATOR_US: u64 = 20_000;
-/// How often the administrator and the tenants act, in microseconds.
+/// Interval at which the clients of the credential rotation workload act, in microseconds.
 const ACCESS_US: u64 = 5_000;
 /// Number of failures tolerated on a node with a corrupt disk before it is rebuilt.
 const FAILURES_MAX: u32 = 1;
-/// Restart delay under unlimited corruption, where a node may fail to start forever. Without it,
-/// the run would do nothing but restart that node.
+/// Restart delay in microseconds under unlimited corruption, where a node may fail to start
+/// forever. Without the delay, the run would do nothing but restart that node.
 const REFUSED_US: u64 = 2_000_000;
 /// More event-loop iterations than this in one simulated second indicate a busy loop.
 const TURNS_PER_SECOND_MAX: u64 = 40_000;
@@ -45,9 +45,9 @@ const TURNS_PER_SECOND_MAX: u64 = 40_000;
 /// Options of one simulation run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The seed.
+    /// The seed from which the whole run is derived.
     pub seed: u64,
-    /// The profile.
+    /// The profile, which selects the allowed faults and workloads.
     pub profile: Profile,
     /// Whether every event is printed.
     pub trace: bool,
@@ -91,8 +91,8 @@ struct World {
     /// The workload clients, followed by the operator's client if there is one.
     clients: Vec<Client>,
     operator: Option<Operator>,
-    /// The workload of the `access` profile, which uses the last clients. Such a run has no
-    /// operator.
+    /// The credential rotation workload of the `access` profile, which uses the last elements of
+    /// `clients`. Such a run has no operator.
     access: Option<Access>,
     nemesis: Nemesis,
     random: Random,
@@ -103,7 +103,8 @@ struct World {
     faults_left: u64,
     /// End of the current fault-free period.
     quiet_ends_us: u64,
-    /// Whether the final rebuild of unhealed disks has happened.
+    /// Whether the nodes whose disks were still corrupt after the fault phase have been rebuilt,
+    /// which happens once per run.
     has_rebuilt_unhealed: bool,
 }
 
@@ -261,7 +262,8 @@ impl World {
                 }
                 Ok(())
             }),
-            // All partitions were healed when fault injection stopped.
+            // Ignore the scheduled heal: all partitions were already healed when fault injection
+            // stopped.
             Event::Heal { .. } if self.ctx.faults_stopped => Ok(()),
             Event::Heal { cut } => {
                 self.ctx.note(&[cut as u64], || format!("partition {cut} is healed"));
@@ -402,8 +404,8 @@ impl World {
         self.down(id, (is_power, disk_knows), for_us);
     }
 
-    /// Handles a process that exited because its node was removed. Sometimes the node is restarted
-    /// anyway.
+    /// Handles a process that exited because its node was removed from the cluster. Some removed
+    /// nodes are restarted anyway.
     fn left(&mut self, id: NodeId, reason: &str) -> Result<(), String> {
         let member = self.node(id).member();
         if member.is_some_and(|member| self.ctx.oracle.members().contains(member)) {
@@ -549,18 +551,21 @@ impl World {
     /// that a majority must make progress alone.
     fn keep_partition(&mut self) {
         let minority = (self.plan.nodes as u64 - 1) / 2;
-        // Bootstrapping a cluster requires all initial members.
+        // Keep no partition before the cluster has bootstrapped, because bootstrapping requires all
+        // initial members.
         let is_founded = self.ctx.oracle.members().committed().is_some();
         let needs_all =
             !self.plan.preserves_durable_data() || self.operator.is_some() || !is_founded;
         if minority == 0 || needs_all || self.random.chance(500_000) {
             return;
         }
-        // Some clients know only node 1, so both partition shapes keep it connected to a majority.
+        // Some clients know only node 1's address, so both kinds of partition keep node 1 connected
+        // to a majority.
         if self.random.chance(300_000) { self.split() } else { self.isolate(minority) }
     }
 
-    /// Cuts off a minority that excludes node 1, in one or both directions.
+    /// Cuts off a minority of the nodes, in one or both directions. Node 1 stays in the majority,
+    /// because some clients know no other node.
     fn isolate(&mut self, minority: u64) {
         let nodes = self.plan.nodes as u64;
         let start = self.random.below(nodes - 1);
@@ -571,7 +576,7 @@ impl World {
         self.ctx.counters.count_fault("left-out");
     }
 
-    /// Partitions the other nodes into two groups that can both reach node 1.
+    /// Partitions all nodes except node 1 into two groups. Both groups can still reach node 1.
     fn split(&mut self) {
         let others: Vec<u64> = (1..self.plan.nodes as u64).collect();
         let (some, rest) = others.split_at(others.len() / 2);
@@ -579,8 +584,8 @@ impl World {
         self.ctx.counters.count_fault("split");
     }
 
-    /// Blocks traffic between `some` and `rest`. With `talks`, `some` can still send; with
-    /// `listens`, they can still receive.
+    /// Blocks traffic between the node groups `some` and `rest`. With `talks`, the nodes in `some`
+    /// can still send; with `listens`, they can still receive.
     fn cut(&mut self, some: &[u64], rest: &[u64], talks: bool, listens: bool) {
         let host = |at: &u64| host_of(NodeId(at + 1));
         for (one, other) in some.iter().flat_map(|one| rest.iter().map(move |other| (one, other))) {
@@ -627,7 +632,8 @@ impl World {
         Ok(())
     }
 
-    /// Rebuilds the victims that have not healed, once per run, when a phase is taking too long.
+    /// Rebuilds from their peers the nodes whose disks may still be corrupt. Runs once per run,
+    /// when a phase is taking too long.
     fn rebuild_unhealed(&mut self) {
         let is_first = !std::mem::replace(&mut self.has_rebuilt_unhealed, true);
         for id in self.ctx.fault_budget.victims().into_iter().filter(|_| is_first) {
@@ -664,7 +670,7 @@ impl World {
         self.clients.iter().all(|client| client.is_done(&self.ctx.watch_checker))
     }
 
-    /// Whether the run is still below its minimum activity.
+    /// Whether the run still has too few successful requests or injected faults to be meaningful.
     fn is_below_minimum(&self) -> bool {
         !self.plan.minimum().is_reached(&self.ctx.counters)
     }
@@ -700,7 +706,8 @@ impl World {
         self.ctx.note(&[phase as u64], || format!("phase: {phase:?}"));
     }
 
-    /// Cuts the power of all nodes, so that the final reads see only what is on disk.
+    /// Cuts the power of all nodes, so that the reads at the end of the run see only what is on
+    /// disk.
     fn crash_all(&mut self) {
         for id in (1..=self.nodes.len() as u64).map(NodeId) {
             if self.node(id).is_up() {
@@ -805,7 +812,8 @@ impl World {
             let found = disk_reader::read(node.disk(), durable_seq);
             let found = found.map_err(|error| format!("the disk of node {id}: {error}"))?;
             oracle.started(id, (found.term, found.vote), found.last_index);
-            // An entry committed by other nodes may be applied here before it is durable here.
+            // Check only up to this node's durable index: the node may have applied a committed
+            // entry that is not yet on its own disk.
             let upto = durable.index.min(oracle.committed());
             for index in found.checkpoint + 1..=upto {
                 let held = found.entries.get(&index);

@@ -12,11 +12,12 @@ use tests::workload::Workload;
 
 use super::{PROGRAM, run, three_nodes};
 
-/// Enough values for several megabytes: more than one page, and more than a pipe buffer.
+/// Number of large values, enough for a backup of several megabytes. That exceeds both one page of
+/// a scan and a pipe buffer.
 const VALUES: u8 = 200;
 const VALUE_BYTES: usize = 32 << 10;
 
-/// The size of a backup's header, and the offset of its revision.
+/// The size of a backup file's header, in bytes.
 const HEADER_BYTES: usize = 56;
 const REVISION_AT: usize = 28;
 
@@ -29,8 +30,8 @@ async fn all_keys(client: &Client, revision: u64) -> BTreeMap<Bytes, Bytes> {
     keys
 }
 
-/// Waits until an open reader has made the leader retain history for three times the configured
-/// limit.
+/// Waits until the backup in progress has made the leader retain revision history for three times
+/// the configured limit.
 async fn wait_for_extended_history(client: &Client, endpoint: &str) {
     let outlasted = async {
         while client.figures(endpoint).await.expect("the leader responds")["history_ms"] < 3_000 {
@@ -46,7 +47,8 @@ fn expect_done(output: &Output) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// The backup is consumed so slowly that its revision would normally have been compacted.
+/// The test reads the backup so slowly that the backup's revision would have been compacted if the
+/// leader did not retain it.
 #[test]
 fn backup_under_load_restores_the_keys_at_its_revision() {
     run(async {

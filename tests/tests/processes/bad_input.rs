@@ -105,7 +105,7 @@ fn oversized_keys_and_values_are_rejected_and_the_connection_stays_open() {
     });
 }
 
-/// The server enforces the limits even if the client does not.
+/// The server enforces the limits on keys and requests even if the client does not.
 #[test]
 fn server_rejects_invalid_requests_from_a_raw_client() {
     run(async {
@@ -121,7 +121,8 @@ fn server_rejects_invalid_requests_from_a_raw_client() {
         put(0, 1).encode_into(3, &mut careless);
         let mut large = BytesMut::new();
         put(1, protocol::PASSED_BODY_BYTES_MAX as usize).encode_into(4, &mut large);
-        // The frame is rejected by its length alone, before its body arrives.
+        // Send only the header: the server must reject the oversized request by its length alone,
+        // before the body arrives.
         large.truncate(frame::HEADER_BYTES);
         let mut unnamed = BytesMut::new();
         put(1, 1).encode_into(0, &mut unnamed);

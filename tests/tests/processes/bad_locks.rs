@@ -96,7 +96,8 @@ fn lock_and_session_misuse_has_specific_errors_on_the_wire() {
         let mut wire = RawConnection::to(&cluster).await;
         let (own, other) = (wire.session(1, HOUR_MS).await, wire.session(2, HOUR_MS).await);
         let expired = wire.session(3, 1_000).await;
-        // Either the session has already expired, or the next acquire waits until it does.
+        // Let the short-lived session take the lock, so that the next acquire returns only after
+        // that session has expired.
         wire.call(&acquire(from(expired, 1), "held", Wait::Try)).await;
         let token = wire.token(&acquire(from(own, 1), "held", Wait::Forever)).await;
         wire.token(&claim(from(own, 2), &["three"], LockMode::Limited(3))).await;

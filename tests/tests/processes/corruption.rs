@@ -11,7 +11,7 @@ use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
 use super::{PROGRAM, check_history, loaded, run, three_nodes};
 
-/// Finds `bytes` in a slot file and flips a bit in their middle.
+/// Finds `bytes` in the log file `slot` and flips a bit in their middle.
 fn corrupt(slot: &Path, bytes: &[u8]) {
     let file = std::fs::read(slot).expect("the slot exists");
     let at = file
@@ -38,7 +38,7 @@ fn value_of(seed: u32) -> Vec<u8> {
     (seed..seed + 4_000).flat_map(u32::to_le_bytes).collect()
 }
 
-/// The path of a node's first slot, which holds the first values written.
+/// The path of a node's first log file, which holds the first values written.
 fn first_slot(cluster: &Cluster, id: u64) -> PathBuf {
     cluster.data(id).join("seg/00000000.seg")
 }
@@ -166,8 +166,8 @@ fn entry_corrupt_on_all_nodes_is_reported_and_blocks_requests() {
     });
 }
 
-/// The whole log is unusable. The node keeps its identity, discards its data, and cannot vote until
-/// it has caught up.
+/// One node's whole log is unusable. After `member rebuild` the node keeps its identity, discards
+/// its data, and cannot vote until it has caught up.
 #[test]
 fn node_whose_log_is_beyond_repair_is_rebuilt_from_the_others() {
     run(async {

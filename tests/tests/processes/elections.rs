@@ -70,8 +70,8 @@ fn candidates_lead_in_order_and_observers_see_every_change() {
     });
 }
 
-/// A leader whose process pauses for longer than its session's TTL still believes that it is the
-/// leader when it resumes.
+/// A client that has won an election and then pauses for longer than its session's TTL still
+/// believes that it is the leader when it resumes.
 #[test]
 fn paused_leader_is_replaced_and_fenced() {
     run(async {
@@ -87,7 +87,8 @@ fn paused_leader_is_replaced_and_fenced() {
                 let session = client.session(TTL, "sleeper").await.unwrap();
                 let mut leads = campaign(&session, "sleeper").await;
                 tell.send(leads.token()).unwrap();
-                // Blocking the only runtime thread also stops the keep-alives.
+                // Simulate a paused process: blocking the only runtime thread also stops the
+                // session's keep-alives.
                 asleep.recv().unwrap();
                 leads.proclaim("sleeper, again").await
             })
@@ -128,7 +129,8 @@ fn leadership_survives_failovers_and_is_released_on_drop() {
         }
         let node = cluster.leader().await;
         cluster.kill(node);
-        // Cancel the proclaim while it is in flight, and drop the leadership without waiting.
+        // Cancel the `proclaim` call while it is in flight, and drop the leadership without
+        // waiting.
         tokio::time::timeout(Duration::from_millis(1), leads.proclaim("unheard")).await.ok();
         drop(leads);
         client.settle().await.unwrap();
@@ -139,8 +141,8 @@ fn leadership_survives_failovers_and_is_released_on_drop() {
     });
 }
 
-/// Regression test: after a leader's lock was revoked, its proclaimed value stayed until its
-/// session expired.
+/// Regression test: after an election leader's lock was revoked, the value that it had published
+/// stayed until its session expired.
 #[test]
 fn revoked_leader_removes_only_its_own_value() {
     run(async {

@@ -36,9 +36,10 @@ use super::{PROGRAM, run};
 
 const SEEDS: [u64; 5] = [1, 2, 3, 4, 5];
 const REQUESTS: u64 = 2_000;
-/// A watch is compared after every this many requests.
+/// The test compares the events of a watch once per this many requests.
 const WATCHED: u64 = 10;
-/// Number of preceding changes printed when replies differ.
+/// Number of recent writes that the failure message lists when the replies of etcd and holdfast
+/// differ.
 const SHOWN: usize = 20;
 
 /// The alphabet of keys, chosen so that keys are dense and hit range boundaries.
@@ -55,7 +56,7 @@ fn replies_match_etcd() {
 }
 
 async fn compare(seed: u64) {
-    // Like etcd, the node compacts only on request.
+    // `--history keep` makes the node compact only on request, like etcd.
     let cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB", "--history", "keep"]);
     let mut etcd = Etcd::start(&cluster).await;
     cluster.leader().await;
@@ -64,8 +65,8 @@ async fn compare(seed: u64) {
     let mut changes = Vec::new();
     let mut watch = None;
     for number in 1..=REQUESTS {
-        // Before each watch, set and delete the first key of its range, so that the last event is
-        // known for every filter.
+        // Before comparing a watch, set and then delete the first key of its range, so that the
+        // watch's last event is known for every event filter.
         let request = match &watch {
             None => generator.request(),
             Some((watch, left)) => last_change(watch, *left),
@@ -107,7 +108,8 @@ async fn compare(seed: u64) {
     }
 }
 
-/// The two changes that mark the end of a watch: the first key of its range is set, then deleted.
+/// Returns one of the two writes that mark the end of a watch's events: a put of the first key in
+/// its range if `left` is 2, otherwise the delete of that key.
 fn last_change(watch: &Watch, left: u32) -> Request {
     let (origin, key) = (Origin::NONE, first_of(&watch.range));
     match left {
@@ -131,7 +133,8 @@ async fn collect_events(
     Ok(events.into_iter().map(|event| Event { time_ms: 0, ..event }).collect())
 }
 
-/// Generates random requests based on the stores' current revisions.
+/// Generates random requests based on the newest and the compacted revision, which etcd and
+/// holdfast share.
 struct Generator {
     random: Random,
     newest: u64,
@@ -308,7 +311,7 @@ impl Generator {
     }
 }
 
-/// A single-member etcd that uses a cluster's address and directory.
+/// A single-member etcd process that uses a test cluster's loopback address and directory.
 struct Etcd {
     process: Child,
     address: String,

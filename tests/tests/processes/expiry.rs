@@ -26,7 +26,7 @@ fn ttl_and_ephemeral_keys_expire_after_failover() {
             session.put_ephemeral("m/here", "").await.unwrap();
             session
         });
-        // The session's owner will die without closing it.
+        // The client that owns this session will later be shut down without closing the session.
         let session = here.await.unwrap();
         for key in ["m/seen", "m/kept"] {
             client.put_with_ttl(key, "1", TTL).await.unwrap();

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use super::{PROGRAM, check_history, formed, run};
 
-/// How the advertised address treats connections.
+/// How the address that the nodes advertise to clients treats connections.
 #[derive(Clone, Copy)]
 enum Firewall {
     /// Closes every connection immediately.
@@ -19,7 +19,8 @@ enum Firewall {
     Hangs,
 }
 
-/// Starts three nodes that advertise a dead address to clients.
+/// Starts three nodes that advertise an unusable address to clients, so that clients cannot follow
+/// redirects to the leader.
 async fn cluster_behind(firewall: Firewall) -> Cluster {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("there is a free port");
     let address = listener.local_addr().expect("the listener is bound").to_string();
@@ -45,7 +46,8 @@ fn client_of(cluster: &Cluster, id: u64) -> Client {
     client.expect("the endpoint is well-formed")
 }
 
-/// Returns the leader, after transferring leadership away from `own` if necessary.
+/// Returns the leader, after transferring leadership away from node `own`, the only node that the
+/// client can reach, if necessary.
 async fn leader_other_than(cluster: &Cluster, own: u64) -> u64 {
     let client = client_of(cluster, own).with_timeout(Duration::from_secs(1));
     loop {
@@ -53,7 +55,8 @@ async fn leader_other_than(cluster: &Cluster, own: u64) -> u64 {
         if leader != own {
             return leader;
         }
-        // The node may have stepped down already, and transfer requests are not forwarded.
+        // A timeout is acceptable: node `own` may have stepped down already, and a follower does
+        // not forward transfer requests.
         if let Err(error) = client.transfer(Some(own % 3 + 1)).await {
             assert_eq!(error.code(), ErrorCode::Timeout, "{error}");
         }

@@ -5,7 +5,8 @@ use tests::cluster::{Cluster, WAIT_TIMEOUT};
 
 use super::{PROGRAM, run, transactions};
 
-/// Deleting this many keys in one step would take about a second.
+/// Number of keys to delete. Deleting this many in one event-loop iteration would block a node for
+/// about a second.
 const KEYS: u64 = 300_000;
 const TRANSACTION_KEYS: usize = 2_000;
 
@@ -16,8 +17,8 @@ fn key(number: u64) -> String {
     format!("{number:08}")
 }
 
-/// Whether the leader is applying a large entry. It applies small entries before it reports its
-/// status.
+/// Whether the leader is partway through applying a large entry. Small entries never show as
+/// committed but unapplied, because the leader applies them before it reports its status.
 async fn is_applying(cluster: &Cluster, leader: u64) -> bool {
     let status = cluster.status(leader).await;
     status.is_some_and(|status| status.commit_index > status.applied_index)

@@ -10,12 +10,13 @@ use tokio::net::TcpStream;
 use super::{PROGRAM, run};
 
 const FLAGS: [&str; 6] = ["--slot-bytes", "1MiB", "--value-bytes-max", "192KiB", "--io", "uring"];
-/// Value sizes that leave too little space in the slot for another large value.
+/// Sizes of the first values written, chosen to leave too little space in the first log file for
+/// another large value.
 const FIRST_BYTES: [usize; 5] = [LARGE_BYTES, LARGE_BYTES, LARGE_BYTES, LARGE_BYTES, 60_000];
 const LARGE_BYTES: usize = 190_000;
 
-/// Regression test: the write that opened a slot was still queued at the device when its node was
-/// killed. The next process opened the same slot and acknowledged writes there, and then the old
+/// Regression test: the first write to a new log file was still queued at the device when its node
+/// was killed. The next process reused that file and acknowledged writes to it, and then the old
 /// write arrived and overwrote them.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
@@ -30,7 +31,8 @@ fn late_write_of_a_killed_node_never_overwrites_acknowledged_data() {
         }
         let pid = cluster.pid(1).expect("the node is running");
         let Some(held) = disk.hold_writes(pid) else { return };
-        // Either the leader steps down or the timeout fires.
+        // The disk blocks this put, so it ends with an error when the leader steps down, or with
+        // the timeout.
         let put = client.put("last", vec![2; LARGE_BYTES]);
         let ended = tokio::time::timeout(Duration::from_secs(1), put).await;
         assert!(!matches!(ended, Ok(Ok(_))), "the write has reached the disk");

@@ -21,8 +21,8 @@ fn limited_to(files: u32, dir: &TempDir) -> String {
 pub(super) fn script(lines: &str, dir: &TempDir) -> String {
     let path = dir.path().join("node");
     let script = format!("#!/bin/sh\n{lines}\n");
-    // Let a shell write the file: it could not be executed while this process has it open for
-    // writing.
+    // Let a shell write the script: executing a file fails while this process, or a fork of it, has
+    // the file open for writing.
     let mut writer = Command::new("/bin/sh");
     writer.args(["-c", "printf %s \"$1\" > \"$0\" && chmod +x \"$0\""]).arg(&path).arg(script);
     assert!(writer.status().expect("there is a shell").success());
@@ -30,7 +30,7 @@ pub(super) fn script(lines: &str, dir: &TempDir) -> String {
 }
 
 /// Regression test: clients used up all file descriptors, and the node exited when it could not
-/// open the next log slot.
+/// open the next log file.
 #[test]
 fn log_grows_while_more_clients_connect_than_there_are_descriptors() {
     run(async {
@@ -87,8 +87,9 @@ fn slow_reader_gets_all_responses_and_delays_no_other_client() {
     });
 }
 
-/// A light client is served on the replica thread, and moves off it when it sends large requests. A
-/// put would fail if the move dropped the connection.
+/// The server handles a connection with little load on the replica thread, and moves it to an I/O
+/// thread when the client sends large requests. A put would fail if the move dropped the
+/// connection.
 #[test]
 fn client_alternating_small_and_large_requests_gets_every_response() {
     run(async {

@@ -79,8 +79,8 @@ fn acquire_times_out_and_leaves_the_queue() {
     });
 }
 
-/// Each paused holder and its successor both believe that they hold the lock. Only the store can
-/// tell which one does.
+/// Each paused lock holder and its successor both believe that they hold the lock. Only the store
+/// can tell which one does, by the fencing token.
 #[test]
 fn paused_holders_are_fenced_by_the_store() {
     const HOLDERS: usize = 500;

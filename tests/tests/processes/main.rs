@@ -1,6 +1,6 @@
 //! Fault tolerance tests with real processes on loopback, mostly under load.
 
-// Use the crate name that external applications use.
+// The example programs that these tests include refer to the client crate by its published name.
 extern crate client as holdfast_client;
 
 use std::time::Duration;
@@ -36,13 +36,14 @@ mod watches;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_holdfast-node");
 
-/// Three nodes with small slots, so that a test's disk use stays small.
+/// Starts three nodes with small log files, so that a test's disk use stays small.
 fn three_nodes() -> Cluster {
     Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB"])
 }
 
-/// Waits until every node is a member and has the log, and returns the leader. A majority can elect
-/// a leader while the last node is still starting.
+/// Waits until every node is a member and has applied the log, and returns the leader. Waiting only
+/// for a leader is not enough, because a majority can elect one while the last node is still
+/// starting.
 async fn formed(cluster: &Cluster) -> u64 {
     cluster.leader().await;
     while cluster.converged().await == 0 {}
@@ -70,12 +71,13 @@ fn runtime() -> tokio::runtime::Runtime {
         .expect("a runtime can be built")
 }
 
-/// Runs one cluster at a time, because CPU contention would cause spurious timeouts.
+/// Held by each test, so that only one cluster runs at a time. CPU contention would cause spurious
+/// timeouts.
 static SERIAL: Mutex<()> = Mutex::new(());
 
 fn run(test: impl Future<Output = ()>) {
     let _serial = SERIAL.lock();
-    // Turn a hang into a failure of a named test.
+    // A timeout makes a hanging test fail under its own name instead of blocking the whole run.
     let bounded = async { tokio::time::timeout(Duration::from_mins(3), test).await };
     assert!(runtime().block_on(bounded).is_ok(), "the test did not finish within three minutes");
 }

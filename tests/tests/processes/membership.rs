@@ -1,4 +1,5 @@
-//! Membership checks: data directories, incarnations, ports and quorums.
+//! Tests of the checks on a node's membership: wiped or foreign data directories, ports in use, and
+//! quorum changes.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

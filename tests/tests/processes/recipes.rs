@@ -32,7 +32,7 @@ async fn session(client: &Client) -> Session {
 
 const SENDER_ALIVE: &str = "the sender is alive";
 
-/// A count of the steps completed by all tasks of a test.
+/// A count of the units of work completed by all tasks of a test, which paces the leader kills.
 #[derive(Clone)]
 struct Progress(Arc<watch::Sender<usize>>);
 
@@ -164,7 +164,8 @@ fn counter_yields_each_number_exactly_once() {
 
 const PARTITIONS: usize = 7;
 
-/// Tracks which member works on each partition, and how many steps each partition has had.
+/// Tracks which member works on each partition, and how many transactions have been committed for
+/// each partition.
 #[derive(Default)]
 struct Assignments {
     sections: [Arc<CriticalSection>; PARTITIONS],
@@ -229,7 +230,8 @@ fn partitions_are_balanced_over_live_members_and_never_have_two_owners() {
         let leader = cluster.leader().await;
         cluster.kill(leader);
         first.close().await.unwrap();
-        // The member's worker may notice the lost lock first.
+        // The member's task may end with an error, if its worker notices the lost partition lock
+        // first.
         if let Err(error) = its_work.await.unwrap() {
             assert_eq!(error.code(), ErrorCode::NotHolder);
         }
@@ -377,7 +379,8 @@ fn read_write_lock_admits_many_readers_or_one_writer() {
     });
 }
 
-/// Regression test: the worker failed with the compaction error of its watch on the queue.
+/// Regression test: a queue worker failed when the revision of its watch on the queue had been
+/// compacted.
 #[test]
 fn queue_worker_continues_after_its_watch_is_compacted() {
     run(async {
@@ -395,7 +398,8 @@ fn queue_worker_continues_after_its_watch_is_compacted() {
     });
 }
 
-/// Regression test: the waiter hung until its session ended, although its queue key was deleted.
+/// Regression test: a client that waited for the lock hung until its session ended, although its
+/// key in the lock's queue had been deleted.
 #[test]
 fn zookeeper_style_lock_fails_if_its_queue_key_is_deleted() {
     run(async {

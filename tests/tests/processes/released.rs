@@ -18,13 +18,14 @@ fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name)
 }
 
-/// Runs that release's example programs against data written by that release.
+/// Runs the example programs of the release at commit 6152b35 against data written by that release.
 #[test]
 fn programs_of_6152b35_run_on_the_data_of_6152b35() {
     run(async {
         let data = tempfile::tempdir_in(tests::cluster::clusters_dir()).unwrap();
         let mut tar = Command::new("tar");
-        // In the archive, node 1's directory is `1`.
+        // The archive names each node's directory by its id alone, so add the `node-` prefix that
+        // the test cluster expects.
         tar.args(["--transform", "s,^,node-,", "-xJf"]).arg(golden("6152b35/plain.tar.xz"));
         assert!(tar.arg("-C").arg(data.path()).status().unwrap().success(), "is `xz` installed?");
         let flags = ["--slot-bytes", "1MiB", "--value-bytes-max", "128KiB"];
@@ -43,7 +44,8 @@ fn programs_of_6152b35_run_on_the_data_of_6152b35() {
     });
 }
 
-/// Replays a protocol version 1 exchange recorded with 6152b35 and expects the same responses.
+/// Replays requests in protocol version 1 that were recorded with the release at commit 6152b35,
+/// and expects the same responses.
 #[test]
 fn recorded_exchange_with_6152b35_gets_the_same_responses() {
     run(async {
@@ -68,8 +70,8 @@ fn recorded_exchange_with_6152b35_gets_the_same_responses() {
     });
 }
 
-/// Upgrading from that release requires stopping all nodes. A node left on it gets the reason in
-/// its own protocol version, so that it can log it.
+/// Upgrading from the release at commit 6152b35 requires stopping all nodes. A peer that still runs
+/// that release is rejected in its own protocol version, so that it can log the reason.
 #[test]
 fn peer_of_6152b35_is_rejected_with_a_reason() {
     run(async {

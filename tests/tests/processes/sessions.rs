@@ -6,7 +6,8 @@ use client::SessionState;
 
 use super::{run, three_nodes};
 
-/// The session enters jeopardy with a third of this TTL left for the nodes to respond again.
+/// The session's TTL. The client reports the session as in jeopardy when a third of the TTL is
+/// left, and the paused nodes must respond again within that time.
 const TTL: Duration = Duration::from_secs(9);
 
 #[test]

@@ -10,7 +10,7 @@ use tests::small_disk::SmallDisk;
 
 use super::{PROGRAM, limits, run};
 
-/// Small slots, so that a small disk has many.
+/// Flags for small log files, so that many fit on a small disk.
 const FLAGS: [&str; 4] = ["--slot-bytes", "1MiB", "--value-bytes-max", "64KiB"];
 const VALUE_BYTES: usize = 40_000;
 
@@ -24,9 +24,9 @@ struct Acknowledged {
 /// Which half of the keys to delete.
 #[derive(Clone, Copy)]
 enum Half {
-    /// The older half, which empties whole slots.
+    /// The older half of the keys, whose deletion empties whole log files.
     Older,
-    /// Every other key, which frees no slot until the garbage collector has run.
+    /// Every other key, whose deletion frees no log file until the garbage collector has run.
     EveryOther,
 }
 
@@ -61,7 +61,8 @@ impl Acknowledged {
                 Err(error) if error.code() == ErrorCode::ResourceExhausted => {
                     return self.next - first;
                 }
-                // A long disk stall makes the leader step down, so retry the same key.
+                // Any other error is transient, for example when a long disk stall makes the leader
+                // step down. The next iteration retries the same key.
                 Ok(()) | Err(_) => {}
             }
         }
@@ -74,7 +75,8 @@ impl Acknowledged {
         }
     }
 
-    /// Retries until `puts` more puts have succeeded, with no other activity.
+    /// Retries until `puts` more puts have succeeded. The cluster must free the space without any
+    /// other requests.
     async fn resumed(&mut self, client: &Client, puts: u64) {
         let until = self.next + puts;
         while self.next < until {
@@ -103,7 +105,8 @@ async fn fill_and_resume(mut cluster: Cluster, limit_bytes: u64) {
         let filled = acknowledged.fill(&client).await;
         assert!(round > 0 || filled > 500, "{filled} keys fit");
         cluster.kill_all();
-        // Allow for `META` and the lock file, which the limit does not count.
+        // Allow 8 KiB for the identity file `META` and the lock file, which the space limit does
+        // not count.
         let bytes = cluster.data_bytes(1).expect("the data directory is readable");
         assert!(bytes <= limit_bytes + 8192, "{bytes} in round {round}");
         cluster.ids().into_iter().for_each(|id| cluster.start_node(id));
@@ -125,8 +128,8 @@ fn writes_resume_on_a_full_file_system_after_deletes() {
     run(fill_and_resume(cluster, 64 << 20));
 }
 
-/// Regression test: data of old revisions counted as live, and completely full nodes granted no
-/// space for the command that compacts it. In half of the runs, deletes hung forever.
+/// Regression test: the data of old revisions counted as live, and completely full nodes granted no
+/// space for the compaction that would free it. In half of the runs, deletes hung forever.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn writes_resume_at_the_space_limit_after_deletes() {
@@ -135,7 +138,7 @@ fn writes_resume_at_the_space_limit_after_deletes() {
 }
 
 /// Regression test: a node that could not write to standard error, as on a full disk, crashed while
-/// reporting that.
+/// reporting the failed write.
 #[test]
 fn node_keeps_running_when_stderr_is_unwritable() {
     run(async {

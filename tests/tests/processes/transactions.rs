@@ -8,7 +8,8 @@ use tests::cluster::Cluster;
 
 use super::{run, three_nodes};
 
-/// Waits until the cluster's feature level supports transactions, and returns a client.
+/// Waits until the cluster has enabled transactions, which happens shortly after the first
+/// election, and returns a client.
 pub(super) async fn ready(cluster: &Cluster) -> Client {
     cluster.leader().await;
     let client = cluster.client();
@@ -79,7 +80,8 @@ async fn spend(client: &Client, name: &str) -> Result<(), client::Error> {
     }
 }
 
-/// Regression test: concurrent transfers by two clients duplicated or lost money.
+/// Regression test: two clients that concurrently moved units between keys in optimistic
+/// transactions duplicated or lost units.
 #[test]
 fn concurrent_optimistic_transactions_apply_exactly_once() {
     const CLIENTS: u32 = 8;

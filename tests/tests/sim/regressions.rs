@@ -1,8 +1,8 @@
-//! Seeds that once failed, each with a description of the bug. A seed reproduces its schedule only
-//! while the simulator draws the same numbers, so the lasting regression test is the one that the
-//! description names.
+//! Seeds that once failed, each with a description of the bug. A seed reproduces the bug only as
+//! long as the simulator draws the same random numbers, so the lasting regression test is the one
+//! that the description names.
 
-/// One seed that failed.
+/// A simulator seed that once failed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Regression {
     /// The seed number.

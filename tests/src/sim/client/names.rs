@@ -13,7 +13,7 @@ pub(super) fn ballast(at: u64) -> String {
     format!("m{at:03}")
 }
 
-/// Prefix of sequential keys.
+/// Prefix of the sequential keys, to which the cluster appends an increasing number.
 pub(super) const SEQUENTIAL_PREFIX: &str = "n";
 
 /// The name of a lock.

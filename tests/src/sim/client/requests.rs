@@ -24,15 +24,17 @@ const SESSION_DEADLINE_US: u64 = 3_000_000;
 /// Fraction of reads sent to a random node instead of the leader, in parts per million.
 const ANYWHERE_PPM: u32 = 300_000;
 
-/// Fraction of transactions that write expiring keys, in parts per million, and the keys' TTL.
+/// Fraction of transactions that write expiring keys, in parts per million.
 const EXPIRING_PPM: u32 = 50_000;
 const TTL_MS: RangeInclusive<u64> = 1_000..=4_000;
 /// A lock request whose sequence number is a multiple of this may acquire two locks atomically.
 const SET_EVERY: u64 = 4;
-/// Offset added to a writer's client id for the synthetic delete that models a key's expiry.
+/// The history models a key's expiry as a delete by a synthetic client, whose id is the writer's
+/// client id plus this offset.
 const EXPIRY_CLIENT_OFFSET: u64 = 500;
 
-/// Size range of the padding in ballast values, in bytes.
+/// Size range, in bytes, of the padding in the values of ballast keys, which exist to make the
+/// state large.
 const BALLAST_BYTES: RangeInclusive<u64> = 4_096..=16_383;
 
 impl Client {
@@ -283,8 +285,9 @@ impl Client {
         self.submit(at, call, RequestKind::Transaction(pending), ctx);
     }
 
-    /// Creates the next sequential key. A worker that has been granted a lock also advances the
-    /// lock's fencing register to its token, which may be stale.
+    /// Creates the next sequential key. If the worker has been granted a lock, the same transaction
+    /// advances a fencing register (a key that rejects tokens lower than its own) to the grant's
+    /// token, which may be stale.
     fn send_sequential(
         &mut self,
         at: usize,
@@ -308,8 +311,8 @@ impl Client {
         self.submit(at, call, RequestKind::Number { call_ns, register }, ctx);
     }
 
-    /// Sends the next request of the `state` workload. Key reads go to `node`, even if it is not
-    /// the leader.
+    /// Sends the next request of the `state` profile's workload. Key reads go to `node`, even if it
+    /// is not the leader.
     fn send_ledger(
         &mut self,
         at: usize,
@@ -330,8 +333,8 @@ impl Client {
         self.submit(at, call, RequestKind::Ledger(Box::new(ledger_request)), ctx);
     }
 
-    /// Sends a range delete that covers the regular keys and then some ballast keys. The history
-    /// has one delete per key, each with its own client id.
+    /// Sends a range delete that covers the regular keys and some of the large ballast keys. The
+    /// history has one delete per key, each with its own client id.
     fn drop_ballast(
         &mut self,
         at: usize,

@@ -18,11 +18,12 @@ use crate::sim::profile::Plan;
 use crate::sim::random::Random;
 use crate::sim::watch_checker::{WatchChecker, WatchResponse};
 
-/// A deadline longer than a node's maximum long-poll wait, so that a watch that the node has
-/// forgotten gets no response at all.
+/// A deadline longer than a node's maximum long-poll wait. If a node forgets a watch, the watcher
+/// then stalls visibly instead of hiding the bug with a retry.
 const LONG_DEADLINE_US: u64 = 40_000_000;
 
-/// The time between a progress reply and the next progress request.
+/// The range of the delay between a watch's progress reply and its next progress request, in
+/// microseconds.
 const PROGRESS_INTERVAL_US: RangeInclusive<u64> = 1_000..=2_000_000;
 
 #[derive(Debug)]
@@ -31,18 +32,19 @@ pub(super) struct Watcher {
     random: Random,
     /// The watch request, including the position up to which all events were received.
     watch: Watch,
-    /// Whether the watcher opens a watch in the core once it has a position.
+    /// Whether the watcher lets the client core run its watch once it has a start position.
+    /// Otherwise the watcher sends its own long polls.
     subscribes: bool,
     activity: Activity,
 }
 
 #[derive(Debug)]
 enum Activity {
-    /// The watcher pauses before its next poll or watch.
+    /// The watcher pauses before it sends its next long poll or opens its next watch.
     Idle {
         until_us: u64,
     },
-    /// A poll is in flight. At `abandon_us`, the watcher replaces it with a new one.
+    /// A long poll is in flight. At `abandon_us`, the watcher replaces the poll with a new one.
     Polling {
         ticket: Ticket,
         abandon_us: u64,
@@ -50,16 +52,16 @@ enum Activity {
     Subscribed(Subscription),
 }
 
-/// A watch that is open in the core. A time of `u64::MAX` means never.
+/// A watch that the client core runs for this watcher. A time of `u64::MAX` means never.
 #[derive(Debug)]
 struct Subscription {
     /// When the watcher closes the watch and opens a new one.
     close_us: u64,
-    /// The size of the received batches that the core still counts as buffered.
+    /// The size of the received event batches that the client core still counts as buffered.
     unconsumed_bytes: usize,
-    /// When the watcher reports `unconsumed_bytes` as consumed.
+    /// When the watcher tells the client core that it has consumed the buffered event batches.
     consume_us: u64,
-    /// When the watcher next requests progress.
+    /// When the watcher next sends a progress request for its watch.
     progress_us: u64,
     /// The oldest revision that the outstanding progress request may return, if there is one.
     progress_revision_min: Option<u64>,
@@ -128,7 +130,8 @@ impl Watcher {
         self.activity = self.start(core, plan, ctx);
     }
 
-    /// Starts a poll or opens a watch, from the watcher's position.
+    /// Sends a long poll or opens a watch in the client core, starting after the last event
+    /// received.
     fn start(&mut self, core: &mut Core, plan: &Plan, ctx: &Context) -> Activity {
         let now_us = ctx.now_us();
         let has_long_deadline = self.random.chance(500_000);
@@ -149,8 +152,8 @@ impl Watcher {
                 spec.buffer_bytes_max = 300 + self.random.index(10_000);
             }
             core.open_watch(Micros(now_us), self.id, spec);
-            // With a long deadline the watch also stays open, so that a stream that the node has
-            // forgotten stalls.
+            // A watch with a long deadline is also never reopened, so that the watcher stalls
+            // visibly if the node forgets the stream.
             let lifetime_us =
                 if has_long_deadline { u64::MAX } else { self.random.skewed(&(100..=5_000_000)) };
             return Activity::Subscribed(Subscription {
@@ -171,7 +174,7 @@ impl Watcher {
         Activity::Polling { ticket, abandon_us }
     }
 
-    /// Handles the result of a poll.
+    /// Handles the result of a long poll for watch events.
     pub(super) fn handle_response(&mut self, result: Result<Response, Error>, ctx: &mut Context) {
         match result {
             Ok(Response::Events { upto, events, .. }) => {
@@ -184,7 +187,7 @@ impl Watcher {
         }
     }
 
-    /// Handles an output of the watch that this watcher has opened in the core.
+    /// Handles an output of the watch that this watcher has opened in the client core.
     pub(super) fn handle_output(&mut self, output: WatchOutput, ctx: &mut Context) {
         let (now_us, delay_us) = (ctx.now_us(), self.consumer_delay_us());
         let Activity::Subscribed(subscription) = &mut self.activity else {
@@ -210,8 +213,8 @@ impl Watcher {
                         .fail(|| format!("progress to {upto:?} is older than {revision_min:?}"));
                 }
                 subscription.progress_us = now_us + self.random.skewed(&PROGRESS_INTERVAL_US);
-                // Progress counts as a batch without events, so the check fails if the reply has
-                // overtaken an event.
+                // A progress reply is checked as a batch without events, so the check fails if the
+                // reply has overtaken an event.
                 self.receive(upto, Vec::new(), ctx);
             }
             WatchOutput::Failed(error) => self.handle_error(&error, ctx),
@@ -219,12 +222,14 @@ impl Watcher {
         }
     }
 
-    /// Returns how long the application takes to consume a batch. It is occasionally slow.
+    /// Returns how long the simulated application takes to consume a batch of events: usually no
+    /// time, occasionally up to 3 s.
     fn consumer_delay_us(&mut self) -> u64 {
         if self.random.chance(50_000) { self.random.below(3_000_000) } else { 0 }
     }
 
-    /// Checks that `events` are all events from the watcher's position to `upto`, and moves there.
+    /// Checks that `events` are exactly the events between the watcher's position and `upto`, and
+    /// advances the position to `upto`.
     fn receive(&mut self, upto: ChangePosition, events: Vec<Event>, ctx: &mut Context) {
         let watch = self.watch.clone();
         self.watch.after = Some(upto);
@@ -259,7 +264,8 @@ impl Subscription {
         }
         if self.progress_us <= now_us {
             self.progress_us = u64::MAX;
-            // After the faults, events must arrive without the help of progress requests.
+            // Once fault injection has stopped, events must arrive without the help of progress
+            // requests.
             if !ctx.faults_stopped {
                 self.progress_revision_min = Some(ctx.watch_checker.linearizable_revision_min());
                 core.request_progress(Micros(now_us), id);

@@ -62,20 +62,23 @@ pub(super) enum RequestKind {
     Transaction(Vec<PendingOp>),
     /// An acquire or release, with one history record per lock.
     Locks(Vec<PendingOp>),
-    /// Creates a sequential key and optionally advances a fencing register to a token.
+    /// Creates a sequential key, and optionally advances a fencing register (a key that rejects
+    /// lower tokens) to a token.
     Number { call_ns: u64, register: Option<(String, u64)> },
-    /// A range read of all regular keys.
+    /// A range read of the keys that the single-key operations use.
     Range { call_ns: u64 },
     /// A stale or historical read of one key.
     Stale { kind: OpKind, key: String },
-    /// A request of the `state` workload, checked by the ledger.
+    /// A request of the `state` profile's workload, whose result is checked against that workload's
+    /// model.
     Ledger(Box<LedgerRequest>),
     /// A request whose result is counted but not checked.
     Counted(OpKind),
 }
 
 impl RequestKind {
-    /// The history records of this request, which must be kept whatever its outcome.
+    /// The history records of this request, which must go into the history whatever the request's
+    /// outcome.
     pub(super) fn into_pending(self) -> Vec<PendingOp> {
         match self {
             RequestKind::Recorded(pending) => vec![pending],

@@ -6,10 +6,11 @@ use engine::Options;
 use super::Node;
 use crate::sim::context::Context;
 
-/// Memory overhead of a frame beyond its entries: frame and segment headers, and padding.
+/// Memory overhead of a log write (frame) beyond its entries: frame and segment headers, and
+/// padding.
 const FRAME_EXTRA_BYTES: u64 = 16 << 10;
 
-/// Alignment overhead of a frame buffer.
+/// Extra bytes that the buffer of a log write (frame) needs for alignment.
 const ALIGNMENT_BYTES: u64 = 4 << 10;
 
 /// Memory is checked once per this many event-loop iterations, because measuring it is slow.
@@ -18,11 +19,11 @@ const TURNS: u64 = 64;
 /// Memory limits derived from the engine's options.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bounds {
-    /// Limit for recent frames, in bytes.
+    /// Limit for the in-memory cache of recent log writes (frames), in bytes.
     tail: u64,
     /// Limit for cached values, in bytes.
     values: u64,
-    /// Limit for frames being written, in bytes.
+    /// Limit for the buffers of log writes (frames) in flight, in bytes.
     in_flight: u64,
 }
 
@@ -40,13 +41,14 @@ impl Bounds {
 }
 
 impl Node {
-    /// Checks each cache against its limit. Entries that are not durable yet must be kept
-    /// regardless.
+    /// Checks the size of each in-memory cache against its limit. The limits allow for entries that
+    /// are not durable yet, which cannot be evicted.
     pub(super) fn check_memory(&self, ctx: &mut Context) {
         let is_due = ctx.counters.turns.is_multiple_of(TURNS);
         let Some(replica) = self.replica().filter(|_| is_due) else { return };
         let (status, raft, bounds) = (replica.engine().status(), replica.raft(), &self.bounds);
-        // Writes that the disk has just completed are not yet known to be durable.
+        // Count the in-flight limit twice, because the replica does not yet know that the writes
+        // that the disk has just completed are durable.
         let undurable = status.queued_bytes as u64 + 2 * bounds.in_flight;
         let config = raft.config();
         let entries = config.cache_bytes_max + config.uncommitted_bytes_max + undurable;

@@ -3,9 +3,9 @@
 /// A type of disk or memory corruption.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Corruption {
-    /// Bits flip in consecutive frames.
+    /// Bits flip in consecutive frames (durable writes) of a log file.
     Frames,
-    /// Bits flip in a segment header.
+    /// Bits flip in the segment header at the start of a log file.
     Segment,
     /// Bits flip in a checkpoint.
     Checkpoint,
@@ -13,17 +13,17 @@ pub enum Corruption {
     Meta,
     /// A block becomes unreadable: every read fails until the block is rewritten.
     Block,
-    /// A write reports success and changes nothing.
+    /// A disk write reports success and changes nothing.
     LostWrite,
-    /// A write reports success but goes to the wrong location.
+    /// A disk write reports success but goes to the wrong location.
     StrayWrite,
-    /// A read returns flipped bits.
+    /// A disk read returns flipped bits.
     FlippedRead,
-    /// A read returns bytes from the wrong location.
+    /// A disk read returns bytes from the wrong location.
     StrayRead,
-    /// A read fails.
+    /// One disk read fails with an I/O error.
     ReadError,
-    /// A bit of the state flips in memory.
+    /// A bit flips in a node's in-memory state machine.
     Memory,
 }
 
@@ -43,7 +43,7 @@ impl Corruption {
         (Corruption::Memory, 8),
     ];
 
-    /// The fault's name in the summary.
+    /// The fault's name in the statistics that the simulator prints.
     pub fn name(self) -> &'static str {
         match self {
             Corruption::Frames => "rotten-frames",

@@ -11,7 +11,8 @@ pub struct OperatorPlan {
     pub spares: usize,
     /// Pause between two jobs, in microseconds.
     pub pause_us: RangeInclusive<u64>,
-    /// Time after which a job is abandoned, unless it replaces a lost disk. In microseconds.
+    /// Time after which the operator abandons a job, in microseconds. A job that replaces a lost
+    /// disk is never abandoned.
     pub job_timeout_us: u64,
     /// The job types and their relative weights.
     pub jobs: Vec<(Kind, u32)>,

@@ -1,5 +1,5 @@
-//! The data directories and the backup of release 0.1.1 (9c3d1a1), checked against everything
-//! that its `contents.json` lists.
+//! Opens the data directories and the backup written by release 0.1.1 (commit 9c3d1a1), and checks
+//! them against `tests/golden/9c3d1a1/contents.json`.
 
 use std::fmt::Write;
 use std::fs;
@@ -16,14 +16,16 @@ use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT, clusters_dir};
 use super::golden;
 use crate::{PROGRAM, run};
 
-/// Key in hexadecimal, first 16 digits of the value's SHA-256, create revision, mod revision,
-/// version, and expiry in seconds since 1970.
+/// An expected key: its name in hexadecimal, the first 16 digits of its value's SHA-256, its create
+/// revision, mod revision and version, and its expiry in seconds since 1970.
 type Key = (String, String, u64, u64, u64, Option<f64>);
 
-/// Name in hexadecimal, number of holders, number of waiters, and the holders' fencing tokens.
+/// An expected lock: its name in hexadecimal, the numbers of holders and waiters, and the holders'
+/// fencing tokens.
 type Lock = (String, u32, u32, Vec<u64>);
 
-/// Unknown fields are errors, so that nothing in the file goes unchecked.
+/// The expected contents of the old release's data, parsed from `contents.json`. Unknown fields are
+/// errors, so that nothing in the file goes unchecked.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Contents {
@@ -37,9 +39,10 @@ struct Contents {
     locks: Vec<Lock>,
     /// The words that `user list` prints.
     users: Vec<String>,
-    /// The words that `role show app` printed, which its JSON output still uses.
+    /// The words that `role show app` printed in release 0.1.1. The command's JSON output still
+    /// uses these words.
     role: Vec<String>,
-    /// Whether a consumer of `tail --as` has a saved offset.
+    /// Whether the data contains a consumer offset saved by `tail --as`.
     reader: bool,
 }
 
@@ -93,7 +96,8 @@ fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
         for (found, (key, digest, .., expiry)) in restored.iter().zip(expected) {
             assert_eq!((&found.0, &found.1, found.5.is_some()), (key, digest, expiry.is_some()));
             assert!(found.2 > revision_max, "{key} reuses revision {}", found.2);
-            // The restore sends the remaining TTL, and the cluster's clock ticks every 100 ms.
+            // A restored key's expiry time can shift, because the restore sends the remaining TTL
+            // and the cluster's clock ticks every 100 ms.
             let delay = found.5.unwrap_or_default() - expiry.unwrap_or_default();
             assert!(
                 (-1.0..WAIT_TIMEOUT.as_secs_f64()).contains(&delay),
@@ -125,7 +129,8 @@ impl Contents {
         Client::connect(&cluster.endpoints(), options).expect("the endpoints are valid")
     }
 
-    /// Users and roles are listed as before, and their permissions are enforced.
+    /// Checks that users and roles are listed as in release 0.1.1, and that their permissions are
+    /// enforced.
     async fn check_users(&self, cluster: &Cluster) {
         let file = cluster.dir().join("password");
         fs::write(&file, &self.password).expect("the directory is writable");
