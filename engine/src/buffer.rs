@@ -62,7 +62,7 @@ impl fmt::Debug for AlignedBuf {
     }
 }
 
-/// An encoded, immutable frame, padded to whole blocks.
+/// The encoded, immutable bytes of one log write (a frame), padded to whole 4 KiB blocks.
 pub struct Frame {
     buf: Option<AlignedBuf>,
     bytes: usize,
@@ -111,7 +111,7 @@ impl AsRef<[u8]> for FrameRef {
     }
 }
 
-/// Recycles the buffers of dropped frames.
+/// A pool of aligned write buffers. A dropped [`Frame`] returns its buffer to the pool for reuse.
 #[derive(Default)]
 pub struct FramePool {
     free: Arc<Mutex<Vec<AlignedBuf>>>,

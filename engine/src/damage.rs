@@ -18,21 +18,24 @@ pub enum Check {
     Version,
     /// The log ID does not match: the data belongs to another log.
     LogId,
-    /// A kind is unknown, or reserved bytes are not zero.
+    /// A frame or record kind is unknown, or reserved bytes are not zero.
     Kind,
-    /// The salt does not match: the data belongs to an earlier use of the slot.
+    /// The salt, a random value chosen for each use of a slot file, does not match: the data is
+    /// left over from an earlier use of the file.
     Salt,
-    /// The self address does not match: the data belongs to another slot or offset.
+    /// The address stored in the data does not match where it was read: the data belongs to another
+    /// slot file or offset.
     Address,
-    /// The sequence number is not the expected one.
+    /// The frame's sequence number is not the next one in the log.
     Sequence,
-    /// The header's description of its predecessor does not match that predecessor.
+    /// A header's description of the preceding frame or segment does not match that predecessor.
     Chain,
-    /// The durability watermark decreases, or covers the frame that carries it.
+    /// A frame's durability watermark (the last frame known to be durable when it was written) is
+    /// lower than an earlier one, or covers the frame itself.
     Promise,
     /// A length is invalid.
     Length,
-    /// The checksum of the record table does not match.
+    /// The checksum of a frame's table of record descriptors does not match.
     TableChecksum,
     /// The checksum of a record's payload does not match.
     RecordChecksum,
@@ -76,25 +79,26 @@ impl fmt::Display for Check {
 /// The evidence that an invalid frame had been durable, and so is corrupt rather than torn.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Proof {
-    /// The next segment's header records a valid end beyond the frame.
+    /// The next segment's header records that this segment's valid data extends past the frame.
     Successor,
-    /// The durability watermark of a later frame in the same segment covers the frame.
+    /// A later frame in the same segment records that the invalid frame was already durable.
     LaterFrame {
-        /// The later frame's durability watermark.
+        /// The last frame that was durable when the later frame was written.
         durable_seq: u64,
     },
-    /// A watermark in another slot, whose segment header is lost or stale, covers the frame.
+    /// A frame in another slot file, whose segment header is lost or stale, records that the
+    /// invalid frame was already durable.
     OtherSlot {
-        /// The slot that contains the watermark.
+        /// The slot file that contains the evidence.
         slot: u32,
-        /// The highest durability watermark in the slot.
+        /// The highest frame sequence number that the other slot file records as durable.
         durable_seq: u64,
     },
-    /// The durability watermark of a checkpoint covers the frame.
+    /// A checkpoint records that the invalid frame was already durable.
     Checkpoint {
         /// The checkpoint's last entry index.
         index: u64,
-        /// The checkpoint's durability watermark.
+        /// The last frame that was durable when the checkpoint began.
         durable_seq: u64,
     },
 }
@@ -124,10 +128,10 @@ impl fmt::Display for Proof {
     }
 }
 
-/// A frame that had been durable and is now corrupt.
+/// A log frame (one write of records) that had been durable and is now corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
-    /// The slot that contains the frame.
+    /// The number of the slot file that contains the corrupt frame.
     pub slot: u32,
     /// The frame's byte offset in the slot file.
     pub offset: u64,
@@ -136,9 +140,10 @@ pub struct Damage {
     /// The first and last index of the lost entries, if known. If only payloads are corrupt, the
     /// range spans just those entries. `(0, 0)` denotes a frame without entries.
     pub indices: Option<(u64, u64)>,
-    /// The check that the frame failed.
+    /// The integrity check that the corrupt frame failed.
     pub check: Check,
-    /// Why the frame is not a torn tail. `None` if the corruption was found by a read at runtime.
+    /// The evidence that the frame had been durable, and so is not a torn write. `None` if the
+    /// corruption was found by a read at runtime.
     pub proof: Option<Proof>,
 }
 
@@ -164,15 +169,15 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Consecutive frames that had been durable and are now corrupt.
+/// A run of consecutive log frames that had been durable and are now corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hole {
-    /// The position, failed check and proof of the hole's first frame, with the entry range of the
-    /// whole hole.
+    /// The position, failed check and durability evidence of the first corrupt frame, with the
+    /// entry range of all the corrupt frames.
     pub damage: Damage,
-    /// The byte offset just past the hole in the slot file.
+    /// The byte offset in the slot file just past the last corrupt frame.
     pub end: u64,
-    /// The sequence number of the hole's last frame.
+    /// The sequence number of the last corrupt frame.
     pub last_seq: u64,
 }
 
@@ -187,14 +192,15 @@ impl fmt::Display for Hole {
     }
 }
 
-/// The state of a hole after recovery.
+/// What recovery concluded about the entries in a hole, a run of corrupt log frames.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum HoleFate {
-    /// The hole contains needed entries that have no readable copy.
+    /// The corrupt frames contained needed entries that have no readable copy.
     Faulty,
-    /// REPAIR records contain every needed entry that was lost in the hole.
+    /// Later REPAIR records contain a copy of every needed entry of the corrupt frames.
     Repaired,
-    /// No needed entry was lost: the hole had no entries, or they were replaced or checkpointed.
+    /// No needed entry was lost: the corrupt frames had no entries, or their entries were replaced
+    /// or checkpointed.
     Unneeded,
 }
 
@@ -208,13 +214,13 @@ impl fmt::Display for HoleFate {
     }
 }
 
-/// Consecutive entries in one hole that are present but unreadable. [`crate::Append::repairs`]
-/// repairs them.
+/// Consecutive log entries that are unreadable because they lie in one run of corrupt frames.
+/// [`crate::Append::repairs`] restores them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FaultyRange {
-    /// The index of the first faulty entry.
+    /// The index of the first unreadable entry.
     pub first: u64,
-    /// The index of the last faulty entry.
+    /// The index of the last unreadable entry.
     pub last: u64,
     /// The `(term, first index)` of each run of equal terms in the range. The term is
     /// [`crate::format::TERM_UNKNOWN`] where no intact metadata records it.
@@ -223,14 +229,15 @@ pub struct FaultyRange {
     pub before: Position,
     /// The nearest entry at or after `last` whose term is known.
     pub after: Position,
-    /// The hole that contains the faulty entries.
+    /// The run of corrupt frames that contains the unreadable entries.
     pub hole: Hole,
 }
 
-/// A log tail that recovery truncated because no durability watermark covered it.
+/// An incomplete write at the end of the log. Recovery truncated it because nothing on disk records
+/// it as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TornTail {
-    /// The slot that contains the torn tail.
+    /// The number of the slot file that contains the torn tail.
     pub slot: u32,
     /// The offset of the first truncated byte in the slot file.
     pub offset: u64,
@@ -243,7 +250,8 @@ pub struct TornTail {
 /// Corruption that the scrubber found in durable data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Corruption {
-    /// A corrupt frame in a sealed segment or, at offset 0, a corrupt segment header.
+    /// A corrupt frame in a sealed (no longer written) segment or, at offset 0, a corrupt segment
+    /// header.
     Segment(Damage),
     /// A corrupt block in a retained checkpoint.
     Checkpoint {

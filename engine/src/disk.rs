@@ -51,15 +51,15 @@ pub enum Class {
     Commit,
     /// A foreground read.
     Read,
-    /// Preallocation of a slot that appends will soon need.
+    /// Preallocation of a log file that appends will soon need.
     Growth,
     /// A bulk read of log entries or a checkpoint, typically for a lagging peer.
     CatchUp,
-    /// Garbage collection: copying live values to free their slots.
+    /// Garbage collection: copying live values out of log files so that the files can be reused.
     Cleaning,
     /// Checkpoint and snapshot I/O.
     Checkpoint,
-    /// Non-urgent slot preallocation, and file removal.
+    /// Non-urgent preallocation of log files, and file removal.
     Background,
     /// A scrubber read, which looks for corruption in cold data.
     Scrub,
@@ -83,10 +83,10 @@ pub enum WriteSync {
     Deferred,
 }
 
-/// The data of a write. The disk owns the buffer until the completion arrives (P8).
+/// The data of a write. The disk owns the buffer until the completion arrives (pitfall P8).
 #[derive(Clone, Debug)]
 pub enum WriteBuf {
-    /// An immutable frame, shared with readers.
+    /// An encoded log write, which readers share while the disk writes it.
     Frame(Arc<Frame>),
     /// A buffer that is not shared with readers.
     Owned(Arc<AlignedBuf>),
@@ -235,7 +235,7 @@ pub struct Completion {
     pub tag: Tag,
     /// The operation's result. The backend has already retried EINTR and EAGAIN, except for syncs.
     /// A short write is an error of kind `WriteZero`. The caller must not retry a failed write or
-    /// sync (P4).
+    /// sync (pitfall P4).
     pub result: io::Result<Done>,
 }
 
@@ -283,7 +283,7 @@ pub trait Disk {
     }
 }
 
-/// Backoff before allocation is retried on a full file system.
+/// Backoff before allocation is retried on a full file system, in microseconds.
 pub(crate) const RETRY_US: u64 = 1_000_000;
 
 /// Returns whether `error` reports a full file system, an exceeded quota or a file size limit.

@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - Only `wait` and the methods documented as blocking wait for the device.
-//! - A failed write, sync, rename or directory sync is fatal: nothing more is acknowledged (P4).
+//! - A failed write, sync, rename or directory sync is fatal: nothing more is acknowledged (pitfall
+//!   P4).
 //! - A background job does one small step per completion, so that `turn` stays short.
 
 use std::sync::Arc;
@@ -40,7 +41,7 @@ mod checkpoints;
 mod space;
 mod values;
 
-/// A frame write that takes at least this long is reported as [`Event::SlowWrite`].
+/// A log write that takes at least this long is reported as [`Event::SlowWrite`].
 const SLOW_WRITE_US: u64 = 100_000;
 
 /// The log and checkpoints of one data directory.
@@ -53,29 +54,32 @@ pub struct Engine<D: Disk> {
     slots: SlotTable,
     retained: Retained,
     values: ValueLog,
-    /// Number of state captures ([`Engine::value_slots`]) since the open.
+    /// How often the caller has captured its state for a checkpoint ([`Engine::value_slots`]) since
+    /// the engine was opened.
     capture_seq: u64,
     cleaning: Cleaning,
     spare: Spare,
-    /// Origin of the checkpoint that is using the spare file.
+    /// Which kind of checkpoint is being written into the preallocated spare file, if any.
     spare_lent_to: Option<CheckpointOrigin>,
     /// Body size that the caller expects for the next checkpoint.
     expected_bytes: u64,
     reader: Reader,
     reads: Reads,
     scrub: Scrub,
-    /// The checkpoints in progress, indexed by origin: local, installed, part.
+    /// The checkpoints being written, indexed by [`CheckpointOrigin`]: a local checkpoint, a peer's
+    /// snapshot, and one part of a peer's snapshot.
     writers: [Option<CheckpointWriter>; 3],
-    /// ID of the newest value batch of the installed checkpoint in progress.
+    /// ID of the last value batch that belongs to the peer snapshot that is being installed.
     installed_upto: u64,
-    /// Snapshot value batches up to this ID are dropped once no installed checkpoint or part is in
-    /// progress.
+    /// A deferred `drop_snapshot_values`: the batches up to this ID are dropped once no file of an
+    /// incoming snapshot is being written.
     drop_after: Option<u64>,
     attempts: u64,
     checkpoint_bytes: u64,
     /// Baseline for [`Engine::log_bytes_since_checkpoint`].
     log_bytes_at_checkpoint: LogBytes,
-    /// Log bytes consumed when each checkpoint in progress began, indexed like `writers`.
+    /// Log bytes written since the engine was opened, sampled when each checkpoint in progress
+    /// began. Indexed like `writers`.
     log_bytes_at_begin: [u64; 3],
     completions: Vec<Completion>,
     /// Events produced between two calls to `turn`, which the next call delivers.
@@ -99,7 +103,7 @@ pub(crate) struct Parts {
 struct LogBytes {
     /// Log bytes after the newest checkpoint at startup; 0 once a newer checkpoint is durable.
     before: u64,
-    /// Log bytes consumed since the open when the newest checkpoint began.
+    /// Log bytes written between opening the engine and the start of the newest checkpoint.
     consumed: u64,
 }
 
@@ -219,13 +223,14 @@ impl<D: Disk> Engine<D> {
         events.append(&mut self.pending_events);
         self.disk.poll(&mut self.completions);
         if let Err(fault) = self.handle_completions(now_us, events) {
-            // Do not acknowledge writes that completed in the same batch as the failure.
+            // Discard this call's events, so that no write that completed together with the I/O
+            // failure is acknowledged.
             events.truncate(before);
             return Err(self.halt(fault.into()));
         }
         if self.send(now_us, events) {
-            // Submit the frames to the device now. The next `turn` handles any completions that
-            // this returns.
+            // Submit the new log frames to the device now. The next call to `turn` handles any
+            // completions that this poll returns.
             self.disk.poll(&mut self.completions);
         }
         self.log.assert_invariants();
@@ -254,7 +259,7 @@ impl<D: Disk> Engine<D> {
         self.disk.may_move()
     }
 
-    /// Number of frames in flight.
+    /// Number of log writes (frames) that are submitted to the disk and not yet acknowledged.
     pub fn in_flight(&self) -> usize {
         self.log.in_flight()
     }
@@ -286,21 +291,21 @@ impl<D: Disk> Engine<D> {
         dues.into_iter().flatten().min()
     }
 
-    /// Whether every write is durable and covered by a durability watermark, so that the engine can
-    /// shut down cleanly.
+    /// Whether every write is durable and a later frame on disk records that fact, so that the
+    /// engine can shut down cleanly.
     pub fn is_idle(&self) -> bool {
         self.log.is_settled(self.slots.ready_for(Purpose::Entries).is_some())
     }
 
-    /// Whether queued writes are waiting for a slot on a full file system. They are unacknowledged
-    /// and may wait forever, so a shutdown should not wait for them.
+    /// Whether queued writes are waiting for a free log file on a full file system. The writes are
+    /// unacknowledged and may wait forever, so a shutdown should not wait for them.
     pub fn is_stuck(&self) -> bool {
         self.log.waits_for_slot()
             && self.slots.is_starved()
             && self.slots.ready_for(self.log.purpose()).is_none()
     }
 
-    /// See [`Log::end_segment`].
+    /// Ends the current log segment early, for tests; see [`Log::end_segment`].
     #[cfg(feature = "simulated")]
     pub(crate) fn end_segment(&mut self) {
         self.log.end_segment();
@@ -342,7 +347,7 @@ impl<D: Disk> Engine<D> {
         (self.log.durable(), self.log.durable_seq())
     }
 
-    /// Watermarks and counters.
+    /// Returns the log's positions and the engine's counters, for status output and metrics.
     pub fn status(&self) -> Status {
         let counters = self.log.counters();
         let slots_live = self.log.slots_in_use().count();
@@ -477,7 +482,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Submits frames and advances the background jobs. Returns whether a frame was submitted.
+    /// Submits pending log and value writes, and advances the background jobs. Returns whether a
+    /// write was submitted.
     fn send(&mut self, now_us: u64, events: &mut Vec<Event>) -> bool {
         // The log start can advance when a checkpoint becomes durable or an old one loses its last
         // reader.
@@ -498,8 +504,8 @@ impl<D: Disk> Engine<D> {
         has_sent
     }
 
-    /// Borrows the reads together with their context. Their results are delivered by this `turn` or
-    /// the next.
+    /// Borrows the pending reads together with the engine state that they need. The current or next
+    /// call to `turn` delivers their results.
     fn reads_with_context(&mut self) -> (&mut Reads, reads::Context<'_>) {
         let Engine { log, reader, slots, retained, disk, pending_events: events, reads, .. } = self;
         (reads, reads::Context { log, reader, slots, retained, disk, events })

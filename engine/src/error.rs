@@ -40,7 +40,7 @@ pub enum OpenError {
         /// " (pid N)" if the lock file names the holder.
         holder: String,
     },
-    /// The directory has slots or checkpoints but no `META`.
+    /// The directory has log or checkpoint files but no `META` file.
     #[error(
         "{dir} contains {found} but no META file, so it is not a complete data directory; restore \
          META or use an empty directory"
@@ -48,10 +48,10 @@ pub enum OpenError {
     MetaMissing {
         /// Path of the data directory.
         dir: String,
-        /// One of the files that were found.
+        /// One of the log or checkpoint files that were found.
         found: String,
     },
-    /// Both copies in `META` are corrupt.
+    /// Both copies of the metadata in the `META` file are corrupt.
     #[error(
         "{dir}/META fails its {check} check, and so does its second copy, so the node that owns \
          this directory is unknown; start the node with --join and an empty directory and run \
@@ -85,7 +85,7 @@ pub enum OpenError {
         /// The ID of the node that is opening the directory.
         expected: u64,
     },
-    /// The slot size differs from the one that the directory was created with.
+    /// The configured log file size differs from the one that the directory was created with.
     #[error(
         "{dir} was created with log files of {found} bytes, not {expected}; open it with the \
          original size"
@@ -93,9 +93,9 @@ pub enum OpenError {
     WrongSlotBytes {
         /// Path of the data directory.
         dir: String,
-        /// The slot size in `META`, in bytes.
+        /// The log file size recorded in `META`, in bytes.
         found: u64,
-        /// The configured slot size, in bytes.
+        /// The configured log file size, in bytes.
         expected: u64,
     },
     /// A slot file is missing, although `META`, a higher-numbered slot or a checkpoint shows that
@@ -104,7 +104,7 @@ pub enum OpenError {
     SlotMissing {
         /// Path of the data directory.
         dir: String,
-        /// The missing slot.
+        /// The number of the missing log file.
         slot: u32,
     },
     /// A slot file was truncated or extended externally.
@@ -114,14 +114,14 @@ pub enum OpenError {
     SlotLength {
         /// Path of the data directory.
         dir: String,
-        /// The slot with the wrong length.
+        /// The number of the log file with the wrong length.
         slot: u32,
         /// The file's length in bytes.
         found: u64,
-        /// The directory's slot size in bytes.
+        /// The size of every log file in this directory, in bytes.
         expected: u64,
     },
-    /// A frame that a durability watermark covers is corrupt.
+    /// Log data is corrupt, and other data on disk proves that it had been durable.
     #[error(
         "the log in {dir} is corrupt: {damage}; keep the directory and rebuild this node from its \
          peers"
@@ -132,7 +132,7 @@ pub enum OpenError {
         /// The location and kind of the corruption.
         damage: Box<Damage>,
     },
-    /// A segment in the log's chain is missing.
+    /// A log segment is missing, although the next segment's header refers to it.
     #[error(
         "the log in {dir} is corrupt: segment {number}, the predecessor of segment {successor}, \
          is missing and may contain entries after {log_start}; keep the directory and rebuild \
@@ -162,8 +162,8 @@ pub enum OpenError {
         /// The first byte that cannot be read.
         offset: u64,
     },
-    /// Repeated reads return different bytes, none of which verify, so the content is unknown.
-    /// Nothing was truncated, and a retry may succeed.
+    /// Repeated reads of a log file return different bytes, none of which verify, so the content is
+    /// unknown. Nothing was truncated, and a retry may succeed.
     #[error(
         "seg/{slot:08x}.seg in {dir} returns different data on repeated reads at byte {offset}, \
          so its contents are unknown; try again, or rebuild this node from its peers on another \
@@ -172,12 +172,12 @@ pub enum OpenError {
     Unsteady {
         /// Path of the data directory.
         dir: String,
-        /// The slot whose reads are inconsistent.
+        /// The number of the log file whose reads are inconsistent.
         slot: u32,
         /// Offset of the affected frame, or 0 for the segment header.
         offset: u64,
     },
-    /// Two slots claim the same segment.
+    /// The headers of two log files have the same segment number.
     #[error(
         "the log in {dir} is corrupt: seg/{first:08x}.seg and seg/{second:08x}.seg both claim to \
          be segment {number}; keep the directory and rebuild this node from its peers"
@@ -187,12 +187,12 @@ pub enum OpenError {
         dir: String,
         /// The duplicated segment number.
         number: u64,
-        /// The first slot that claims the segment.
+        /// The first log file with the duplicated segment number.
         first: u32,
-        /// The second slot that claims the segment.
+        /// The second log file with the duplicated segment number.
         second: u32,
     },
-    /// No checkpoint reaches the start of the log.
+    /// Entries are missing between the newest valid checkpoint and the start of the log.
     #[error(
         "the log in {dir} starts after entry {log_start}, but the newest valid checkpoint ends at \
          entry {checkpoint}; keep the directory and rebuild this node from its peers"
@@ -232,7 +232,8 @@ pub enum OpenError {
         /// Index of the log's last entry.
         last: u64,
     },
-    /// A checkpoint failed verification while being loaded, or the caller's sink rejected it.
+    /// A checkpoint failed verification while being loaded, or the caller's callback rejected its
+    /// content.
     #[error("{dir}/ckpt/{index:016x}.ckpt: {what}")]
     CheckpointUnusable {
         /// Path of the data directory.
@@ -242,7 +243,7 @@ pub enum OpenError {
         /// Why the checkpoint is unusable.
         what: String,
     },
-    /// The file system has no space for the first slot of a new directory.
+    /// The file system has no space for the first log file of a new directory.
     #[error("no space for the initial log files in {dir}; free at least {bytes} bytes: {source}")]
     NoSpace {
         /// Path of the data directory.
@@ -267,7 +268,7 @@ fn recovery_advice(path: &str) -> &'static str {
 
 /// An error of the running engine. After [`EngineError::Io`] the engine has halted: pending writes
 /// have an unknown outcome, nothing more is acknowledged, and every later call returns the same
-/// error. The caller exits, and the next open recovers (P4).
+/// error. The caller exits, and the next open recovers (pitfall P4).
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum EngineError {
@@ -315,7 +316,8 @@ pub enum ReadError {
     /// peer.
     #[error("entries {} to {} are corrupt: {}", .0.first, .0.last, .0.hole.damage)]
     Faulty(Box<FaultyRange>),
-    /// The frame or payload is corrupt. Read the entries from a peer.
+    /// The log frame that stores the entries, or an entry's payload, is corrupt. Read the entries
+    /// from a peer.
     #[error("the log is corrupt: {0}")]
     Damaged(Box<Damage>),
     /// The stored value is corrupt. Read it from a peer.
@@ -326,7 +328,7 @@ pub enum ReadError {
         /// The check that failed. [`Check::Address`] means that another key is stored there.
         check: Check,
     },
-    /// A checkpoint block is corrupt. Use another checkpoint or a peer.
+    /// A checkpoint block is corrupt. Use another checkpoint or a peer's snapshot.
     #[error("checkpoint {index} is corrupt: block {block} fails its {check} check")]
     CheckpointDamaged {
         /// The checkpoint's index.
@@ -357,7 +359,8 @@ pub enum ReadError {
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum CheckpointError {
-    /// Caller error: only one checkpoint per origin, and per index, can be in progress.
+    /// Caller error: only one checkpoint per [`crate::CheckpointOrigin`], and per index, can be in
+    /// progress.
     #[error("a checkpoint with the same origin or index is already being written")]
     InProgress,
     /// Caller error: a local checkpoint must not be ahead of the durable log.
@@ -369,7 +372,8 @@ pub enum CheckpointError {
         durable: Position,
     },
     /// A checkpoint at or above this index already exists. When beginning a checkpoint, this is a
-    /// caller error. On completion, it means that a checkpoint of the other origin finished first.
+    /// caller error. On completion, it means that a concurrent local checkpoint or snapshot install
+    /// finished first.
     #[error("checkpoint {at} is not newer than the existing checkpoint {newest}")]
     NotNewer {
         /// The requested checkpoint position.

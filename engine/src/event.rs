@@ -24,14 +24,14 @@ pub enum Event {
     },
     /// A checkpoint is verified and durable under its final name.
     CheckpointDurable {
-        /// The origin that the checkpoint was begun with.
+        /// Whether the checkpoint is local, a peer's snapshot, or a part of such a snapshot.
         origin: CheckpointOrigin,
         /// The checkpoint's position and size.
         info: CheckpointInfo,
     },
     /// A checkpoint failed and its file is deleted. The caller may begin it again.
     CheckpointFailed {
-        /// The origin that the checkpoint was begun with.
+        /// Whether the checkpoint was local, a peer's snapshot, or a part of such a snapshot.
         origin: CheckpointOrigin,
         /// The cause of the failure.
         error: CheckpointError,
@@ -58,30 +58,30 @@ pub enum Event {
         /// The location of the batch's first byte.
         location: Location,
     },
-    /// The log start has advanced, because a reset is durable or every retained checkpoint contains
-    /// the earlier entries.
+    /// The log start has advanced, because a log reset after a snapshot install is durable, or
+    /// every retained checkpoint contains the earlier entries.
     LogStart {
         /// The entry before the first retained one.
         log_start: Position,
     },
-    /// A frame with repairs of faulty entries is durable.
+    /// Replacement copies of corrupt log entries have become durable.
     Repaired {
-        /// Number of faulty entries that still have no durable repair.
+        /// Number of corrupt entries that still have no durable repair.
         faulty: u64,
     },
-    /// The space level ([`crate::Engine::space_level`]) has changed.
+    /// Disk space has become scarcer or more plentiful; see [`crate::Engine::space_level`].
     RoomChanged(SpaceLevel),
-    /// The scrubber found corruption. The engine modifies nothing and keeps running. Each pass
-    /// reports a location once.
+    /// The scrubber found corruption. The engine modifies nothing and keeps running. Each scrub
+    /// pass reports a corrupt location once.
     Damaged(Corruption),
-    /// A frame write took 100 ms or more from submission to completion.
+    /// A log write took 100 ms or more from submission to completion.
     SlowWrite {
         /// The write's latency.
         latency_us: u64,
     },
 }
 
-/// Counters and watermarks for status output and metrics.
+/// The engine's counters and log positions, for status output and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Status {
     /// Name of the disk's I/O backend.
@@ -94,53 +94,55 @@ pub struct Status {
     pub last: Position,
     /// The last durable entry that no pending write replaces.
     pub durable: Position,
-    /// Sequence number of the last durable frame.
+    /// Sequence number of the last durable log write (frame).
     pub durable_seq: u64,
-    /// Number of frames in flight.
+    /// Number of log writes (frames) that are submitted to the disk and not yet acknowledged.
     pub in_flight: usize,
-    /// Bytes that are queued but not yet in a frame.
+    /// Bytes that are appended but not yet submitted to the disk.
     pub queued_bytes: usize,
-    /// Number of slots that hold needed entries, including the active segment's slot.
+    /// Number of log files that hold needed entries, including the file being written.
     pub slots_live: usize,
-    /// Number of free, pre-written slots.
+    /// Number of free log files that are zero-filled or recycled, and ready for use.
     pub slots_ready: usize,
-    /// Total number of slots.
+    /// Total number of log files (slots), used or free.
     pub slots: usize,
-    /// Total size of the slots that hold needed entries.
+    /// Total size of the log files that hold needed entries, in bytes.
     pub log_bytes: u64,
-    /// Bytes of recent frames cached in memory for readers.
+    /// Bytes of recent log writes cached in memory for readers.
     pub tail_bytes: usize,
     /// Bytes in the value cache, including per-entry overhead.
     pub cached_bytes: u64,
-    /// Frames written since the open.
+    /// Log writes (frames) since the engine was opened.
     pub frames: u64,
-    /// Entries written since the open.
+    /// Entries written since the engine was opened.
     pub entries: u64,
-    /// Payload bytes of the entries written since the open.
+    /// Payload bytes of the entries written since the engine was opened.
     pub payload_bytes: u64,
-    /// Bytes of the frames written since the open, including headers and padding.
+    /// Bytes of all log writes since the engine was opened, including headers and padding.
     pub frame_bytes: u64,
-    /// Padding bytes in the frames written since the open.
+    /// Padding bytes in all log writes since the engine was opened.
     pub padding_bytes: u64,
-    /// Latencies of frame writes, from submission to completion, since the open.
+    /// Latencies of log writes, from submission to completion, since the engine was opened.
     pub writes: Latencies,
-    /// Bytes of zeros written to new slots since the open.
+    /// Bytes of zeros written to preallocate new log files since the engine was opened.
     pub prewrite_bytes: u64,
-    /// Number of slots without live entries that are retained for their values or for a reader.
+    /// Number of log files without live entries that are retained for their values or for a reader.
     pub slots_held: usize,
-    /// Number of `slots_held` that are value segments not yet handed over to the checkpoints.
+    /// Number of `slots_held` that the value log still owns, because not every retained checkpoint
+    /// reflects their values yet.
     pub slots_values: usize,
-    /// Number of slots that the garbage collector skips because a live value in them is unreadable.
+    /// Number of log files that the garbage collector skips because a live value in them is
+    /// unreadable.
     pub slots_spared: usize,
-    /// Bytes of value frames written since the open, including headers and padding.
+    /// Bytes written to the value log since the engine was opened, including headers and padding.
     pub value_bytes: u64,
-    /// Values moved by the garbage collector since the open.
+    /// Values moved by the garbage collector since the engine was opened.
     pub values_moved: u64,
-    /// Bytes moved by the garbage collector since the open.
+    /// Bytes moved by the garbage collector since the engine was opened.
     pub moved_bytes: u64,
-    /// Values read from the disk since the open.
+    /// Values read from the disk since the engine was opened.
     pub values_read: u64,
-    /// Bytes written to checkpoints since the open.
+    /// Bytes written to checkpoints since the engine was opened.
     pub checkpoint_bytes: u64,
     /// Bytes reserved on disk for the next checkpoint.
     pub spare_bytes: u64,
@@ -148,7 +150,7 @@ pub struct Status {
     pub checkpoint_in_progress: bool,
     /// Number of corrupt entries without a durable repair.
     pub faulty: u64,
-    /// The current space level.
+    /// How scarce disk space currently is.
     pub room: SpaceLevel,
     /// The scrubber's progress.
     pub scrub: ScrubStatus,
@@ -157,9 +159,9 @@ pub struct Status {
 /// The scrubber's current position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScrubPlace {
-    /// The scrubber is verifying a slot.
+    /// The scrubber is verifying a log file.
     Slot {
-        /// The slot's number.
+        /// The log file's number.
         slot: u32,
         /// Offset of the next byte to read.
         offset: u64,
@@ -171,15 +173,15 @@ pub enum ScrubPlace {
     },
 }
 
-/// The scrubber's progress since the open.
+/// The scrubber's progress since the engine was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ScrubStatus {
-    /// Number of completed passes.
+    /// Number of completed scrub passes over all log files and checkpoints.
     pub passes: u64,
     /// Bytes read by the scrubber.
     pub bytes: u64,
-    /// Number of corrupt locations reported. A location counts once per pass.
+    /// Number of corrupt locations reported. A location counts once per scrub pass.
     pub damaged: u64,
-    /// Position of the current pass; `None` between passes.
+    /// Position of the current scrub pass; `None` between passes.
     pub at: Option<ScrubPlace>,
 }

@@ -3,16 +3,16 @@
 //!
 //! All integers are little-endian. Relations between the constants are checked at compile time.
 
-/// The unit of alignment, and of the address that each frame records for itself.
+/// The alignment of all reads and writes. A frame also records its own file offset in this unit.
 pub const BLOCK_BYTES: usize = 4096;
 
 /// The format version recorded in file and segment headers. Any other version is rejected.
 pub const FORMAT_VERSION: u16 = 5;
 
-/// Blocks are `1 << ALIGN_SHIFT` bytes.
+/// The base-2 logarithm of [`BLOCK_BYTES`], as recorded in file headers.
 pub const ALIGN_SHIFT: u8 = 12;
 
-/// `checksum_kind` 1: CRC-32/IEEE.
+/// The value of the `checksum_kind` header field that denotes CRC-32/IEEE.
 pub const CHECKSUM_CRC32_IEEE: u8 = 1;
 
 /// The largest valid entry index, frame or segment number, or epoch. Larger values are treated as
@@ -34,35 +34,40 @@ pub const META_APPLICATION_BYTES_MAX: usize = 64 << 10;
 pub const SEGMENT_MAGIC: [u8; 8] = *b"HFSEG\0\0\x01";
 /// A segment header is one block; the first frame follows it.
 pub const SEGMENT_HEADER_BYTES: usize = BLOCK_BYTES;
-/// The kind of a log segment. The frames of all log segments form one chain.
+/// The segment header's `kind` for a segment of the Raft log. The frames of all log segments form
+/// one checksum chain.
 pub const SEGMENT_KIND_LOG: u8 = 1;
-/// The kind of a value segment, which stores values outside entries: relocated values, and values
-/// from a peer's snapshot.
+/// The segment header's `kind` for a segment that stores values outside log entries: values moved
+/// by garbage collection, and values from a peer's snapshot.
 pub const SEGMENT_KIND_VALUES: u8 = 2;
-/// The minimum slot size. Every slot size is a multiple of it. It is smaller with the `simulated`
-/// feature, because tests open millions of slots.
+/// The minimum size of a slot (a preallocated log file). Every slot size is a multiple of this
+/// value. The minimum is smaller with the `simulated` feature, because tests open millions of
+/// slots.
 pub const SLOT_BYTES_MIN: u64 = if cfg!(feature = "simulated") { 64 << 10 } else { 1 << 20 };
-/// The maximum slot size. A frame is at most a quarter of a slot, so its length fits in 32 bits.
+/// The maximum size of a slot (a preallocated log file). One write (frame) is at most a quarter of
+/// a slot, so its length fits in 32 bits.
 pub const SLOT_BYTES_MAX: u64 = 1 << 30;
 
-/// The magic number at the start of a frame.
+/// The magic number at the start of a frame, which is one durable write to the log.
 pub const FRAME_MAGIC: [u8; 4] = *b"HFRM";
 /// The size of a frame header, which the record table follows.
 pub const FRAME_HEADER_BYTES: usize = 128;
-/// The kind of a DATA frame, which changes the log or the hard state.
+/// The frame header's `kind` for a frame that changes the log or the hard state.
 pub const FRAME_KIND_DATA: u8 = 1;
-/// The kind of a NOTE frame, which has no records and only advances the durability watermark.
+/// The frame header's `kind` for a frame without records, written only to record that the earlier
+/// frames are durable.
 pub const FRAME_KIND_NOTE: u8 = 2;
-/// The kind of a VALUES frame. Value segments hold all such frames and no others.
+/// The frame header's `kind` for a frame that stores values outside log entries. Value segments
+/// hold all such frames and no others.
 pub const FRAME_KIND_VALUES: u8 = 3;
-/// The flag of a frame that replaced entries or reset the log.
+/// The frame header flag that marks a frame whose records replaced log entries or reset the log.
 pub const FRAME_FLAG_REPLACES: u8 = 1;
 
 /// The size of one row of a frame's record table.
 pub const RECORD_HEADER_BYTES: usize = 32;
 /// The alignment of payloads, relative to the start of their frame.
 pub const RECORD_ALIGN_BYTES: usize = 16;
-/// The maximum number of records in a frame.
+/// The maximum number of records in one durable write (frame).
 pub const RECORD_COUNT_MAX: usize = u16::MAX as usize;
 /// The kind of an ENTRY record: one Raft index and its payload.
 pub const RECORD_ENTRY: u8 = 1;
@@ -92,14 +97,16 @@ pub const CHECKPOINT_BLOCK_HEADER_BYTES: usize = 32;
 /// Body bytes in a full checkpoint block.
 pub const CHECKPOINT_BLOCK_BODY_BYTES: usize =
     CHECKPOINT_BLOCK_BYTES - CHECKPOINT_BLOCK_HEADER_BYTES;
-/// The size of one entry in a checkpoint's slot table, which lists the slots that hold its values.
+/// The size of one entry in a checkpoint's slot table, which lists the log files that store the
+/// checkpoint's values.
 pub const CHECKPOINT_SLOT_BYTES: usize = 4;
-/// A checkpoint's slot table is padded to a multiple of this size.
+/// The list of log files at the start of a checkpoint (its slot table) is padded to a multiple of
+/// this size.
 pub const CHECKPOINT_SLOTS_ALIGN_BYTES: usize = 16;
 /// The magic number at the start of a checkpoint block.
 pub const CHECKPOINT_BLOCK_MAGIC: [u8; 4] = *b"HFCB";
 
-/// The subdirectory that contains the slots.
+/// The subdirectory that contains the slots, the preallocated log files.
 pub const SLOT_DIR: &str = "seg";
 /// The subdirectory that contains the checkpoints.
 pub const CHECKPOINT_DIR: &str = "ckpt";
@@ -110,13 +117,13 @@ pub const META_PATH: &str = "META";
 /// The temporary name of `META` while it is being written.
 pub const META_TEMPORARY_PATH: &str = "META.tmp";
 
-/// Returns the path of a slot, relative to the data directory.
+/// Returns the path of log file number `slot`, relative to the data directory.
 pub fn slot_path(slot: u32) -> String {
     format!("{SLOT_DIR}/{slot:08x}.seg")
 }
 
-/// Returns the path of a slot during preallocation. The file is renamed once it is zero-filled and
-/// synced.
+/// Returns the path of log file number `slot` during preallocation. The file is renamed once it is
+/// zero-filled and synced.
 pub fn slot_temporary_path(slot: u32) -> String {
     format!("{SLOT_DIR}/{slot:08x}.tmp")
 }

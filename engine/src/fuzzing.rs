@@ -32,8 +32,8 @@ pub use world::{IDENTITY, MARKED_KIND, World, body_of, small_options};
 #[doc(hidden)]
 pub use crate::compat::simulated::{Difference, Tally};
 
-/// Fuzz target for log recovery. The first byte selects whether the rest is a list of slot patches
-/// or a script.
+/// Fuzz target for log recovery. The first byte selects whether the rest is a list of byte patches
+/// to log files, or a script of writes and crashes.
 pub fn log_recover(data: &[u8]) {
     match data.split_first() {
         Some((mode, rest)) if mode % 2 == 0 => image::recover_patched(rest),

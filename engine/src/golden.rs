@@ -93,7 +93,8 @@ fn checkpoint_header() -> CheckpointHeader {
     }
 }
 
-/// Compares `bytes` with the golden file `name`, and with its hex dump in the format document.
+/// Compares `bytes` with the golden file `name`, and with its hex dump in
+/// `docs/internals/log-format.md`.
 fn check(name: &str, bytes: &[u8]) {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     let path = root.join("tests/golden").join(name);
@@ -208,7 +209,8 @@ fn checkpoint_header_matches_golden_bytes() {
     assert_eq!(decoded, Ok((checkpoint_header(), checksum)));
 }
 
-/// Returns slot 0 of a new directory after the engine has written one vote and one entry.
+/// Returns the first log file of a new directory after the engine has written one vote and one
+/// entry.
 fn tiny_log() -> Vec<u8> {
     let disk = SimDisk::new(1, SimFaults::none());
     let options = Options {
@@ -238,7 +240,8 @@ fn single_entry_log_matches_golden_bytes() {
     let (used, rest) = slot.split_at(SEGMENT_HEADER_BYTES + BLOCK_BYTES);
     assert!(rest.iter().all(|byte| *byte == 0));
     check("tiny-log.bin", used);
-    // Check the document's annotated bytes, in rows like "| 0x1000 | 48 46 | description |".
+    // Check the annotated bytes in `docs/internals/log-format.md`, in rows like "| 0x1000 | 48 46 |
+    // description |".
     let mut pointed = 0;
     for line in document().lines().filter(|line| line.starts_with("| 0x")) {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -251,7 +254,7 @@ fn single_entry_log_matches_golden_bytes() {
     assert!(pointed > 10);
 }
 
-/// A row of a field table in the format document.
+/// A row of a field table in `docs/internals/log-format.md`.
 struct Row {
     offset: usize,
     size: usize,
@@ -259,7 +262,7 @@ struct Row {
     meaning: String,
 }
 
-/// Parses the field tables of the format document, in order.
+/// Parses the field tables of `docs/internals/log-format.md`, in order.
 fn tables() -> Vec<Vec<Row>> {
     let mut tables = Vec::new();
     let mut rows = Vec::new();

@@ -86,8 +86,9 @@
 //! # }
 //! ```
 //!
-//! `examples/store.rs` is a complete program. [`disk::Disk`] is implemented by io_uring, plain
-//! system calls and, for tests, a simulated disk that injects power loss and silent corruption.
+//! `engine/examples/store.rs` is a complete program. [`disk::Disk`] is implemented by io_uring,
+//! plain system calls and, for tests, a simulated disk that injects power loss and silent
+//! corruption.
 //!
 //! # Scope
 //!

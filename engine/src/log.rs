@@ -45,20 +45,21 @@ pub(crate) mod index;
 pub(crate) mod locations;
 pub(crate) mod recovery;
 
-/// An item in the queue of changes that wait for a frame.
+/// A change to the log that is queued but not yet part of a disk write.
 #[derive(Debug)]
 enum Queued {
     HardState(HardState),
     Reset(Position),
     Entry(Entry),
-    /// A replacement copy of a faulty entry.
+    /// A replacement copy of an entry whose stored copy is corrupt.
     Repair(Entry),
     /// Marks the end of the write with this number, which is durable once all earlier items are.
     End(u64),
 }
 
 impl Queued {
-    /// Returns whether this item may use the slot reserve, so that a full disk does not block it.
+    /// Returns whether this item may be written to the reserved log files, so that a full disk does
+    /// not block it.
     fn is_essential(&self) -> bool {
         matches!(self, Queued::HardState(_) | Queued::Reset(_))
     }
@@ -69,11 +70,12 @@ struct InFlight {
     seq: u64,
     submitted_us: u64,
     is_done: bool,
-    /// The number of the last write that this frame completes.
+    /// The number of the caller's last write ([`Append::write`]) that becomes durable with this
+    /// frame.
     write: Option<u64>,
-    /// Whether the frame contains a RESET record.
+    /// Whether this disk write resets the log to a snapshot's position.
     resets: bool,
-    /// Whether the frame contains a REPAIR record.
+    /// Whether this disk write contains a replacement copy of a corrupt entry.
     repairs: bool,
 }
 
@@ -82,11 +84,12 @@ struct InFlight {
 pub(crate) struct Acknowledged {
     /// All writes up to this number are durable.
     pub(crate) write: Option<u64>,
-    /// Whether a RESET record became durable.
+    /// Whether a reset of the log to a snapshot's position became durable.
     pub(crate) reset: bool,
-    /// Whether a REPAIR record became durable.
+    /// Whether a replacement copy of a corrupt entry became durable.
     pub(crate) repaired: bool,
-    /// The highest latency among the completed frames, from submission to completion.
+    /// The highest latency among the completed disk writes, from submission to completion, in
+    /// microseconds.
     pub(crate) slowest_us: u64,
 }
 
@@ -108,17 +111,17 @@ pub(crate) struct LogCounters {
     pub(crate) payload_bytes: u64,
     pub(crate) frame_bytes: u64,
     pub(crate) padding_bytes: u64,
-    /// Frame write latency, from submission to completion.
+    /// Latency of log writes, from submission to completion.
     pub(crate) writes: Latencies,
 }
 
 /// Tracks queued entries and resets that replace earlier queued entries. An entry that is written
-/// while its replacement is already queued gets no location, because its index now refers to the
-/// replacement.
+/// while its replacement is already queued gets no payload location, because its index now refers
+/// to the replacement.
 #[derive(Debug, Default)]
 struct Replacements {
-    /// The numbers of entries and resets that have been queued and staged into frames,
-    /// respectively.
+    /// `queued` counts the entries and resets ever queued, and `staged` those moved from the queue
+    /// into a disk write.
     queued: u64,
     staged: u64,
     /// For each queued entry or reset that replaces entries: its queue number, and the first index
@@ -147,8 +150,8 @@ impl Replacements {
         self.waiting.iter().any(|(number, from)| *number > self.staged && *from <= index)
     }
 
-    /// Records that the next queued entry or reset was staged. Returns whether a later queued one
-    /// replaces the entry at `index`.
+    /// Records that the next queued entry or reset was moved into a disk write. Returns whether a
+    /// later queued one replaces the entry at `index`.
     fn stage(&mut self, index: u64) -> Fate {
         self.staged += 1;
         while self.waiting.front().is_some_and(|(number, _)| *number <= self.staged) {
@@ -171,7 +174,7 @@ pub(crate) struct Log {
     queued_start: Position,
     queued_last: Position,
     queued_hard_state: HardState,
-    /// The records of the frame being built. A field so that the allocation is reused.
+    /// The records of the disk write being built. A field so that the allocation is reused.
     staged: Vec<Staged>,
 
     index: LogIndex,
@@ -180,23 +183,24 @@ pub(crate) struct Log {
     replacements: Replacements,
     hard_state: HardState,
     durable_seq: u64,
-    /// The durability watermark recorded by the newest frame or segment header.
+    /// The highest frame sequence number that a frame or segment header written so far records as
+    /// durable.
     watermark_seq: u64,
-    /// The sequence number of the newest DATA frame.
+    /// The sequence number of the newest frame that changed the log or the hard state.
     data_seq: u64,
     in_flight: VecDeque<InFlight>,
     idle_since_us: u64,
 
-    /// Sealed segments with records, oldest first.
+    /// The finished (sealed) segments that contain records, oldest first.
     chain: VecDeque<Segment>,
-    /// Slots of sealed segments without records. They are released once the next segment is
-    /// durable.
+    /// The slot files of finished segments without records. They are released once the next segment
+    /// is durable.
     retired: Vec<u32>,
-    /// Segments sealed since the last call to [`Log::take_sealed`].
+    /// Segments that were closed to further writes since the last call to [`Log::take_sealed`].
     sealed: Vec<Segment>,
     /// The number of the newest segment.
     number: u64,
-    /// Segment bytes consumed since startup, including the unused remainder of sealed segments.
+    /// Log file bytes used up since startup, including the unused remainder of finished segments.
     consumed_bytes: u64,
     counters: LogCounters,
 }
@@ -206,8 +210,8 @@ impl Log {
         let RecoveredLog { hard_state, index, mut chain, last_seq, prev, number, epoch, .. } =
             recovered;
         let RecoveredLog { watermark_seq, data_seq, salt, .. } = recovered;
-        // If only an installed snapshot shows that the log was reset, queue a write, so that a new
-        // segment header soon records the reset too.
+        // Recovery reset the log to an installed snapshot, but the log itself does not record that
+        // yet. Queue a write, so that a new segment header soon does.
         let reset = recovered.was_reset.then_some(Queued::HardState(hard_state));
         let tail = Arc::new(RwLock::new(RecentFrames::new(options.tail_bytes_max)));
         let open = salt
@@ -268,7 +272,8 @@ impl Log {
         Arc::clone(&self.tail)
     }
 
-    /// Returns the location of an entry's payload, if it has been assigned and not yet forgotten.
+    /// Returns the disk location of an entry's payload, from when the entry is submitted to the
+    /// disk until the caller reports it as applied.
     pub(crate) fn location(&self, index: u64) -> Option<Location> {
         self.locations.find(index)
     }
@@ -289,8 +294,8 @@ impl Log {
         self.counters
     }
 
-    /// Returns the last live entry in a durable frame. This is looked up rather than cached,
-    /// because later frames may have replaced a durable frame's entries.
+    /// Returns the last durable entry that has not been replaced. This is looked up rather than
+    /// cached, because later writes may replace durable entries.
     pub(crate) fn durable(&self) -> Position {
         self.index.last_upto_frame(self.durable_seq)
     }
@@ -320,52 +325,56 @@ impl Log {
         self.consumed_bytes
     }
 
-    /// Returns the next salt from the generator that also salts log segments.
+    /// Returns a new random salt, the value that distinguishes a file's current data from stale
+    /// data. Checkpoints share this generator with log segments.
     pub(crate) fn next_salt(&mut self) -> u64 {
         self.random.nonzero()
     }
 
-    /// Returns the slots that the log still needs.
+    /// Returns the numbers of the slot files that the log still needs.
     pub(crate) fn slots_in_use(&self) -> impl Iterator<Item = u32> {
         let sealed = self.chain.iter().map(|segment| segment.slot);
         let open = self.writer.segment().map(|segment| segment.slot);
         sealed.chain(self.retired.iter().copied()).chain(open)
     }
 
-    /// Returns the segments sealed since the last call.
+    /// Returns the segments that were closed to further writes since the last call.
     pub(crate) fn take_sealed(&mut self) -> Vec<Segment> {
         std::mem::take(&mut self.sealed)
     }
 
-    /// Returns the slots of the sealed segments that have no live entry after `index`.
+    /// Returns the slot files of the finished segments that have no live entry after `index`.
     pub(crate) fn sealed_upto(&self, index: u64) -> impl Iterator<Item = u32> {
         let is_upto =
             move |segment: &&Segment| self.index.last_upto_frame(segment.last_seq).index <= index;
         self.chain.iter().take_while(is_upto).map(|segment| segment.slot)
     }
 
-    /// Returns the total size of the segments that contain frames after `seq`.
+    /// Returns the total size of the segments that contain writes with a sequence number above
+    /// `seq`.
     pub(crate) fn bytes_after(&self, seq: u64) -> u64 {
         let sealed = self.chain.iter().filter(|segment| segment.last_seq > seq).count() as u64;
         let open = self.writer.segment().filter(|open| open.last_seq > seq);
         sealed * self.options.slot_bytes + open.map_or(0, |open| open.end)
     }
 
-    /// Returns whether nothing is queued or in flight, and a watermark covers every DATA frame or
-    /// no slot is available for a NOTE.
+    /// Returns whether nothing is queued or in flight, and the log has recorded on disk that all
+    /// its data is durable, or has no space left to record it.
     pub(crate) fn is_settled(&self, has_ready_slot: bool) -> bool {
         let waits_for_note = self.needs_note() && self.can_note(has_ready_slot);
         self.queue.is_empty() && self.in_flight.is_empty() && !waits_for_note
     }
 
-    /// Returns whether the queue is blocked only because the next frame needs a new segment.
+    /// Returns whether queued writes are blocked only because the next one needs a new segment, and
+    /// therefore a free slot file.
     pub(crate) fn waits_for_slot(&self) -> bool {
         let needed = self.first_frame_bytes() + BLOCK_BYTES;
         self.in_flight.is_empty() && !self.queue.is_empty() && !self.has_room(needed)
     }
 
-    /// Returns the purpose for which the next slot is requested. The queue is ordered, so entries
-    /// ahead of a hard state or reset share its access to the reserve.
+    /// Returns why the log needs its next slot file, which decides whether it may take a reserved
+    /// one. The queue is ordered, so entries queued ahead of a hard state or reset may use the
+    /// reserve too.
     pub(crate) fn purpose(&self) -> Purpose {
         if self.queued_essential > 0 { Purpose::Essential } else { Purpose::Entries }
     }
@@ -386,7 +395,7 @@ impl Log {
     /// Requires:
     /// - The entries are consecutive and within the size limit, and extend the log or replace a
     ///   suffix after the log start.
-    /// - Each repair is for a faulty entry, has that entry's term, and is not replaced by a queued
+    /// - Each repair is for a corrupt entry, has that entry's term, and is not replaced by a queued
     ///   item.
     pub(crate) fn append(&mut self, append: Append) {
         let Append { write, hard_state, reset, repairs, entries } = append;
@@ -446,8 +455,8 @@ impl Log {
         self.queue.push_back(Queued::Repair(entry));
     }
 
-    /// Advances the log start to `start`, whose preceding entries are in checkpoints, if the
-    /// durable log reaches it. Returns whether the log start changed.
+    /// Advances the log start to `start`, provided that the log is durable up to there. The entries
+    /// up to `start` must be in checkpoints. Returns whether the log start changed.
     pub(crate) fn maybe_purge_upto(&mut self, start: Position) -> bool {
         let advances =
             start.index > self.index.start().index && start.index <= self.durable().index;
@@ -491,9 +500,9 @@ impl Log {
 
     // Frame building.
 
-    /// Builds the next frame, if one should be written now. `ready_slot` is a slot available for a
-    /// new segment. A write that changes nothing needs no frame, and is reported in `acknowledged`
-    /// if all earlier frames are durable.
+    /// Builds the next disk write (frame), if one should be written now. `ready_slot` is a free log
+    /// file for a new segment. An append that changes nothing needs no frame, and is reported in
+    /// `acknowledged` if all earlier frames are durable.
     pub(crate) fn next_frame(
         &mut self,
         now_us: u64,
@@ -514,7 +523,8 @@ impl Log {
     }
 
     /// Returns when a timer next makes [`Log::next_frame`] produce a frame. There is no deadline
-    /// while the log waits for a slot, or for in-flight frames before a segment roll.
+    /// while the log waits for a free log file, or for in-flight frames before it opens a new
+    /// segment.
     pub(crate) fn next_due_us(&self, has_ready_slot: bool) -> Option<u64> {
         match self.in_flight.front() {
             Some(oldest) => {
@@ -533,8 +543,8 @@ impl Log {
         self.options.inflight_frames_max
     }
 
-    /// The group commit policy. A frame starts immediately if none is in flight, and otherwise only
-    /// if enough bytes are queued or the oldest frame is overdue.
+    /// The group commit policy. A disk write starts immediately if none is in flight, and otherwise
+    /// only if enough bytes are queued or the oldest write is overdue.
     fn should_start(&self, now_us: u64) -> bool {
         if self.queue.is_empty() || self.in_flight.len() >= self.frames_max() {
             return false;
@@ -558,8 +568,8 @@ impl Log {
         self.needs_note() && now_us >= self.note_due_us()
     }
 
-    /// Pops empty writes from the front of the queue. They complete with the newest in-flight
-    /// frame, or immediately if there is none.
+    /// Pops appends that change nothing from the front of the queue. They complete with the newest
+    /// in-flight disk write, or immediately if there is none.
     fn skip_empty_writes(&mut self, acknowledged: &mut Acknowledged) {
         while let Some(Queued::End(write)) = self.queue.front() {
             match self.in_flight.back_mut() {
@@ -608,7 +618,7 @@ impl Log {
         self.seal();
     }
 
-    /// Seals the open segment and opens a new one in `slot`.
+    /// Finishes the current segment and opens a new one in the log file `slot`.
     fn roll(&mut self, slot: u32) {
         self.seal();
         self.number += 1;
@@ -633,8 +643,8 @@ impl Log {
         }
     }
 
-    /// Moves one frame's worth of items from the queue to `staged`. Returns the last write that the
-    /// frame completes.
+    /// Moves as many queued items to `staged` as fit in one disk write. Returns the number of the
+    /// caller's last append that this write completes.
     fn stage(&mut self) -> Option<u64> {
         assert!(self.staged.is_empty());
         let limit = self.stage_limit();
@@ -671,8 +681,9 @@ impl Log {
         write
     }
 
-    /// Returns the size limit for the next frame: the batch limit, or the segment's free space
-    /// minus the last block, which is reserved for a NOTE.
+    /// Returns the size limit for the next disk write: the batch limit, or the segment's free space
+    /// minus its last block. That block is reserved for the NOTE frame that records the earlier
+    /// writes as durable.
     fn stage_limit(&self) -> usize {
         let left = self.writer.bytes_left() - BLOCK_BYTES as u64;
         usize::try_from(left).expect("a slot is at most 1 GiB").min(self.options.batch_limit())
@@ -727,7 +738,7 @@ impl Log {
         built
     }
 
-    /// Returns the durability watermark for a frame built now.
+    /// Returns the sequence number up to which a frame built now declares earlier frames durable.
     fn watermark(&self) -> u64 {
         let is_mutant = mutant::is(Mutant::PromiseInFlight);
         if is_mutant { self.writer.last_seq() } else { self.durable_seq }
@@ -760,7 +771,8 @@ impl Log {
         self.staged.clear();
     }
 
-    /// Asserts that the watermarks are ordered and that every in-flight frame is tracked.
+    /// Asserts that no frame is recorded as durable before it is, that every in-flight frame is
+    /// tracked, and that the log start is not beyond the last entry.
     pub(crate) fn assert_invariants(&self) {
         let built_seq = self.writer.last_seq();
         assert!(self.watermark_seq <= self.durable_seq);
@@ -787,7 +799,8 @@ impl Log {
     }
 }
 
-/// Returns whether an enabled mutant acknowledges frames before their writes complete.
+/// Returns whether a deliberate bug for mutation testing is enabled that acknowledges writes before
+/// they complete.
 fn acknowledges_early() -> bool {
     mutant::is(Mutant::AckInFlight) || mutant::is(Mutant::AckOutOfOrder)
 }

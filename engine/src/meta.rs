@@ -1,5 +1,5 @@
 //! The `META` file, which records the directory's identity. It is replaced by writing a temporary
-//! file, syncing it, renaming it and syncing the directory (P9).
+//! file, syncing it, renaming it and syncing the directory (pitfall P9).
 //!
 //! No other file holds this information, so `META` stores two copies. Either copy suffices, and
 //! both are replaced atomically. A file with only one copy is valid, and the next startup rewrites
@@ -40,7 +40,7 @@ pub(crate) enum MetaError {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Loaded {
     pub(crate) meta: Meta,
-    /// Whether the file holds two intact copies.
+    /// Whether the `META` file holds two intact copies of the metadata.
     pub(crate) has_both_copies: bool,
     /// The check that the file failed, if one copy is corrupt.
     pub(crate) damage: Option<Check>,
@@ -68,7 +68,7 @@ pub(crate) fn encode(meta: &Meta) -> AlignedBuf {
     file
 }
 
-/// Returns whether `meta` is too large to be stored twice.
+/// Returns whether `meta` is too large for the `META` file to hold a redundant second copy.
 pub(crate) fn is_too_large_for_copy(meta: &Meta) -> bool {
     let once = (META_HEADER_BYTES + meta.application.len()).next_multiple_of(BLOCK_BYTES);
     2 * once as u64 > META_BYTES_MAX
@@ -123,7 +123,8 @@ pub(crate) fn decode(file: &[u8]) -> Result<Loaded, MetaError> {
     if let Ok(meta) = decode_once(second) {
         return Ok(Loaded { meta, has_both_copies: false, damage });
     }
-    // The first checksum covers both copies, so verify the first copy by reconstructing the second.
+    // The checksum at the start of `META` covers both copies, so verify the first copy by
+    // reconstructing the second from it.
     let mut reconstructed = first.repeat(2);
     if first.len() > META_HEADER_BYTES {
         let (_, copy) = reconstructed.split_at_mut(first.len());
@@ -225,12 +226,14 @@ mod tests {
                 |has_both_copies| Ok(Loaded { meta: meta.clone(), has_both_copies, damage: None });
             assert_eq!(decode(encode(&meta).as_slice()), found(false));
             assert_eq!(decode(encode_twice(&meta).as_slice()), found(application.len() < 9));
-            // Older releases decode the first copy and ignore the rest.
+            // Releases that know only one copy of `META` must still decode the file: they use the
+            // first copy and ignore the rest.
             assert_eq!(decode_once(encode_twice(&meta).as_slice()), Ok(meta));
         }
     }
 
-    /// This includes flips in the eight magic bytes, which do not encode the format version.
+    /// A bit flip in the eight magic bytes must also be reported as corruption, not as another
+    /// format version.
     #[test]
     fn single_copy_meta_rejects_bit_flips_and_truncation() {
         let file = encode(&meta(b"abc"));

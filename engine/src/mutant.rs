@@ -15,109 +15,122 @@ use std::sync::OnceLock;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Mutant {
-    /// A frame is acknowledged together with its predecessor while its own write is in flight (P1).
+    /// A log write is acknowledged together with its predecessor while it is still in flight
+    /// (pitfall P1).
     AckInFlight,
-    /// A completed frame acknowledges earlier frames that are still in flight (P1).
+    /// A completed log write acknowledges earlier writes that are still in flight (pitfall P1).
     AckOutOfOrder,
-    /// A frame's durability watermark covers frames that are still in flight (P1, P2).
+    /// A log write records earlier writes as durable while they are still in flight (pitfalls P1,
+    /// P2).
     PromiseInFlight,
-    /// An idle log writes no NOTE frame, so no watermark covers the last frame (P12).
+    /// An idle log does not write the empty NOTE frame that records its last write as durable
+    /// (pitfall P12).
     NoNote,
-    /// A failed write is treated as successful (P4).
+    /// A failed write is treated as successful (pitfall P4).
     WriteErrorIgnored,
-    /// A failed sync of a slot is treated as successful (P4).
+    /// A failed sync of a log file is treated as successful (pitfall P4).
     SyncErrorIgnored,
-    /// A term and vote are acknowledged without being written to a frame (P3).
+    /// A term and vote are acknowledged without being written to the log (pitfall P3).
     HardStateLost,
-    /// A segment is opened while frames of the previous segment are in flight (P2).
+    /// A segment is opened while writes to the previous segment are in flight (pitfall P2).
     RollInFlight,
-    /// Garbage in a segment header's padding invalidates the header until it is rewritten (P12).
+    /// Garbage in a segment header's padding invalidates the header until it is rewritten (pitfall
+    /// P12).
     HeaderPaddingCounts,
-    /// A slot is used before its file name is durable (P9).
+    /// A new log file is used before its name is durable (pitfall P9).
     SlotDirNotSynced,
-    /// A checkpoint is reported durable before its file name is (P9).
+    /// A checkpoint is reported durable before its file name is (pitfall P9).
     CheckpointDirNotSynced,
-    /// A checkpoint is renamed before its content is durable (P9).
+    /// A checkpoint is renamed before its content is durable (pitfall P9).
     CheckpointNotSynced,
-    /// A checkpoint is not verified after it is written (P11).
+    /// A checkpoint is not verified after it is written (pitfall P11).
     CheckpointNotVerified,
-    /// A checkpoint may be ahead of the durable log (P2).
+    /// A checkpoint may be ahead of the durable log (pitfall P2).
     CheckpointAheadOfDurable,
-    /// `META` is treated as stored before its file name is durable (P9).
+    /// `META` is treated as stored before its file name is durable (pitfall P9).
     MetaDirNotSynced,
-    /// Recovery reads slots without syncing them first (P5).
+    /// Recovery reads log files without syncing them first (pitfall P5).
     OpenWithoutSync,
-    /// Recovery treats any invalid frame as the end of the log (P12).
+    /// Recovery treats any invalid frame as the end of the log (pitfall P12).
     BadFrameIsEnd,
-    /// Recovery ignores the durability watermarks of checkpoints (P12).
+    /// Recovery ignores a checkpoint's record of which log writes were durable, and so takes
+    /// corruption for a torn write (pitfall P12).
     CheckpointProvesNothing,
-    /// Recovery ignores the durability watermarks of frames in slots outside the log (P12).
+    /// Recovery ignores evidence in other log files that an invalid write had been durable (pitfall
+    /// P12).
     OtherSlotProvesNothing,
-    /// A stale frame from a slot's earlier use is accepted as current (P14).
+    /// Stale data from a log file's earlier use is accepted as current (pitfall P14).
     EarlierLifeAccepted,
-    /// A corrupt payload is accepted (P11).
+    /// A corrupt payload is accepted (pitfall P11).
     PayloadNotVerified,
-    /// Slots are freed once one checkpoint covers them, instead of two (P16).
+    /// Log files are freed once one checkpoint covers them, instead of two (pitfall P16).
     SlotFreedEarly,
-    /// Slots are freed although a checkpoint has values in them (P16).
+    /// Log files are freed although a checkpoint has values in them (pitfall P16).
     HeldSlotFreed,
-    /// Recovery ignores the slot table of the older checkpoint (P16).
+    /// Recovery ignores which log files store the values of the older checkpoint (pitfall P16).
     OlderCheckpointForgotten,
-    /// Slots are freed although a reader has pinned them (P16).
+    /// Log files are freed although a reader has pinned them (pitfall P16).
     PinIgnored,
-    /// A corrupt checkpoint is deleted instead of quarantined (P19).
+    /// A corrupt checkpoint is deleted instead of being renamed and kept for inspection (pitfall
+    /// P19).
     DamageRemoved,
-    /// A value is returned without verification (P11).
+    /// A value is returned without verification (pitfall P11).
     ValueNotVerified,
-    /// The cache returns a value from a slot's earlier use (P14).
+    /// The value cache returns a value from a log file's earlier use (pitfall P14).
     CacheAcrossLives,
-    /// A value segment is released before the checkpoints reflect the values moved into it (P16).
+    /// A value segment is released before the checkpoints reflect the values moved into it (pitfall
+    /// P16).
     ValuesLeftToCheckpoints,
-    /// The location of values is reported while their frame is in flight (P1).
+    /// The location of values is reported while their write is in flight (pitfall P1).
     ValuesAnnouncedInFlight,
-    /// The values of an aborted install are dropped while a power loss could restore its checkpoint
-    /// (P16).
+    /// The values of an aborted snapshot install are dropped while a power loss could restore the
+    /// snapshot's file (pitfall P16).
     DroppedBeforeItsFile,
-    /// The slot of dropped values is freed while a write to it is in flight (P14).
+    /// The log file of dropped values is freed while a write to it is in flight (pitfall P14).
     DroppedInFlight,
-    /// The garbage collector's writes wait behind queued snapshot values (P17).
+    /// The garbage collector's writes wait behind queued snapshot values (pitfall P17).
     CleanerBehindSnapshot,
-    /// The scrubber treats an invalid frame of a sealed segment as the segment's end (P12).
+    /// The scrubber treats an invalid frame of a finished segment as the segment's end (pitfall
+    /// P12).
     ScrubTakesBadFrameForEnd,
-    /// The scrubber skips the rest of a segment after the first corruption (P11).
+    /// The scrubber skips the rest of a segment after the first corruption (pitfall P11).
     ScrubStopsAtDamage,
-    /// The scrubber checks a reused slot against the segment that it held before (P14).
+    /// The scrubber checks a reused log file against the segment that the file held before (pitfall
+    /// P14).
     ScrubAcrossLives,
     /// The scrubber discards a whole chunk when one block is unreadable.
     ScrubGivesPieceUp,
     /// The scrubber ignores its rate limit.
     ScrubUnpaced,
-    /// Entries use the slots reserved for the hard state (P17).
+    /// Entries use the log files reserved for the hard state (pitfall P17).
     ReserveTaken,
-    /// Entries that free space do not wait for checkpoints, and so exhaust the reserve (P17).
+    /// On a full disk, entries that free space do not wait for checkpoints, and so exhaust the
+    /// reserved log files (pitfall P17).
     PaceIgnored,
-    /// Slots are created although there is no space for the next checkpoint (P17).
+    /// Log files are created although there is no space for the next checkpoint (pitfall P17).
     SlotsBeforeSpare,
-    /// A directory exceeds its space limit (P17).
+    /// A directory exceeds its space limit (pitfall P17).
     LimitIgnored,
-    /// Entries in a hole are treated as absent (P24).
+    /// The entries of corrupt frames are treated as absent (pitfall P24).
     HoleSkipped,
-    /// A hole is accepted although a watermark covers only its first frame (P12).
+    /// A run of invalid frames is accepted as corrupt although only its first frame is proven to
+    /// have been durable (pitfall P12).
     HoleUnproven,
-    /// A hole is accepted although only a checkpoint or another slot covers it (P12).
+    /// A run of invalid frames is accepted as repairable although only a checkpoint or another log
+    /// file proves that it had been durable (pitfall P12).
     HoleProvenElsewhere,
-    /// A hole that replaced entries is treated as if it only appended (P24).
+    /// Corrupt frames that replaced entries are treated as if they only appended (pitfall P24).
     ReplacementOverlooked,
-    /// A directory with faulty entries is opened despite `OnDamage::Refuse` (P24).
+    /// A directory with corrupt entries is opened despite `OnDamage::Refuse` (pitfall P24).
     FaultyOpened,
-    /// Recovery ignores repair records (P24).
+    /// Recovery ignores the records that repair corrupt entries (pitfall P24).
     RepairForgotten,
     /// Recovery discards a frame, segment or checkpoint after one bad read, without rereading
-    /// (P13).
+    /// (pitfall P13).
     ReadOnceIsCut,
-    /// Recent frames are never evicted from memory.
+    /// Recent log writes are never evicted from the in-memory cache.
     TailKept,
-    /// The directory lock is released while writes of a killed process are in flight (P8).
+    /// The directory lock is released while writes of a killed process are in flight (pitfall P8).
     LockEndsWithProcess,
 }
 

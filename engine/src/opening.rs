@@ -1,9 +1,9 @@
 //! Opens a data directory: checks its identity, recovers its checkpoints and log, and builds the
 //! engine. All I/O here is blocking.
 //!
-//! The order is: read `META`; sync every slot and directory before reading them (P5); read the
-//! checkpoints; recover the log. Only then are corrupt checkpoints quarantined and unfinished files
-//! deleted.
+//! The order is: read `META`; sync every slot and directory before reading them (pitfall P5); read
+//! the checkpoints; recover the log. Only then are corrupt checkpoints quarantined and unfinished
+//! files deleted.
 //!
 //! Invariants:
 //! - A directory that is rejected for its content is left unchanged.
@@ -55,14 +55,14 @@ pub struct Opened<D: Disk> {
     pub recovered: Recovered,
 }
 
-/// Receives the newest valid checkpoint while the open verifies it, so that the file is read only
-/// once.
+/// Receives the newest valid checkpoint while [`open_with`] verifies it, so that the file is read
+/// only once.
 pub trait CheckpointSink {
     /// Starts the body of a checkpoint. Discard any earlier body, which turned out to be corrupt.
     fn begin(&mut self, info: &CheckpointInfo);
 
-    /// Receives the next body bytes. Each block is verified, but the body as a whole is known to be
-    /// valid only once the open returns.
+    /// Receives the next bytes of the checkpoint's body. Each block is verified, but the body as a
+    /// whole is known to be valid only once [`open_with`] returns.
     fn push(&mut self, body: &[u8]);
 }
 
@@ -160,9 +160,9 @@ struct Opening<'a> {
     io: Blocking<'a>,
     dir: String,
     report: Report,
-    /// Paths of temporary slots and checkpoints left by a crash.
+    /// Paths of temporary log files and checkpoints left by a crash.
     unfinished: Vec<String>,
-    /// Whether the spare file for the next checkpoint exists.
+    /// Whether the preallocated file that reserves space for the next checkpoint exists.
     has_spare: bool,
     /// Whether one of the two copies in `META` is missing or corrupt.
     needs_meta_repair: bool,
@@ -174,15 +174,17 @@ struct Checkpoints {
     /// The valid checkpoints, newest first.
     good: Vec<CheckpointFile>,
     bad: Vec<(u64, Check)>,
-    /// Paths to delete: checkpoints older than the two retained ones, and unusable snapshot parts.
+    /// Paths to delete: checkpoints older than the two retained ones, and unusable files of a
+    /// partially received snapshot.
     superseded: Vec<String>,
-    /// The parts of a snapshot that is newer than every checkpoint, in order.
+    /// The files received so far of an interrupted snapshot transfer, in order. That snapshot is
+    /// newer than every checkpoint.
     parts: Vec<CheckpointFile>,
 }
 
 impl Checkpoints {
-    /// Slots that cannot have been reused since the newest valid checkpoint became durable. That
-    /// checkpoint references them, and it is retained until two newer ones are durable.
+    /// The log files that cannot have been reused since the newest valid checkpoint became durable.
+    /// That checkpoint references them, and is retained until two newer ones are durable.
     fn held(&self) -> &[u32] {
         match self.good.first() {
             Some(newest) if self.bad.len() < RETAINED_COUNT => newest.slots(),
@@ -270,8 +272,8 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// Rejects a directory that has slots or checkpoints but no `META`, because they may be the
-    /// only copy of the data.
+    /// Rejects a directory that has log or checkpoint files but no `META`, because those files may
+    /// be the only copy of the data.
     fn reject_files_without_meta(&mut self) -> Result<(), OpenError> {
         let names = self.io.list("")?;
         for dir in [SLOT_DIR, CHECKPOINT_DIR] {
@@ -286,14 +288,15 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// Opens and syncs every slot.
+    /// Opens and syncs every log file.
     fn slots(&mut self, meta: &Meta) -> Result<Vec<FileId>, OpenError> {
         let mut numbers = Vec::new();
         for name in self.io.list(SLOT_DIR)? {
             match slot_number(&name) {
                 Some((number, SlotName::Slot)) => numbers.push(number),
                 Some((number, SlotName::Temporary)) => {
-                    // A temporary slot contains only zeros and was never used.
+                    // A log file that still has its temporary name contains only zeros and was
+                    // never used, so it can be deleted.
                     self.unfinished.push(slot_temporary_path(number));
                 }
                 None => self.report.unknown.push(format!("{SLOT_DIR}/{name}")),
@@ -367,7 +370,8 @@ impl Opening<'_> {
                 self.checkpoint(meta, index, extent)
             };
             let mut result = read(sink)?;
-            // The read itself may have been faulty, and a valid checkpoint must not be quarantined.
+            // Read a failing checkpoint again: the first read itself may have been faulty, and a
+            // valid checkpoint must not be set aside as corrupt.
             if result.is_err() && !mutant::is(Mutant::ReadOnceIsCut) {
                 result = read(sink)?;
             }
@@ -409,7 +413,8 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// Opens a snapshot part. Returns `None` unless its header, footer and slot table are valid.
+    /// Opens one file of a partially received snapshot. Returns `None` unless its header, footer
+    /// and list of referenced log files are valid.
     fn part(
         &mut self,
         meta: &Meta,
@@ -489,8 +494,8 @@ impl Opening<'_> {
         ))
     }
 
-    /// Checks that every slot referenced by a checkpoint exists. This detects a missing last slot,
-    /// which leaves no gap in the numbering.
+    /// Checks that every log file referenced by a checkpoint exists. This detects a missing last
+    /// file, which leaves no gap in the numbering.
     fn check_referenced_slots(
         &self,
         files: &[FileId],
@@ -504,7 +509,8 @@ impl Opening<'_> {
         }
     }
 
-    /// Reads the slot table at the start of a checkpoint.
+    /// Reads the list of log files that store a checkpoint's values, from the start of the
+    /// checkpoint.
     fn checkpoint_slots(
         &mut self,
         header: &CheckpointHeader,
@@ -553,8 +559,9 @@ impl Opening<'_> {
         }
     }
 
-    /// Quarantines corrupt checkpoints and deletes unfinished and superseded files. Returns the
-    /// valid checkpoints and snapshot parts.
+    /// Renames corrupt checkpoints, to keep them for inspection, and deletes unfinished and
+    /// superseded files. Returns the valid checkpoints and the files of a partially received
+    /// snapshot.
     fn clean_up(
         &mut self,
         checkpoints: Checkpoints,
@@ -597,8 +604,8 @@ impl Opening<'_> {
         Ok(Some(SpareFile { file, bytes }))
     }
 
-    /// Creates slot 0 of a new directory synchronously, so that the first write does not wait for
-    /// it.
+    /// Creates the first log file of a new directory synchronously, so that the first write does
+    /// not wait for preallocation.
     fn make_first_slot(&mut self, meta: &Meta) -> Result<FileId, OpenError> {
         let path = slot_temporary_path(0);
         let file = self.io.create(&path)?;
@@ -632,7 +639,7 @@ impl Opening<'_> {
 enum Extent<'a> {
     /// Verify the whole checkpoint and pass its body to the sink.
     Whole(&'a mut dyn CheckpointSink),
-    /// Verify only the header, footer and slot table.
+    /// Verify only the checkpoint's header, footer and list of referenced log files.
     Ends,
 }
 
@@ -681,7 +688,7 @@ enum CheckpointName {
     Temporary,
     Spare,
     Quarantined,
-    /// A snapshot part: the snapshot's index and the part's number.
+    /// One file of a partially received snapshot: the snapshot's index and the part's number.
     Part(u64, u32),
 }
 

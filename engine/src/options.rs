@@ -6,67 +6,70 @@ use crate::format::{
     SLOT_BYTES_MIN,
 };
 
-/// Upper limit for `clean_below_percent`. Above it, copying a slot costs more than it frees, and
-/// slots of large values never get fuller.
+/// Upper limit for `clean_below_percent`. Above this limit, copying a log file's live values costs
+/// more than it frees, and files of large values never get fuller.
 const CLEAN_BELOW_PERCENT_MAX: u8 = 70;
-/// How an open handles entries that had been durable but are now corrupt.
+/// How recovery handles entries that had been durable but are now corrupt.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub enum OnDamage {
     /// Reject the directory with [`OpenError::Damaged`].
     #[default]
     Refuse,
     /// If the affected entries are known exactly, report them as [`crate::FaultyRange`] and
-    /// continue. They count as present, reading them fails, and the caller repairs them. Otherwise
-    /// reject the directory.
+    /// continue. The entries count as present, reading them fails, and the caller repairs them.
+    /// Otherwise reject the directory.
     HandUp,
 }
 
 /// Engine configuration. Only `slot_bytes` is part of the on-disk format.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The size of every slot: a multiple of 1 MiB, from 1 MiB to 1 GiB. Fixed when the directory
-    /// is created.
+    /// The size of every slot (preallocated log file): a multiple of 1 MiB, from 1 MiB to 1 GiB.
+    /// Fixed when the directory is created.
     pub slot_bytes: u64,
-    /// Maximum frames in flight; at least 1.
+    /// Maximum number of log writes (frames) in flight; at least 1.
     pub inflight_frames_max: usize,
-    /// While a frame is in flight, another one starts once this many bytes are queued.
+    /// While a log write is in flight, another one starts once this many bytes are queued.
     pub further_frame_bytes: usize,
-    /// Entries are batched into frames of up to this size. A single larger entry may produce a
-    /// frame of up to a quarter of a slot.
+    /// Entries are batched into log writes of up to this size. A single larger entry may produce a
+    /// write of up to a quarter of `slot_bytes`.
     pub frame_bytes_max: usize,
-    /// Another frame starts, however little is queued, once the oldest write has been in flight for
-    /// this long.
+    /// Another log write starts, however little is queued, once the oldest write has been in flight
+    /// for this long.
     pub overdue_us: u64,
-    /// A NOTE frame is written after the log has been idle for this long.
+    /// After the log has been idle for this long, it writes an empty NOTE frame that records the
+    /// earlier writes as durable.
     pub note_after_us: u64,
-    /// Size of the in-memory cache of recent frames.
+    /// Size of the in-memory cache of recent log writes, in bytes.
     pub tail_bytes_max: usize,
     /// Size of the cache of values read from disk; 0 disables it.
     pub cache_bytes_max: usize,
-    /// Number of free slots to keep pre-written, in addition to the reserve; at least 1.
+    /// Number of free, preallocated log files to keep ready, in addition to `slots_to_free` and
+    /// `slots_to_keep`; at least 1.
     pub slots_ready: usize,
-    /// The garbage collector runs while the slots retained only for values are less than this
-    /// percent live. At most 70; 0 disables garbage collection.
+    /// The garbage collector runs while the log files retained only for their values are less than
+    /// this percent live. At most 70; 0 disables garbage collection.
     pub clean_below_percent: u8,
     /// The garbage collector's base copy rate. Foreground writes increase it.
     pub clean_bytes_per_second: u64,
-    /// The scrubber's read rate for sealed segments and checkpoints; 0 disables the scrubber.
+    /// The scrubber's read rate for finished log segments and checkpoints; 0 disables the scrubber.
     pub scrub_bytes_per_second: u64,
-    /// Free slots reserved for entries that free space. Entries use them only once the file system
-    /// is full.
+    /// Number of free log files reserved for entries that free space, such as deletions. Entries
+    /// use these files only once the file system is full.
     pub slots_to_free: usize,
-    /// Free slots reserved for the hard state, resets and garbage collection. Entries never use
-    /// them.
+    /// Number of free log files reserved for the hard state, log resets and garbage collection.
+    /// Entries never use these files.
     pub slots_to_keep: usize,
     /// Limit on the total size of the directory's files; 0 means no limit. Reaching it behaves like
     /// a full file system.
     pub space_bytes_max: u64,
-    /// How an open handles corrupt entries.
+    /// How recovery handles corrupt entries.
     pub on_damage: OnDamage,
-    /// Entries of this kind are returned by the open ([`crate::Recovered::marked`]), for a caller
-    /// that needs them before it replays the log.
+    /// Recovery returns the entries of this kind in [`crate::Recovered::marked`], for a caller that
+    /// needs them before it replays the log.
     pub marked_kind: Option<u8>,
-    /// Seeds the salts of segments. Must differ between any two opens of a directory.
+    /// Seeds the random values (salts) that distinguish a segment's data from stale data in a
+    /// reused file. Must differ between any two opens of a directory.
     pub seed: [u64; 2],
 }
 
@@ -96,25 +99,25 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Maximum payload of one entry, whose frame then fills a quarter of a slot.
+    /// Maximum payload of one entry. The write of such an entry fills a quarter of a log file.
     pub fn entry_bytes_max(&self) -> usize {
         self.frame_limit() - FRAME_HEADER_BYTES - RECORD_HEADER_BYTES - RECORD_ALIGN_BYTES
     }
 
-    /// The smallest valid `space_bytes_max`: the active segment, the ready and reserved slots, and
-    /// one slot's worth for checkpoints.
+    /// The smallest valid `space_bytes_max`: the log file being written, the ready and reserved log
+    /// files, and one file's worth for checkpoints.
     pub fn space_bytes_min(&self) -> u64 {
         let slots = self.slots_ready + self.slots_to_free + self.slots_to_keep + 2;
         self.slot_bytes.saturating_mul(slots as u64)
     }
 
-    /// Maximum frame size in bytes.
+    /// Maximum size of one log write (frame), in bytes.
     pub(crate) fn frame_limit(&self) -> usize {
         let quarter = usize::try_from(self.slot_bytes / 4).expect("a quarter of at most 1 GiB");
         quarter / BLOCK_BYTES * BLOCK_BYTES
     }
 
-    /// Batches stop growing at this many bytes.
+    /// The size in bytes at which group commit stops adding entries to a log write.
     pub(crate) fn batch_limit(&self) -> usize {
         self.frame_bytes_max.clamp(BLOCK_BYTES, self.frame_limit())
     }

@@ -33,7 +33,7 @@ use crate::segment::slots::SlotTable;
 use crate::types::{Entry, ValueRequest};
 use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
 
-/// Adjacent frames are read together up to this size.
+/// Log writes (frames) that are adjacent on disk are fetched in one read, up to this size.
 const SPAN_BYTES_MAX: usize = 1 << 20;
 /// Maximum checkpoint body bytes returned by one read.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -53,7 +53,7 @@ pub(crate) struct Context<'a> {
 pub(crate) struct Reads {
     /// Reads waiting for the disk, keyed by the number in their I/O tag.
     waiting: BTreeMap<u64, Read>,
-    /// Entry reads that have not started, or whose entries are not in a frame yet.
+    /// Entry reads that have not started, or whose entries are still queued for writing.
     pending: Vec<EntryRead>,
     /// Value requests with outstanding disk reads, by request number.
     values: BTreeMap<u64, ValuesRead>,
@@ -65,7 +65,7 @@ pub(crate) struct Reads {
 enum Read {
     Entries(EntryRead, Vec<FrameRef>),
     Body(BodyRead),
-    /// One span of the value request with this number.
+    /// A disk read of one contiguous range, for the value request with this number.
     Values(u64, Span),
 }
 
@@ -78,8 +78,8 @@ struct EntryRead {
     /// The entries collected so far.
     entries: Vec<Entry>,
     bytes: usize,
-    /// The log index's generation when the read started. A truncation changes it and restarts the
-    /// read.
+    /// The log's truncation counter when the read started. If the counter changes, the read
+    /// restarts.
     generation: u64,
 }
 
@@ -88,7 +88,8 @@ struct BodyRead {
     id: u64,
     index: u64,
     salt: u64,
-    /// Size of the slot table plus the body. `offset` also counts from the start of the table.
+    /// Size of the checkpoint's content: the list of referenced log files, then the body. `offset`
+    /// also counts from the start of that list.
     body_bytes: u64,
     offset: u64,
     bytes: usize,
@@ -108,12 +109,13 @@ impl Reads {
         });
     }
 
-    /// Number of values read from disk since the open.
+    /// Number of values read from disk since the engine was opened.
     pub(crate) fn values_read(&self) -> u64 {
         self.values_read
     }
 
-    /// Starts reading values. The caller must have pinned their slots.
+    /// Starts reading values. The caller must hold a pin that keeps the values' log files from
+    /// being reused.
     pub(crate) fn begin_values(
         &mut self,
         id: u64,
@@ -286,7 +288,7 @@ impl Reads {
 }
 
 enum Progress {
-    /// The entries are not in a frame yet.
+    /// The requested entries are still queued for writing, so the read must wait.
     Wait,
     Done(Result<Vec<Entry>, ReadError>),
     /// These adjacent frames must be read from disk.

@@ -1,4 +1,4 @@
-//! The recovered state and the recovery report that an open returns.
+//! The recovered state and the recovery report that opening a directory returns.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use crate::types::{CheckpointInfo, Entry, HardState, Position};
 /// The state recovered from a directory. All of it is durable.
 #[derive(Clone, Debug)]
 pub struct Recovered {
-    /// Whether this open created the directory's `META`.
+    /// Whether the directory was new, so that opening it created `META`.
     pub created: bool,
     /// Term and vote.
     pub hard_state: HardState,
@@ -20,12 +20,12 @@ pub struct Recovered {
     pub last: Position,
     /// The (term, first index) of each run of stored entries with the same term.
     pub terms: Vec<(u64, u64)>,
-    /// The corrupt entries, in order; empty unless [`crate::OnDamage::HandUp`] is set. They count
-    /// as present in the other fields. An unknown term appears in `terms` as
+    /// The corrupt entries, in order; empty unless [`crate::OnDamage::HandUp`] is set. These
+    /// entries count as present in the other fields. An unknown term appears in `terms` as
     /// [`crate::format::TERM_UNKNOWN`].
     pub faulty: Vec<FaultyRange>,
     /// All entries of [`crate::Options::marked_kind`] after the newest checkpoint, in index order.
-    /// Excludes faulty entries, whose kind is not reported.
+    /// Excludes corrupt entries, whose kind is not reported.
     pub marked: Vec<Entry>,
     /// Statistics and findings of the recovery.
     pub report: Report,
@@ -34,23 +34,26 @@ pub struct Recovered {
 /// Statistics and findings of a recovery.
 #[derive(Clone, Default, Debug)]
 pub struct Report {
-    /// Number of slots in the directory.
+    /// Number of log files in the directory.
     pub slots: usize,
     /// Number of segments replayed.
     pub segments: usize,
-    /// Number of frames replayed.
+    /// Number of log writes (frames) replayed.
     pub frames: u64,
-    /// Bytes that were read from slots.
+    /// Bytes that recovery read from log files.
     pub bytes_scanned: u64,
     /// The torn tail that was truncated, if any.
     pub torn: Option<TornTail>,
-    /// Corrupt frames that had been durable, in order, and how recovery handled each hole.
+    /// Each run of corrupt frames that had been durable, in order, and whether its entries need
+    /// repair.
     pub holes: Vec<(Hole, HoleFate)>,
     /// Whether a peer's snapshot replaced the log.
     pub was_reset: bool,
-    /// The check that one copy in `META` failed. The open used the other copy and rewrote the file.
+    /// The check that one of the two copies in `META` failed. Recovery used the other copy and
+    /// rewrote the file.
     pub meta_damage: Option<Check>,
-    /// The new path and failed check of each quarantined checkpoint.
+    /// The new path and failed check of each corrupt checkpoint that recovery renamed and kept for
+    /// inspection.
     pub quarantined: Vec<(String, Check)>,
     /// Unrecognized files, which recovery left untouched.
     pub unknown: Vec<String>,

@@ -34,10 +34,10 @@ use crate::mutant::{self, Mutant};
 use crate::segment::slots::SlotTable;
 use crate::types::Meta;
 
-/// Maximum size of one scrubber read. A commit queued behind it waits about 250 µs.
+/// Maximum size of one scrubber read. A log write queued behind such a read waits about 250 µs.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Minimum interval between the starts of two passes, so that a small directory is not read
+/// Minimum interval between the starts of two scrub passes, so that a small directory is not read
 /// continuously.
 const PASS_US_MIN: u64 = 3_600_000_000;
 
@@ -58,15 +58,15 @@ pub(crate) struct Scrub {
     reading: Option<ChunkRead>,
     /// When the rate limit allows the next read.
     due_us: u64,
-    /// When the next pass may begin.
+    /// When the next scrub pass over the whole directory may begin.
     pass_due_us: u64,
     /// A read buffer kept for reuse.
     spare: Option<AlignedBuf>,
     status: ScrubStatus,
 }
 
-/// The remaining work of a pass: the slots `next_slot..slots_end`, then the checkpoints from
-/// `next_index` on.
+/// The remaining work of a scrub pass: the log files `next_slot..slots_end`, then the checkpoints
+/// from `next_index` on.
 #[derive(Debug)]
 struct Pass {
     next_slot: u32,
@@ -139,7 +139,8 @@ impl Scrub {
         Some(due_us.max(self.due_us))
     }
 
-    /// Submits the next read if it is due, starting or finishing a pass as needed.
+    /// Submits the scrubber's next read if it is due, starting or finishing a pass over the
+    /// directory as needed.
     pub(crate) fn advance(&mut self, now_us: u64, context: &mut Context<'_>) {
         if self.next_due_us().is_none_or(|due_us| now_us < due_us) {
             return;
@@ -220,8 +221,8 @@ impl Pass {
         self.target = self.target.take().filter(|target| target.still_exists(context));
     }
 
-    /// The next chunk to read, from the current target or the next one. `None` at the end of the
-    /// pass.
+    /// The next chunk to scrub, from the current segment or checkpoint or else the next one. `None`
+    /// at the end of the pass.
     fn next_chunk(&mut self, context: &Context<'_>) -> Option<ChunkRead> {
         loop {
             if let Some((offset, bytes)) = self.target.as_ref().and_then(Target::next_chunk) {

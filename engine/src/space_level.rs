@@ -1,4 +1,5 @@
-//! Computes the space level, which determines what the caller may propose.
+//! Computes the space level: how scarce disk space is, which determines what the caller may
+//! propose. A slot is a preallocated log file.
 //!
 //! ```text
 //! Plenty   slots are ready or can be created
@@ -18,22 +19,23 @@ use crate::types::SpaceLevel;
 /// The inputs that determine the space level.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SpaceInputs {
-    /// Too few slots are free, and no more can be created.
+    /// Too few log files are free, and the disk has no space for more.
     pub(crate) is_starved: bool,
-    /// No further slot is available for entries.
+    /// The disk is full, and no further log file is available for entries.
     pub(crate) is_exhausted: bool,
     /// Free bytes in the active segment.
     pub(crate) open_bytes_left: u64,
-    /// Bytes of segments filled since the open.
+    /// Log file bytes used up since the engine was opened.
     pub(crate) consumed_bytes: u64,
 }
 
-/// Tracks the space level.
+/// Tracks how scarce disk space is, as a [`SpaceLevel`].
 #[derive(Debug)]
 pub(crate) struct SpaceGauge {
     room: SpaceLevel,
     slot_bytes: u64,
-    /// Log bytes consumed when the current half-slot budget began.
+    /// Log bytes written when the current budget began. While space is low, the budget allows half
+    /// a log file of space-freeing entries.
     budget_start: u64,
 }
 
@@ -52,8 +54,8 @@ impl SpaceGauge {
         (self.slot_bytes / 2).saturating_sub(consumed_bytes - self.budget_start)
     }
 
-    /// Restarts the budget for a durable checkpoint that began when the log had consumed
-    /// `consumed_bytes`.
+    /// Renews the budget for space-freeing entries after a checkpoint became durable. That
+    /// checkpoint began when `consumed_bytes` of log had been written.
     pub(crate) fn checkpoint_begun_at(&mut self, consumed_bytes: u64) {
         self.budget_start = self.budget_start.max(consumed_bytes);
     }
@@ -69,7 +71,8 @@ impl SpaceGauge {
 
     fn of(&self, inputs: SpaceInputs) -> SpaceLevel {
         let is_spent = self.budget_bytes_left(inputs.consumed_bytes) == 0;
-        // Without another slot, the rest of the active segment is reserved for Raft's own entries.
+        // If no further log file is available, the last quarter of the current one is reserved for
+        // Raft's own entries.
         let is_at_end = inputs.is_exhausted && inputs.open_bytes_left < self.slot_bytes / 4;
         match inputs.is_starved {
             true if mutant::is(Mutant::PaceIgnored) => SpaceLevel::Low,

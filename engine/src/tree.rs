@@ -98,7 +98,8 @@ impl<V: Clone> Tree<V> {
         hint.0.and_then(|path| self.root.follow(&path, key)).or_else(|| self.get(key))
     }
 
-    /// Prefetches the items of `keys` into the CPU cache, and returns a hint for each key.
+    /// Prefetches the items of `keys` into the CPU cache, and returns each key's probable position
+    /// as a hint for [`Tree::get_hinted`].
     ///
     /// A search in a tree much larger than the cache has several cache misses. Searching many keys
     /// together overlaps those misses.

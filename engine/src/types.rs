@@ -23,7 +23,7 @@ impl fmt::Display for Position {
     }
 }
 
-/// Raft's persistent term and vote. Repeated in every frame and segment header.
+/// Raft's persistent term and vote. Repeated in the header of every log write and segment.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub struct HardState {
     /// The current term.
@@ -39,38 +39,40 @@ pub struct Entry {
     pub index: u64,
     /// The entry's term.
     pub term: u64,
-    /// Caller-defined type tag. An open returns the entries of [`crate::Options::marked_kind`].
+    /// Caller-defined type tag. Recovery returns the entries whose tag is
+    /// [`crate::Options::marked_kind`].
     pub kind: u8,
     /// The entry's data; at most [`crate::Options::entry_bytes_max`] bytes.
     pub payload: Bytes,
 }
 
-/// An address on this node's disk: a slot and a 16-byte-aligned offset. It is meaningless on other
-/// nodes, and becomes invalid when the slot is reused; see [`crate::Reader::pin`].
+/// An address on this node's disk: a slot (log file) and a 16-byte-aligned offset. The address is
+/// meaningless on other nodes, and becomes invalid when the file is reused; see
+/// [`crate::Reader::pin`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Location(u64);
 
 impl Location {
-    /// Creates a location.
+    /// Creates the location of byte `offset` in log file `slot`.
     ///
-    /// Requires: `offset` is a multiple of 16 and below the maximum slot size.
+    /// Requires: `offset` is a multiple of 16 and below the maximum file size.
     pub fn new(slot: u32, offset: u64) -> Location {
         assert!(offset.is_multiple_of(RECORD_ALIGN_BYTES as u64));
         assert!(offset < SLOT_BYTES_MAX);
         Location((u64::from(slot) << 32) | (offset / RECORD_ALIGN_BYTES as u64))
     }
 
-    /// The slot's number.
+    /// The number of the log file.
     pub fn slot(self) -> u32 {
         u32::try_from(self.0 >> 32).expect("fits in 32 bits")
     }
 
-    /// The offset in the slot, in bytes.
+    /// The offset in the log file, in bytes.
     pub fn offset(self) -> u64 {
         (self.0 & u64::from(u32::MAX)) * RECORD_ALIGN_BYTES as u64
     }
 
-    /// The location `bytes` further into the same slot. `bytes` must be a multiple of 16.
+    /// The location `bytes` further into the same log file. `bytes` must be a multiple of 16.
     #[must_use]
     pub fn plus(self, bytes: usize) -> Location {
         Location::new(self.slot(), self.offset() + bytes as u64)
@@ -81,8 +83,8 @@ impl Location {
         self.0
     }
 
-    /// The inverse of [`Location::to_u64`]. Returns `None` if the offset exceeds the maximum slot
-    /// size.
+    /// The inverse of [`Location::to_u64`]. Returns `None` if the offset exceeds the maximum log
+    /// file size.
     pub fn from_u64(number: u64) -> Option<Location> {
         let location = Location(number);
         (location.offset() < SLOT_BYTES_MAX).then_some(location)
@@ -118,7 +120,7 @@ pub struct Append {
     pub hard_state: Option<HardState>,
     /// Drops every entry and continues after this position. Requires a durable checkpoint there.
     pub reset: Option<Position>,
-    /// Intact copies of faulty entries ([`crate::FaultyRange`]), in any order, each with its
+    /// Intact copies of corrupt entries ([`crate::FaultyRange`]), in any order, each with its
     /// original term and payload. Repairs do not truncate the log.
     pub repairs: Vec<Entry>,
     /// Entries with consecutive indices. If the first index is already in the log, that entry and
@@ -144,25 +146,26 @@ pub struct CheckpointInfo {
     pub at: Position,
     /// Whether the checkpoint was received from a peer.
     pub installed: bool,
-    /// While the checkpoint is retained, so are the log entries after this position. At most `at`.
+    /// While the checkpoint is retained, so are the log entries after this position, which is not
+    /// beyond `at`.
     pub keeps_after: Position,
     /// Size of the checkpoint's body.
     pub body_bytes: u64,
-    /// Durability watermark: every frame up to this sequence number was durable when the checkpoint
-    /// began.
+    /// Every log write (frame) up to this sequence number was durable when the checkpoint began.
     pub durable_seq: u64,
-    /// Number of slots that hold the checkpoint's values.
+    /// Number of log files that store the checkpoint's values.
     pub slots_count: u32,
 }
 
 impl CheckpointInfo {
-    /// Size of the slot table that precedes the body, including padding.
+    /// Size of the list of referenced log files that precedes the checkpoint's body, including
+    /// padding.
     pub(crate) fn table_bytes(&self) -> u64 {
         let bytes = u64::from(self.slots_count) * CHECKPOINT_SLOT_BYTES as u64;
         bytes.next_multiple_of(CHECKPOINT_SLOTS_ALIGN_BYTES as u64)
     }
 
-    /// Size of the slot table plus the body.
+    /// Size of the checkpoint's content: the list of referenced log files plus the body.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.table_bytes().saturating_add(self.body_bytes)
     }
@@ -171,35 +174,37 @@ impl CheckpointInfo {
 /// The disk space level, which determines the entries that may be appended.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub enum SpaceLevel {
-    /// Slots are ready or can be created. Any entry may be appended.
+    /// Free log files are ready or can be created. Any entry may be appended.
     #[default]
     Plenty,
-    /// No more slots can be created. The remaining space is for entries that free space or keep the
-    /// cluster running.
+    /// No more log files can be created. The remaining space is for entries that free space or keep
+    /// the cluster running.
     Low,
-    /// No more slots can be created, and the budget for space-freeing entries is spent until the
-    /// next checkpoint.
+    /// No more log files can be created, and the budget for space-freeing entries is spent until
+    /// the next checkpoint.
     Full,
 }
 
-/// The writer of a batch in a value segment.
+/// The component that wrote a batch of values outside the log, to a value segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ValuesOwner {
-    /// The caller, while receiving a snapshot.
+    /// The engine's caller wrote the batch while receiving a peer's snapshot.
     Snapshot,
-    /// The caller, while repairing corrupt values.
+    /// The engine's caller wrote the batch to replace corrupt values.
     Repair,
     /// The garbage collector.
     Cleaner,
 }
 
-/// A capture of the caller's state for a checkpoint: the slots that held its values at that time.
-/// Created by [`crate::Engine::value_slots`]; the default represents a state without values.
+/// Identifies a state that the caller captured for a checkpoint, and lists the log files (slots)
+/// that stored its values at that time. Created by [`crate::Engine::value_slots`]; the default
+/// represents a state without values.
 #[derive(Clone, Default, Debug)]
 pub struct ValueSlots {
     pub(crate) slots: Vec<u32>,
-    /// Capture number: counts the calls to [`crate::Engine::value_slots`] since the open, which
-    /// orders captures relative to value moves.
+    /// The capture number: counts the calls to [`crate::Engine::value_slots`] since the engine was
+    /// opened. The engine uses it to tell whether this state was captured before or after a value
+    /// was moved.
     pub(crate) capture_seq: u64,
 }
 
@@ -208,16 +213,17 @@ pub struct ValueSlots {
 pub struct Meta {
     /// The format version of every file.
     pub format: u16,
-    /// Random ID mixed into every frame header's checksum, so that frames of another log are
-    /// rejected.
+    /// Random ID mixed into the header checksum of every log write, so that data from another log
+    /// is rejected.
     pub log_id: u128,
     /// The node ID.
     pub node: u64,
-    /// Random ID that distinguishes a wiped directory from its predecessor.
+    /// Random ID chosen when the directory is created, which distinguishes a wiped and recreated
+    /// directory from its predecessor.
     pub incarnation: u128,
-    /// The size of every slot.
+    /// The size of every log file, in bytes.
     pub slot_bytes: u64,
-    /// At least this many slots exist.
+    /// A lower bound on the number of log files, which lets recovery detect missing ones.
     pub slots_min: u32,
     /// Application metadata; opaque to the engine and at most 64 KiB.
     pub application: Vec<u8>,

@@ -1,5 +1,5 @@
-//! Values addressed by location: reading, caching, writing, and the garbage collection that
-//! compacts live values to free slots.
+//! Values addressed by disk location: reading, caching, writing, and the garbage collection that
+//! compacts live values to free log files.
 
 pub(crate) mod batch;
 mod cache;

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Invariant: a file gets its final name only after it has been synced and completely read back
-//! (P18).
+//! (pitfall P18).
 
 #![deny(clippy::indexing_slicing)]
 
@@ -153,7 +153,8 @@ impl CheckpointHeader {
     }
 }
 
-/// Encodes the slot table, which precedes the body.
+/// Encodes the slot table that precedes a checkpoint's body: the numbers of the slot files that
+/// store the checkpoint's values.
 pub(crate) fn encode_slots(slots: &[u32]) -> Vec<u8> {
     let bytes = slots.len() * CHECKPOINT_SLOT_BYTES;
     let mut table = Vec::with_capacity(bytes.next_multiple_of(CHECKPOINT_SLOTS_ALIGN_BYTES));
@@ -164,7 +165,8 @@ pub(crate) fn encode_slots(slots: &[u32]) -> Vec<u8> {
     table
 }
 
-/// Decodes `count` slot numbers. Returns `None` if the table is too short.
+/// Decodes the `count` slot file numbers listed at the start of a checkpoint. Returns `None` if
+/// `table` is too short.
 pub(crate) fn decode_slots(table: &[u8], count: u32) -> Option<Vec<u32>> {
     let mut reader = Reader::new(table);
     (0..count).map(|_| reader.u32()).collect()
@@ -257,7 +259,8 @@ pub(crate) struct Verifier {
     header_crc: u32,
     next: u64,
     blocks: crc32fast::Hasher,
-    /// Whether a corrupt block was skipped.
+    /// Whether a corrupt block was skipped, which disables the check of the checksum over all
+    /// blocks.
     has_gap: bool,
 }
 
@@ -284,7 +287,8 @@ impl Verifier {
         self.next == block_count(self.header.info.stored_bytes())
     }
 
-    /// Bytes of the slot table that have not been verified yet.
+    /// Unverified bytes of the slot table, the list of slot files that precedes the checkpoint's
+    /// body.
     fn table_left(&self) -> usize {
         let seen = self.next * CHECKPOINT_BLOCK_BODY_BYTES as u64;
         let left = self.header.info.table_bytes().saturating_sub(seen);

@@ -1,5 +1,5 @@
 //! Reserves disk space for the next checkpoint in a spare file. On a full file system only a
-//! checkpoint frees slots, so a checkpoint must never wait for free space.
+//! checkpoint frees slots (preallocated log files), so a checkpoint must never wait for free space.
 //!
 //! ```text
 //! missing ── allocated ──▶ ready ── taken by a checkpoint ──▶ lent ── checkpoint ends ──▶ missing
@@ -13,8 +13,8 @@
 //! space that the next checkpoint needs.
 //!
 //! On a copy-on-write file system, overwriting a slot also takes space, so free space is part of
-//! the reserve. It is polled once a second, and a shortage is treated like a failure to create a
-//! slot.
+//! the reserve. Free space is polled once a second, and a shortage is treated like a failure to
+//! create a slot.
 
 use std::io;
 
@@ -24,15 +24,15 @@ use crate::error::Fault;
 use crate::format::SPARE_PATH;
 use crate::mutant::{self, Mutant};
 
-/// Minimum free space on a copy-on-write file system: two default-size slots, roughly what is
-/// written before the file system reclaims overwritten blocks.
+/// Minimum free space on a copy-on-write file system: two log files of the default size, roughly
+/// what is written before the file system reclaims overwritten blocks.
 const FREE_BYTES_MIN: u64 = 128 << 20;
 
-/// A preallocated file whose content is irrelevant.
+/// A preallocated file that reserves disk space for the next checkpoint, which overwrites it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SpareFile {
     pub(crate) file: FileId,
-    /// Allocated size.
+    /// The file's allocated size in bytes.
     pub(crate) bytes: u64,
 }
 
@@ -52,7 +52,7 @@ enum State {
 /// When to poll the file system's free space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FreeSpacePoll {
-    /// At the first opportunity.
+    /// Free space has never been polled; poll at the first opportunity.
     First,
     At(u64),
     /// The file system overwrites in place, so polling is unnecessary.
@@ -72,7 +72,8 @@ pub(crate) struct Spare {
 }
 
 impl Spare {
-    /// `found` is the spare file that existed at startup, if any.
+    /// Creates the checkpoint space reserve. `found` is the spare file that existed at startup, if
+    /// any.
     pub(crate) fn new(found: Option<SpareFile>) -> Spare {
         let state = found.map_or(State::Missing, State::Ready);
         Spare {
@@ -89,7 +90,7 @@ impl Spare {
         self.needed_bytes = bytes;
     }
 
-    /// Lends the spare file to a checkpoint, if the file is ready.
+    /// Hands the preallocated spare file to a checkpoint writer, if the file is ready.
     pub(crate) fn take(&mut self) -> Option<SpareFile> {
         let State::Ready(file) = self.state else { return None };
         self.state = State::Lent;
@@ -120,13 +121,14 @@ impl Spare {
         }
     }
 
-    /// Whether the last allocation failed for lack of space, or there is too little space for
+    /// Whether checkpoint space cannot be reserved: the last attempt to allocate the spare file
+    /// found the disk full, or a copy-on-write file system has too little free space for
     /// overwrites.
     pub(crate) fn is_starved(&self) -> bool {
         self.is_low_for_overwrites || self.retry_at_us.is_some() && self.is_too_small()
     }
 
-    /// Whether new slots may be created without taking space from the next checkpoint.
+    /// Whether new slot files may be created without taking disk space from the next checkpoint.
     pub(crate) fn allows_new_slots(&self) -> bool {
         !self.is_low_for_overwrites && !self.is_too_small() || mutant::is(Mutant::SlotsBeforeSpare)
     }
@@ -162,22 +164,23 @@ impl Spare {
     }
 
     fn poll(&mut self, now_us: u64, free_bytes: Option<u64>) {
-        // Hysteresis: require twice the minimum to recover, so that the space level does not flap.
+        // Hysteresis: a shortage ends only at twice the minimum free space, so that the reported
+        // space level does not flap.
         let wanted = if self.is_low_for_overwrites { 2 * FREE_BYTES_MIN } else { FREE_BYTES_MIN };
         self.is_low_for_overwrites = free_bytes.is_some_and(|free| free < wanted);
         let next = FreeSpacePoll::At(now_us.saturating_add(RETRY_US));
         self.poll = if free_bytes.is_some() { next } else { FreeSpacePoll::Never };
     }
 
-    /// Extends the file to 25% more than is needed.
+    /// Extends the spare file to 25% more than the next checkpoint is expected to need.
     fn grow(&mut self, from: SpareFile, disk: &mut dyn Disk) {
         let bytes = self.needed_bytes.saturating_add(self.needed_bytes / 4);
         self.state = State::Growing { from, bytes };
         submit(disk, Op::Allocate { file: from.file, bytes });
     }
 
-    /// Handles the completion of a create or extend. On a full file system, keeps the current size
-    /// and schedules a retry.
+    /// Handles the completion of creating or extending the spare file. On a full file system, keeps
+    /// the current size and schedules a retry.
     pub(crate) fn complete(
         &mut self,
         now_us: u64,
@@ -212,8 +215,8 @@ fn submit(disk: &mut dyn Disk, op: Op) {
 mod tests {
     use super::*;
 
-    /// On a btrfs that another process has filled, overwriting an existing slot can fail, which
-    /// would stop the node.
+    /// On a btrfs that another process has filled, even overwriting an existing log file can fail,
+    /// which would stop the node.
     #[test]
     fn copy_on_write_file_system_is_low_before_it_is_full() {
         let mut spare = Spare::new(None);

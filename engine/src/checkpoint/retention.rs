@@ -7,7 +7,7 @@
 //! Invariants:
 //! - The log reaches back to `keeps_after` of the oldest retained checkpoint. Recovery can
 //!   therefore fall back from a corrupt newest checkpoint, and a peer that receives a checkpoint
-//!   can catch up from the log (P40).
+//!   can catch up from the log (pitfall P40).
 //! - A newer checkpoint never retains more of the log than an older one.
 //! - A slot that holds a value of a retained checkpoint is not freed.
 
@@ -31,10 +31,10 @@ pub(crate) struct CheckpointFile {
     info: CheckpointInfo,
     salt: u64,
     file: FileId,
-    /// The slots that hold this checkpoint's values, ascending.
+    /// The numbers of the slot files that store this checkpoint's values, ascending.
     slots: Vec<u32>,
-    /// Capture number of the checkpointed state (see [`ValueSlots`]); 0 if the checkpoint predates
-    /// the open.
+    /// Orders the checkpointed state relative to value writes (see [`ValueSlots`]); 0 if the
+    /// checkpoint was written before the engine was opened.
     capture_seq: u64,
     pins: u32,
     readers: u32,
@@ -51,12 +51,12 @@ impl CheckpointFile {
         CheckpointFile { info, salt, file, slots, capture_seq, pins: 0, readers: 0 }
     }
 
-    /// The slots that hold this checkpoint's values.
+    /// The numbers of the slot files that store this checkpoint's values.
     pub(crate) fn slots(&self) -> &[u32] {
         &self.slots
     }
 
-    /// Capture number of the checkpointed state; see [`ValueSlots`].
+    /// The number that orders the checkpointed state relative to value writes; see [`ValueSlots`].
     pub(crate) fn capture_seq(&self) -> u64 {
         self.capture_seq
     }
@@ -85,7 +85,8 @@ impl CheckpointFile {
 enum Removal {
     Remove(String),
     RemovePart(String),
-    /// Syncs the directory, which makes the unlinking of snapshot parts durable.
+    /// Syncs the directory, which makes the unlinking of a partially received snapshot's files
+    /// durable.
     SyncPartRemoval,
     Shrink(FileId, u64),
     Close(FileId),
@@ -99,9 +100,10 @@ const SHRINK_BYTES: u64 = 8 << 20;
 pub(crate) struct Retained {
     kept: Vec<CheckpointFile>,
     infos: Vec<CheckpointInfo>,
-    /// The parts of one incoming snapshot, in order.
+    /// The files (parts) received so far of one incoming snapshot, in order.
     parts: Vec<CheckpointFile>,
-    /// Slots referenced by snapshot parts whose deletion is not durable yet.
+    /// Slot files that must not be reused yet: a deleted part of an incoming snapshot references
+    /// them, and the deletion is not durable.
     deleting_part_slots: BTreeSet<u32>,
     removals: VecDeque<Removal>,
     /// The deletion step in flight.
@@ -113,8 +115,10 @@ pub(crate) struct Retained {
 }
 
 impl Retained {
-    /// Requires: `kept` is sorted newest first. `parts` are in order and belong to one snapshot,
-    /// which is newer than every checkpoint.
+    /// Takes over the files found at startup.
+    ///
+    /// Requires: `kept` is sorted newest first. `parts` are the received pieces of one incoming
+    /// snapshot, in order, and that snapshot is newer than every checkpoint.
     pub(crate) fn new(kept: Vec<CheckpointFile>, parts: Vec<CheckpointFile>) -> Retained {
         let mut retained = Retained { kept, parts, ..Retained::default() };
         retained.refresh_infos();
@@ -129,8 +133,8 @@ impl Retained {
         self.infos.first().copied()
     }
 
-    /// The position up to which the log can be purged: every retained checkpoint contains these
-    /// entries and none retains them in the log. `None` with fewer than two checkpoints.
+    /// The position up to which the log can be purged: every retained checkpoint covers the entries
+    /// up to there, and none needs them kept in the log. `None` with fewer than two checkpoints.
     pub(crate) fn purgeable_upto(&self) -> Option<Position> {
         if mutant::is(Mutant::SlotFreedEarly) {
             return self.newest().map(|info| info.keeps_after);
@@ -141,13 +145,15 @@ impl Retained {
             .map(|info| info.keeps_after)
     }
 
-    /// The lowest capture number of the retained checkpoints, or `None` with fewer than two.
+    /// The lowest [`ValueSlots`] capture number among the retained checkpoints, which identifies
+    /// the oldest state that recovery may load. `None` with fewer than two checkpoints.
     pub(crate) fn oldest_capture_seq(&self) -> Option<u64> {
         let oldest = self.kept.iter().map(|kept| kept.capture_seq).min();
         oldest.filter(|_| self.kept.len() >= RETAINED_COUNT)
     }
 
-    /// The slots that hold values of a retained checkpoint or a snapshot part.
+    /// The slot files that store values of a retained checkpoint or of a partially received
+    /// snapshot.
     pub(crate) fn slots(&self) -> BTreeSet<u32> {
         let referenced =
             self.kept.iter().chain(&self.parts).flat_map(|kept| kept.slots.iter().copied());
@@ -165,14 +171,14 @@ impl Retained {
         self.parts.push(part);
     }
 
-    /// Whether snapshot parts are being deleted. Their file names must not be reused until that
-    /// finishes.
+    /// Whether the files of a partially received snapshot are being deleted. Their names must not
+    /// be reused until the deletion finishes.
     pub(crate) fn is_deleting_parts(&self) -> bool {
         let mut steps = self.removals.iter().chain(&self.failed).chain(&self.removing);
         steps.any(|removal| matches!(removal, Removal::SyncPartRemoval))
     }
 
-    /// Schedules all snapshot parts for deletion.
+    /// Schedules the deletion of all files received so far of an incoming snapshot.
     pub(crate) fn drop_parts(&mut self) {
         let parts = std::mem::take(&mut self.parts);
         if parts.is_empty() {
@@ -227,13 +233,14 @@ impl Retained {
         self.remove_superseded();
     }
 
-    /// The oldest pinned checkpoint. The log and slots that it needs are not freed until it is
-    /// unpinned.
+    /// The oldest pinned checkpoint. The log entries and slot files that it needs are not freed
+    /// until it is unpinned.
     pub(crate) fn pinned(&self) -> Option<&CheckpointFile> {
         self.kept.iter().rev().find(|kept| kept.pins > 0)
     }
 
-    /// Whether a pinned checkpoint or a snapshot part has values in `slot`.
+    /// Whether slot file `slot` stores values of a pinned checkpoint or of a partially received
+    /// snapshot.
     pub(crate) fn is_pinned(&self, slot: u32) -> bool {
         let mut pinned = self.kept.iter().filter(|kept| kept.pins > 0).chain(&self.parts);
         pinned.any(|kept| kept.slots.binary_search(&slot).is_ok())
@@ -248,7 +255,7 @@ impl Retained {
         self.remove_superseded();
     }
 
-    /// Deletes a checkpoint that was never published.
+    /// Deletes a finished checkpoint that was never added to the retained set.
     pub(crate) fn discard(&mut self, kept: &CheckpointFile) {
         self.remove(kept.info, kept.file);
     }
@@ -280,7 +287,8 @@ impl Retained {
         self.refresh_infos();
     }
 
-    /// Whether the retained checkpoints or parts may have changed since the last call.
+    /// Whether the set of retained checkpoints or of received snapshot parts may have changed since
+    /// the last call.
     pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
@@ -330,8 +338,8 @@ impl Retained {
         let removal = self.removing.take().expect("a deletion step is in flight");
         let is_part = |removal: &Removal| matches!(removal, Removal::RemovePart(_));
         match (removal, result) {
-            // Parts that are not unlinked yet would reappear after a restart and reference slots
-            // that have been reused.
+            // A snapshot part whose unlink failed would reappear after a restart, so the slot files
+            // that it references must not be reused yet.
             (removal @ Removal::SyncPartRemoval, Ok(_)) if self.failed.iter().any(is_part) => {
                 self.retry_later(now_us, removal);
             }
@@ -380,14 +388,15 @@ mod tests {
         CheckpointFile::new(info, 0, FileId(7), ValueSlots { slots, capture_seq: 0 })
     }
 
-    /// Starts the next deletion step, if one is due, and returns whether it unlinks a part.
+    /// Starts the next deletion step, if one is due, and returns whether that step unlinks a file
+    /// of a partially received snapshot.
     fn step(retained: &mut Retained, now_us: u64) -> Option<bool> {
         retained.advance(now_us, &mut SimDisk::new(1, SimFaults::none()).handle());
         retained.removing.as_ref().map(|removal| matches!(removal, Removal::RemovePart(_)))
     }
 
-    /// Regression: the unlink failed, the slots were reused, and after a restart a snapshot part
-    /// referenced them.
+    /// Regression: unlinking a part of an incoming snapshot failed, but its slot files were reused,
+    /// so after a restart the part referenced overwritten data.
     #[test]
     fn part_slots_are_retained_until_unlink_succeeds_on_full_disk() {
         let mut retained = Retained::new(Vec::new(), vec![part(vec![4]), part(vec![])]);

@@ -1,6 +1,6 @@
-//! Writes one checkpoint asynchronously, concurrently with the log. It fills a temporary file in
-//! chunks, trims it, syncs it, reads it back to verify it, renames it and syncs the directory
-//! (P18). Each step is one disk operation.
+//! Writes one checkpoint asynchronously, concurrently with the log. The writer fills a temporary
+//! file in chunks, trims it, syncs it, reads it back to verify it, renames it and syncs the
+//! directory (pitfall P18). Each step is one disk operation.
 //!
 //! Invariants:
 //! - Each byte is written to the file once.
@@ -36,7 +36,8 @@ const _: () = assert!(CHUNK_BYTES as u64 == CHUNK_BLOCKS * CHECKPOINT_BLOCK_BYTE
 const WRITES_MAX: usize = 1;
 /// Maximum full chunks queued for the disk before the writer applies backpressure.
 const WAITING_MAX: usize = 2;
-/// Bytes added to the file's allocation when the announced size was too small.
+/// Bytes added to the file's allocation when the checkpoint outgrows the size that the caller
+/// announced.
 const GROWTH_BYTES: u64 = 64 << 20;
 
 /// The result of writing a checkpoint.
@@ -61,8 +62,8 @@ enum State {
     Failing,
     Closing,
     Removing,
-    /// Syncing the directory after deleting a file that had its final name. The deletion must be
-    /// durable before the checkpoint's slots are freed.
+    /// Syncing the directory after deleting an aborted checkpoint that already had its final name.
+    /// The deletion must be durable before the slot files that the checkpoint references are freed.
     SyncingRemoval,
 }
 
@@ -84,14 +85,14 @@ pub(crate) struct CheckpointWriter {
     in_flight: usize,
     is_growing: bool,
     allocated: u64,
-    /// The spare file's original size, as a fallback while the file is being extended to the
-    /// announced size.
+    /// The original size of the preallocated file, while that file is being extended to the
+    /// checkpoint's announced size. The writer falls back to this size if the disk is full.
     spare_bytes: Option<u64>,
 
     header: CheckpointHeader,
     slots: ValueSlots,
     blocks: crc32fast::Hasher,
-    /// The chunk that is being filled.
+    /// The buffer in which the next write's checkpoint blocks are assembled.
     fill: AlignedBuf,
     sealed_in_fill: u64,
     sealed: u64,
@@ -105,8 +106,9 @@ pub(crate) struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
-    /// Starts writing a checkpoint whose values are in `slots`. `header` must be complete except
-    /// for the lengths. Without a spare file, `attempt` makes the temporary file's name unique.
+    /// Starts writing a checkpoint whose values are stored in the slot files `slots`. `header` must
+    /// be complete except for the lengths. If no preallocated `spare` file is given, `attempt`
+    /// makes the temporary file's name unique.
     pub(crate) fn begin(
         (origin, final_path): (CheckpointOrigin, String),
         header: CheckpointHeader,
@@ -160,8 +162,8 @@ impl CheckpointWriter {
         self.allocated = bytes;
         self.state = State::Filling;
         if announced > bytes {
-            // A local checkpoint may be smaller than announced, so it can fall back to the spare
-            // file's size. A peer's snapshot needs the full announced size.
+            // A local checkpoint may turn out smaller than announced, so on a full disk it can try
+            // to fit in the preallocated file. A peer's snapshot needs the full announced size.
             self.spare_bytes = Some(bytes).filter(|_| self.origin == CheckpointOrigin::Local);
             self.grow_to(announced, disk);
         }
@@ -217,7 +219,7 @@ impl CheckpointWriter {
         if self.failure.is_some() || self.is_finished {
             return;
         }
-        // Set first, so that `end_fill` shortens the last block to its final length.
+        // Set `is_finished` first, so that `end_fill` shortens the last block to its final length.
         self.is_finished = true;
         if self.in_block > 0 {
             self.seal();
@@ -467,8 +469,8 @@ impl CheckpointWriter {
     }
 
     fn continue_filling(&mut self, disk: &mut dyn Disk) {
-        // An extension is always the last operation submitted, so it is complete once nothing is in
-        // flight.
+        // Nothing is submitted after a file extension, so the extension is complete once no
+        // operation is in flight.
         if self.is_growing && self.in_flight == 0 {
             self.is_growing = false;
             self.spare_bytes = None;

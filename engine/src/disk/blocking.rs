@@ -26,7 +26,8 @@ pub(crate) struct Blocking<'a> {
     /// The directory name used in error messages.
     dir: String,
     next: u64,
-    /// Completions of operations that other components submitted.
+    /// Completions that arrived during a blocking wait but belong to asynchronous operations of
+    /// other engine components.
     other_completions: Vec<Completion>,
     completions: Vec<Completion>,
     /// Results not yet collected, by operation number.
@@ -103,7 +104,8 @@ impl<'a> Blocking<'a> {
     /// [`Blocking::wait_for`] before dropping `self`.
     fn submit(&mut self, op: Op) -> u64 {
         self.next += 1;
-        // No commits run yet, so this I/O can use the highest priority.
+        // Blocking I/O runs mostly at startup, when no log writes compete, so it can use the
+        // highest priority.
         self.disk.submit(Class::Commit, Owner::Blocking(self.next).tag(), op);
         self.next
     }

@@ -44,7 +44,7 @@ pub(super) struct DataDir {
     file_system: FileSystem,
 }
 
-/// The size and sync method of a newly opened file.
+/// The size of a newly opened file, and how its writes are made durable.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FileInfo {
     pub(super) bytes: u64,
@@ -81,8 +81,8 @@ impl DataDir {
         if self.file_system.copies_on_write()
             && let Ok(dir) = fs::openat(&self.root, dir, DIR_FLAGS, Mode::empty())
         {
-            // Failure is harmless: overwrites then consume space, and free space is monitored
-            // anyway.
+            // Failing to disable copy-on-write is harmless: overwrites then consume space, and free
+            // space is monitored anyway.
             file_system::disable_copy_on_write(&dir).ok();
         }
     }
@@ -209,7 +209,8 @@ fn utf8_name(name: &[u8]) -> io::Result<String> {
 fn accepts_direct_writes(root: &OwnedFd, durable_by: DurableBy) -> io::Result<bool> {
     let file = match open_anonymous(root) {
         Ok(file) => file,
-        // Inconclusive: each later open falls back to buffered I/O if it must.
+        // A full disk says nothing about direct I/O support. Assume support: each later open falls
+        // back to buffered I/O if it must.
         Err(Errno::NOSPC | Errno::DQUOT) => return Ok(true),
         Err(errno) if is_direct_unsupported(errno) => return Ok(false),
         Err(errno) => return Err(errno.into()),
@@ -237,7 +238,7 @@ fn open_anonymous(root: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     }
 }
 
-/// The temporary name of the probe file on file systems without `O_TMPFILE`.
+/// The name of the temporary file that tests for direct I/O on file systems without `O_TMPFILE`.
 const PROBE: &str = "PROBE.tmp";
 
 /// Writes with a single system call. Passes `RWF_DSYNC` only for durable writes, because some
@@ -272,7 +273,8 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
     }
 
-    /// Descriptor exhaustion is not a disk failure: a node that cannot create a slot keeps running.
+    /// Descriptor exhaustion is not a disk failure: a node that cannot create a log file keeps
+    /// running.
     #[test]
     fn descriptor_exhaustion_names_limit_and_is_retryable_for_new_files() {
         let error = open_error(Errno::MFILE, OpenMode::Existing);

@@ -21,7 +21,8 @@ pub(crate) struct Limited<D> {
     bytes_max: u128,
     bytes: BTreeMap<FileId, u64>,
     used: u128,
-    /// Completions of rejected operations, which never reached the inner disk.
+    /// Completions of allocations that exceeded the size limit, and so never reached the inner
+    /// disk.
     rejected: Vec<Completion>,
 }
 

@@ -85,7 +85,7 @@ impl DirLock {
 /// drop.
 #[derive(Debug)]
 pub struct InspectLock {
-    /// `None` if the directory is a copy without a lock file.
+    /// The locked `LOCK` file; `None` if the directory is a copy that has no such file.
     _file: Option<File>,
     _dir: File,
 }
@@ -120,8 +120,8 @@ impl InspectLock {
 
 const LOCK: &str = "LOCK";
 
-/// The directories that this process has locked. A disk finds its lock file here, so that callers
-/// cannot forget to pass it.
+/// The directories that this process has locked. The io_uring backend looks up its lock file here,
+/// so that callers cannot forget to pass the file.
 static HELD: Mutex<Vec<Held>> = Mutex::new(Vec::new());
 
 struct Held {
@@ -152,9 +152,9 @@ fn inode(file: impl AsFd) -> io::Result<Inode> {
     Ok((stat.st_dev, stat.st_ino))
 }
 
-/// Creates the missing components of `dir` with mode 0700 and syncs their parent directories (P9).
-/// Existing components are synced too, because an earlier start may have crashed between creating
-/// and syncing them.
+/// Creates the missing components of `dir` with mode 0700 and syncs their parent directories
+/// (pitfall P9). Existing components are synced too, because an earlier start may have crashed
+/// between creating and syncing them.
 fn create_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     for (_, parent) in names(dir).take_while(|(name, parent)| could_have_created(name, parent)) {
@@ -263,8 +263,8 @@ mod tests {
         }
     }
 
-    /// Regression: the parent of a bare name was never synced, and of several new directories only
-    /// the deepest was.
+    /// Regression: when a data directory was created, the parent of a relative path like `data` was
+    /// never synced, and of several new directories only the deepest was.
     #[test]
     fn every_path_component_is_paired_with_its_parent() {
         let parents = |dir| names(Path::new(dir)).map(|(_, parent)| parent).collect::<Vec<_>>();

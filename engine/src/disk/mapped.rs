@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use super::FileId;
 
-/// The window size, below the usual 8 MiB limit on locked memory.
+/// The size of the memory-mapped window, below the usual 8 MiB limit on locked memory.
 const WINDOW_BYTES: u64 = 4 << 20;
 
 /// A file opened read-only.
@@ -25,13 +25,13 @@ pub(super) struct OpenFile {
     pub(super) bytes: u64,
 }
 
-/// The single mapped window, shared by all files.
+/// The one file range that is memory-mapped at a time. All files share this window.
 #[derive(Default, Debug)]
 pub(super) struct Window {
     /// The file and byte offset at which the window starts.
     position: Option<(FileId, u64)>,
-    /// `None` if mapping failed. The failure is cached so that reads near a bad sector do not each
-    /// retry the mapping.
+    /// The mapped range, or `None` if mapping failed. The failure is cached so that reads near a
+    /// bad sector do not each retry the mapping.
     map: Option<Mmap>,
 }
 
@@ -140,7 +140,8 @@ mod tests {
         }
     }
 
-    /// Claiming a size of 0 makes mapping fail, which forces the fallback.
+    /// The test declares the file's size as 0, so that memory mapping fails and the read uses
+    /// `pread`.
     #[test]
     fn read_falls_back_when_mapping_fails() {
         let file = OpenFile { bytes: 0, ..file_of(&[7; 5_000]) };

@@ -68,7 +68,7 @@ impl OfflineDisk {
         let fd = fs::openat(&self.dir.root, name, flags, Mode::empty())?;
         let bytes = data_dir::file_bytes(&fd)?;
         // Drop cached pages: data that an earlier process wrote may never have reached the device
-        // (P5).
+        // (pitfall P5).
         fs::fadvise(&fd, 0, None, fs::Advice::DontNeed)?;
         self.opened += 1;
         let file = FileId(self.opened);

@@ -63,9 +63,9 @@ pub enum AnyDisk {
 }
 
 impl AnyDisk {
-    /// Registers a completion signal, for an owner that also waits on sockets and so cannot use
+    /// Registers a completion signal, for a caller that also waits on sockets and so cannot use
     /// [`Disk::wait`]. After a [`Disk::poll`] that returned nothing, `completed` is raised as soon
-    /// as another poll is due. It may also be raised spuriously.
+    /// as another poll is due. The signal may also be raised spuriously.
     ///
     /// Requires: no signal is registered yet, and no operation is in flight.
     pub fn signal(&mut self, completed: Signal) -> io::Result<()> {

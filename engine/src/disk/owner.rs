@@ -1,5 +1,5 @@
-//! Routes completions to components. A tag has the component in its top byte, and a number chosen
-//! by the component in the rest.
+//! Routes disk completions to the engine components that submitted the operations. An operation's
+//! tag has the component in its top byte, and a number chosen by the component in the rest.
 
 use crate::disk::Tag;
 use crate::types::CheckpointOrigin;
@@ -9,9 +9,10 @@ use crate::types::CheckpointOrigin;
 pub(crate) enum Owner {
     /// The write of the log frame with this sequence number.
     Frame(u64),
-    /// A step of slot preallocation.
+    /// A step of creating and zero-filling a new slot file.
     Slot,
-    /// A checkpoint writer, identified by the checkpoint's origin, and its step number.
+    /// A checkpoint writer, identified by the kind of checkpoint that it writes, and its step
+    /// number.
     Checkpoint(CheckpointOrigin, u64),
     /// A read of entries or of a checkpoint.
     Read(u64),
@@ -21,9 +22,9 @@ pub(crate) enum Owner {
     Scrub,
     /// A synchronous operation with this number.
     Blocking(u64),
-    /// The write of a VALUES frame.
+    /// The write of a VALUES frame, which stores values outside the Raft log.
     Values,
-    /// A garbage collector read from this slot.
+    /// A garbage collector read from the slot file with this number.
     Cleaner(u32),
     /// An operation on the spare file that reserves space for the next checkpoint.
     Spare,

@@ -34,11 +34,12 @@ const STRIDES: [u64; CLASSES] = [0, 1, 1, 2, 4, 4, 8, 16];
 /// The scheduling quantum. An operation is charged one stride per quantum, rounded up.
 const QUANTUM_BYTES: usize = 64 << 10;
 
-/// Commits count as idle once the other classes have transferred this many bytes since the last
-/// commit: about 10 ms of reading.
+/// Log writes (commits) count as idle once the other I/O classes have transferred this many bytes
+/// since the last commit: about 10 ms of reading.
 const COMMIT_IDLE_BYTES: usize = 8 << 20;
 
-/// The divisor applied to the other classes' limits while commits are active.
+/// While log writes (commits) are active, the in-flight limits of all other I/O classes are divided
+/// by this number.
 const COMMIT_DIVISOR: usize = 4;
 
 /// A limit on in-flight I/O.
@@ -67,7 +68,7 @@ impl Limit {
 pub(super) struct Limits {
     /// The limit of each [`Class`], in declaration order.
     pub(super) of_class: [Limit; CLASSES],
-    /// The combined limit of the bulk classes.
+    /// The combined in-flight limit of the bulk classes: all except `Commit` and `Read`.
     pub(super) bulk: Limit,
 }
 
@@ -121,19 +122,21 @@ impl Running {
 pub(super) struct Schedule<T> {
     queues: [VecDeque<(usize, T)>; CLASSES],
     running: [Running; CLASSES],
-    /// The in-flight total of all bulk classes.
+    /// The in-flight total of the bulk classes: all except `Commit` and `Read`.
     bulk: Running,
-    /// Virtual time up to which each class has been served.
+    /// For stride scheduling: the virtual time up to which each I/O class has been served.
     passes: [u64; CLASSES],
     virtual_now: u64,
-    /// Bytes that other classes have transferred since the last commit, capped at
+    /// Bytes that non-commit I/O has transferred since the last log write, capped at
     /// [`COMMIT_IDLE_BYTES`].
     bytes_since_commit: usize,
     limits: Limits,
 }
 
 impl<T> Schedule<T> {
-    /// Requires: no limit is 0.
+    /// Creates a scheduler with empty queues.
+    ///
+    /// Requires: every limit allows at least one operation.
     pub(super) fn new(limits: Limits) -> Schedule<T> {
         assert!(limits.bulk.operations > 0);
         assert!(limits.of_class.iter().all(|limit| limit.operations > 0));
@@ -152,7 +155,8 @@ impl<T> Schedule<T> {
     pub(super) fn push(&mut self, class: Class, bytes: usize, item: T) {
         let at = class as usize;
         if self.queues[at].is_empty() {
-            // A class earns no credit while it is idle.
+            // An idle I/O class must not accumulate bandwidth credit, so move it up to the current
+            // virtual time.
             self.passes[at] = self.passes[at].max(self.virtual_now);
         }
         self.queues[at].push_back((bytes, item));
@@ -163,12 +167,13 @@ impl<T> Schedule<T> {
         self.next_commit().or_else(|| self.next_other())
     }
 
-    /// Starts the next commit, unless the commit limit is reached.
+    /// Starts the next queued log write, unless the in-flight limit of the `Commit` class is
+    /// reached.
     pub(super) fn next_commit(&mut self) -> Option<(Permit, T)> {
         self.has_capacity(Class::Commit).then(|| self.start(Class::Commit))?
     }
 
-    /// Returns whether exactly one commit is queued and none is running.
+    /// Returns whether exactly one `Commit` operation (a log write) is queued and none is running.
     pub(super) fn is_lone_commit(&self) -> bool {
         self.queues[COMMIT].len() == 1 && self.running[COMMIT].operations == 0
     }
@@ -181,7 +186,8 @@ impl<T> Schedule<T> {
         };
         let class = match first(&OTHERS)? {
             class if !is_bulk(class) || self.has_bulk_capacity(class) => class,
-            // Hold back the other bulk classes too, or they could starve this one.
+            // The next bulk operation does not fit the combined limit. Start only foreground reads,
+            // or smaller bulk operations could starve it.
             _ => first(&[Class::Read])?,
         };
         self.start(class)
@@ -232,7 +238,8 @@ impl<T> Schedule<T> {
         next.is_some_and(|(bytes, _)| self.running[at].has_capacity(*bytes, limit))
     }
 
-    /// Returns the effective limit, which is reduced for other classes while commits are active.
+    /// Returns the effective in-flight limit of `class`. Non-commit classes get a reduced limit
+    /// while log writes are active.
     fn limit(&self, class: Class, limit: Limit) -> Limit {
         let is_reduced = class != Class::Commit && self.bytes_since_commit < COMMIT_IDLE_BYTES;
         if is_reduced { limit.during_commits() } else { limit }
@@ -356,7 +363,7 @@ mod tests {
     }
 
     /// Regression: garbage collection and checkpoints took most of the bandwidth while appends
-    /// waited for slot preallocation.
+    /// waited for a log file to be preallocated.
     #[test]
     fn urgent_preallocation_gets_half_of_bulk_bandwidth() {
         let mut schedule = Schedule::new(limits([1; CLASSES], 1));
@@ -370,7 +377,7 @@ mod tests {
             let (permit, _) = schedule.next_other().unwrap();
             served[permit.class as usize] += permit.bytes;
             if permit.class == Class::Growth {
-                // Slot preallocation submits each write after the previous one completes.
+                // Log file preallocation submits each write only after the previous one completes.
                 schedule.push(Class::Growth, 256 << 10, item);
             }
             schedule.finished(permit);
@@ -405,8 +412,8 @@ mod tests {
         }
     }
 
-    /// Regression: small operations of other bulk classes kept taking the freed capacity, and
-    /// starved a large one.
+    /// Regression: small background operations kept taking the freed capacity, and starved a large
+    /// operation of another I/O class.
     #[test]
     fn small_bulk_operations_do_not_starve_large_one() {
         let bulk = Limit::new(8, 1_000);

@@ -91,8 +91,9 @@ pub enum Unsynced {
     },
 }
 
-/// What power loss does to an [`Unsynced`] change. A size survives with [`Fate::New`] or
-/// [`Fate::Version`], and a directory entry only with [`Fate::New`]; any other fate undoes them.
+/// What power loss does to an [`Unsynced`] change. A size change survives with [`Fate::New`] or
+/// [`Fate::Version`], and a directory entry only with [`Fate::New`]; any other fate undoes the
+/// change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
     /// The newest unsynced state survives.
@@ -273,7 +274,8 @@ impl SimDisk {
         self.core.lock().volume.used_bytes()
     }
 
-    /// Fails the next submitted operation of `kind` with `error`. `WriteZero` causes a short write.
+    /// Fails the next submitted operation of `kind` with `error`. An `error` of `WriteZero` causes
+    /// a short write.
     pub fn fail_next(&self, kind: OpKind, error: io::ErrorKind) {
         self.core.lock().fail_after(kind, 0, error);
     }

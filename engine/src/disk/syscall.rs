@@ -29,15 +29,15 @@ use crate::buffer::AlignedBuf;
 /// Thread counts and I/O mode of the system call backend.
 #[derive(Clone, Copy, Debug)]
 pub struct SyscallOptions {
-    /// The number of threads dedicated to commits, which limits concurrent frame writes. At least
-    /// 1.
+    /// The number of threads dedicated to log writes, which limits how many run concurrently. At
+    /// least 1.
     pub commit_threads: usize,
-    /// The number of threads for all other operations. At least 1; with 2, reads need not wait for
-    /// bulk I/O.
+    /// The number of threads for all operations except log writes. At least 1; with 2, reads need
+    /// not wait for bulk I/O.
     pub other_threads: usize,
-    /// Whether the owner's next [`Disk::wait`] executes a lone commit itself. This saves two thread
-    /// switches if the owner waits soon after submitting. Such a wait lasts as long as the write,
-    /// regardless of its timeout and the waker.
+    /// Whether [`Disk::wait`] executes a log write on the calling thread, if no other log write is
+    /// queued or running. This saves two thread switches if the caller waits soon after submitting.
+    /// Such a wait lasts as long as the write, regardless of its timeout and the waker.
     pub inline_commits: bool,
     /// Whether to bypass the page cache.
     pub page_cache: PageCache,
@@ -87,7 +87,8 @@ impl SyscallDisk {
         Ok(disk)
     }
 
-    /// See [`AnyDisk::signal`](super::open::AnyDisk::signal).
+    /// Registers a signal that is raised when completions are ready; see
+    /// [`AnyDisk::signal`](super::open::AnyDisk::signal).
     pub(super) fn signal(&mut self, completed: Signal) -> io::Result<()> {
         assert!(!self.inline_commits, "inline commits require the owner to call `wait`");
         self.shared.completed.set(completed).map_err(|_| Errno::BUSY.into())
@@ -109,7 +110,8 @@ impl Disk for SyscallDisk {
         op.assert_aligned();
         let mut state = self.shared.state.lock();
         state.schedule.push(class, op.device_bytes(), (tag, op));
-        // If a second commit arrives, a worker takes the first, and the owner executes the second.
+        // With inline commits, a lone log write is left for the caller's next `wait`. If a second
+        // one arrives, a worker takes the first, and the caller executes the second.
         let is_left_to_owner = self.inline_commits && state.schedule.is_lone_commit();
         drop(state);
         match class {
@@ -206,7 +208,8 @@ fn limits(options: &SyscallOptions) -> Limits {
         of_class: [
             Limit::new(options.commit_threads, usize::MAX),
             Limit::new(others, 1 << 20),
-            // Growth, catch-up, garbage collection, checkpoint, background, scrub.
+            // The limits of the bulk I/O classes, in order: growth, catch-up, garbage collection,
+            // checkpoint, background, scrub.
             Limit::new(1, 512 << 10),
             Limit::new(bulk, 512 << 10),
             Limit::new(bulk, 512 << 10),
@@ -264,8 +267,8 @@ struct Shared {
 impl Wake for Shared {
     fn wake(&self) {
         if self.wake_flag.notify() {
-            // The owner holds the lock from checking the flag until it sleeps, so taking the lock
-            // here prevents a lost wake-up.
+            // The thread in `wait` holds the lock from checking the flag until it sleeps, so taking
+            // the lock here prevents a lost wake-up.
             drop(self.state.lock());
             self.owner.notify_one();
         }
@@ -299,7 +302,7 @@ impl Shared {
         }
     }
 
-    /// Publishes a completion and wakes the owner if it is asleep.
+    /// Publishes a completion and wakes the thread that sleeps in `wait`, if any.
     ///
     /// The calling worker picks up the operation that this completion unblocks, so no other worker
     /// needs waking.
@@ -338,7 +341,7 @@ impl Shared {
         let FileInfo { bytes, durable_by } = self.dir.file_info(&fd, direct)?;
         if !direct {
             // Drop cached pages: data that an earlier process wrote may never have reached the
-            // device (P5).
+            // device (pitfall P5).
             fs::fadvise(&fd, 0, None, fs::Advice::DontNeed)?;
         }
         let mut files = self.files.lock();

@@ -5,13 +5,13 @@
 //! - The buffers and paths that a submission entry points to belong to an `InFlightOp` in the
 //!   `Table`, from before submission until the completion is reaped, and are never freed in
 //!   between. Dropping the disk drains the ring, and leaks the operations that do not complete in
-//!   time (P8).
+//!   time (pitfall P8).
 //! - In-flight operations number at most the size of the submission queue, and half the size of the
 //!   completion queue. A push therefore always succeeds, and completions do not overflow. The
 //!   kernel must also support `IORING_FEAT_NODROP`.
-//! - Every result is checked against its request (P7). A caller submits a sync only after it has
-//!   seen the completions that the sync must cover, and this module submits one only after the
-//!   corresponding write has completed (P6).
+//! - Every result is checked against its request (pitfall P7). A caller submits a sync only after
+//!   it has seen the completions that the sync must cover, and this module submits one only after
+//!   the corresponding write has completed (pitfall P6).
 //! - The ring belongs to the first thread that polls or waits. An idle disk may move to another
 //!   thread, where its next use creates a new ring. A disk with operations in flight must not move,
 //!   because they are tied to the submitting thread. If it does, they and all later operations
@@ -54,10 +54,12 @@ const SUBMISSION_ENTRIES: u32 = 128;
 /// The limits on in-flight I/O.
 const LIMITS: Limits = Limits {
     of_class: [
-        // In practice, the log's limit on in-flight frames bounds commits.
+        // The limit for log writes. In practice, the log's own limit on in-flight writes is reached
+        // first.
         Limit::new(32, usize::MAX),
         Limit::new(64, 1 << 20),
-        // Growth, catch-up, garbage collection, checkpoint, background, scrub.
+        // The limits of the bulk I/O classes, in order: growth, catch-up, garbage collection,
+        // checkpoint, background, scrub.
         Limit::new(1, 512 << 10),
         Limit::new(8, 512 << 10),
         Limit::new(4, 512 << 10),
@@ -75,11 +77,12 @@ const _: () = assert!(LIMITS.total() < SUBMISSION_ENTRIES as usize);
 /// else.
 const KERNEL_WORKERS: [u32; 2] = [16, 2];
 
-/// The `user_data` of the waker's poll.
+/// The io_uring `user_data` of the poll request on the waker's eventfd.
 const WAKE: u64 = u64::MAX;
 
-/// The maximum number of kernel entries per poll. Allows a multi-step operation to finish if its
-/// steps complete inline, but bounds the loop if the kernel is short of memory and accepts nothing.
+/// The maximum number of `io_uring_enter` calls per poll. Allows a multi-step operation to finish
+/// if its steps complete inline, but bounds the loop if the kernel is short of memory and accepts
+/// nothing.
 const ROUNDS_MAX: u32 = 4;
 
 /// How long a dropped disk waits for in-flight operations before it leaks them.
@@ -163,14 +166,16 @@ impl UringDisk {
         })
     }
 
-    /// See [`AnyDisk::signal`](super::open::AnyDisk::signal).
+    /// Registers a signal that is raised when completions are ready; see
+    /// [`AnyDisk::signal`](super::open::AnyDisk::signal).
     pub(super) fn signal(&mut self, completed: Signal) -> io::Result<()> {
         assert!(self.table.is_empty(), "replacing the ring would lose in-flight operations");
         self.completed = Some(completed);
         self.renew()
     }
 
-    /// Binds the ring to the calling thread, following the invariants in the module documentation.
+    /// Binds the ring to the calling thread. After a move to another thread, creates a new ring if
+    /// the disk is idle, and otherwise fails all operations.
     fn attach(&mut self) {
         let here = thread::current().id();
         if self.owner == Some(here) || self.broken.is_some() {
@@ -194,7 +199,8 @@ impl UringDisk {
         if self.setup_flags == SetupFlags::Deferred {
             ring.register_enable_rings()?;
         }
-        // Ignore errors: the limit is optional, and kernels before 5.15 apply their own.
+        // Ignore errors: limiting the kernel's worker threads is optional, and kernels before 5.15
+        // apply their own limit.
         drop(ring.register_iowq_max_workers(&mut KERNEL_WORKERS.clone()));
         Ok(())
     }
@@ -376,7 +382,8 @@ impl UringDisk {
         }
     }
 
-    /// Converts a step's raw result, and takes ownership of the descriptor if the step opened one.
+    /// Converts the raw result of a completion queue entry, and takes ownership of the file
+    /// descriptor if the request opened one.
     fn outcome(&mut self, index: usize, result: i32) -> (Result<u32, Errno>, Option<OwnedFd>) {
         let Ok(count) = u32::try_from(result) else {
             return (Err(Errno::from_raw_os_error(-result)), None);
@@ -402,7 +409,8 @@ impl UringDisk {
         self.ready.push(Completion { tag: in_flight.tag, result });
     }
 
-    /// Waits for the steps that the kernel is executing, without submitting follow-up steps.
+    /// Waits for the requests that the kernel is executing, without submitting the follow-up steps
+    /// of multi-step operations.
     fn drain(&mut self) {
         let deadline = now() + DRAIN;
         while !self.table.is_empty() && self.broken.is_none() {
@@ -418,7 +426,7 @@ impl UringDisk {
                 .collect();
             for (user_data, result) in reaped {
                 let index = usize::try_from(user_data).expect("user_data is a table index");
-                // Close any descriptor that the step opened.
+                // Close any file descriptor that the completed request opened.
                 drop(self.outcome(index, result));
                 drop(self.table.remove(index));
             }

@@ -15,15 +15,15 @@ const NOTIFIED: u8 = 2;
 pub(super) struct WakeFlag(AtomicU8);
 
 impl WakeFlag {
-    /// Records a notification. Returns whether the owner is asleep or about to sleep, in which case
-    /// the caller must wake it.
+    /// Records a notification. Returns whether the waiting thread is asleep or about to sleep, in
+    /// which case the caller must wake it.
     #[must_use]
     pub(super) fn notify(&self) -> bool {
         self.0.swap(NOTIFIED, Ordering::AcqRel) == WAITING
     }
 
-    /// Announces that the owner is about to sleep. If a notification is pending, consumes it and
-    /// returns false.
+    /// Announces that the calling thread is about to sleep. If a notification is pending, consumes
+    /// it and returns false.
     #[must_use]
     pub(super) fn arm(&self) -> bool {
         let before = self.0.swap(WAITING, Ordering::AcqRel);
@@ -39,7 +39,7 @@ impl WakeFlag {
         self.0.load(Ordering::Acquire) == NOTIFIED
     }
 
-    /// Marks the owner as awake, which consumes all notifications so far.
+    /// Marks the waiting thread as awake, which consumes all notifications so far.
     pub(super) fn disarm(&self) {
         self.0.swap(IDLE, Ordering::AcqRel);
     }

@@ -116,8 +116,8 @@ impl<D: Disk> Engine<D> {
             && self.log.index().term_at(at.index).is_none_or(term_matches);
         let is_durable = match origin {
             CheckpointOrigin::Local => is_durable,
-            // A snapshot's entries need not be in this log, and its values were durable when their
-            // locations were reported.
+            // A peer's snapshot needs no durability check: its entries need not be in this log, and
+            // its values were durable when their locations were reported.
             CheckpointOrigin::Installed | CheckpointOrigin::Part => true,
         };
         if !is_durable && !mutant::is(Mutant::CheckpointAheadOfDurable) {
@@ -131,7 +131,8 @@ impl<D: Disk> Engine<D> {
         self.attempts += 1;
         let slots_count = u32::try_from(slots.slots.len()).expect("slots are numbered in 32 bits");
         let header = self.checkpoint_header(at, origin, slots_count);
-        // Cap the preallocation. A larger body runs out of space while it is written.
+        // Cap the preallocation, because a peer can announce any size. A body that really is larger
+        // runs out of space while it is written.
         let announced = bytes_announced.min(CHECKPOINT_RESERVED_BYTES_MAX);
         let (spare, path) = match origin {
             CheckpointOrigin::Part => {
@@ -214,7 +215,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Deletes all snapshot parts, including one that is being written.
+    /// Deletes all files received so far of an incoming snapshot, including one that is being
+    /// written.
     pub fn drop_parts(&mut self) {
         self.checkpoint_abort(CheckpointOrigin::Part);
         self.retained.drop_parts();
@@ -269,7 +271,8 @@ impl<D: Disk> Engine<D> {
                 if let Some(CheckpointInfo { at: newest, .. }) = self.retained.newest()
                     && newest.index >= info.at.index
                 {
-                    // A newer checkpoint of the other origin finished first.
+                    // A local checkpoint and a peer's snapshot were written concurrently, and the
+                    // newer one finished first.
                     self.retained.discard(&kept);
                     let error = CheckpointError::NotNewer { at: info.at, newest };
                     events.push(Event::CheckpointFailed { origin, error });
@@ -284,9 +287,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Commits or drops the snapshot values that were waiting for a checkpoint to end. A durable
-    /// installed checkpoint keeps its values even if a newer one finished first, because its file
-    /// exists until its deletion is durable.
+    /// After a checkpoint ends, keeps or drops the values received with a peer's snapshot. A
+    /// durably installed snapshot keeps its values even if a newer checkpoint finished first,
+    /// because the snapshot's file exists until its deletion is durable.
     fn resolve_snapshot_values(&mut self, origin: CheckpointOrigin, outcome: &Outcome) {
         if origin == CheckpointOrigin::Installed && matches!(outcome, Outcome::Durable(_)) {
             self.values.commit(ValuesOwner::Snapshot, self.installed_upto, self.capture_seq);
@@ -298,14 +301,15 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether an installed checkpoint or a part, which reference snapshot values, is being
-    /// written.
+    /// Whether a peer's snapshot, or a part of one, is being written. Such a file references values
+    /// received from the peer.
     pub(super) fn is_receiving(&self) -> bool {
         let [_, installed, part] = &self.writers;
         installed.is_some() || part.is_some()
     }
 
-    /// Log bytes after the newest checkpoint. A sealed segment counts as a whole slot.
+    /// Bytes of log written after the newest checkpoint. A finished segment counts with the full
+    /// size of its file.
     pub fn log_bytes_since_checkpoint(&self) -> u64 {
         let LogBytes { before, consumed } = self.log_bytes_at_checkpoint;
         before + (self.log.consumed_bytes() - consumed)

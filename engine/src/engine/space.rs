@@ -1,5 +1,5 @@
-//! Space management: frees slots, preallocates slots and checkpoint space, and reports the space
-//! level.
+//! Disk space management: frees slots (preallocated log files), preallocates new slots and
+//! checkpoint space, and reports how scarce space is.
 
 use super::Engine;
 use crate::checkpoint::bytes::file_bytes_of;
@@ -13,20 +13,21 @@ use crate::types::SpaceLevel;
 use crate::values::writer::ValueLog;
 
 impl<D: Disk> Engine<D> {
-    /// The current space level, which determines the entries that may be appended.
+    /// How scarce disk space is, which determines the entries that may be appended.
     pub fn space_level(&self) -> SpaceLevel {
         self.gauge.room()
     }
 
     /// Payload bytes that may be appended now. Appending more could deadlock on a full file system:
-    /// the entries would wait for slots that only later entries can free.
+    /// the entries would wait for log files that only later entries can free.
     pub fn appendable_bytes(&self) -> u64 {
         let slot_bytes = self.meta.slot_bytes;
         let bytes = match self.space_level() {
             SpaceLevel::Plenty => {
                 let slots = self.slots.ready_for_entries() as u64;
-                // A large entry can leave a quarter of a slot unused. Half a slot is always
-                // allowed, so that a new directory does not wait for its first slots.
+                // A large entry can leave a quarter of a slot file unused. Half a file is always
+                // allowed, so that a new directory does not wait for its first files to be
+                // preallocated.
                 let bytes = self.log.open_bytes_left() + slots * (slot_bytes / 4 * 3);
                 bytes.max(slot_bytes / 2)
             }
@@ -36,14 +37,14 @@ impl<D: Disk> Engine<D> {
         bytes.saturating_sub(self.log.queued_bytes() as u64)
     }
 
-    /// Whether the file system is full and few slots are free. This can be true before the space
-    /// level drops.
+    /// Whether the file system is full and few preallocated log files are free. This can be true
+    /// before [`Engine::space_level`] drops.
     pub fn is_short_of_slots(&self) -> bool {
         self.slots.is_starved() || self.slots.is_nearly_starved()
     }
 
     /// Bytes that two more checkpoints would free, if the first is taken at entry `at`.
-    /// `live_bytes` returns the live bytes of a slot.
+    /// `live_bytes` returns the bytes of live values in a slot file.
     ///
     /// Counts slots without live values, and the dead bytes of slots that become eligible for
     /// garbage collection after those checkpoints. Excludes what a pinned checkpoint retains.
@@ -69,9 +70,9 @@ impl<D: Disk> Engine<D> {
         self.expected_bytes = body_bytes;
     }
 
-    /// Frees the slots that are no longer needed. The log needs a slot while it holds a live entry.
-    /// A value writer needs a slot until every checkpoint reflects the values written to it. A
-    /// checkpoint needs the slots that hold its values.
+    /// Frees the slot files that are no longer needed. The log needs a slot while the slot holds a
+    /// live entry. A value writer needs a slot until every checkpoint reflects the values written
+    /// there. A checkpoint needs the slots that hold its values.
     pub(super) fn free_slots(&mut self) {
         let sealed = self.log.take_sealed().into_iter().chain(self.values.take_sealed());
         sealed.for_each(|segment| self.slots.seal(segment));
@@ -86,12 +87,12 @@ impl<D: Disk> Engine<D> {
         self.slots.free_unpinned();
     }
 
-    /// Preallocates space for the next checkpoint first, then slots.
+    /// Preallocates space for the next checkpoint first, then new log files.
     pub(super) fn reserve_space(&mut self, now_us: u64) {
         self.spare.set_needed_bytes(self.spare_bytes_needed());
         if !self.retained.is_removing() {
-            // A deletion in progress frees about as much as the spare file needs, so the spare file
-            // waits for it.
+            // Deleting an old checkpoint frees about as much space as the next one needs, so
+            // reserve that space only after the deletion.
             self.spare.advance(now_us, &mut self.disk);
         }
         self.slots.set_spare_starved(self.spare.is_starved());
@@ -100,9 +101,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Bytes to reserve: the size of the newest checkpoint or the caller's estimate, whichever is
-    /// larger. With fewer than two checkpoints, a new one deletes no old one, so space for the
-    /// missing ones is reserved too.
+    /// Bytes to reserve for the next checkpoint: the size of the newest one or the caller's
+    /// estimate, whichever is larger. With fewer than two checkpoints, a new one deletes no old
+    /// one, so space for the missing ones is reserved too.
     fn spare_bytes_needed(&self) -> u64 {
         let newest = self.retained.newest().map_or(0, |info| info.stored_bytes());
         let bytes = match newest.max(self.expected_bytes) {
@@ -126,7 +127,8 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// The slots that the writers and the checkpoints need. Readers are tracked separately.
+/// The slot files that the log, the value log and the checkpoints need. Readers are tracked
+/// separately.
 pub(super) fn needs(log: &Log, values: &ValueLog, retained: &Retained) -> Needs {
     let writers = log.slots_in_use().chain(values.slots_in_use()).collect();
     Needs { writers, checkpoints: retained.slots() }

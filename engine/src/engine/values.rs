@@ -17,7 +17,8 @@ use crate::values::read::{CachePolicy, Reader};
 use crate::values::writer::PlacedValues;
 
 impl<D: Disk> Engine<D> {
-    /// Returns a handle that other threads can use to look up values and pin slots.
+    /// Returns a handle that other threads can use to look up values and to keep their log files
+    /// from being reused.
     pub fn reader(&self) -> Reader {
         self.reader.clone()
     }
@@ -52,26 +53,27 @@ impl<D: Disk> Engine<D> {
         self.values.append(ValuesOwner::Repair, batch.take())
     }
 
-    /// Records that the caller's state now points to repair batch `id`, for those of its values
-    /// that are still live.
+    /// Records that the caller's state now points to the repaired copies in batch `id` (from
+    /// [`Engine::append_repaired_values`]), for those values that are still live.
     ///
     /// Requires: batches are passed in the order of their [`Event::ValuesPlaced`] events.
     pub fn commit_repaired_values(&mut self, id: u64) {
         self.values.commit(ValuesOwner::Repair, id, self.capture_seq);
     }
 
-    /// Captures the caller's current state for a checkpoint; `slots` are the slots that hold its
-    /// values. The captured state does not reflect values that the garbage collector moves later.
+    /// Records that the caller has captured its state for a checkpoint; `slots` are the slot files
+    /// that store that state's values. The captured state does not reflect values that the garbage
+    /// collector moves later.
     pub fn value_slots(&mut self, slots: Vec<u32>) -> ValueSlots {
         self.capture_seq += 1;
         ValueSlots { slots, capture_seq: self.capture_seq }
     }
 
-    /// Drops the snapshot values appended so far, except those of a durable checkpoint, and frees
-    /// their slots immediately.
+    /// Drops the values received so far with a peer's snapshot, except those of a durable
+    /// checkpoint, and frees their slot files immediately.
     ///
-    /// If an aborted installed checkpoint or part is still being deleted, the values are retained
-    /// until the deletion is durable, because a power loss could bring the file back.
+    /// If the file of an aborted snapshot or snapshot part is still being deleted, the values are
+    /// retained until the deletion is durable, because a power loss could bring the file back.
     pub fn drop_snapshot_values(&mut self) {
         let upto = self.values.newest_id();
         if self.is_receiving() && !mutant::is(Mutant::DroppedBeforeItsFile) {
@@ -81,7 +83,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether snapshot values are blocked until a slot is freed or created.
+    /// Whether the values of an incoming snapshot cannot be written until a slot file is freed or
+    /// created.
     pub fn snapshot_values_are_blocked(&self) -> bool {
         self.values.needs_slot(ValuesOwner::Snapshot) && self.slots.is_exhausted()
     }
@@ -110,8 +113,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Submits the next value frame, if any, and returns whether it did. The garbage collector goes
-    /// first, because its writes free slots.
+    /// Submits the next write to the value log, if any, and returns whether one was submitted. The
+    /// garbage collector goes first, because its writes free slot files.
     pub(super) fn send_values(&mut self, events: &mut Vec<Event>) -> bool {
         let waits_behind_snapshot = mutant::is(Mutant::CleanerBehindSnapshot)
             && self.values.has_waiting(ValuesOwner::Snapshot);
@@ -148,7 +151,8 @@ impl<D: Disk> Engine<D> {
         self.halted.is_none() && self.cleaning.is_due(now_us, self.log.consumed_bytes(), is_starved)
     }
 
-    /// Runs one step of garbage collection. `index` is the caller's state.
+    /// Runs one step of garbage collection. `index` tells the collector which values are live, and
+    /// learns their new locations.
     pub fn clean(&mut self, index: &mut dyn ValueIndex) {
         let mut context = CleanContext {
             slots: &mut self.slots,

@@ -15,12 +15,13 @@ use crate::format::{
 use super::points::Expected;
 use super::world::{IDENTITY, World, small_options};
 
-/// Size of a patch header: block, offset in the block (2 bytes), length, action.
+/// Size of the fuzz input that describes one patch to the checkpoint file: block, offset in the
+/// block (2 bytes), length, action.
 const PATCH_HEAD_BYTES: usize = 5;
 const PATH: &str = "ckpt/0000000000000004.ckpt";
 
-/// Fuzz target for checkpoints. The first byte selects whether the rest is a file or a list of
-/// patches.
+/// Fuzz target for checkpoints. The first byte selects whether the rest is a whole checkpoint file
+/// or a list of byte patches to a valid one.
 pub fn checkpoint_decode(data: &[u8]) {
     match data.split_first() {
         Some((mode, rest)) if mode % 2 == 0 => decode(rest),
@@ -88,8 +89,8 @@ thread_local! {
 }
 
 /// Opens the directory after patching its newest checkpoint. Unless checksums were recomputed, the
-/// open must return the original content, or quarantine the checkpoint and use the older one. With
-/// recomputed checksums it may also accept other content or reject the directory.
+/// open must return the original content, or set the corrupt checkpoint aside and use the older
+/// one. With recomputed checksums the open may also accept other content or reject the directory.
 fn open_patched(mode: u8, patches: &[u8]) {
     BASE.with_borrow_mut(|base| {
         let mut file = base.file.clone();

@@ -27,7 +27,8 @@ impl Default for Fuse {
 }
 
 impl Fuse {
-    /// Cuts the power instead of running operation number `left`, counted from 0.
+    /// Arms the fuse: `left` more disk operations run, and the next one causes a power loss
+    /// instead.
     pub fn set(&self, left: u64) {
         self.0.set(left);
     }

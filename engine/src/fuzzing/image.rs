@@ -1,4 +1,5 @@
-//! Fuzzes slot contents by patching a small valid log, optionally with recomputed checksums.
+//! Fuzzes log recovery by patching the files of a small valid log, optionally with recomputed
+//! checksums.
 
 use std::sync::OnceLock;
 
@@ -13,10 +14,11 @@ use super::world::{IDENTITY, MARKED_KIND, World, small_options};
 
 const SLOTS: usize = 3;
 const SLOT_BYTES: usize = 1 << 20;
-/// Size of a patch header: slot, block, offset in the block (2 bytes), length, action.
+/// Size of the fuzz input that describes one patch to a log file: file number, block, offset in the
+/// block (2 bytes), length, action.
 const PATCH_HEAD_BYTES: usize = 6;
 
-/// Runs recovery on slots patched by `data`. Recovery may fail but must not panic.
+/// Runs recovery on log files patched as `data` describes. Recovery may fail but must not panic.
 pub(super) fn recover_patched(data: &[u8]) {
     let Some((flags, mut patches)) = data.split_first() else { return };
     let mut slots = Patched(base(flags & 1 == 0));
@@ -63,7 +65,8 @@ pub(super) fn recover_patched(data: &[u8]) {
     }
 }
 
-/// Returns blank slots, or the slots of a small log that was written over several opens.
+/// Returns the contents of the log files to patch: all zeros, or a small valid log that was written
+/// across several restarts.
 fn base(is_blank: bool) -> Vec<Vec<u8>> {
     static INTACT: OnceLock<Vec<Vec<u8>>> = OnceLock::new();
     if is_blank {

@@ -16,8 +16,8 @@
 //! | I10 | Recovers identically after a power loss during the open | [`Explorer::cut_in_open`] |
 //! | I9, I8 | Still passes after free slots are reused | [`Explorer::continue_run`] |
 //!
-//! `log.rs` asserts I1 to I3, and each recovery checks them for every frame. The `damage` and
-//! `faults` tests cover I7 and I11.
+//! `engine/src/log.rs` asserts I1 to I3, and each recovery checks them for every frame. The
+//! `damage` and `faults` tests cover I7 and I11.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -35,24 +35,26 @@ use super::script::{cleaning_options, continue_run, run_steps};
 use super::slot_stats::SlotStats;
 use super::world::World;
 
-/// Maximum number of unsynced items for which all subsets are tried.
+/// If a crash point has at most this many unsynced sectors, sizes and names, every subset of them
+/// is tried as the survivors of a power loss.
 const EXHAUSTIVE_MAX: usize = 12;
-/// Random images per crash point: `DRAWS` if the subsets are too many to enumerate, otherwise
-/// `DRAWS_IF_EXHAUSTIVE`.
+/// Random power-loss outcomes per crash point: `DRAWS` if the unsynced changes have too many
+/// subsets to enumerate, otherwise `DRAWS_IF_EXHAUSTIVE`.
 const DRAWS: u64 = 256;
 const DRAWS_IF_EXHAUSTIVE: u64 = 24;
-/// Sampling intervals, in images, for the extra checks: a power loss during the open, reading all
-/// values, and appending more entries.
+/// The costly checks run on every nth crash image. These constants give n for a second power loss
+/// during recovery, for reading all values, and for appending more entries.
 const CUT_IN_OPEN_EVERY: u64 = 16;
 const VALUES_EVERY: u64 = 8;
 const CONTINUE_EVERY: u64 = 64;
-/// A script that fills slots before and after a checkpoint, so that free slots are reused.
+/// A test script that fills log files before and after a checkpoint, so that freed files are
+/// reused.
 const REUSE_SLOTS_SCRIPT: [u8; 8] = [13, 7, 11, 0, 10, 0, 13, 7];
 
 /// Selects what happens to the unsynced data at a crash point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Choice {
-    /// The nth differing item survives if bit n is set.
+    /// A bit mask: the nth unsynced change survives the power loss if bit n is set.
     Subset(u64),
     /// Random outcomes from this seed, including garbage, zeros and older versions of a sector.
     Draw(u64),
@@ -67,45 +69,46 @@ impl fmt::Display for Choice {
     }
 }
 
-/// Counts of the crash images tried and of their outcomes.
+/// Counts of the crash images (disk states after a simulated power loss) that were tried, and of
+/// their outcomes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Counters {
-    /// Scenarios run.
+    /// Number of scripted workloads that were run.
     pub scenarios: u64,
-    /// Crash points explored.
+    /// Number of moments at which a power loss was simulated.
     pub points: u64,
-    /// Crash points within an open.
+    /// Crash points that fell within the opening of a directory.
     pub points_in_open: u64,
-    /// Crash points at which every subset was tried.
+    /// Crash points at which every subset of the unsynced changes was tried.
     pub points_exhausted: u64,
-    /// Images that were opened.
+    /// Post-crash disk states that were recovered and checked.
     pub images: u64,
-    /// Images whose log ended cleanly at a frame boundary.
+    /// Crash images whose log ended with a complete write.
     pub whole: u64,
-    /// Images whose torn tail was truncated.
+    /// Crash images in which recovery truncated a torn write.
     pub torn: u64,
-    /// Images in which a snapshot had replaced the log.
+    /// Crash images in which a peer's snapshot had replaced the log.
     pub replaced: u64,
-    /// Images that were reopened after a power loss during their open.
+    /// Crash images that were recovered again after a second power loss during recovery.
     pub cut_in_open: u64,
-    /// Images whose values were all read back.
+    /// Crash images whose stored values were all read back after recovery.
     pub values_read: u64,
-    /// Images that were appended to and then reopened.
+    /// Crash images that were recovered, appended to, and recovered again.
     pub gone_on: u64,
-    /// Scenarios in which the garbage collector emptied a slot.
+    /// Scenarios in which the garbage collector emptied at least one log file.
     pub scenarios_cleaned: u64,
-    /// Slots that the garbage collector emptied.
+    /// Log files that the garbage collector emptied.
     pub slots_cleaned: u64,
-    /// Slots that were reused after the garbage collector emptied them.
+    /// Log files that were reused after the garbage collector emptied them.
     pub cleaned_reused: u64,
-    /// Slots that were reused after holding a value segment.
+    /// Log files that were reused after holding a value segment.
     pub values_reused: u64,
 }
 
 /// A crash image that recovered incorrectly.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ImageFailure {
-    /// The scenario's number.
+    /// The number of the failing scenario, which seeds its workload.
     pub scenario: u64,
     /// Index of the crash point in the scenario.
     pub point: usize,
@@ -115,8 +118,9 @@ pub struct ImageFailure {
     pub what: String,
 }
 
-/// Runs a scenario and checks its images until about `images_max` are done, counting them in
-/// `counters`. Starts at a crash point derived from `scenario` and wraps around.
+/// Runs the workload that `scenario` seeds, and checks recovery from about `images_max` of the disk
+/// states that a power loss could leave, counting them in `counters`. Starts at a crash point
+/// derived from `scenario` and wraps around.
 pub fn crash_images(
     scenario: u64,
     images_max: u64,
@@ -138,7 +142,8 @@ pub fn crash_images(
     Ok(())
 }
 
-/// Prints one image's content and expected state through `show`, then checks the image again.
+/// Reproduces one crash image: prints its content and expected state through `show`, then checks
+/// its recovery again.
 ///
 /// Panics if the check fails.
 pub fn replay(
@@ -179,8 +184,8 @@ pub fn replay(
     Ok(())
 }
 
-/// Options with slots so small that a script fills and reuses them. Three in eight scenarios enable
-/// garbage collection.
+/// Engine options with log files so small that a short script fills and reuses them. Three in eight
+/// scenarios enable garbage collection.
 fn options(scenario: u64) -> Options {
     Options {
         slot_bytes: 64 << 10,
@@ -192,8 +197,9 @@ fn options(scenario: u64) -> Options {
     }
 }
 
-/// Generates a random script. In three of four scenarios, at least half of the steps are chosen to
-/// fill and free slots, to receive snapshots, or to garbage-collect and reuse slots.
+/// Generates a random test script. In three of four scenarios, at least half of the steps are
+/// chosen to fill and free log files, to receive snapshots, or to garbage-collect and reuse log
+/// files.
 fn script_of(scenario: u64) -> Vec<u8> {
     let (steps, chosen_below, chosen): (_, _, &[u8]) = match scenario % 4 {
         0 => (30, 128, &[2, 12, 10, 8]),
@@ -276,7 +282,8 @@ impl Explorer {
         Ok(())
     }
 
-    /// Opens and checks one image. `count`, the image's serial number, selects the extra checks.
+    /// Simulates one power loss, then recovers and checks the result. `count`, the serial number of
+    /// this attempt, selects which sampled checks also run.
     fn try_image(
         &mut self,
         point: &CrashPoint,
@@ -329,8 +336,8 @@ impl Explorer {
         });
     }
 
-    /// Cuts the power again while the image is being opened. The next open must recover the same
-    /// state.
+    /// Cuts the power again while the crash image is being recovered. The next recovery must find
+    /// the same state as an uninterrupted one.
     fn cut_in_open(
         &mut self,
         point: &CrashPoint,
@@ -353,7 +360,7 @@ impl Explorer {
     }
 
     /// Appends to the recovered log, crashes and checks again. With garbage collection, continues
-    /// until the free slots are reused.
+    /// until the freed log files are reused.
     fn continue_run(&mut self) {
         let world = &mut self.world;
         if world.options.clean_below_percent > 0 {
@@ -370,7 +377,7 @@ impl Explorer {
     }
 }
 
-/// Generates the fate of each differing unsynced item in turn.
+/// Decides, one unsynced change at a time, what a power loss does to each.
 enum Fates {
     Subset(u64),
     Draw { style: u64, random: Random, last: Fate },
@@ -409,15 +416,16 @@ impl Fates {
     }
 }
 
-/// Picks a sector's fate. `style` selects a device behavior, `last` is the previous sector's fate,
-/// and `draw` is a random number below 16.
+/// Picks what a power loss does to an unsynced sector. `style` selects a device behavior, `last` is
+/// the previous sector's outcome, and `draw` is a random number below 16.
 fn drawn(style: u64, draw: u64, last: Fate) -> Fate {
     let survives = |is_kept| if is_kept { Fate::New } else { Fate::Old };
     match style {
-        // Runs of sectors share a fate, so frames survive or vanish whole, and tear where a run
-        // ends.
+        // Adjacent sectors share an outcome, so log writes survive or vanish whole, and tear where
+        // the outcome changes.
         3 | 4 if draw > 2 => last,
-        // Style 0 loses few sectors, styles 1 and 3 keep few, and style 2 keeps half.
+        // Device style 0 loses few unsynced sectors, styles 1 and 3 keep few, and style 2 keeps
+        // half.
         0 => survives(draw > 0),
         1 | 3 => survives(draw == 0),
         2 => survives(draw < 8),

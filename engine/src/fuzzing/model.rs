@@ -1,9 +1,9 @@
-//! A model of the caller's state: the live values and their locations. Scripts checkpoint it, and
-//! the garbage collector moves its values.
+//! A model of the caller's state: the live values and their locations. Test scripts checkpoint this
+//! state, and the garbage collector moves its values.
 //!
 //! Each entry's payload is a unique key followed by its value. The entry's index selects a cell,
-//! whose previous value becomes dead. Most cells are cold: their values long outlive the rest of
-//! their slot, which gives the garbage collector work.
+//! whose previous value becomes dead. Most cells are rarely overwritten (cold): their values long
+//! outlive the rest of their log file, which gives the garbage collector work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::values::cleaner::ValueIndex;
 
 /// Length of the key at the start of each payload. The rest is the value.
 pub(super) const KEY_BYTES: usize = 16;
-/// One in this many entries overwrites a cold cell.
+/// One in this many entries overwrites one of the model's long-lived (cold) values.
 const COLD_EVERY: u64 = 4;
 const COLD_CELLS: u64 = 7;
 const HOT_CELLS: u64 = 2;
@@ -58,7 +58,8 @@ impl ModelState {
         ModelState { applied, cells: (HOT_CELLS..).zip(values).collect() }
     }
 
-    /// Applies the next entry. An empty value clears the entry's cell.
+    /// Applies the next entry, whose value overwrites the model cell that its index selects. An
+    /// empty value clears that cell.
     pub(super) fn apply(&mut self, location: Location, payload: &Bytes) {
         self.applied += 1;
         let cell = cell_of(self.applied);
@@ -73,7 +74,7 @@ impl ModelState {
         self.cells.values()
     }
 
-    /// The slots that hold a live value.
+    /// The log files that store at least one live value of the model.
     pub(super) fn slots(&self) -> BTreeSet<u32> {
         self.values().map(|value| value.wanted.location.slot()).collect()
     }

@@ -23,7 +23,7 @@ enum Step {
 pub struct Content {
     /// Term and vote.
     pub hard_state: HardState,
-    /// The entry before the first one.
+    /// The position just before the log's first entry.
     pub start: Position,
     /// The entries after `start`, by index.
     pub entries: BTreeMap<u64, Entry>,
@@ -89,7 +89,7 @@ impl Content {
 pub struct Oracle {
     base: Content,
     steps: Vec<Step>,
-    /// Number of acknowledged steps.
+    /// How many of `steps` the engine has reported as durable.
     acknowledged: usize,
     written: u64,
 }

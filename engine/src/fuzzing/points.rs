@@ -12,7 +12,7 @@ use crate::types::CheckpointInfo;
 use super::model::ModelState;
 use super::oracle::Oracle;
 
-/// The state that recovery must find.
+/// The state that recovery must find after a power loss at a given moment.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Expected {
     pub(super) oracle: Oracle,
@@ -22,12 +22,13 @@ pub(super) struct Expected {
     pub(super) checkpoint_models: BTreeMap<u64, ModelState>,
 }
 
-/// One crash point.
+/// A moment at which a power loss is simulated: a copy of the disk, and the state that recovery
+/// must find.
 #[derive(Clone, Debug)]
 pub(super) struct CrashPoint {
     pub(super) image: SimImage,
     pub(super) expected: Expected,
-    /// Whether a directory was being opened.
+    /// Whether the engine was opening its directory at this crash point.
     pub(super) in_open: bool,
 }
 
@@ -52,7 +53,8 @@ impl Recorder {
         recording.in_open = in_open;
     }
 
-    /// During an open, records a crash point before `op` if `op` modifies the disk.
+    /// While the engine opens its directory, records a crash point before `op` if `op` modifies the
+    /// disk.
     pub(super) fn before(&self, device: &SimDisk, op: &Op) {
         let reads = matches!(op, Op::Read { .. } | Op::Close { .. });
         if !reads && self.0.borrow().in_open {

@@ -16,14 +16,18 @@ use super::world::{World, small_options};
 
 /// Maximum steps per script. Further input is ignored.
 pub(super) const STEPS_MAX: usize = 48;
-/// If a checkpoint step's amount exceeds this, the checkpoint's file is begun after a delay.
+/// If the argument byte of a script's checkpoint step exceeds this, the checkpoint's file is begun
+/// some time after the state is captured.
 const LATE_FROM: u64 = 200;
-/// If a snapshot step's amount is at least this, the snapshot is aborted.
+/// If the argument byte of a script's snapshot step is at least this, the snapshot transfer is
+/// aborted.
 const ABORTED_FROM: u8 = 192;
-/// At this rate, scrubbing one chunk takes as long as about a dozen frame writes.
+/// The scrubber's rate in test scripts: scrubbing one chunk takes as long as about a dozen log
+/// writes.
 const SCRUB_BYTES_PER_SECOND: u64 = 256 << 20;
 
-/// Tag bit that keeps the IDs of snapshot parts distinct from checkpoint indices.
+/// A bit set in the IDs of partially received snapshots, so that they cannot collide with
+/// checkpoint indices in `World::checkpoint_models`.
 const PART: u64 = 1 << 63;
 
 /// Runs a script, then crashes and reopens the directory.
@@ -34,7 +38,7 @@ pub fn run_script(script: &[u8]) {
     run(script, Options { clean_below_percent: 0, ..small_options() });
 }
 
-/// Like [`run_script`], with garbage collection and slots small enough to trigger it.
+/// Like [`run_script`], with garbage collection and log files small enough to trigger it.
 pub fn run_script_cleaned(script: &[u8]) {
     run(script, Options { slot_bytes: 64 << 10, frame_bytes_max: 12 << 10, ..cleaning_options() });
 }
@@ -84,15 +88,17 @@ pub(super) struct Runner {
     incoming: Option<(Snapshot, u64)>,
     /// The checkpoint in progress: position, origin and bytes pushed.
     pushing: Option<(Position, CheckpointOrigin, usize)>,
-    /// Whether to also store the incoming snapshot as a part.
+    /// Whether to also store the incoming snapshot as a resumable part
+    /// ([`CheckpointOrigin::Part`]).
     keeps_part: bool,
-    /// Turns left until the incoming snapshot is aborted.
+    /// Event-loop iterations left until the incoming snapshot is aborted.
     abort_in: Option<u64>,
     /// Position of a durable snapshot to which the log has not been reset yet.
     pending_reset: Option<Position>,
 }
 
-/// Checkpoint body size: more than one block, or short if the slots are small.
+/// The body size of test checkpoints: more than one 64 KiB block, or short if the log files are
+/// small.
 fn body_bytes(world: &World) -> usize {
     if world.options.slot_bytes < 1 << 20 { 700 } else { 70_000 }
 }
@@ -142,7 +148,7 @@ impl Runner {
         world.append_entries(self.term, 1, bytes);
     }
 
-    /// Appends enough large entries to fill and reuse slots.
+    /// Appends enough large entries to fill and reuse log files.
     fn fill(&mut self, world: &mut World, amount: u64) {
         for _ in 0..=amount % 8 {
             self.append_one(world, 200_000);
@@ -173,7 +179,7 @@ impl Runner {
         if let Event::CheckpointFailed { origin, .. } = event
             && *origin != CheckpointOrigin::Part
         {
-            // The checkpoint was aborted.
+            // On a healthy disk, a checkpoint fails only because the script aborted it.
             self.pushing = None;
         }
     }
@@ -183,7 +189,7 @@ impl Runner {
     }
 
     /// Begins a local checkpoint. If `amount` exceeds `LATE_FROM`, the excess is the number of
-    /// turns between capturing the state and beginning the file.
+    /// event-loop iterations between capturing the state and beginning the file.
     fn begin(&mut self, world: &mut World, amount: u64) {
         if self.is_checkpointing() {
             return;
@@ -192,7 +198,8 @@ impl Runner {
         // case.
         world.turn_now().expect("the disk is healthy");
         let at = applied(world, amount);
-        // An entry cannot be applied until it has a location.
+        // The model cannot apply an entry until the engine has assigned it a disk location, so skip
+        // the checkpoint until then.
         let Some(model) = world.model_after(at.index) else { return };
         let slots = capture(world, &model);
         world.model = model.clone();
@@ -206,8 +213,8 @@ impl Runner {
                 );
             }
             Err(CheckpointError::NotDurable { .. }) => {
-                // While a replacing frame is in flight, either version of the entry may be the
-                // durable one.
+                // While a write that replaces the entry is in flight, either version of the entry
+                // may be the durable one.
                 let is_settled = is_acknowledged && !world.oracle.is_being_replaced(at.index);
                 assert!(!is_settled, "{at} is acknowledged but not durable");
             }
@@ -228,8 +235,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Receives a snapshot from a peer. A large `amount` aborts it after some turns, at whatever
-    /// stage it has reached.
+    /// Receives a snapshot from a peer. A large `amount` aborts the transfer after some event-loop
+    /// iterations, at whatever stage it has reached.
     fn receive(&mut self, world: &mut World, amount: u8) {
         if self.is_checkpointing() {
             return;
@@ -251,7 +258,8 @@ impl Runner {
         let at = Position { index, term: self.term };
         let model = snapshot.into_model(index);
         let slots = capture(world, &model);
-        // Recovery may have found a part of another snapshot.
+        // Delete any partially received snapshot that recovery found, because parts of two
+        // snapshots must not mix.
         world.engine().drop_parts();
         if self.keeps_part {
             keep_part(world, at, &model);
@@ -289,7 +297,7 @@ impl Runner {
         }
     }
 
-    /// The log is reset to an installed snapshot as soon as that is durable.
+    /// Resets the log to an installed snapshot, once that snapshot is durable.
     fn reset_if_durable(&mut self, world: &mut World) {
         if let Some(at) = self.pending_reset.take() {
             world.append(None, Some(at), Vec::new());
@@ -323,8 +331,8 @@ impl Runner {
     }
 }
 
-/// Stores a whole snapshot as a single part. The body is a unique ID, because another snapshot may
-/// arrive at the same index, and a crash may bring back the deleted part.
+/// Stores a whole snapshot as one resumable part. The part's body is a unique ID, because another
+/// snapshot may arrive at the same index, and a crash may bring back the deleted part.
 fn keep_part(world: &mut World, at: Position, model: &ModelState) {
     let (slots, origin) = (capture(world, model), CheckpointOrigin::Part);
     if world.engine().checkpoint_begin(at, origin, 1 << 12, slots).is_ok() {
@@ -335,7 +343,8 @@ fn keep_part(world: &mut World, at: Position, model: &ModelState) {
     }
 }
 
-/// Captures the slots of `model` for a checkpoint.
+/// Tells the engine that `model` is captured for a checkpoint, and which log files store its
+/// values.
 fn capture(world: &mut World, model: &ModelState) -> ValueSlots {
     world.engine().value_slots(model.slots().into_iter().collect())
 }

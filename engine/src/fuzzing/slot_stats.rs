@@ -1,5 +1,5 @@
-//! Counts how often a script garbage-collects and reuses slots, as seen on the device, to show what
-//! its crash images cover.
+//! Counts how often a test script garbage-collects and reuses slots (log files), as seen on the
+//! device, to show what the crash tests cover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::format::{SEGMENT_HEADER_BYTES, slot_path};
 use crate::segment::header::{FirstBlock, SegmentHeader};
 use crate::segment::kind::SegmentKind;
 
-/// Identifies the segment that a slot currently holds.
+/// Identifies one use of a slot file, by the segment header that the file currently holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct SlotUse {
     kind: SegmentKind,
@@ -29,7 +29,8 @@ pub(super) struct SlotStats {
 }
 
 impl SlotStats {
-    /// Records that the garbage collector moved the last live value out of `slots`.
+    /// Records that the garbage collector moved the last live value out of each log file in
+    /// `slots`.
     pub(super) fn emptied(&mut self, slots: impl Iterator<Item = u32>) {
         let before = self.emptied.len();
         self.emptied.extend(slots);

@@ -63,14 +63,15 @@ fn read_entries(world: &mut World, back: u64, bytes: u64) {
             assert!(!entries.is_empty());
             for (index, entry) in (first..).zip(&entries) {
                 assert_eq!(entry.index, index);
-                // A queued entry does not replace the old one until it is in a frame.
+                // A queued entry does not replace the old one until it is submitted to the disk, so
+                // a read may still return the old one.
                 let is_newest = world.oracle.newest().entries.get(&index) == Some(entry);
                 let may_be_older = !world.oracle.is_settled() && world.oracle.was_appended(entry);
                 assert!(is_newest || may_be_older, "entry {index} of term {}", entry.term);
             }
         }
         Err(ReadError::Gone { log_start }) => assert!(first <= log_start.index),
-        // A queued entry is not in the log until it is in a frame.
+        // A queued entry is not readable until it is submitted to the disk.
         Err(ReadError::Beyond { .. }) => assert!(!world.oracle.is_settled() || first > last),
         Err(other) => panic!("entry {first}: {other}"),
     }
@@ -112,7 +113,8 @@ fn verify_copy(world: &World) {
 fn flip_and_open(world: &mut World, runner: &mut Runner, amount: u8, number: usize) {
     world.settle();
     if world.engine().status().slots_ready == 0 {
-        // Without a ready slot, the last frame may not be covered by a durability watermark.
+        // Without a free log file, the engine may be unable to record that its last write is
+        // durable, and a bit flip there would look like a torn write.
         return;
     }
     world.disk.kill();
@@ -128,11 +130,12 @@ fn flip_and_open(world: &mut World, runner: &mut Runner, amount: u8, number: usi
     let bit = (u64::from(amount) * 0x9E37_79B9 + number as u64 * 4099) % (bytes * 8);
     world.disk.flip_bit(path, bit);
     match world.try_open() {
-        // The engine was idle, so the last frame's watermark covers every frame with entries.
+        // The engine was idle, so its last write records all entries as durable, and no flipped
+        // entry can be mistaken for a torn write.
         Ok(recovered) => {
             let found = world.read_content(&recovered);
-            // If the snapshot that replaced the log is quarantined, recovery returns the log from
-            // before it.
+            // If the bit flip corrupts the snapshot that replaced the log, recovery sets that
+            // snapshot aside and returns the earlier log.
             let is_quarantined =
                 recovered.checkpoint != intact.checkpoint && intact.report.was_reset;
             let certain = if is_quarantined { expected.oracle.certain() } else { certain };

@@ -24,10 +24,10 @@ use crate::types::{
 use crate::values::batch::ValueBatch;
 use crate::values::read::CachePolicy;
 
-/// Number of turns after which a test considers the engine stuck.
+/// Number of event-loop iterations after which a test considers the engine stuck.
 const TURNS_MAX: usize = 200_000;
 
-/// Test options with small slots and short timeouts.
+/// Engine options for tests, with small log files and short timeouts.
 pub fn small_options() -> Options {
     Options {
         slot_bytes: 1 << 20,
@@ -45,7 +45,8 @@ pub fn small_options() -> Options {
     }
 }
 
-/// The kind of every third entry. Each open returns these entries in [`Recovered::marked`].
+/// The entry kind given to every third test entry. Recovery returns entries of this kind in
+/// [`Recovered::marked`].
 pub const MARKED_KIND: u8 = 2;
 
 fn kind_of(index: u64, term: u64) -> u8 {
@@ -65,22 +66,23 @@ pub struct World {
     pub engine: Option<Engine<FusedDisk>>,
     /// Tracks the content that recovery must find.
     pub oracle: Oracle,
-    /// Options for the next open.
+    /// The options with which the engine is next opened.
     pub options: Options,
     /// The newest checkpoint that was reported durable.
     pub checkpoint: Option<CheckpointInfo>,
-    /// The slots that hold the values of the next checkpoint.
+    /// The log files that the next checkpoint declares as storing its values.
     pub slots: Vec<u32>,
     /// Engine events that the test has not consumed yet.
     pub events: Vec<Event>,
-    /// The model state, as far as the script has applied the log.
+    /// A model of the application's state, as far as the test script has applied the log.
     pub(super) model: ModelState,
     /// The model state of each checkpoint that was begun, by index, and of each snapshot part, by
     /// ID.
     pub(super) checkpoint_models: BTreeMap<u64, ModelState>,
-    /// Records crash points, if set.
+    /// If set, records a copy of the disk at every moment at which a power loss should be
+    /// simulated.
     pub(super) recorder: Option<Recorder>,
-    /// Statistics on garbage-collected and reused slots.
+    /// Statistics on garbage-collected and reused log files.
     pub(super) slot_stats: SlotStats,
     opens: u64,
     seed: u64,
@@ -164,7 +166,7 @@ impl World {
         Expected { oracle, checkpoint: self.checkpoint, checkpoint_models }
     }
 
-    /// Replaces the state that the next open must find.
+    /// Replaces the state that the next recovery must find.
     pub(super) fn set_expected(&mut self, expected: &Expected) {
         let Expected { oracle, checkpoint, checkpoint_models } = expected.clone();
         self.oracle = oracle;
@@ -185,15 +187,15 @@ impl World {
         recovered
     }
 
-    /// Like [`World::open_and_check`], but makes the next frame open a new segment, as after a torn
-    /// write.
+    /// Like [`World::open_and_check`], but makes the next log write open a new segment, as after a
+    /// torn write.
     pub fn open_and_roll(&mut self, what: &str) -> Recovered {
         let recovered = self.open_and_check(what);
         self.roll();
         recovered
     }
 
-    /// Makes the next frame open a new segment.
+    /// Makes the next log write open a new segment.
     pub fn roll(&mut self) {
         self.engine().end_segment();
     }
@@ -302,7 +304,8 @@ impl World {
         }
     }
 
-    /// The model state after applying up to `index`, or `None` if an entry has no location yet.
+    /// The model state after applying the log up to `index`, or `None` if an entry has no disk
+    /// location yet.
     ///
     /// Requires: `index` is not below the applied index.
     pub(super) fn model_after(&mut self, index: u64) -> Option<ModelState> {
@@ -314,7 +317,7 @@ impl World {
         Some(model)
     }
 
-    /// Updates the slot statistics, if crash points are being recorded.
+    /// Updates the statistics on log file reuse, if crash points are being recorded.
     pub(super) fn count_slots(&mut self) {
         if self.recorder.is_some() {
             self.slot_stats.take(&self.disk, self.options.slot_bytes, &self.model.slots());
@@ -334,13 +337,13 @@ impl World {
     }
 
     /// Checks that every value of the model state and of each retained checkpoint is readable at
-    /// its recorded location (I9). Also checks that every unapplied entry has a location, which is
-    /// all that log replay gives a state machine (I8).
+    /// its recorded location (invariant I9). Also checks that every unapplied entry has a location,
+    /// which is all that log replay gives a state machine (invariant I8).
     pub(super) fn check_values(&mut self, what: &str) {
         let kept = self.engine().checkpoints().to_vec();
         let kept = kept.iter().map(|info| self.model_at(info.at.index));
         let mut checkpoint_models: Vec<ModelState> = kept.chain([self.model.clone()]).collect();
-        // The body of a snapshot part is its ID.
+        // Each stored part of an incoming snapshot has its key in `checkpoint_models` as its body.
         let mut bodies = Vec::new();
         let loaded = self.engine().load_parts(&mut |body| bodies.push(body.to_vec()));
         assert_eq!(loaded, Ok(()), "{what}: a part is corrupt");
@@ -395,7 +398,8 @@ impl World {
         }
     }
 
-    /// Advances simulated time to the next disk completion or timer, then calls `turn`.
+    /// Advances simulated time to the next disk completion or timer, then runs one iteration of the
+    /// engine's event loop.
     pub fn turn(&mut self) -> Result<(), EngineError> {
         let now_us = self.disk.now_us();
         let due = [self.disk.next_due(), self.engine().next_due_us()];
@@ -406,7 +410,7 @@ impl World {
         self.turn_now()
     }
 
-    /// Calls `turn` without advancing simulated time.
+    /// Runs one iteration of the engine's event loop without advancing simulated time.
     pub fn turn_now(&mut self) -> Result<(), EngineError> {
         let now_us = self.disk.now_us();
         let mut events = Vec::new();
@@ -425,7 +429,7 @@ impl World {
     fn note(&mut self, event: &Event) {
         match event {
             Event::Durable { write } => self.oracle.durable(*write),
-            // A snapshot part is not a checkpoint that recovery can restore.
+            // A part of an incoming snapshot is not a checkpoint that recovery can restore.
             Event::CheckpointDurable { origin, info } if *origin != CheckpointOrigin::Part => {
                 self.checkpoint = Some(*info);
             }
@@ -443,7 +447,7 @@ impl World {
         }
     }
 
-    /// Runs the engine until every write is durable and covered by a durability watermark.
+    /// Runs the engine until every write is durable and a later frame on disk records that fact.
     pub fn settle(&mut self) {
         self.turn_until("settle", |world| world.engine().is_idle());
         assert!(self.oracle.is_settled());
@@ -451,7 +455,7 @@ impl World {
 
     /// Runs the engine until `done` returns true.
     ///
-    /// Panics if the engine halts or `TURNS_MAX` turns pass first.
+    /// Panics if the engine halts or `TURNS_MAX` event-loop iterations pass first.
     pub fn turn_until(&mut self, what: &str, mut done: impl FnMut(&mut World) -> bool) {
         for _ in 0..TURNS_MAX {
             if done(self) {
@@ -477,7 +481,8 @@ impl World {
         self.engine().append(append);
     }
 
-    /// Appends repairs for faulty entries. Repairs do not change the oracle's expected content.
+    /// Appends replacement copies of corrupt entries. Repairs do not change the oracle's expected
+    /// content.
     pub fn repair(&mut self, repairs: Vec<Entry>) {
         let append = Append { write: self.oracle.next_write(), repairs, ..Append::default() };
         self.oracle.append(&append);
@@ -505,7 +510,8 @@ impl World {
         self.append(Some(HardState { term, vote }), None, Vec::new());
     }
 
-    /// Begins a checkpoint whose values are in `self.slots`. The caller pushes the body.
+    /// Begins a checkpoint whose values are stored in the log files `self.slots`. The caller pushes
+    /// the body.
     pub fn checkpoint_begin(
         &mut self,
         at: Position,
@@ -516,7 +522,8 @@ impl World {
         self.engine().checkpoint_begin(at, origin, 1 << 16, slots)
     }
 
-    /// Pushes as much of the body as the engine accepts. Returns whether the body is complete.
+    /// Pushes as much of a test checkpoint's body as the engine accepts. Returns whether the body
+    /// is complete.
     pub fn checkpoint_push(
         &mut self,
         at: Position,

@@ -14,14 +14,14 @@ use std::collections::BTreeMap;
 use crate::damage::Hole;
 use crate::segment::frame::FrameExtent;
 
-/// The holes that contain live entries, and the repairs of those entries.
+/// The runs of corrupt frames (holes) that contain live entries, and the repairs of those entries.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Holes {
-    /// The holes, keyed by their last frame's sequence number, which also identifies them in the
-    /// index.
+    /// Each run of corrupt frames, keyed by its last frame's sequence number, which also identifies
+    /// it in the log index.
     by_seq: BTreeMap<u64, Hole>,
-    /// For each readable entry in a hole, by index, the frame to read it from: its repair's frame
-    /// or its original one.
+    /// For each entry of a corrupt frame that is still readable, by index, the frame to read it
+    /// from: the frame with its repair, or its original one.
     readable: BTreeMap<u64, FrameExtent>,
 }
 
@@ -38,7 +38,7 @@ impl Holes {
         self.by_seq.get(&seq)
     }
 
-    /// Returns the sequence number of each hole's last frame.
+    /// Returns the sequence number of the last frame of each run of corrupt frames.
     pub(crate) fn seqs(&self) -> impl Iterator<Item = u64> {
         self.by_seq.keys().copied()
     }
@@ -75,7 +75,8 @@ impl Holes {
         ranges
     }
 
-    /// Returns the number of repairs stored in frames after `seq`.
+    /// Returns the number of repaired entries whose copy is in a frame with a sequence number above
+    /// `seq`.
     pub(crate) fn repairs_after(&self, seq: u64) -> u64 {
         self.readable.values().filter(|extent| extent.seq > seq).count() as u64
     }
@@ -90,7 +91,7 @@ impl Holes {
         self.readable = self.readable.split_off(&(index + 1));
     }
 
-    /// Drops the holes that no longer contain a live entry.
+    /// Stops tracking the runs of corrupt frames that no longer contain a live entry.
     pub(crate) fn keep(&mut self, mut is_live: impl FnMut(u64) -> bool) {
         self.by_seq.retain(|seq, _| is_live(*seq));
     }

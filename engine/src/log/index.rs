@@ -19,7 +19,7 @@ use crate::types::Position;
 
 mod faulty;
 
-/// How a frame stores the live entries that it covers.
+/// How a frame (one log write) stores the live entries that the index maps to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stored {
     /// The entries are in the frame's ENTRY records.
@@ -31,7 +31,7 @@ pub(crate) enum Stored {
     Damaged,
 }
 
-/// A frame that holds at least one live entry.
+/// The position and entry range of a log write (frame) that holds at least one live entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FrameRef {
     /// The index of the frame's first live entry.
@@ -50,9 +50,10 @@ pub(crate) struct LogIndex {
     /// The `(term, first index)` of each run of entries with equal terms.
     runs: VecDeque<(u64, u64)>,
     frames: VecDeque<FrameRef>,
-    /// The first live entry of the open frame, whose records are being applied.
+    /// The first live entry of the frame whose records are currently being applied to the index.
     open_first: Option<u64>,
-    /// Whether the open frame has replaced entries or reset the log.
+    /// Whether the frame whose records are currently being applied has replaced entries or reset
+    /// the log.
     open_replaces: bool,
     holes: Holes,
     /// Incremented whenever the log is truncated or reset.
@@ -79,7 +80,8 @@ impl LogIndex {
         self.generation
     }
 
-    /// Returns the first live entry applied since the last `end_frame`, or 0 if there is none.
+    /// Returns the index of the first live entry added since the last `end_frame`, or 0 if there is
+    /// none.
     pub(crate) fn open_first_index(&self) -> u64 {
         self.open_first.unwrap_or(0)
     }
@@ -167,7 +169,7 @@ impl LogIndex {
         self.keep_live_holes();
     }
 
-    /// Returns the term of a live entry or of the log start. Returns [`TERM_UNKNOWN`] for a faulty
+    /// Returns the term of a live entry or of the log start. Returns [`TERM_UNKNOWN`] for a corrupt
     /// entry whose term is not recorded elsewhere.
     pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.start.index {
@@ -261,8 +263,8 @@ mod tests {
         Hole { damage, end: 8192, last_seq: seq }
     }
 
-    /// Builds an index with entries 1 and 2 in a frame, 3 to 7 in a hole, and 8 in a frame. Within
-    /// the hole, only the term of entry 7 is known.
+    /// Builds an index with entries 1 and 2 in an intact frame, 3 to 7 in a corrupt one, and 8 in
+    /// an intact one. Of the corrupt entries, only the term of entry 7 is known.
     fn with_hole() -> LogIndex {
         let mut index = index_of(&[&[(1, 1), (2, 1)]]);
         index.append_lost_upto(at(7, 4), extent(1), hole(1));
@@ -271,7 +273,8 @@ mod tests {
         index
     }
 
-    /// Returns `(first, last, before, after)` for each faulty range.
+    /// Returns each range of unreadable entries as its first and last index and the nearest
+    /// positions with known terms before and after it.
     fn faulty(index: &LogIndex) -> Vec<(u64, u64, Position, Position)> {
         let ranges = index.faulty().into_iter();
         ranges.map(|range| (range.first, range.last, range.before, range.after)).collect()

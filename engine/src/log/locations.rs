@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use crate::types::Location;
 
-/// Payload locations by entry index.
+/// The disk locations of the payloads of unapplied entries, by entry index.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct EntryLocations {
     /// The index of the last applied entry.
@@ -33,7 +33,7 @@ impl EntryLocations {
         self.push_any(index, Some(location));
     }
 
-    /// Records entry `index` as faulty and drops all later entries.
+    /// Records entry `index` as corrupt, and so without a location, and drops all later entries.
     pub(crate) fn push_faulty(&mut self, index: u64) {
         self.push_any(index, None);
     }
@@ -55,7 +55,8 @@ impl EntryLocations {
         if let Some(at) = at.filter(|at| *at <= self.locations.len()) {
             self.locations.truncate(at);
         } else {
-            // A reset skipped the entries in between, or this entry replaces all tracked ones.
+            // `index` is not adjacent to the tracked entries: either a log reset skipped the
+            // indices in between, or this entry replaces all tracked ones.
             self.locations.clear();
             self.first = index;
         }

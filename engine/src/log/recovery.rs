@@ -29,14 +29,14 @@ mod confirm;
 mod holes;
 mod marked;
 
-/// Read access to the slot files.
+/// Read access to the slots, the preallocated files that store the log.
 pub(crate) trait Slots {
-    /// Returns the number of slots. Slots are numbered from 0.
+    /// Returns the number of log files (slots), which are numbered from 0.
     fn count(&self) -> u32;
-    /// Reads `bytes` at `offset` of a slot from the device, replacing the contents of `into`. Fills
-    /// unreadable blocks with bytes that fail every check, and returns their offsets.
+    /// Reads `bytes` at `offset` of log file `slot` from the device, replacing the contents of
+    /// `into`. Fills unreadable blocks with bytes that fail every check, and returns their offsets.
     ///
-    /// Requires: `offset` and `bytes` are multiples of the block size, and within the slot.
+    /// Requires: `offset` and `bytes` are multiples of the block size, and within the file.
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64>;
     /// Like [`Slots::read`] from offset 0, but calls `on_progress` with the growing prefix as data
     /// arrives. The last call receives all of the data.
@@ -53,7 +53,7 @@ pub(crate) trait Slots {
     }
 }
 
-/// The inputs to recovery other than the slots.
+/// The inputs to log recovery other than the log files themselves.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecoveryInput<'a> {
     /// The directory name used in error messages.
@@ -62,15 +62,15 @@ pub(crate) struct RecoveryInput<'a> {
     pub(crate) slot_bytes: u64,
     /// The valid checkpoints, newest first; at most two.
     pub(crate) checkpoints: &'a [CheckpointInfo],
-    /// Slots that a retained checkpoint needs. None of them has been reused since that checkpoint
-    /// became durable.
+    /// The log files that store values of a retained checkpoint. None of them has been reused since
+    /// that checkpoint became durable.
     pub(crate) held: &'a [u32],
     pub(crate) on_damage: OnDamage,
     /// Entries of this kind are returned to the caller, in [`RecoveredLog::marked`].
     pub(crate) marked_kind: Option<u8>,
 }
 
-/// The log state that recovery rebuilt from the slots.
+/// The log state that recovery rebuilt from the log files.
 #[derive(Clone, Debug)]
 pub(crate) struct RecoveredLog {
     pub(crate) hard_state: HardState,
@@ -79,49 +79,52 @@ pub(crate) struct RecoveredLog {
     pub(crate) locations: EntryLocations,
     /// The needed segments, oldest first. The last one was open at shutdown.
     pub(crate) chain: VecDeque<Segment>,
-    /// The salt of the newest segment, if the log can continue in it; see
-    /// [`RecoveredLog::can_resume`].
+    /// The random value (salt) that marks the newest segment's frames, if the log can keep
+    /// appending to that segment; see [`RecoveredLog::can_resume`].
     pub(crate) salt: Option<u64>,
     pub(crate) last_seq: u64,
-    /// The sequence number of the newest DATA frame.
+    /// The sequence number of the newest frame that changed the log or the hard state.
     pub(crate) data_seq: u64,
-    /// The highest durability watermark in the newest segment.
+    /// The highest frame sequence number that the newest segment records as durable.
     pub(crate) watermark_seq: u64,
     pub(crate) prev: Predecessor,
     pub(crate) number: u64,
-    /// The highest value segment number.
+    /// The highest number of any value segment, which stores values outside the log.
     pub(crate) values_number: u64,
     pub(crate) epoch: u64,
     pub(crate) frames: u64,
     pub(crate) bytes_scanned: u64,
     pub(crate) torn: Option<TornTail>,
-    /// The holes in the recovered log, in order, each with its state.
+    /// The runs of corrupt frames in the recovered log, in order, each with its repair state.
     pub(crate) holes: Vec<(Hole, HoleFate)>,
     /// Whether a checkpoint from a peer replaced the log.
     pub(crate) was_reset: bool,
-    /// The readable entries of the marked kind after the newest checkpoint, in index order.
+    /// The readable entries of kind [`RecoveryInput::marked_kind`] after the newest checkpoint, in
+    /// index order.
     pub(crate) marked: Vec<Entry>,
 }
 
 impl RecoveredLog {
-    /// Returns whether the log can continue in its newest segment. After a torn write it cannot,
-    /// because the leftover bytes must never be read again, and only a new segment header records
-    /// that. A new header must likewise record that a peer's checkpoint replaced the log.
+    /// Returns whether the log can keep appending to its newest segment. After a torn write it
+    /// cannot, because the leftover bytes must never be read again, and only a new segment header
+    /// records where the valid data ends. A new header must likewise record that a peer's
+    /// checkpoint replaced the log.
     fn can_resume(&self) -> bool {
         !self.chain.is_empty() && self.torn.is_none() && !self.was_reset
     }
 }
 
-/// The classification of the first invalid frame of the newest segment.
+/// Whether the first invalid frame of the newest segment is corruption or a torn write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// The frame had been durable.
+    /// The invalid frame had been durable, so it is corrupt and must not be truncated.
     Corrupt(Proof),
-    /// The frame or an earlier one was still in flight. The frame and all later ones are truncated.
+    /// The invalid frame or an earlier one was still in flight at the crash. The frame and all
+    /// later ones are truncated.
     Torn,
 }
 
-/// How much of a slot is read to classify it: the segment header and the first frame's header
+/// How much of each log file recovery reads first: the segment header and the first frame's header
 /// block.
 const START_BYTES: u64 = (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64;
 
@@ -136,7 +139,8 @@ const START_BYTES: u64 = (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64;
 /// | in the newest segment         | none, even if valid frames follow | torn: truncated |
 ///
 /// A segment header is a watermark because a roll waits for all earlier frames. It does not matter
-/// whether the header or a payload failed, because a write can tear anywhere (P10, P12, P13).
+/// whether the header or a payload failed, because a write can tear anywhere (pitfalls P10, P12,
+/// P13).
 ///
 /// Consecutive corrupt frames form a hole if their effect on the log is certain ([`ScannedHole`]),
 /// and their own segment or its successor covers them all. A watermark in a checkpoint or another
@@ -173,8 +177,8 @@ pub(crate) fn recover(
     }
 }
 
-/// Runs one recovery attempt. Fails if two reads differ, or if the `(slot, offset)` in `suspect`
-/// does not verify.
+/// Runs one recovery attempt. Fails if two reads differ, or if the data at `suspect`, a
+/// `(slot, offset)` whose reads differed in the previous attempt, does not verify.
 fn recover_attempt(
     slots: &mut dyn Slots,
     input: &RecoveryInput<'_>,
@@ -190,8 +194,8 @@ fn recover_attempt(
     }
     recovery.classify_tail(&mut segments, newest)?;
     if let Some(newest) = newest {
-        // Walk back again: truncation may have removed a record that made an older segment
-        // unnecessary.
+        // Look for older segments again: truncating the torn tail may have removed a record that
+        // made one of them unnecessary.
         recovery.walk_back(&headers, newest, &mut segments)?;
     }
     let log = recovery.replay(&segments, newest)?;
@@ -212,11 +216,12 @@ struct Recovery<'a> {
     tag: LogTag,
     bytes: Vec<u8>,
     bytes_scanned: u64,
-    /// For each slot, whether it starts with a valid segment header and that segment's first frame.
+    /// For each log file, whether it starts with a valid segment header and that segment's first
+    /// frame.
     has_valid_start: Vec<bool>,
-    /// For each slot, whether its first block is neither blank nor a valid segment header.
+    /// For each log file, whether its first block is neither blank nor a valid segment header.
     has_bad_header: Vec<bool>,
-    /// The highest value segment number.
+    /// The highest number of any value segment, which stores values outside the log.
     values_number: u64,
     torn: Option<TornTail>,
     /// The offsets of the unreadable blocks in the newest segment, ascending.
@@ -224,7 +229,7 @@ struct Recovery<'a> {
     /// The `(slot, offset)` of a frame or segment header whose two reads differed in the previous
     /// attempt.
     suspect: Option<(u32, u64)>,
-    /// The scanned entries of the marked kind, with their payload locations.
+    /// The scanned entries of kind [`RecoveryInput::marked_kind`], with their payload locations.
     marked: Vec<(Location, Entry)>,
 }
 
@@ -232,10 +237,10 @@ struct Recovery<'a> {
 struct Scanned {
     header: SegmentHeader,
     scan: Scan,
-    /// For each hole in the segment, the proof that it had been durable.
+    /// For each run of corrupt frames in the segment, the proof that it had been durable.
     proofs: Vec<Proof>,
-    /// The highest frame sequence number in the bytes read, from any use of the slot. `None` if
-    /// those bytes could miss a newer use of the slot.
+    /// The highest frame sequence number in the bytes read, including frames from other uses of the
+    /// log file. `None` if too little was read to rule out a newer use.
     newest_seq: Option<u64>,
 }
 
@@ -262,14 +267,14 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Reads the first `bytes` of a slot into `self.bytes`. Returns the offsets of unreadable
-    /// blocks.
+    /// Reads the first `bytes` of log file `slot` into `self.bytes`. Returns the offsets of
+    /// unreadable blocks.
     fn read(&mut self, slot: u32, bytes: u64) -> Vec<u64> {
         self.bytes_scanned += bytes;
         self.slots.read(slot, 0, bytes, &mut self.bytes)
     }
 
-    /// Reads the start of every slot, and returns the log segment headers by segment number.
+    /// Reads the start of every log file, and returns the log segment headers by segment number.
     fn headers(&mut self) -> Result<BTreeMap<u64, SegmentHeader>, OpenError> {
         let mut headers: BTreeMap<u64, SegmentHeader> = BTreeMap::new();
         for slot in 0..self.slots.count() {
@@ -329,8 +334,8 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Returns the log start. Entries up to it were dropped by a reset, or are in every checkpoint
-    /// and retained by none.
+    /// Returns the position after which entries are still needed. Earlier entries were dropped by a
+    /// reset, or every retained checkpoint covers them and none needs them kept in the log.
     fn log_start(&self, newest: Option<SegmentHeader>) -> Position {
         let stated = newest.map(|header| header.log_start).unwrap_or_default();
         match self.input.checkpoints {
@@ -339,8 +344,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Reads and scans a segment. If it has a successor, its frames and holes must reach exactly
-    /// the end that the successor records.
+    /// Reads and scans a segment. If the segment has a successor, its valid and corrupt frames must
+    /// reach exactly the end that the successor's header records.
     fn scan_segment(
         &mut self,
         header: SegmentHeader,
@@ -348,8 +353,8 @@ impl<'a> Recovery<'a> {
     ) -> Result<Scanned, OpenError> {
         let stated = successor.map(|successor| {
             let ValidEnd { end, last_seq, last_crc, .. } = successor.before;
-            // Any segments between the two held no records, so the successor describes the log as
-            // of this segment's end.
+            // Any segments between this one and `successor` held no records, so the successor's
+            // header describes the log as of this segment's end.
             StatedEnd { end, last_seq, last: Predecessor { crc: last_crc, ..successor.prev } }
         });
         let read_bytes = stated.map_or(self.input.slot_bytes, |stated| stated.end);
@@ -386,8 +391,8 @@ impl<'a> Recovery<'a> {
         Ok(Scanned { header, scan, proofs, newest_seq })
     }
 
-    /// Classifies the invalid frames of the newest segment in order, to find its holes and the end
-    /// of the log.
+    /// Classifies each invalid frame of the newest segment as corrupt or torn, in order, to find
+    /// the end of the log.
     fn classify_tail(
         &mut self,
         segments: &mut VecDeque<Scanned>,
@@ -440,8 +445,9 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Collects the watermarks that may cover the first invalid frame, `first_seq`. The first one
-    /// returned is `watermark_seq`, the highest watermark in the frame's own segment.
+    /// Collects the evidence that may prove the first invalid frame, `first_seq`, to have been
+    /// durable. The first item returned is `watermark_seq`, the highest sequence number that the
+    /// frame's own segment records as durable.
     fn witnesses(
         &mut self,
         segments: &VecDeque<Scanned>,
@@ -517,15 +523,15 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Returns the highest watermark of any log frame in `slot`, which must not hold the newest
-    /// segment.
+    /// Returns the highest sequence number that any log frame in file `slot` records as durable.
+    /// `slot` must not hold the newest segment.
     fn watermark_in(
         &mut self,
         slot: u32,
         newest: Option<SegmentHeader>,
     ) -> Result<Option<u64>, OpenError> {
-        // Ignore unreadable blocks here: they matter only if the device also lost an acknowledged
-        // write.
+        // Ignore unreadable blocks in this log file: they matter only if the device also lost an
+        // acknowledged write.
         self.read(slot, self.input.slot_bytes);
         self.confirm_older(slot, newest)?;
         Ok(log_headers(&self.bytes, slot, self.tag).map(|frame| frame.durable_seq).max())
@@ -539,8 +545,8 @@ impl<'a> Recovery<'a> {
         !unreadable.is_empty() || frames.any(|frame| frame.seq >= seq)
     }
 
-    /// Returns the length of the slot prefix that must contain the header of a segment's second
-    /// frame.
+    /// Returns how many bytes at the start of a log file are certain to include the header of its
+    /// segment's second frame.
     fn second_frame_bytes(&self) -> u64 {
         (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64 + self.input.slot_bytes / 4
     }
@@ -602,8 +608,9 @@ impl<'a> Recovery<'a> {
     fn replay_segment(&self, segment: &Scanned, log: &mut RecoveredLog) -> Result<(), OpenError> {
         let Scanned { header, scan, proofs, .. } = segment;
         if header.prev.last != log.index.last() {
-            // The only valid mismatch: an earlier startup found a newer checkpoint from a peer, and
-            // recorded the log as empty after it.
+            // A segment header may disagree with the replayed log in only one case: an earlier
+            // startup found a newer checkpoint from a peer, and recorded the log as empty after
+            // that checkpoint.
             if header.log_start != header.prev.last {
                 return Err(self.index_mismatch(
                     header.slot,
@@ -615,7 +622,7 @@ impl<'a> Recovery<'a> {
         }
         log.hard_state = header.hard_state;
         log.watermark_seq = header.first_seq - 1;
-        // Assume that a hole contained records.
+        // The content of corrupt frames is unknown, so assume that they contained records.
         let mut has_records = !scan.holes.is_empty();
         let mut holes = scan.holes.iter().zip(proofs).peekable();
         for frame in &scan.frames {
@@ -672,8 +679,8 @@ impl<'a> Recovery<'a> {
         if let Some(CheckpointInfo { at, installed: true, .. }) = checkpoint
             && log.index.term_at(at.index) == Some(TERM_UNKNOWN)
         {
-            // Without the entry's term, it is unknown whether the checkpoint matches the log or
-            // replaces it.
+            // The entry at the peer checkpoint's index is corrupt and its term is lost, so it is
+            // unknown whether the checkpoint matches the log or replaces it.
             let faulty = log.index.faulty_in(&log.index.frame_of(at.index));
             let (dir, damage) = (self.input.dir.to_owned(), Box::new(faulty.hole.damage));
             return Err(OpenError::Damaged { dir, damage });

@@ -29,8 +29,8 @@ use crate::types::{CheckpointInfo, HardState, Meta, Position};
 pub struct Inspection {
     /// The directory's identity and application metadata.
     pub meta: Meta,
-    /// The state that an open would recover. Inspection quarantines nothing and collects no marked
-    /// entries, so both lists are empty.
+    /// The state that opening the directory would recover. Inspection changes nothing and collects
+    /// no entries, so `report.quarantined` and `marked` are empty.
     pub recovered: Recovered,
     /// The valid checkpoints, newest first; at most two.
     pub checkpoints: Vec<CheckpointInfo>,
@@ -39,35 +39,36 @@ pub struct Inspection {
     /// Segments with a valid header that are retained only for a checkpoint's values. Log segments
     /// come before value segments, each sorted by number.
     pub held: Vec<HeldSegment>,
-    /// Corruption in slots that are retained only for a checkpoint's values.
+    /// Corruption in log files that are retained only for a checkpoint's values.
     pub rotten: Vec<Damage>,
 }
 
-/// A segment that only checkpoints need.
+/// A segment that the log no longer needs, but that stores values of a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HeldSegment {
     /// Whether this is a log segment or a value segment.
     pub kind: SegmentKind,
-    /// The segment's number, counted per kind.
+    /// The segment's number. Log segments and value segments are numbered separately.
     pub number: u64,
-    /// The slot that holds the segment.
+    /// The number of the log file that holds the segment.
     pub slot: u32,
 }
 
 impl Inspection {
-    /// The segment in `slot`, if only checkpoints need it and its header is valid.
+    /// The segment in log file `slot`, if it is retained only for a checkpoint's values and its
+    /// header is valid.
     pub fn held_in(&self, slot: u32) -> Option<HeldSegment> {
         self.held.iter().find(|held| held.slot == slot).copied()
     }
 }
 
-/// Verifies everything that an open reads, both checkpoints completely, and the slots that only
-/// checkpoints need. Modifies nothing. `dir_for_messages` is the path shown in errors.
+/// Verifies everything that recovery reads, both checkpoints completely, and the log files that
+/// only checkpoints need. Modifies nothing. `dir_for_messages` is the path shown in errors.
 ///
-/// If no successor records a segment's end, corruption is detected only where a later frame's
-/// watermark covers it. The values in such a segment have their own checksums.
+/// If no successor records a segment's end, corruption is detected only where a later frame records
+/// the corrupt one as durable. The values in such a segment have their own checksums.
 ///
-/// Errors: any error for which an open would reject the directory.
+/// Errors: any error for which opening would reject the directory.
 pub fn verify<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Inspection, OpenError> {
     let mut opening = Opening::new(&mut disk, dir_for_messages);
     let meta = opening.load_meta()?;
@@ -84,7 +85,7 @@ pub fn verify<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Inspectio
 }
 
 impl Opening<'_> {
-    /// Lists the corrupt checkpoints. Also verifies all of the older checkpoint, which an open
+    /// Lists the corrupt checkpoints. Also verifies all of the older checkpoint, which recovery
     /// reads only partly.
     fn damaged(
         &mut self,
@@ -102,8 +103,8 @@ impl Opening<'_> {
         Ok(damaged)
     }
 
-    /// Verifies the slots that checkpoints need but the log does not. Returns their segments and
-    /// any corruption.
+    /// Verifies the log files that store checkpoint values but no needed log entries. Returns their
+    /// segments and any corruption.
     fn held(
         &mut self,
         meta: &Meta,
@@ -130,7 +131,7 @@ impl Opening<'_> {
         Ok((segments, rotten))
     }
 
-    /// Reads and classifies a slot's header block.
+    /// Reads and classifies the first block of a log file.
     fn head(&mut self, meta: &Meta, files: &[FileId], slot: u32) -> FirstBlock {
         let mut block = Vec::new();
         let mut slots = SlotFiles { io: &mut self.io, files };
@@ -138,7 +139,7 @@ impl Opening<'_> {
         SegmentHeader::classify(&block, meta.log_id, slot, meta.slot_bytes)
     }
 
-    /// Reads a whole slot. Returns its header, its bytes and the offsets of unreadable blocks.
+    /// Reads a whole log file. Returns its header, its bytes and the offsets of unreadable blocks.
     fn slot(
         &mut self,
         meta: &Meta,
@@ -163,28 +164,28 @@ pub enum Dumped<'a> {
     /// The directory's `META`. Reported first.
     Meta(&'a Meta),
     /// A checkpoint's path, with its description or the check that it fails. Reported newest first,
-    /// before all slots.
+    /// before all log files.
     Checkpoint(&'a str, Result<CheckpointInfo, Check>),
-    /// A slot without a segment, and the failed header check, or `None` if the slot was never used.
-    /// Reported before all segments.
+    /// A log file without a valid segment header: its number, and the failed check, or `None` if
+    /// the file was never used. Reported before all segments.
     NoSegment(u32, Option<Check>),
-    /// A segment, followed by its frames. Log segments come before value segments, each sorted by
-    /// number.
+    /// A segment header. The segment's frames are reported next. Log segments come before value
+    /// segments, each sorted by number.
     Segment(SegmentView),
-    /// A frame, followed by its records.
+    /// The header of a frame (one log write). The frame's records are reported next.
     Frame(FrameView),
-    /// A record of the preceding frame or hole.
+    /// A record of the most recently reported frame, valid or corrupt.
     Record(RecordView<'a>),
-    /// Consecutive corrupt frames. If the hole is a single frame, its readable records follow. The
-    /// segment's next valid frame or its end comes after that.
+    /// A run of consecutive corrupt frames. If the run is a single frame, its readable records are
+    /// reported next. The segment's next valid frame or its end comes after that.
     Hole(HoleView),
     /// The end of a segment's frames.
     End {
-        /// The slot that holds the segment.
+        /// The number of the log file that holds the segment.
         slot: u32,
         /// The first byte after the last frame.
         offset: u64,
-        /// The check that the bytes at `offset` fail; `None` if the slot is full.
+        /// The frame check that the bytes at `offset` fail; `None` if the segment fills its file.
         check: Option<Check>,
     },
 }
@@ -192,7 +193,7 @@ pub enum Dumped<'a> {
 /// Consecutive corrupt frames. Only [`verify`] determines whether they had been durable.
 #[derive(Clone, Copy, Debug)]
 pub struct HoleView {
-    /// The slot that contains the hole.
+    /// The number of the log file that contains the corrupt frames.
     pub slot: u32,
     /// Offset of the first corrupt frame.
     pub offset: u64,
@@ -211,15 +212,17 @@ pub struct HoleView {
 /// The header of a segment.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentView {
-    /// The slot that holds the segment.
+    /// The number of the log file that holds the segment.
     pub slot: u32,
     /// Whether the segment holds entries or values.
     pub kind: SegmentKind,
-    /// The segment's number, counted per kind.
+    /// The segment's number. Log segments and value segments are numbered separately.
     pub number: u64,
-    /// Random value that distinguishes this segment's frames from stale frames in the slot.
+    /// Random value that distinguishes this segment's frames from stale frames left by an earlier
+    /// use of the file.
     pub salt: u64,
-    /// Number of opens that had written a segment when this one was opened.
+    /// Counts engine restarts: how many runs of the engine had opened a segment when this segment
+    /// was opened.
     pub epoch: u64,
     /// Sequence number of the segment's first frame.
     pub first_seq: u64,
@@ -231,18 +234,19 @@ pub struct SegmentView {
     pub hard_state: HardState,
 }
 
-/// The header of a frame.
+/// The header of a frame, which is one durable write to the log.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameView {
-    /// The frame's offset in its slot.
+    /// The frame's byte offset in its log file.
     pub offset: u64,
     /// The frame's length, including padding.
     pub bytes: usize,
     /// The frame's sequence number.
     pub seq: u64,
-    /// Durability watermark: every frame up to this sequence number was durable.
+    /// Every frame up to this sequence number was durable when this frame was written.
     pub durable_seq: u64,
-    /// Whether this is a NOTE frame, which has no records and only advances the watermark.
+    /// Whether this is a NOTE frame, which has no records and only records that earlier frames are
+    /// durable.
     pub is_note: bool,
     /// Term and vote as of this frame.
     pub hard_state: HardState,
@@ -263,7 +267,7 @@ pub struct RecordView<'a> {
     pub entry_kind: u8,
     /// The record's index and term.
     pub at: Position,
-    /// The payload's offset in the slot.
+    /// The payload's byte offset in the log file.
     pub offset: u64,
     /// The payload, verified.
     pub payload: &'a [u8],

@@ -18,10 +18,10 @@ pub fn read_meta<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Meta, 
 
 /// Applies `change` to `META`, atomically and durably. The caller must hold the directory lock.
 ///
-/// Changing the log ID invalidates and deletes all slots and checkpoints, even corrupt or
-/// unreadable ones. The next open starts an empty log with the same node ID and incarnation. If the
-/// deletion is interrupted, the next open may reject the remaining files; change the log ID again
-/// in that case.
+/// Changing the log ID invalidates and deletes all log files and checkpoints, even corrupt or
+/// unreadable ones. The next open starts an empty log with the same node identity. If the deletion
+/// is interrupted, the next open may reject the remaining files; change the log ID again in that
+/// case.
 ///
 /// Errors: `META` cannot be read or written, or a file cannot be deleted.
 pub fn change_meta<D: Disk>(
@@ -44,7 +44,8 @@ pub fn change_meta<D: Disk>(
 }
 
 impl Opening<'_> {
-    /// Deletes all slots and checkpoints, except quarantined checkpoints and unknown files.
+    /// Deletes all log files and checkpoints, except unknown files and corrupt checkpoints that
+    /// were set aside for inspection.
     fn remove_all(&mut self) -> Result<(), OpenError> {
         let is_slot = |name: &str| slot_number(name).is_some();
         let is_checkpoint = |name: &str| {
@@ -60,7 +61,7 @@ impl Opening<'_> {
         dir: &str,
         is_match: impl Fn(&str) -> bool,
     ) -> Result<(), OpenError> {
-        // The first open may have crashed before it created this directory.
+        // The node's first startup may have crashed before it created this subdirectory.
         self.io.run("create directory", dir, Op::MakeDir { path: dir.to_owned() })?;
         for name in self.io.list(dir)?.into_iter().filter(|name| is_match(name)) {
             self.io.remove_if_exists(&format!("{dir}/{name}"))?;

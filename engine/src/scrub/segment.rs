@@ -19,7 +19,7 @@ use crate::segment::reader::{BadFrames, FrameAt, SegmentReader, Step, block_of, 
 use crate::segment::window::Window;
 use crate::types::Meta;
 
-/// The verification state of one slot's segment.
+/// The state of the incremental verification of the segment in one log file.
 #[derive(Debug)]
 pub(super) struct SegmentCheck {
     tag: LogTag,
@@ -35,7 +35,8 @@ pub(super) struct SegmentCheck {
     last_start: u64,
     /// Offsets of unreadable blocks.
     unreadable: Vec<u64>,
-    /// Invalid frames that no later frame's watermark covers yet.
+    /// Invalid frames that no later frame has yet proven durable, and that may therefore be
+    /// unacknowledged writes.
     unproven: Vec<Damage>,
     /// The current frame's records. The vector is reused to avoid allocations.
     records: Vec<Record>,
@@ -45,7 +46,8 @@ pub(super) struct SegmentCheck {
 enum State {
     /// The segment's header is next.
     Header,
-    /// The segment header is corrupt, so the salt must come from the first frame.
+    /// The segment header is corrupt, so the salt that identifies the segment's frames must come
+    /// from the first frame.
     FirstFrame,
     Frames(Box<SegmentReader>),
     Ended,
@@ -69,7 +71,7 @@ impl SegmentCheck {
         }
     }
 
-    /// Offset at which reading stops: the segment's end if known, otherwise the slot's end.
+    /// Offset at which reading stops: the segment's end if known, otherwise the end of the file.
     fn limit(&self) -> u64 {
         self.known.map_or(self.slot_bytes, |segment| segment.end)
     }
@@ -129,8 +131,8 @@ impl SegmentCheck {
                 let reader = SegmentReader::new(self.tag, &header, self.limit());
                 return State::Frames(Box::new(reader));
             }
-            // The header is from an earlier use of the slot, so the write that opened this segment
-            // was lost.
+            // The header is from an earlier use of the log file, so the write that opened this
+            // segment was lost.
             FirstBlock::Segment(_) => Check::Salt,
             FirstBlock::Blank => Check::Magic,
             FirstBlock::Bad(check) => check,
@@ -147,8 +149,8 @@ impl SegmentCheck {
         self.known.is_none_or(is_it)
     }
 
-    /// Takes the salt from the first frame. That frame was written together with the corrupt
-    /// header, so it belongs to the same segment.
+    /// Takes the salt that identifies the segment's frames from the first frame. That frame was
+    /// written together with the corrupt segment header, so it belongs to the same segment.
     fn first_frame(&mut self) -> State {
         let is_it = |header: &FrameHeader| {
             header.seq > 0
@@ -198,8 +200,8 @@ impl SegmentCheck {
         }
     }
 
-    /// Reports the deferred invalid frames that the watermark of the valid `header` at `offset`
-    /// covers.
+    /// Reports the deferred invalid frames that the valid `header` at `offset` records as having
+    /// been durable.
     fn prove(&mut self, header: &FrameHeader, offset: u64, found: &mut Vec<Damage>) {
         self.last_start = offset;
         let proof = Proof::LaterFrame { durable_seq: header.durable_seq };
@@ -213,8 +215,8 @@ impl SegmentCheck {
     fn end(&mut self, found: &mut Vec<Damage>) {
         match self.known {
             Some(segment) => found.extend(self.wrong_end(segment)),
-            // No watermark covers the deferred frames, so drop them, unless an unreadable block
-            // might hide one.
+            // Nothing proves that the deferred invalid frames had been durable, so do not report
+            // them, unless an unreadable block might hide that proof.
             None => found.extend(self.unreadable_end()),
         }
         self.unproven.clear();
@@ -251,7 +253,8 @@ impl SegmentCheck {
     }
 }
 
-/// Verifies a completely read slot whose segment end is unknown, and returns any corruption.
+/// Verifies the complete content of a log file whose segment end is unknown, and returns any
+/// corruption.
 pub(crate) fn check_slot(meta: &Meta, slot: u32, bytes: &[u8]) -> Vec<Damage> {
     let (mut check, mut found) = (SegmentCheck::new(meta, slot, None), Vec::new());
     for chunk in bytes.chunks(CHUNK_BYTES) {

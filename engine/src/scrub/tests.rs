@@ -18,7 +18,7 @@ use crate::segment::header::{FirstBlock, Segment, SegmentHeader};
 use crate::segment::scan::{Scan, Scanner, StatedEnd};
 use crate::types::Meta;
 
-/// A slot's bytes and the description of the segment in it.
+/// A log file's bytes and the description of the segment in it.
 struct Image {
     meta: Meta,
     bytes: Vec<u8>,
@@ -129,7 +129,8 @@ fn every_bit_flip_in_segment_is_reported_once() {
     }
 }
 
-/// As in recovery, an invalid frame that no watermark covers may be an unacknowledged write.
+/// As in recovery, an invalid frame that no later frame records as durable may be an unacknowledged
+/// write, and is not reported.
 #[test]
 fn bit_flip_in_segment_without_known_end_is_reported_if_watermark_covers_it() {
     let image = image(1 << 20, &[60, 5_000, 1, 300, 60]);
@@ -169,7 +170,8 @@ fn scrub_continues_after_corrupt_header_and_frames() {
     let bodies: Vec<usize> = records.iter().map(|start| (start + FRAME_HEADER_BYTES) * 8).collect();
     let found = image.check(Some(image.known), &image.flipped(&bodies));
     assert_eq!(found.len(), bodies.len());
-    // With a corrupt segment header, the first frame's header supplies the salt.
+    // Corrupt the segment header too. The scrubber must then identify the segment's frames from the
+    // first frame's header.
     let with_header: Vec<usize> = bodies.iter().copied().chain([100]).collect();
     let found = image.check(Some(image.known), &image.flipped(&with_header));
     assert_eq!(found.len(), with_header.len());
@@ -277,7 +279,8 @@ fn scrub_continues_after_corrupt_checkpoint_block() {
     let found: Vec<u64> =
         check_checkpoint(&meta, &kept, &damaged).into_iter().map(|(offset, _)| offset).collect();
     assert_eq!(found, starts.map(|start| start as u64));
-    // A different checkpoint is rejected even though it is valid in itself.
+    // A checkpoint file that differs from the one expected in memory is rejected, even though the
+    // file is valid in itself.
     let (_, other, _) = checkpoint(700);
     let found = check_checkpoint(&meta, &other, &bytes);
     assert_eq!(found.first(), Some(&(0, Check::Address)));

@@ -43,7 +43,8 @@ impl LogTag {
     }
 }
 
-/// A frame header's description of the previous frame in the chain.
+/// A frame header's description of the previous frame, which links the frames of the log into a
+/// chain.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Predecessor {
     /// The previous frame's header checksum, or 0 if there is no previous frame.
@@ -52,21 +53,22 @@ pub(crate) struct Predecessor {
     pub(crate) first_index: u64,
     /// The last entry of the log after the previous frame.
     pub(crate) last: Position,
-    /// The newest frame, up to and including the previous one, that replaced entries or reset the
-    /// log; 0 if none. If two frames record the same value, the frames between them only appended
-    /// entries, so their effect is known even if they are corrupt.
+    /// The sequence number of the newest frame, up to and including the previous one, that replaced
+    /// entries or reset the log; 0 if none. If two frames record the same value, the frames between
+    /// them only appended entries, so their effect is known even if they are corrupt.
     pub(crate) replaced_seq: u64,
 }
 
-/// A frame's header, except its checksum.
+/// The header of a frame (one durable write), except its checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FrameHeader {
     pub(crate) salt: u64,
     pub(crate) seq: u64,
-    /// The durability watermark: all frames up to this one were durable when this header was built.
+    /// The durability watermark: all frames up to this sequence number were durable when this
+    /// header was built.
     pub(crate) durable_seq: u64,
     pub(crate) slot: u32,
-    /// The frame's offset in its slot, in blocks.
+    /// The frame's offset in its log file, in 4 KiB blocks.
     pub(crate) block: u32,
     /// The combined size of the record table and the payloads.
     pub(crate) body_bytes: u32,
@@ -217,7 +219,7 @@ pub(crate) struct Expected {
     pub(crate) slot: u32,
     pub(crate) block: u32,
     pub(crate) seq: u64,
-    /// The previous frame's durability watermark. Watermarks never decrease.
+    /// The `durable_seq` of the previous frame, which the next frame's must not be below.
     pub(crate) durable_seq_min: u64,
     pub(crate) prev: Predecessor,
     /// The maximum size of the frame.
@@ -245,7 +247,7 @@ impl Expected {
     }
 }
 
-/// Returns whether an enabled mutant disables this check.
+/// Returns whether a deliberate bug for mutation testing disables this check.
 fn is_disabled(check: Check) -> bool {
     let detects_stale_frames = matches!(check, Check::Salt | Check::Sequence | Check::Chain);
     detects_stale_frames && mutant::is(Mutant::EarlierLifeAccepted)
@@ -256,16 +258,16 @@ fn is_disabled(check: Check) -> bool {
 pub(crate) struct FrameExtent {
     pub(crate) seq: u64,
     pub(crate) slot: u32,
-    /// The frame's offset in its slot, in blocks.
+    /// The frame's offset in its log file, in 4 KiB blocks.
     pub(crate) block: u32,
     /// The frame's size, including padding.
     pub(crate) bytes: u32,
-    /// The salt of the frame's segment.
+    /// The random value that identifies the frame's segment among the uses of its log file.
     pub(crate) salt: u64,
 }
 
 impl FrameExtent {
-    /// Returns the frame's byte offset in its slot.
+    /// Returns the frame's byte offset in its log file.
     pub(crate) fn offset(&self) -> u64 {
         u64::from(self.block) * BLOCK_BYTES as u64
     }
@@ -280,7 +282,7 @@ pub(crate) enum RecordKind {
     Repair(u8),
     /// Empties the log, which continues after the record's position.
     Reset,
-    /// Values with their keys.
+    /// A batch of key-value pairs that are stored outside log entries.
     Values,
 }
 
@@ -304,7 +306,7 @@ pub(crate) enum Staged {
     Entry(Entry),
     Repair(Entry),
     Reset(Position),
-    /// Values with their keys.
+    /// An encoded batch of key-value pairs that are stored outside log entries.
     Values(Bytes),
 }
 
@@ -543,7 +545,8 @@ mod tests {
         let reset = Staged::Reset(Position { index: 9, term: 1 });
         let records = [Staged::Repair(lost), reset, staged(8, b"hello")];
         let frame = frame_of(&records);
-        // Two bytes of padding separate the payloads.
+        // The first payload has 14 bytes, so two bytes of padding, which no checksum covers, follow
+        // it.
         let used = FRAME_HEADER_BYTES + 3 * RECORD_HEADER_BYTES + 16 + 5;
         let padding = used - 7..used - 5;
         for bit in 0..used * 8 {

@@ -1,12 +1,12 @@
-//! The segment header. A segment is one use of a slot, from the roll that opens it until the slot
-//! is reopened.
+//! The segment header. A segment is one use of a slot (a preallocated log file), from when the
+//! segment is opened until the slot is reused.
 //!
 //! The header repeats the state that earlier frames established: the hard state, the last entry,
 //! the log start, and the valid end of the previous segment. It is written together with the first
 //! frame.
 //!
 //! Invariant: a valid header proves that everything up to the recorded end of its predecessor is
-//! durable, because a roll waits for in-flight frames and startup syncs every slot first.
+//! durable, because a new segment waits for in-flight frames and startup syncs every slot first.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -21,7 +21,8 @@ use crate::segment::frame::Predecessor;
 use crate::segment::kind::SegmentKind;
 use crate::types::{HardState, Position};
 
-/// The valid end of the previous segment. All zero if no previous segment is needed.
+/// Where the previous segment's valid data ends, as recorded in a segment header. All zero if no
+/// previous segment is needed.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct ValidEnd {
     /// The previous segment's number, or 0 if there is none.
@@ -44,8 +45,8 @@ pub(crate) struct Segment {
     pub(crate) last_crc: u32,
     /// The byte offset just past the last frame.
     pub(crate) end: u64,
-    /// Whether any frame has records. A segment without records is obsolete once its successor's
-    /// header is durable.
+    /// Whether any frame of the segment has records. A segment without records is obsolete once its
+    /// successor's header is durable.
     pub(crate) has_records: bool,
 }
 
@@ -62,7 +63,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) log_id: u128,
     pub(crate) slot: u32,
     pub(crate) kind: SegmentKind,
-    /// Increases with every segment of the same kind. Never reused once the header is durable.
+    /// The segment's number, which increases with every segment of the same kind. Never reused once
+    /// the header is durable.
     pub(crate) number: u64,
     pub(crate) salt: u64,
     pub(crate) slot_bytes: u64,
@@ -71,17 +73,18 @@ pub(crate) struct SegmentHeader {
     pub(crate) epoch: u64,
     pub(crate) first_seq: u64,
     pub(crate) before: ValidEnd,
-    /// The frame before `first_seq`, which is in an earlier segment.
+    /// Describes the frame before `first_seq`, which is in an earlier segment.
     pub(crate) prev: Predecessor,
     pub(crate) hard_state: HardState,
-    /// The entry before the first one that is logically present.
+    /// The log start when the segment was opened: the position just before the first entry that is
+    /// still needed.
     pub(crate) log_start: Position,
 }
 
-/// The classification of a slot's first block.
+/// What the first block of a log file contains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FirstBlock {
-    /// The block is all zeros, as in a preallocated slot that was never used.
+    /// The block is all zeros, as in a preallocated log file that was never used.
     Blank,
     /// The block is a valid segment header.
     Segment(SegmentHeader),
@@ -89,12 +92,12 @@ pub(crate) enum FirstBlock {
     Bad(Check),
 }
 
-/// The size of the checksummed fields. They fit in the first sector, which a device writes
-/// atomically.
+/// The size of a segment header's checksummed fields. The fields fit in the first sector, which a
+/// device writes atomically.
 const FIELDS_BYTES: usize = 512 - 12;
 
 /// Computes the header checksum as if the padding were zero, as it was written. If corrupt padding
-/// could invalidate a header, a later partial write to the slot could restore the padding alone,
+/// could invalidate a header, a later partial write to the file could restore the padding alone,
 /// and resurrect a segment that was considered lost.
 fn crc_as_written(checked: &[u8]) -> u32 {
     if mutant::is(Mutant::HeaderPaddingCounts) {
@@ -195,7 +198,8 @@ impl SegmentHeader {
         Some(header)
     }
 
-    /// Decodes the first block of a slot, and checks that the header belongs to this log and slot.
+    /// Decodes the first block of a log file, and checks that the header belongs to this log and to
+    /// file number `slot`.
     pub(crate) fn classify(block: &[u8], log_id: u128, slot: u32, slot_bytes: u64) -> FirstBlock {
         let Some((block, _)) = block.split_at_checked(BLOCK_BYTES) else {
             return FirstBlock::Bad(Check::Length);
@@ -219,7 +223,8 @@ impl SegmentHeader {
             && self.before.end <= slot_bytes
             && self.before.end.is_multiple_of(block_bytes)
             && (self.before.number == 0 || self.before.end > block_bytes);
-        // The other numbers need no range check, because the checks below bound them by these.
+        // Only these four header fields need a range check: the checks below bound the other
+        // numbers by them.
         let largest = self.number.max(self.epoch).max(self.first_seq).max(self.prev.last.index);
         let checks = [
             (self.log_id == log_id, Check::LogId),

@@ -7,7 +7,7 @@ use crate::format::{SEGMENT_KIND_LOG, SEGMENT_KIND_VALUES};
 pub(crate) enum FrameKind {
     /// A frame that changes the log or the hard state.
     Data,
-    /// A frame that only advances the durability watermark.
+    /// A frame without records, written only to record that the earlier frames are durable.
     Note,
     /// A frame that holds values, in a value segment.
     Values,
@@ -16,10 +16,10 @@ pub(crate) enum FrameKind {
 /// What a segment stores.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SegmentKind {
-    /// Log entries. The frames of all log segments form one chain.
+    /// Raft log entries. The frames of all log segments form one checksum chain.
     Log,
-    /// Values stored outside entries. Each value segment is its own chain, numbered from 1, and has
-    /// no predecessor.
+    /// Values stored outside log entries. Each value segment has its own checksum chain, whose
+    /// frames are numbered from 1, and has no predecessor.
     Values,
 }
 

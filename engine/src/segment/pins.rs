@@ -1,9 +1,10 @@
-//! Epoch-based reclamation, which keeps a slot from being reused while another thread may read it.
+//! Epoch-based reclamation, which keeps a slot (a log file) from being reused while another thread
+//! may read it.
 //!
-//! A reader takes a pin before it looks up a location, or while the index cannot change, and holds
-//! the pin until its read. A retired slot is reused only after all pins taken before its retirement
-//! are dropped. A pin costs one reference count on the current epoch, and retiring slots ends that
-//! epoch.
+//! A reader takes a pin before it looks up a value's location, or while the key index cannot
+//! change, and holds the pin until its read. A slot that is no longer needed is *retired*, and is
+//! reused only after all pins taken before its retirement are dropped. A pin costs one reference
+//! count on the current epoch, and retiring slots ends that epoch.
 //!
 //! Invariant: `ended` is in epoch order, and a slot leaves it only when its epoch and all earlier
 //! epochs have no pins.
@@ -15,14 +16,15 @@ use parking_lot::RwLock;
 
 use crate::mutant::{self, Mutant};
 
-/// Prevents the reuse of every slot that was readable when the pin was taken.
+/// Prevents the reuse of every log file that was readable when the pin was taken.
 #[derive(Clone, Debug)]
 pub struct Pin(#[expect(dead_code, reason = "held only for its reference count")] Arc<Epoch>);
 
 #[derive(Debug, Default)]
 struct Epoch;
 
-/// The shared source of pins, which holds the current epoch.
+/// Issues the pins that keep log files from being reused. Shared between threads, and holds the
+/// current reclamation epoch.
 #[derive(Debug, Default)]
 pub(crate) struct Pins {
     current: RwLock<Arc<Epoch>>,
@@ -38,7 +40,7 @@ impl Pins {
     }
 }
 
-/// Slots that are no longer needed, but that pinned readers may still read.
+/// Log files that are no longer needed, but that readers with an older pin may still read.
 #[derive(Debug, Default)]
 pub(crate) struct RetiredSlots {
     pins: Arc<Pins>,
@@ -54,13 +56,13 @@ impl RetiredSlots {
         self.ended.iter().map(|(_, slots)| slots.len()).sum()
     }
 
-    /// Retires `slots` and ends the current epoch. Readers that pin later must be unable to reach
-    /// these slots.
+    /// Schedules the log files `slots` for reuse once all current pins are dropped, and starts a
+    /// new epoch. Readers that pin later must be unable to reach these files.
     pub(crate) fn retire(&mut self, slots: Vec<u32>) {
         self.ended.push_back((self.pins.end_epoch(), slots));
     }
 
-    /// Removes and returns the slots that no pin protects any more.
+    /// Removes and returns the log files that no reader's pin protects any more.
     pub(crate) fn take_free(&mut self) -> Vec<u32> {
         let mut free = Vec::new();
         while let Some((epoch, _)) = self.ended.front_mut()
@@ -86,7 +88,7 @@ mod tests {
         retired.retire(vec![2, 3]);
         let after = pins.pin();
         drop(between);
-        // The first pin protects all three slots.
+        // The pin `before` predates both calls to `retire`, so it protects all three log files.
         assert!(retired.take_free().is_empty());
         drop(before);
         assert_eq!(retired.take_free(), [1, 2, 3]);

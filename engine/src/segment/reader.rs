@@ -48,7 +48,7 @@ pub(crate) enum Step {
     End,
 }
 
-/// A frame and its offset. Its records were appended to the vector passed to
+/// A frame and its offset. The frame's records were appended to the vector passed to
 /// [`SegmentReader::step`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FrameAt {
@@ -61,11 +61,11 @@ pub(crate) struct FrameAt {
 /// A run of consecutive invalid frames.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BadFrames {
-    /// The byte offset of the first frame, to which `seq` and `check` also refer.
+    /// The byte offset of the first invalid frame, to which `seq` and `check` also refer.
     pub(crate) offset: u64,
     pub(crate) seq: u64,
     pub(crate) check: Check,
-    /// The byte offset just past the run.
+    /// The byte offset just past the last invalid frame.
     pub(crate) end: u64,
     /// The sequence number and description of the run's last frame, from its own header or the next
     /// valid one. `None` if neither exists.
@@ -73,8 +73,8 @@ pub(crate) struct BadFrames {
     /// The frame's header, if the run is a single frame with a valid header and an invalid record
     /// table.
     pub(crate) header: Option<FrameHeader>,
-    /// Whether the run starts with remnants of a header of this segment, as an interrupted write
-    /// would leave.
+    /// Whether the first invalid frame contains remnants of a frame header of this segment, as an
+    /// interrupted write would leave.
     pub(crate) has_remnant: bool,
 }
 
@@ -208,33 +208,35 @@ impl SegmentReader {
     }
 }
 
-/// The chain state that a segment's next frame must continue.
+/// The values from the previous frame against which a segment's next frame is validated.
 #[derive(Clone, Copy, Debug)]
 struct Chain {
     segment: SegmentKind,
     salt: u64,
     last_seq: u64,
     last: Predecessor,
-    /// The last frame's durability watermark.
+    /// The `durable_seq` of the last frame, which the next frame's must not be below.
     durable_seq_min: u64,
 }
 
 impl Chain {
-    /// Returns the chain state before a segment's first frame, from the segment header.
+    /// Returns the values against which a segment's first frame is validated, from the segment
+    /// header.
     fn of(header: &SegmentHeader) -> Chain {
         let SegmentHeader { kind, salt, first_seq, prev, .. } = *header;
         let last_seq = first_seq - 1;
         Chain { segment: kind, salt, last_seq, last: prev, durable_seq_min: 0 }
     }
 
-    /// Returns the chain state before a frame, as its header records it.
+    /// Returns the values that precede a frame, as that frame's own header records them.
     fn before(header: &FrameHeader) -> Chain {
         let FrameHeader { kind, salt, seq, prev, .. } = *header;
         let segment = SegmentKind::for_frame(kind);
         Chain { segment, salt, last_seq: seq - 1, last: prev, durable_seq_min: 0 }
     }
 
-    /// Returns the chain state after a frame whose header checksum is `crc`.
+    /// Returns the values against which the successor of `header`, whose checksum is `crc`, is
+    /// validated.
     fn after(self, header: &FrameHeader, crc: u32) -> Chain {
         let FrameHeader { seq, durable_seq, .. } = *header;
         let last = header.as_predecessor(crc);
@@ -294,8 +296,8 @@ const SALT_AT: usize = 8;
 const SEQ_AT: usize = 16;
 const SEQ_END: usize = 24;
 
-/// Returns whether `bytes` look like a broken frame header of the segment with this salt. Such a
-/// header still has the salt or the sequence number or, in a blank slot, its first bytes followed
+/// Returns whether `bytes` look like a torn frame header of the segment identified by `salt`. Such
+/// a header still has the salt or the sequence number or, in a blank file, its first bytes followed
 /// by zeros.
 fn is_header_remnant(bytes: &[u8], salt: u64, seq: u64) -> bool {
     let field = |at: usize| bytes.get(at..at + 8);
@@ -310,8 +312,8 @@ fn is_header_remnant(bytes: &[u8], salt: u64, seq: u64) -> bool {
         || is_start()
 }
 
-/// Yields every intact log frame header that is at its recorded address, from any use of the slot.
-/// Skips VALUES frames, whose watermarks do not apply to the log.
+/// Yields every intact log frame header that is at its recorded address, from any use of the log
+/// file. Skips VALUES frames, whose sequence numbers say nothing about the log.
 pub(crate) fn log_headers(
     bytes: &[u8],
     slot: u32,
@@ -324,8 +326,9 @@ pub(crate) fn log_headers(
     })
 }
 
-/// Returns whether the segment's first frame header is intact. It was written together with the
-/// segment header, so no part of a later segment's first write has replaced either.
+/// Returns whether the segment's first frame header is intact. That frame was written together with
+/// the segment header, so if both are intact, no part of a later segment's first write has reached
+/// the file.
 pub(crate) fn has_first_frame(bytes: &[u8], segment: &SegmentHeader, tag: LogTag) -> bool {
     let is_first = |frame: &FrameHeader| {
         let address = (frame.salt, frame.slot, frame.block, frame.seq);

@@ -22,7 +22,7 @@ pub(crate) struct RecentFrame {
     pub(crate) frame: Arc<Frame>,
     /// The frame's offset in its buffer, in which a segment header may precede it.
     pub(crate) start: usize,
-    /// The memory that the buffer occupies.
+    /// The memory that the frame's buffer occupies, in bytes.
     pub(crate) held_bytes: usize,
 }
 
@@ -34,20 +34,20 @@ pub(crate) struct Cached {
     pub(crate) start: usize,
 }
 
-/// The tail cache, shared between the writers and reader threads.
+/// The cache of recent log writes, shared between the segment writers and reader threads.
 pub(crate) type SharedFrames = Arc<RwLock<RecentFrames>>;
 
 /// The newest frames with records, oldest first.
 #[derive(Debug)]
 pub(crate) struct RecentFrames {
     frames: VecDeque<RecentFrame>,
-    /// The cached frames again, indexed by slot number.
+    /// The frames of `frames`, grouped by the number of their log file, for lookups by location.
     slots: Vec<SlotFrames>,
     held_bytes: usize,
     bytes_max: usize,
 }
 
-/// The cached frames of a slot's current segment.
+/// The cached frames of the current segment in one log file.
 #[derive(Default, Debug)]
 struct SlotFrames {
     salt: u64,
@@ -84,8 +84,8 @@ impl RecentFrames {
         self.frames.push_back(frame);
     }
 
-    /// Records that `slot` now holds the segment with this salt. Frames from the slot's earlier use
-    /// can no longer be found by location.
+    /// Records that log file `slot` now holds the new segment identified by `salt`. Frames from the
+    /// file's earlier use can no longer be found by location.
     pub(crate) fn begin_segment(&mut self, slot: u32, salt: u64) {
         *self.slot_frames_mut(slot) = SlotFrames { salt, ..SlotFrames::default() };
     }
@@ -107,8 +107,8 @@ impl RecentFrames {
         self.frames.get(at)
     }
 
-    /// Returns the salt of the segment in `slot`, or 0 if the slot has not been opened for writing
-    /// since startup.
+    /// Returns the random value that identifies the current segment in log file `slot`, or 0 if the
+    /// file has not been opened for writing since startup.
     pub(crate) fn segment_salt(&self, slot: u32) -> u64 {
         self.slots.get(slot as usize).map_or(0, |slot_frames| slot_frames.salt)
     }
@@ -148,14 +148,14 @@ impl RecentFrames {
 }
 
 impl SlotFrames {
-    /// Removes an evicted frame, unless it belongs to an earlier use of the slot.
+    /// Removes an evicted frame, unless it belongs to an earlier use of the log file.
     fn forget(&mut self, frame: &Arc<Frame>) {
         if self.frames.front().is_some_and(|first| Arc::ptr_eq(&first.frame, frame)) {
             self.blocks.pop_front();
             self.frames.pop_front();
         }
         if self.frames.is_empty() {
-            // Release the deques' memory: there can be thousands of slots, each idle for a long
+            // Release the deques' memory: there can be thousands of log files, each idle for a long
             // time.
             *self = SlotFrames { salt: self.salt, ..SlotFrames::default() };
         }
@@ -206,8 +206,8 @@ mod tests {
         Some(frame.as_slice()[start])
     }
 
-    /// Regression: a value in the second block of a new frame was looked up in a stale frame that
-    /// started at that block, and was reported as corrupt.
+    /// Regression: a value in the second block of a new frame was looked up in a stale frame, from
+    /// the log file's earlier use, that started at that block. The value was reported as corrupt.
     #[test]
     fn stale_frames_do_not_hide_frames_of_reused_slot() {
         let mut tail = RecentFrames::new(100);
@@ -220,8 +220,8 @@ mod tests {
         assert_eq!(found, [Some(4); 3]);
     }
 
-    /// Regression: a value in a reused slot was looked up in a stale frame at the same location.
-    /// The reader found another key there and fell back to the disk.
+    /// Regression: a value in a reused log file was looked up in a stale cached frame at the same
+    /// location. The reader found another key there and fell back to the disk.
     #[test]
     fn stale_frames_are_not_found_by_location_after_slot_reuse() {
         let mut tail = RecentFrames::new(100);
@@ -231,7 +231,7 @@ mod tests {
         assert_eq!([1, 2, 3].map(|block| at(&tail, block * BLOCK + 32)), [None; 3]);
         assert!(tail.find(2).is_some(), "the frame is still found by sequence number");
         assert_eq!((tail.segment_salt(2), tail.held_bytes()), (9, 2));
-        // The log reuses the slot.
+        // The log reuses file 2 for another segment, whose frames must be found.
         tail.begin_segment(2, 10);
         tail.push(frame(3, 1, 1));
         tail.begin_segment(1, 8);

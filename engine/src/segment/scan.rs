@@ -43,18 +43,18 @@ pub(crate) struct Failure {
 /// ends the scan.
 #[derive(Clone, Debug)]
 pub(crate) struct ScannedHole {
-    /// The failure of the hole's first frame.
+    /// The position and failed check of the first invalid frame.
     pub(crate) failure: Failure,
-    /// The byte offset just past the hole.
+    /// The byte offset just past the last invalid frame.
     pub(crate) end: u64,
     pub(crate) last_seq: u64,
-    /// The frame before the hole. `after` likewise describes the hole's last frame.
+    /// `before` describes the frame before the invalid ones, and `after` the last invalid frame.
     pub(crate) before: Predecessor,
     pub(crate) after: Predecessor,
-    /// The frame's header, if the hole is a single frame with an intact header.
+    /// The invalid frame's header, if the run consists of a single frame with an intact header.
     pub(crate) header: Option<FrameHeader>,
-    /// The range of the frame's records in `Scan::records`, if the hole is a single frame with an
-    /// intact header and record table.
+    /// The range of the invalid frame's records in `Scan::records`, if the run consists of a single
+    /// frame with an intact header and record table.
     records: Option<Range<usize>>,
 }
 
@@ -66,20 +66,21 @@ pub(crate) struct StatedEnd {
     pub(crate) last: Predecessor,
 }
 
-/// The frames, holes and records found in a segment.
+/// The valid frames, runs of invalid frames (holes) and records found in a segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Scan {
     pub(crate) frames: Vec<ScannedFrame>,
-    /// The holes between the frames, in order.
+    /// The runs of invalid frames that the scan could continue past, in order.
     pub(crate) holes: Vec<ScannedHole>,
     /// The records of all frames, concatenated in order.
     records: Vec<Record>,
-    /// The byte offset just past the last frame or hole.
+    /// The byte offset just past the last frame that the scan accepted, valid or invalid.
     pub(crate) end: u64,
     pub(crate) last_seq: u64,
-    /// The last frame, or the segment header's predecessor frame if the segment has none.
+    /// Describes the last scanned frame or, if the segment has none, the frame that precedes the
+    /// segment.
     pub(crate) last: Predecessor,
-    /// The highest durability watermark in any frame, including frames after `end`.
+    /// The highest sequence number that any frame records as durable, including frames after `end`.
     pub(crate) watermark_seq: u64,
     /// The invalid data at `end`. `None` if the segment is full or reaches its recorded end.
     pub(crate) failure: Option<Failure>,
@@ -93,8 +94,8 @@ pub(crate) struct Scanner {
 }
 
 impl Scanner {
-    /// Creates a scanner for the first `bytes` of a segment. If `stated` is given, `bytes` is the
-    /// recorded end.
+    /// Creates a scanner for the first `bytes` of a segment. If `stated` gives the end that the
+    /// next segment's header records, `bytes` is that end.
     pub(crate) fn new(
         segment: &SegmentHeader,
         tag: LogTag,
@@ -141,7 +142,7 @@ impl Scan {
         self.records.get(frame.records.clone()).unwrap_or_default()
     }
 
-    /// Returns the records of a hole, if they are known.
+    /// Returns the records of a run of invalid frames, if its record table is intact.
     pub(crate) fn records_in(&self, hole: &ScannedHole) -> Option<&[Record]> {
         self.records.get(hole.records.clone()?)
     }
@@ -156,7 +157,8 @@ impl Scan {
         self.holes.first().map(|hole| hole.failure).or(self.failure)
     }
 
-    /// Truncates the scan at `self.holes[hole]`, discarding that hole and everything after it.
+    /// Truncates the scan at the run of invalid frames `self.holes[hole]`, discarding that run and
+    /// everything after it.
     pub(crate) fn cut_before(&mut self, hole: usize) {
         let Some(cut) = self.holes.get(hole).cloned() else { return };
         self.holes.truncate(hole);
@@ -202,8 +204,9 @@ impl Scan {
             failure.has_remnants |= has_remnant;
             return;
         }
-        // Two more signs of an interrupted write: a later frame exists, or the segment header
-        // exists without the first frame, which is part of the same write.
+        // Besides remnants of a frame header, two signs show an interrupted write: a later frame
+        // exists, or the segment header exists without the first frame, which is part of the same
+        // write.
         let has_remnants = has_remnant || last.is_some() || self.frames.is_empty();
         let failure = Failure { offset, seq, check, indices: bad.indices(), has_remnants };
         let last = last.or(stated.map(|stated| (stated.last_seq, stated.last)));
@@ -221,7 +224,7 @@ impl Scan {
 }
 
 impl ScannedHole {
-    /// Returns the first entry index that the hole can contain.
+    /// Returns the first entry index that these invalid frames can contain.
     pub(crate) fn first_index(&self) -> u64 {
         self.before.last.index + 1
     }
@@ -235,8 +238,8 @@ impl ScannedHole {
         }
     }
 
-    /// Returns whether the hole's frames certainly did nothing but append entries, and the implied
-    /// numbers of frames and entries fit in the hole.
+    /// Returns whether these invalid frames certainly did nothing but append entries, and the
+    /// implied numbers of frames and entries fit in their size.
     fn only_appends(&self) -> bool {
         let bytes = self.end - self.failure.offset;
         let frames = (self.last_seq + 1).saturating_sub(self.failure.seq);
@@ -251,7 +254,7 @@ impl ScannedHole {
     }
 }
 
-/// Returns whether a frame in the hole replaced entries or reset the log.
+/// Returns whether one of the invalid frames in `hole` replaced entries or reset the log.
 fn replaces(hole: &ScannedHole) -> bool {
     hole.after.replaced_seq >= hole.failure.seq && !mutant::is(Mutant::ReplacementOverlooked)
 }

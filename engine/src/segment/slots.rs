@@ -47,32 +47,34 @@ use crate::options::Options;
 use crate::segment::header::Segment;
 use crate::segment::pins::{Pins, RetiredSlots};
 
-/// The size of each zero-fill write. Kept small, because a commit may queue behind one.
+/// The size of each write that zero-fills a new log file. Kept small, because a log write may queue
+/// behind one.
 const ZERO_BYTES: u64 = 256 << 10;
 
-/// The purpose for which a slot is requested, which determines its access to the reserve.
+/// Why a free log file (slot) is requested, which determines whether the request may take a
+/// reserved one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// Entries and snapshot values. On a full disk, the proposer uses [`crate::SpaceLevel`] to decide
-    /// which entries to write.
+    /// Log entries and the values of an incoming snapshot. On a full disk, the proposer uses
+    /// [`crate::SpaceLevel`] to decide which entries to write.
     Entries,
-    /// Garbage collection. It frees more slots than it takes, but only later, so it leaves one slot
-    /// for hard state.
+    /// Garbage collection. The collector frees more log files than it takes, but only later, so it
+    /// must leave one file for the hard state.
     Cleaning,
     /// Hard state and resets, which must be written even on a full disk.
     Essential,
 }
 
-/// What keeps a slot from being reused.
+/// What keeps a slot (a log file) from being reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Usage {
     Free,
-    /// The log or a value writer needs the slot.
+    /// The log or a value writer still needs the file's content.
     Written,
-    /// Only checkpoints need the slot. The value is the number of log bytes written when that
-    /// became true.
+    /// Only checkpoints need the file, for their values. The number is the total of log bytes
+    /// written when the writers released the file, and measures its age.
     Held(u64),
-    /// The slot is retired, and only pinned readers may still use it.
+    /// No writer or checkpoint needs the file, but readers with an older pin may still read it.
     Retired,
 }
 
@@ -81,21 +83,22 @@ struct Slot {
     file: FileId,
     usage: Usage,
     readers: u32,
-    /// The salt of the slot's segment, or 0 if the segment predates this startup.
+    /// The random value that identifies the file's current segment, or 0 if that segment predates
+    /// this startup.
     salt: u64,
-    /// The slot's segment, if it is sealed and its end is known.
+    /// The file's segment, if it receives no more writes and its end is known.
     sealed: Option<Segment>,
 }
 
-/// The slots that are still needed, not counting readers.
+/// The log files that writers and checkpoints still need, not counting readers.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Needs {
-    /// The slots that the log and the value writers need.
+    /// The log files that the log and the value writers need.
     pub(crate) writers: BTreeSet<u32>,
     pub(crate) checkpoints: BTreeSet<u32>,
 }
 
-/// A slot being preallocated. Each step is submitted after the previous one completes.
+/// A new log file being preallocated. Each step is submitted after the previous one completes.
 #[derive(Debug)]
 struct Preallocation {
     slot: u32,
@@ -118,13 +121,13 @@ enum Step {
     Removing,
 }
 
-/// The state of all slots in a data directory.
+/// The state of all slots (preallocated, reusable log files) in a data directory.
 #[derive(Debug)]
 pub(crate) struct SlotTable {
     slots: Vec<Slot>,
     /// The slots that are free and have no reads in flight.
     ready: BTreeSet<u32>,
-    /// The retired slots that wait for pins to be dropped.
+    /// The log files that are no longer needed, but wait for readers' pins to be dropped.
     retired: RetiredSlots,
     preallocation: Option<Preallocation>,
     slot_bytes: u64,
@@ -138,7 +141,8 @@ pub(crate) struct SlotTable {
     zeros: Arc<AlignedBuf>,
     /// Backoff deadline after preallocation found the disk full.
     retry_at_us: Option<u64>,
-    /// Whether the checkpoint reserve, which has priority over slots, cannot be allocated.
+    /// Whether the disk space for the next checkpoint, which has priority over new log files,
+    /// cannot be allocated.
     is_spare_starved: bool,
     zeroed_bytes: u64,
 }
@@ -181,7 +185,8 @@ impl SlotTable {
         self.slots[slot as usize].file
     }
 
-    /// Returns a slot that can be opened as a new segment for `purpose`.
+    /// Returns a free log file for a new segment, unless all free files are reserved against
+    /// `purpose`.
     pub(crate) fn ready_for(&self, purpose: Purpose) -> Option<u32> {
         let is_reserved = self.ready_count() <= self.reserved_from(purpose);
         let is_free = !is_reserved || mutant::is(Mutant::ReserveTaken);
@@ -206,7 +211,7 @@ impl SlotTable {
         self.ready_count().saturating_sub(kept)
     }
 
-    /// Returns whether the disk is full, and entries get no slot until one is freed or
+    /// Returns whether the disk is full, and new entries get no log file until one is freed or
     /// preallocated.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.is_starved() && self.ready_for(Purpose::Entries).is_none()
@@ -216,7 +221,7 @@ impl SlotTable {
         self.ready.len()
     }
 
-    /// Marks a free slot as used by a new segment with this salt.
+    /// Marks a free log file as used by the new segment that the random `salt` identifies.
     pub(crate) fn take(&mut self, slot: u32, salt: u64) {
         self.change(slot, |slot| {
             assert!(slot.usage == Usage::Free);
@@ -229,7 +234,8 @@ impl SlotTable {
         self.slots[segment.slot as usize].sealed = Some(segment);
     }
 
-    /// Returns the sealed segment in `slot`, if its end is known.
+    /// Returns the segment in log file `slot`, if that segment receives no more writes and its end
+    /// is known.
     pub(crate) fn sealed_in(&self, slot: u32) -> Option<Segment> {
         self.slots[slot as usize].sealed
     }
@@ -250,8 +256,8 @@ impl SlotTable {
         }
     }
 
-    /// Yields each slot that only checkpoints need, with the number of log bytes written when that
-    /// became true.
+    /// Yields each log file that only checkpoints need, with the total of log bytes written when
+    /// the writers released it.
     pub(crate) fn held(&self) -> impl Iterator<Item = (u32, u64)> {
         (0..).zip(&self.slots).filter_map(|(number, slot)| match slot.usage {
             Usage::Held(since) => Some((number, since)),
@@ -259,22 +265,23 @@ impl SlotTable {
         })
     }
 
-    /// Returns the number of retired slots that wait for pins to be dropped.
+    /// Returns the number of unneeded log files that wait for readers' pins to be dropped.
     pub(crate) fn retired_count(&self) -> usize {
         self.retired.count()
     }
 
-    /// Returns the handle through which readers take pins.
+    /// Returns the handle through which readers take the pins that keep log files from being
+    /// reused.
     pub(crate) fn pins(&self) -> Arc<Pins> {
         self.retired.pins()
     }
 
-    /// Retires every used slot that neither a writer nor a checkpoint needs. This is the only
-    /// condition for freeing a slot. Pinned readers may still use a retired slot; see
+    /// Releases every used log file that neither a writer nor a checkpoint needs. This is the only
+    /// condition for freeing a file. Readers with an older pin may still use a released file; see
     /// [`SlotTable::free_unpinned`].
     ///
-    /// The condition is safe because all live data is either in the oldest checkpoint's slots, or
-    /// was written since then to a slot that a writer needs.
+    /// The condition is safe because all live data is either in the oldest checkpoint's files, or
+    /// was written since then to a file that a writer needs.
     pub(crate) fn free_unneeded(&mut self, needs: &Needs, written_bytes: u64) {
         let mut unneeded = Vec::new();
         for (number, slot) in (0..).zip(&mut self.slots) {
@@ -297,7 +304,7 @@ impl SlotTable {
         }
     }
 
-    /// Frees the retired slots that no pin protects any more.
+    /// Makes released log files reusable once no reader's pin protects them.
     pub(crate) fn free_unpinned(&mut self) {
         for slot in self.retired.take_free() {
             self.change(slot, |slot| {
@@ -329,7 +336,7 @@ impl SlotTable {
     }
 
     /// Returns whether the disk counts as full: the last preallocation ran out of space and too few
-    /// slots are free, or the checkpoint reserve cannot be allocated.
+    /// log files are free, or the space for the next checkpoint cannot be allocated.
     pub(crate) fn is_starved(&self) -> bool {
         self.is_spare_starved || self.is_short()
     }
@@ -344,7 +351,8 @@ impl SlotTable {
         self.retry_at_us.is_some() && self.ready_count() < 2 * self.ready_target
     }
 
-    /// Sets whether the checkpoint reserve, which has priority over slots, cannot be allocated.
+    /// Sets whether the disk space for the next checkpoint, which has priority over new log files,
+    /// cannot be allocated.
     pub(crate) fn set_spare_starved(&mut self, is_spare_starved: bool) {
         self.is_spare_starved = is_spare_starved;
     }
@@ -491,7 +499,8 @@ impl Preallocation {
         }
     }
 
-    /// The operation of a step that needs nothing but the slot's number and file.
+    /// Builds the disk operation of a preallocation step that needs only the log file's number and
+    /// handle.
     fn op(&self) -> Op {
         match self.step {
             Step::Syncing => Op::Sync { file: self.open_file() },
@@ -523,9 +532,9 @@ mod tests {
     struct Model {
         needs: Needs,
         reads: Vec<u32>,
-        /// Pins and the step in which each was taken.
+        /// The readers' pins, each with the number of the test step in which it was taken.
         pins: Vec<(usize, Pin)>,
-        /// The step at which each slot stopped being needed.
+        /// The test step at which each log file stopped being needed.
         left: BTreeMap<u32, usize>,
     }
 
@@ -601,8 +610,8 @@ mod tests {
         }
     }
 
-    /// Regression: the garbage collector took the last free slot, and the next append waited for
-    /// preallocation.
+    /// Regression: the garbage collector took the last free log file, and the next append waited
+    /// for preallocation.
     #[test]
     fn each_purpose_respects_its_reserve() {
         let options =

@@ -1,5 +1,5 @@
-//! Iterates over a segment's frames while the slot is read in chunks. Unlike recovery, which loads
-//! a whole segment, it buffers little more than one frame.
+//! Iterates over a segment's frames while its file is read in chunks. Unlike recovery, which loads
+//! a whole segment, this module buffers little more than one frame.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -9,7 +9,7 @@ use crate::segment::header::{FirstBlock, SegmentHeader};
 use crate::segment::reader::{self, FrameAt, SegmentReader};
 use crate::segment::window::Window;
 
-/// A streaming cursor over the frames in a slot.
+/// A streaming cursor over the frames in one log file.
 #[derive(Debug)]
 pub(crate) struct Walk {
     log_id: u128,
@@ -17,7 +17,7 @@ pub(crate) struct Walk {
     slot_bytes: u64,
     /// The buffered bytes, starting at the most recently returned frame.
     window: Window,
-    /// `None` until the segment header has been read.
+    /// The frame parser; `None` until the segment header has been read.
     reader: Option<SegmentReader>,
     has_ended: bool,
 }
@@ -27,7 +27,7 @@ pub(crate) struct Walk {
 pub(crate) enum Step {
     /// A valid frame. Its bytes stay available until [`Walk::consume_frame`].
     Frame(WalkedFrame),
-    /// The walk needs more bytes.
+    /// The next frame is not completely buffered, so the caller must read more bytes.
     Read,
     /// No valid frame follows: the segment ends here or is corrupt.
     End,
@@ -49,12 +49,12 @@ impl Walk {
         self.slot
     }
 
-    /// Returns the slot offset of the next byte to read.
+    /// Returns the file offset of the next byte to read.
     pub(crate) fn read_offset(&self) -> u64 {
         self.window.end()
     }
 
-    /// Returns whether to read more: fewer than `ahead_bytes` are buffered, and the slot has more
+    /// Returns whether to read more: fewer than `ahead_bytes` are buffered, and the file has more
     /// data.
     pub(crate) fn needs_more(&self, ahead_bytes: usize) -> bool {
         self.window.rest().len() < ahead_bytes && self.read_offset() < self.slot_bytes

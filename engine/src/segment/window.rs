@@ -1,20 +1,20 @@
-//! A sliding buffer over a slot that is read in chunks. Bytes are appended at the end and consumed
-//! from the start.
+//! A sliding buffer over a log file that is read in chunks. Bytes are appended at the end and
+//! consumed from the start.
 
 #![deny(clippy::indexing_slicing)]
 
-/// The bytes of a slot that have been read but not consumed.
+/// The bytes of a log file that have been read but not consumed.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     /// The buffer. Bytes before `at` are consumed, and the next push drops them.
     bytes: Vec<u8>,
     at: usize,
-    /// The slot offset of the first unconsumed byte.
+    /// The file offset of the first unconsumed byte.
     start: u64,
 }
 
 impl Window {
-    /// Returns the slot offset just past the buffered bytes.
+    /// Returns the file offset just past the buffered bytes.
     pub(crate) fn end(&self) -> u64 {
         self.start + self.rest().len() as u64
     }
@@ -31,7 +31,7 @@ impl Window {
         self.bytes.extend_from_slice(piece);
     }
 
-    /// Consumes the buffered bytes before slot offset `offset`.
+    /// Consumes the buffered bytes before file offset `offset`.
     pub(crate) fn skip_to(&mut self, offset: u64) {
         let bytes = offset.saturating_sub(self.start);
         self.skip(usize::try_from(bytes).expect("a slot is at most 1 GiB"));

@@ -21,7 +21,8 @@ use crate::segment::reader::block_of;
 use crate::segment::recent::{RecentFrame, SharedFrames};
 use crate::types::{HardState, Location, Position};
 
-/// Builds the segments and frames of one chain.
+/// Builds the segments and frames of one sequence of writes: the log, or the value segments of one
+/// producer.
 pub(crate) struct SegmentWriter {
     log_id: u128,
     tag: LogTag,
@@ -30,7 +31,7 @@ pub(crate) struct SegmentWriter {
     epoch: u64,
     pool: FramePool,
     tail: SharedFrames,
-    /// The sequence number of the chain's last frame, which `prev` describes.
+    /// The sequence number of the last frame built, which `prev` describes.
     last_seq: u64,
     prev: Predecessor,
     open: Option<OpenSegment>,
@@ -54,7 +55,8 @@ pub(crate) struct CarriedState {
     pub(crate) log_start: Position,
 }
 
-/// The frame header fields that the caller supplies. The writer adds the address and chain fields.
+/// The frame header fields that the caller supplies. The writer adds the frame's address and its
+/// link to the previous frame.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FrameContent {
     pub(crate) kind: FrameKind,
@@ -72,12 +74,12 @@ pub(crate) struct BuiltFrame {
     pub(crate) slot: u32,
     pub(crate) offset: u64,
     pub(crate) frame: Arc<Frame>,
-    /// The salt of the new segment, if this frame opens one.
+    /// If this frame opens a new segment, the random value (salt) that identifies that segment.
     pub(crate) opens: Option<u64>,
 }
 
 impl SegmentWriter {
-    /// Creates a writer for a new chain.
+    /// Creates a writer that has written no frames and has no open segment.
     pub(crate) fn new(
         kind: SegmentKind,
         log_id: u128,
@@ -99,7 +101,7 @@ impl SegmentWriter {
         }
     }
 
-    /// Resumes an existing chain after frame `last_seq`. If `open` gives a segment and its salt,
+    /// Continues a recovered log after frame `last_seq`. If `open` gives a segment and its salt,
     /// writing continues in that segment.
     pub(crate) fn resume(
         self,
@@ -132,9 +134,9 @@ impl SegmentWriter {
         self.segment().map_or(0, |segment| self.slot_bytes - segment.end)
     }
 
-    /// Opens a new segment in `slot`.
+    /// Opens a new segment in log file `slot`.
     ///
-    /// Requires: no segment is open, and no slot in use has the same segment number or salt.
+    /// Requires: no segment is open, and no file in use has the same segment number or salt.
     pub(crate) fn open(&mut self, slot: u32, (number, salt): (u64, u64), carried: CarriedState) {
         assert!(self.open.is_none());
         if self.kind == SegmentKind::Values {
@@ -168,7 +170,7 @@ impl SegmentWriter {
         self.tail.write().begin_segment(slot, salt);
     }
 
-    /// Seals the open segment, if any, and returns it.
+    /// Ends writing to the open segment, if any, and returns that segment.
     pub(crate) fn seal(&mut self) -> Option<Segment> {
         self.open.take().map(|open| open.segment)
     }
@@ -204,7 +206,8 @@ impl SegmentWriter {
             segment.encode_into(head);
         }
         let crc = encode(self.tag, &mut header, records, &mut rest[..bytes]);
-        // An aligned buffer allocates one extra block.
+        // For the cache's memory accounting: an `AlignedBuf` allocates one block more than its
+        // length.
         let held_bytes = buf.len() + BLOCK_BYTES;
         let frame = self.pool.freeze(buf, start + bytes);
         self.prev = header.as_predecessor(crc);

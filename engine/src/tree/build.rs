@@ -12,7 +12,7 @@ use super::node::leaf::{ITEMS_MAX, Item, Leaf};
 /// [`Builder`].
 pub struct Run<V> {
     leaves: Vec<Node<V>>,
-    /// The upper fence of each leaf.
+    /// For each leaf, the separator key that bounds it from above.
     separators: Vec<Key>,
     /// The items after the last finished leaf. Empty only if the run is empty.
     open: Vec<Item<V>>,
@@ -52,7 +52,7 @@ impl<V> Run<V> {
         self.open.push(Item { key: Key::new(key), value });
     }
 
-    /// Turns the open items into a leaf whose upper fence is `separator`.
+    /// Turns the pending items into a leaf that `separator` bounds from above.
     fn close(&mut self, separator: Key) {
         let mut items = std::mem::take(&mut self.open);
         items.shrink_to_fit();
@@ -61,7 +61,7 @@ impl<V> Run<V> {
         self.separators.push(separator);
     }
 
-    /// Turns the open items into the rightmost leaf.
+    /// Turns the pending items into the rightmost leaf.
     fn close_last(&mut self) -> Leaf<V> {
         let mut items = std::mem::take(&mut self.open);
         items.shrink_to_fit();

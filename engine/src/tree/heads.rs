@@ -1,31 +1,33 @@
-//! Key heads: four bytes of each key in a node, stored contiguously. They decide nearly every
-//! comparison.
+//! Key heads: for each key in a node, the four bytes after the node's common prefix, stored
+//! contiguously. The heads decide nearly every comparison in a search.
 
 use super::fences::Fences;
 use super::key::Keyed;
 use std::cmp::Ordering;
 
-/// The maximum number of heads in a node, and of children in an inner node.
+/// The maximum number of key heads (4-byte key excerpts) in a node, and of children in an inner
+/// node.
 pub(super) const FANOUT: usize = 64;
 
-/// A key head. Eight bytes would collide less often, but would double the cache lines that a search
-/// loads.
+/// The four bytes of a key after its node's common prefix. Eight bytes would collide less often,
+/// but would double the cache lines that a search loads.
 type Head = u32;
 
-/// The number of heads per cache line.
+/// The number of 4-byte key heads per CPU cache line.
 const LINE: usize = 64 / size_of::<Head>();
 const _: () = assert!(FANOUT.is_multiple_of(LINE));
 
-/// The filler for unused positions. It is never less than a key's head.
+/// The filler for unused positions in a node's array of key heads. The filler is never less than a
+/// key's head.
 const VACANT: Head = Head::MAX;
 
-/// The heads of a node's keys, in order.
+/// For each key of a node, in order, its head: the four bytes after the common prefix.
 #[derive(Clone)]
 pub(super) struct Heads {
     /// The length of the common key prefix that the heads omit. The keys may share a longer prefix.
     skip: u16,
-    /// Whether the fences guarantee that every search key has the omitted prefix. Only nodes at an
-    /// edge of the tree must compare the prefix.
+    /// Whether the node's bounding separators (fences) guarantee that every search key has the
+    /// node's common prefix. Only nodes at an edge of the tree must compare the prefix.
     fenced: bool,
     lines: [[Head; LINE]; FANOUT / LINE],
 }
@@ -34,7 +36,7 @@ impl Heads {
     pub(super) const EMPTY: Heads =
         Heads { skip: 0, fenced: true, lines: [[VACANT; LINE]; FANOUT / LINE] };
 
-    /// Computes the heads of `sorted` for a node with these fences.
+    /// Computes the 4-byte key heads of `sorted`, for a node whose keys are bounded by `fences`.
     pub(super) fn of<T: Keyed>(sorted: &[T], fences: Fences<'_>) -> Heads {
         assert!(sorted.len() <= FANOUT);
         let mut heads = Heads::EMPTY;
@@ -68,7 +70,8 @@ impl Heads {
         let target = head(key, self.skip.into());
         let below = self.count_below(target);
         let equal = self.lines.as_flattened()[below..].iter().take_while(|head| **head == target);
-        // Clamp to the item count, because the filler equals a head of all ones.
+        // Clamp to the item count, because unused positions hold `VACANT`, which equals the head of
+        // a key with four 0xFF bytes.
         let end = sorted.len().min(below + equal.count());
         match sorted[below..end].binary_search_by(|item| item.key().as_slice().cmp(key)) {
             Ok(at) => Ok(below + at),
@@ -112,7 +115,8 @@ impl Heads {
         lines ^ self.lines[FANOUT / LINE - 1][LINE - 1] as usize
     }
 
-    /// Estimates the index of `key` from its head alone.
+    /// Estimates the index of `key` in the node from its 4-byte head alone, without comparing full
+    /// keys.
     #[inline]
     pub(super) fn guess(&self, key: &[u8]) -> usize {
         let skip = usize::from(self.skip);
@@ -158,7 +162,8 @@ fn head(key: &[u8], skip: usize) -> Head {
     let missing =
         u32::try_from(size_of::<Head>() - rest.len()).expect("fewer than four bytes are missing");
     match key.last_chunk() {
-        // Load the key's last four bytes, then shift out the prefix bytes and shift in zeros.
+        // Fewer than four bytes follow the prefix. Load the key's last four bytes, then shift out
+        // the prefix bytes and shift in zeros.
         Some(bytes) => Head::from_be_bytes(*bytes).unbounded_shl(8 * missing),
         None => rest
             .iter()

@@ -14,7 +14,8 @@ use triomphe::{Arc, UniqueArc};
 /// A node with fewer items or children than this after a removal is merged or rebalanced with a
 /// sibling.
 pub(super) const WIDTH_MIN: usize = FANOUT / 4;
-/// The maximum width of two merged siblings. It is below the capacity, to leave space for inserts.
+/// The maximum number of items or children in two merged siblings. The limit is below a node's
+/// capacity, to leave space for inserts.
 pub(super) const WIDTH_JOINED_MAX: usize = FANOUT * 3 / 4;
 /// The step by which an inner node's vectors grow, so that their capacity stays close to their
 /// length.
@@ -28,8 +29,8 @@ const HEIGHT_MAX: usize = 16;
 pub(super) struct Node<V>(Arc<Kind<V>>);
 
 /// The content of a node. One pointer type serves both kinds, so a parent's child list fills few
-/// cache lines. Both kinds start with their heads at the same offset, so the heads can be loaded
-/// before the kind is known.
+/// cache lines. Both kinds start with their search array (`Heads`) at the same offset, so that
+/// array can be loaded before the kind is known.
 #[derive(Clone)]
 #[repr(C)]
 pub(super) enum Kind<V> {
@@ -85,6 +86,8 @@ impl<V> Node<V> {
         Arc::into_unique(self.0).map(UniqueArc::into_inner)
     }
 
+    /// Returns the leaf for modification, without copying.
+    ///
     /// Requires: the node is an unshared leaf.
     pub(super) fn unshared_leaf_mut(&mut self) -> &mut Leaf<V> {
         match Arc::get_mut(&mut self.0) {
@@ -93,6 +96,8 @@ impl<V> Node<V> {
         }
     }
 
+    /// Returns the node's content as a leaf.
+    ///
     /// Requires: the node is a leaf.
     #[inline]
     pub(super) fn leaf(&self) -> &Leaf<V> {
@@ -123,10 +128,12 @@ impl<V> Node<V> {
         }
     }
 
-    /// Prefetches the node's reference count and heads; see [`super::prefetch`].
+    /// Loads the node's reference count and search array into the CPU cache; see
+    /// [`super::prefetch`].
     #[inline]
     pub(super) fn touch(&self) -> usize {
-        // The reference count precedes the heads, and is read before the node is modified.
+        // Load the reference count too: it precedes the node's content in memory, and is read
+        // before the node is modified.
         Arc::strong_count(&self.0)
             ^ match self.kind() {
                 Kind::Inner(inner) => inner.touch(),
@@ -242,6 +249,8 @@ impl<V: Clone> Node<V> {
         Arc::make_mut(&mut self.0)
     }
 
+    /// Returns the leaf for modification, copying it first if it is shared.
+    ///
     /// Requires: the node is a leaf.
     pub(super) fn leaf_mut(&mut self) -> &mut Leaf<V> {
         match self.kind_mut() {

@@ -10,7 +10,7 @@ use std::{ops, slice};
 /// The items of a range in ascending order; see [`super::Tree::range`].
 pub struct Range<'a, V> {
     root: &'a Node<V>,
-    /// The ranks of the items not yet returned.
+    /// The ranks (positions in the tree's key order) of the items not yet returned.
     ranks: ops::Range<u64>,
     front: Side<'a, V>,
     back: Side<'a, V>,
@@ -72,7 +72,7 @@ impl<'a, V> Side<'a, V> {
     }
 }
 
-/// The position of the item with a given rank.
+/// The leaf and index of the item with a given rank, that is, a given position in key order.
 struct Cursor<'a, V> {
     /// The children of the leaf's parent. Empty if the leaf is the root.
     siblings: &'a [Node<V>],

@@ -2,8 +2,9 @@
 //!
 //! Eviction is frequency-aware, so that a scan does not evict hot values.
 //!
-//! Invariant: a lookup never returns a value from an earlier use of its slot. Uses are
-//! distinguished by their segment's salt; see [`crate::segment::recent::RecentFrames::salt`].
+//! Invariant: a lookup never returns a value from an earlier use of its log file. Uses are
+//! distinguished by their segment's random salt; see
+//! [`crate::segment::recent::RecentFrames::segment_salt`].
 
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
 
@@ -19,13 +20,13 @@ const OVERHEAD_BYTES: usize = 128;
 /// Assumed average value size, which determines how many evicted values the eviction policy
 /// remembers.
 const VALUE_BYTES_EXPECTED: usize = 512;
-/// Target size of a shard, each of which has its own lock and hash table. A table is resized under
-/// its lock, so a larger cache has more shards to keep that short. The shard count is
+/// Target size of a cache shard. Each shard has its own lock and hash table. A table is resized
+/// under its lock, so a larger cache has more shards to keep resizes short. The shard count is
 /// machine-independent and the hash is unseeded, so that simulations are reproducible.
 const SHARD_BYTES: usize = 16 << 20;
 const SHARDS_MIN: usize = 16;
-/// Larger values are not cached. For them the disk's latency is small compared with the transfer,
-/// and they would evict many others.
+/// Values larger than this are not cached. For such values the disk's latency is small compared
+/// with the transfer time, and each would evict many others.
 const CACHED_BYTES_MAX: usize = 256 << 10;
 
 /// Multiplicative hasher for locations. Clients cannot choose locations, so it need not resist hash
@@ -78,7 +79,7 @@ pub(crate) type CacheGuard<'a> = MappedRwLockReadGuard<'a, [u8]>;
 /// A value cache with a byte limit that includes per-entry overhead.
 #[derive(Debug)]
 pub(crate) struct ValueCache {
-    /// The number of shards is a power of two.
+    /// The cache's independently locked shards. Their number is a power of two.
     shards: Vec<RwLock<Shard>>,
     /// Maximum size of a cached key plus value.
     cached_bytes_max: usize,
@@ -100,7 +101,8 @@ impl ValueCache {
         ValueCache { shards: (0..count).map(shard).collect(), cached_bytes_max }
     }
 
-    /// The key and value at `location`, if they were cached while the slot had the salt `salt`.
+    /// The key and value at `location`, if they were cached during the current use of that log
+    /// file, which `salt` identifies.
     pub(crate) fn get(&self, location: Location, salt: u64) -> Option<CacheGuard<'_>> {
         let salt_matches =
             |cached: &&CachedValue| cached.salt == salt || mutant::is(Mutant::CacheAcrossLives);
@@ -110,8 +112,8 @@ impl ValueCache {
         .ok()
     }
 
-    /// Passes the cached bytes at `locations` to `visit`, without checking salts or counting an
-    /// access. Skips shards that are write-locked.
+    /// Passes the cached bytes at `locations` to `visit`, for prefetching. Does not check for stale
+    /// entries or count an access, and skips shards that are write-locked.
     ///
     /// Acquiring a lock waits for all earlier memory loads. All locks are therefore taken first, so
     /// that the lookups' CPU cache misses overlap.

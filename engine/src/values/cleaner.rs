@@ -32,20 +32,21 @@ pub(crate) mod schedule;
 pub(crate) use choice::{Candidate, choose};
 pub(crate) use rate_limiter::{RateLimiter, Urgency};
 
-/// Size of one read from a victim slot.
+/// Size of one read from a log file that is being garbage-collected.
 const READ_BYTES: u64 = 512 << 10;
-/// The next read is submitted while fewer than this many bytes are buffered.
+/// The garbage collector submits its next read while fewer than this many bytes are buffered.
 const READ_AHEAD_BYTES: usize = 1 << 20;
-/// Record bytes scanned for live values per step.
+/// Record bytes that one garbage collection step scans for live values.
 const SCAN_BYTES: usize = 128 << 10;
-/// Values relocated per step.
+/// Number of values whose location one garbage collection step updates in the caller's state.
 const MOVE_COUNT: usize = 256;
 /// Target size of a batch of copied values.
 const BATCH_BYTES: usize = 512 << 10;
 
 /// The garbage collector's view of the caller's state.
 pub trait ValueIndex {
-    /// Total size of the live values in `slot`, each counted as [`crate::value_footprint`].
+    /// Total size of the live values in log file `slot`, each counted as
+    /// [`crate::value_footprint`].
     fn live_bytes(&self, slot: u32) -> u64;
 
     /// Calls `show` for every value in the payload of an entry of `kind` that could be live.
@@ -64,7 +65,7 @@ pub trait ValueIndex {
     fn relocate(&mut self, key: &[u8], from: Location, to: Location, checksum: u32);
 }
 
-/// A live value read from a victim slot.
+/// A live value read from a log file that is being garbage-collected.
 #[derive(Debug)]
 struct LiveValue {
     from: Location,
@@ -72,7 +73,8 @@ struct LiveValue {
     checksum: u32,
 }
 
-/// A value that was copied into a batch but not yet relocated.
+/// A value that was copied into a batch, but whose location in the caller's state is not updated
+/// yet.
 #[derive(Debug)]
 struct CopiedValue {
     key: Box<[u8]>,
@@ -82,7 +84,8 @@ struct CopiedValue {
     checksum: u32,
 }
 
-/// A batch of copied values that is being written or relocated.
+/// A batch of copied values that is being written, or whose new locations are being applied to the
+/// caller's state.
 #[derive(Debug)]
 struct Batch {
     id: u64,
@@ -94,7 +97,7 @@ struct Batch {
 /// An action that a garbage collection step requests from the engine.
 #[derive(Debug)]
 pub(crate) enum Request {
-    /// Read from a victim slot.
+    /// Read from a log file that is being garbage-collected.
     Read { slot: u32, offset: u64, buf: AlignedBuf },
     /// Append this batch to a value segment.
     Append(ValueBatch),
@@ -102,18 +105,19 @@ pub(crate) enum Request {
     Commit(u64),
     /// Charge this many scanned bytes to the rate limiter.
     Scanned(usize),
-    /// End the run and release its victim slots.
+    /// End the garbage collection run, and allow the collected log files (`victims`) to be reused.
     End { victims: Vec<u32> },
 }
 
 /// The kind of the next step, for rate limiting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Next {
-    /// Read or scan a victim slot.
+    /// Read or scan a log file that is being garbage-collected.
     Scan,
     /// Append a batch of about this many bytes.
     Copy(usize),
-    /// Finish a batch or a run, which is not rate-limited.
+    /// Update the locations of a durable batch, or end the garbage collection run. Neither is
+    /// rate-limited.
     Unlimited,
 }
 
@@ -121,7 +125,7 @@ pub(crate) enum Next {
 #[derive(Debug)]
 struct Run {
     victims: Vec<u32>,
-    /// Victim slots whose scan has not started.
+    /// The log files chosen for this garbage collection run whose scan has not started.
     unread: VecDeque<u32>,
     walk: Option<Walk>,
     /// The frame being scanned and the index of its next record.
@@ -130,7 +134,7 @@ struct Run {
     /// Whether the scan is blocked on the read in flight.
     needs_read: bool,
     live: BTreeMap<Box<[u8]>, LiveValue>,
-    /// Total footprint of the values in `live`.
+    /// Total on-disk size of the values in `live`, including headers and padding.
     live_bytes: usize,
     batch: Option<Batch>,
 }
@@ -142,14 +146,16 @@ pub(crate) struct Cleaner {
     slot_bytes: u64,
     batch_bytes: usize,
     run: Option<Run>,
-    /// Slots with a live value that could not be read. They are skipped until the next open.
+    /// Log files with a live value that could not be read. The garbage collector skips them until
+    /// the next restart.
     skipped: BTreeSet<u32>,
     moved_values: u64,
     moved_bytes: u64,
 }
 
 impl Cleaner {
-    /// `record_bytes_max` is the maximum payload size of a record.
+    /// Creates an idle garbage collector. `record_bytes_max` is the maximum payload size of a
+    /// record, which limits a batch of copied values.
     pub(crate) fn new(log_id: u128, slot_bytes: u64, record_bytes_max: usize) -> Cleaner {
         Cleaner {
             log_id,
@@ -162,29 +168,30 @@ impl Cleaner {
         }
     }
 
-    /// Whether a run is in progress.
+    /// Whether a garbage collection run is in progress.
     pub(crate) fn is_running(&self) -> bool {
         self.run.is_some()
     }
 
-    /// Whether `slot` is skipped because a live value in it could not be read.
+    /// Whether the garbage collector skips log file `slot` because a live value in it could not be
+    /// read.
     pub(crate) fn skips(&self, slot: u32) -> bool {
         self.skipped.contains(&slot)
     }
 
-    /// Number of slots that are skipped because of an unreadable live value.
+    /// Number of log files that the garbage collector skips because of an unreadable live value.
     pub(crate) fn skipped_count(&self) -> usize {
         self.skipped.len()
     }
 
-    /// The number and total size of the values moved since the open.
+    /// The number and total size of the values moved since the engine was opened.
     pub(crate) fn moved(&self) -> (u64, u64) {
         (self.moved_values, self.moved_bytes)
     }
 
-    /// Begins a run.
+    /// Begins a garbage collection run over the log files `victims`.
     ///
-    /// Requires: no run is in progress, and the victims are not reused until this run ends.
+    /// Requires: no run is in progress, and these files are not reused until the run ends.
     pub(crate) fn begin(&mut self, victims: Vec<u32>) {
         assert!(self.run.is_none(), "one run at a time");
         self.run = Some(Run {
@@ -200,7 +207,8 @@ impl Cleaner {
         });
     }
 
-    /// The kind of the next step, or `None` if there is no run or it is waiting for the disk.
+    /// The kind of the next garbage collection step, or `None` if the collector is idle or waiting
+    /// for the disk.
     pub(crate) fn next_step(&self) -> Option<Next> {
         let run = self.run.as_ref()?;
         match &run.batch {
@@ -225,7 +233,7 @@ impl Cleaner {
         batch.place = Some(place);
     }
 
-    /// Handles the completion of a read from a victim slot.
+    /// Handles the completion of a read from a log file that is being garbage-collected.
     pub(crate) fn complete_read(&mut self, result: std::io::Result<Done>) {
         let run = self.run.as_mut().expect("a run outlasts its reads");
         (run.is_reading, run.needs_read) = (false, false);
@@ -234,7 +242,8 @@ impl Cleaner {
             Ok(Done::Read { buf, read }) if read > 0 => {
                 walk.push(buf.as_slice().get(..read).unwrap_or_default());
             }
-            // Abandon this slot. `end` detects any live values that were missed.
+            // The read failed or returned nothing, so abandon this log file. `Cleaner::end` detects
+            // any live values that were missed.
             Ok(_) | Err(_) => (run.walk, run.frame) = (None, None),
         }
     }
@@ -289,8 +298,8 @@ impl Cleaner {
         batch
     }
 
-    /// Ends the run. A victim that still has live bytes contains an unreadable value, and is
-    /// skipped from now on.
+    /// Ends the garbage collection run. A collected log file that still has live bytes contains an
+    /// unreadable value, and is skipped from now on.
     fn end(&mut self, index: &dyn ValueIndex) -> Request {
         let run = self.run.take().expect("a run is in progress");
         assert!(!run.is_reading && run.batch.is_none(), "a run ends with no I/O in flight");
@@ -301,12 +310,13 @@ impl Cleaner {
 }
 
 impl Run {
-    /// Whether every victim has been read and scanned.
+    /// Whether every log file chosen for this run has been read and scanned.
     fn is_read(&self) -> bool {
         self.unread.is_empty() && self.walk.is_none()
     }
 
-    /// Scans some records of the current frame, or advances to the next frame or victim.
+    /// Scans some records of the current frame for live values, or advances to the next frame or
+    /// log file.
     fn scan(
         &mut self,
         index: &dyn ValueIndex,
@@ -318,7 +328,7 @@ impl Run {
         }
         let walk = self.walk.as_mut()?;
         if !self.is_reading && index.live_bytes(walk.slot()) == 0 {
-            // The slot's last live values were overwritten during the run.
+            // The log file's last live values were overwritten during the run, so stop scanning it.
             (self.walk, self.frame) = (None, None);
             return None;
         }
@@ -329,12 +339,13 @@ impl Run {
         if self.frame.is_none() {
             match walk.step() {
                 Step::Frame(frame) => self.frame = Some((frame, 0)),
-                // Wait for the read in flight, which belongs to this slot.
+                // Wait for the read in flight before moving on, because its data belongs to the
+                // current log file.
                 Step::Read | Step::End if self.is_reading => {
                     self.needs_read = true;
                     return None;
                 }
-                // The frame is longer than the read-ahead.
+                // The next frame is longer than `READ_AHEAD_BYTES`, so keep reading.
                 Step::Read => {
                     self.is_reading = true;
                     return Some(read_of(walk, slot_bytes));
@@ -388,7 +399,7 @@ fn read_of(walk: &Walk, slot_bytes: u64) -> Request {
     Request::Read { slot, offset, buf: AlignedBuf::zeroed(bytes) }
 }
 
-/// Adds a copy of `value` to `live` and returns its footprint.
+/// Adds a copy of `value` to `live` and returns its on-disk size, including header and padding.
 fn collect_live(
     live: &mut BTreeMap<Box<[u8]>, LiveValue>,
     place: Location,

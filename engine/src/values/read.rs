@@ -1,10 +1,11 @@
-//! Verified, batched reads of values by location: from recent frames or the cache if possible,
-//! otherwise from disk.
+//! Verified, batched reads of values by location: from the in-memory log tail or the value cache if
+//! possible, otherwise from disk.
 //!
-//! A location can point to the wrong bytes only if its slot was reused or is corrupt. A value is
-//! therefore returned only if the stored key, the length and the checksum match the request.
+//! A location can point to the wrong bytes only if its log file was reused or is corrupt. A value
+//! is therefore returned only if the stored key, the length and the checksum match the request.
 //!
-//! Invariant: a span is read once for all the values of a request that it contains.
+//! Invariant: a contiguous disk range (span) is read once for all the values of a request that it
+//! contains.
 
 use std::io;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ const GAP_BYTES_MAX: u64 = 4 << 10;
 const PREFETCH_BYTES_MAX: usize = 512;
 const CACHE_LINE_BYTES: usize = 64;
 
-/// A handle for reading in-memory values and pinning slots from any thread.
+/// A handle, usable from any thread, for reading in-memory values and for keeping log files from
+/// being reused.
 #[derive(Clone, Debug)]
 pub struct Reader {
     tail: SharedFrames,
@@ -46,16 +48,16 @@ impl Reader {
         Reader { tail, cache: Arc::new(ValueCache::new(cache_bytes_max)), pins }
     }
 
-    /// Prevents the reuse of every slot that is currently in use.
+    /// Prevents the reuse of every log file that is currently in use.
     ///
-    /// Requires: the pin is taken before the location is looked up, or while the index is still
-    /// locked, and is held until [`crate::Engine::read_values`] has been called.
+    /// Requires: the pin is taken before a value's location is looked up, or while the key index is
+    /// still locked, and is held until [`crate::Engine::read_values`] has been called.
     pub fn pin(&self) -> Pin {
         self.pins.pin()
     }
 
-    /// Returns the value if it is in a recent frame (without copying) or in the cache. A copy that
-    /// fails verification counts as absent, so that the caller reads from disk.
+    /// Returns the value if it is in a recent log write (without copying) or in the value cache. A
+    /// copy that fails verification counts as absent, so that the caller reads from disk.
     pub fn recent(&self, wanted: &ValueRequest) -> Option<Bytes> {
         let bytes = match self.lookup(wanted.location, wanted.bytes()) {
             Found::InFrame(cached) => cached.frame.slice(cached.start, wanted.bytes()),
@@ -111,8 +113,8 @@ impl Reader {
         self.cache.peek_all(&others, touch_lines);
     }
 
-    /// Caches a value just read from disk. The slot's salt is still valid, because a slot is not
-    /// reused during a read.
+    /// Caches a value just read from disk, tagged with the current use of its log file. That tag is
+    /// correct, because a file is not reused during a read.
     fn cache_value(&self, wanted: &ValueRequest, value: &[u8]) {
         let life = self.tail.read().segment_salt(wanted.location.slot());
         self.cache.put(wanted, value, life);
@@ -178,7 +180,7 @@ impl ValueRequest {
     }
 }
 
-/// A range of blocks in one slot, and the indices of the requested values in it.
+/// A contiguous range of one log file to read, and the indices of the requested values in it.
 #[derive(Debug)]
 pub(crate) struct Span {
     pub(crate) slot: u32,
@@ -203,7 +205,7 @@ pub(crate) struct ValuesRead {
     reading: CachePolicy,
     wanted: Vec<ValueRequest>,
     results: Vec<Option<Result<Bytes, ReadError>>>,
-    /// Number of spans whose disk read has not completed.
+    /// Number of this request's disk reads that have not completed.
     pub(crate) outstanding: usize,
 }
 
@@ -213,8 +215,9 @@ impl ValuesRead {
         ValuesRead { id, reading, wanted, results, outstanding: 0 }
     }
 
-    /// Resolves the values that are in memory and returns the spans to read for the rest, in disk
-    /// order. A value outside the existing slots, or past its slot's end, is reported as corrupt.
+    /// Resolves the values that are in memory and returns the disk ranges to read for the rest, in
+    /// disk order. A value outside the existing log files, or past its file's end, is reported as
+    /// corrupt.
     pub(crate) fn plan(&mut self, reader: &Reader, slots: &SlotTable) -> Vec<Span> {
         let mut missing: Vec<usize> = Vec::new();
         for (at, wanted) in self.wanted.iter().enumerate() {

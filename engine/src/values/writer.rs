@@ -46,7 +46,7 @@ use crate::segment::writer::{
 };
 use crate::types::{HardState, Location, Position, ValuesOwner};
 
-/// A batch of values that is not in a frame yet.
+/// A batch of values that is waiting to be written.
 #[derive(Debug)]
 struct Queued {
     id: u64,
@@ -61,20 +61,24 @@ pub(crate) struct PlacedValues {
     pub(crate) location: Location,
 }
 
-/// One owner's queue and active segment.
+/// The queue and current segment of one producer of values: the garbage collector, value repair or
+/// snapshot transfer.
 struct Lane {
     queue: VecDeque<Queued>,
     writer: SegmentWriter,
 }
 
-/// A value segment that has not been handed over to the checkpoints yet.
+/// A value segment that the writer keeps from being freed, because the checkpoints do not all
+/// reflect its values yet.
 #[derive(Debug)]
 struct RetainedSegment {
     slot: u32,
     owner: ValuesOwner,
-    /// IDs of the batches that the owner has neither committed nor dropped.
+    /// IDs of the batches that their producer has neither committed to the caller's state nor
+    /// dropped.
     pending: Vec<u64>,
-    /// Whether any batch was committed, so that a state may reference this segment.
+    /// Whether any batch was committed, so that the caller's state or a checkpoint may reference
+    /// this segment.
     has_committed: bool,
     retention: Retention,
 }
@@ -82,15 +86,16 @@ struct RetainedSegment {
 /// The retention state of a value segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Retention {
-    /// The segment is active or has pending batches.
+    /// The segment is still being written, or has batches that are neither committed nor dropped.
     Needed,
-    /// The segment became sealed and committed after this many state captures.
+    /// The segment is finished, and the caller's state may point to its values. The number is the
+    /// count of checkpoint state captures at that time; later captures reflect those values.
     Committed(u64),
-    /// The segment is sealed and all its batches were dropped.
+    /// The segment is finished, and all its batches were dropped without ever being used.
     Dropped,
 }
 
-/// The owner's decision on its pending batches.
+/// Whether written batches of values are now part of the caller's state, or are discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Decision {
     Commit,
@@ -101,24 +106,24 @@ enum Decision {
 pub(crate) struct ValueLog {
     frame_bytes_max: usize,
     random: Random,
-    /// Indexed by `lane_of(owner)`.
+    /// The queue and segment writer of each producer of values, indexed by `lane_of(owner)`.
     lanes: [Lane; 3],
     /// ID of the newest batch.
     newest_id: u64,
     /// Number of the newest value segment.
     number: u64,
-    /// The batches of the frame in flight; empty if there is no such frame.
+    /// The batches of the disk write in flight; empty if there is no such write.
     in_flight: Vec<PlacedValues>,
     frame_bytes: u64,
     /// The segments that this writer retains, oldest first.
     segments: VecDeque<RetainedSegment>,
-    /// Sealed segments that `take_sealed` has not returned yet.
+    /// Finished segments that `take_sealed` has not returned yet.
     sealed: Vec<Segment>,
 }
 
 impl ValueLog {
-    /// `number` is the newest existing value segment's number, and `epoch` is the epoch of the next
-    /// log segment.
+    /// Creates the writer at startup. `number` is the newest existing value segment's number, and
+    /// `epoch` is the startup count to record in new segment headers.
     pub(crate) fn new(
         log_id: u128,
         options: &Options,
@@ -134,7 +139,8 @@ impl ValueLog {
         };
         ValueLog {
             frame_bytes_max: options.batch_limit(),
-            // Use a different random stream than the log, so that the salts differ.
+            // Use a different random stream than the log, so that value segments and log segments
+            // get different salts.
             random: Random::new([seed, !stream]),
             lanes: [0; 3].map(lane),
             newest_id: 0,
@@ -159,24 +165,25 @@ impl ValueLog {
         self.newest_id
     }
 
-    /// Bytes of value frames written since the open.
+    /// Bytes written to value segments since the engine was opened.
     pub(crate) fn frame_bytes(&self) -> u64 {
         self.frame_bytes
     }
 
-    /// Number of segments that have not been handed over to the checkpoints.
+    /// Number of value segments that the writer still keeps from being freed.
     pub(crate) fn segments_count(&self) -> usize {
         self.segments.len()
     }
 
-    /// The slots of the segments committed before state capture `capture_seq`. Further checkpoints
-    /// release them, even if that capture stays the oldest retained one.
+    /// The log files of the value segments that were finished and committed before the state with
+    /// capture number `capture_seq` was captured. Further checkpoints release these files, even if
+    /// that state stays the oldest retained one.
     pub(crate) fn committed_before(&self, capture_seq: u64) -> impl Iterator<Item = u32> {
         let is_committed = move |segment: &&RetainedSegment| matches!(segment.retention, Retention::Committed(at) if at < capture_seq);
         self.segments.iter().filter(is_committed).map(|segment| segment.slot)
     }
 
-    /// The slots of the segments that this writer retains.
+    /// The log files of the value segments that this writer keeps from being freed.
     pub(crate) fn slots_in_use(&self) -> impl Iterator<Item = u32> {
         self.segments.iter().map(|segment| segment.slot)
     }
@@ -190,7 +197,8 @@ impl ValueLog {
         !self.lanes[lane_of(owner)].queue.is_empty()
     }
 
-    /// Whether the next batch of `owner` needs a new slot.
+    /// Whether the next batch of `owner` does not fit in its current segment, and so needs a new
+    /// log file.
     pub(crate) fn needs_slot(&self, owner: ValuesOwner) -> bool {
         let Lane { queue, writer } = &self.lanes[lane_of(owner)];
         let Some(first) = queue.front() else { return false };
@@ -198,9 +206,9 @@ impl ValueLog {
         needed > writer.bytes_left()
     }
 
-    /// Builds the next frame for `owner`, if it has queued batches and no frame is in flight. A new
-    /// segment uses `ready_slot`; without one, the batches wait. `capture_seq` is the number of
-    /// state captures.
+    /// Builds the next disk write for `owner`, if it has queued batches and no write is in flight.
+    /// A new segment uses the free log file `ready_slot`; without one, the batches wait.
+    /// `capture_seq` counts the states captured for checkpoints so far.
     pub(crate) fn next_frame(
         &mut self,
         owner: ValuesOwner,
@@ -217,7 +225,7 @@ impl ValueLog {
         Some(self.build(owner, &staged))
     }
 
-    /// Seals the active segment of `owner` and opens a new one in `slot`.
+    /// Finishes the current segment of `owner` and opens a new one in log file `slot`.
     fn roll(&mut self, owner: ValuesOwner, slot: u32, capture_seq: u64) {
         self.seal(owner);
         self.update_retention(capture_seq);
@@ -279,13 +287,15 @@ impl ValueLog {
         }
     }
 
-    /// The segments sealed since the last call. All of their frames are durable.
+    /// The segments that were closed to further writes since the last call. All of their frames are
+    /// durable.
     pub(crate) fn take_sealed(&mut self) -> Vec<Segment> {
         std::mem::take(&mut self.sealed)
     }
 
-    /// Seals the active segment of `owner`. If a frame is still in flight, its values were dropped,
-    /// and the segment is not reported as sealed, so the scrubber skips it.
+    /// Ends writing to the current segment of `owner`. If a write to it is still in flight, its
+    /// values were dropped, and `take_sealed` does not report the segment, so the scrubber skips
+    /// it.
     fn seal(&mut self, owner: ValuesOwner) {
         let is_durable = !self.in_flight.iter().any(|placed| placed.owner == owner);
         let sealed = self.lane(owner).writer.seal();
@@ -297,8 +307,8 @@ impl ValueLog {
         std::mem::take(&mut self.in_flight)
     }
 
-    /// Commits the batches of `owner` up to `id`: the caller's state now points to them. Those
-    /// still queued are dropped. `capture_seq` is the number of state captures.
+    /// Commits the batches of `owner` up to `id`: the caller's state now points to them. Batches
+    /// still queued are dropped. `capture_seq` counts the states captured for checkpoints so far.
     pub(crate) fn commit(&mut self, owner: ValuesOwner, id: u64, capture_seq: u64) {
         self.decide(owner, id, Decision::Commit, capture_seq);
     }
@@ -324,8 +334,8 @@ impl ValueLog {
         self.update_retention(capture_seq);
     }
 
-    /// Seals the snapshot lane's segment once it has no pending batches, because another snapshot
-    /// may never come.
+    /// Finishes the segment that receives snapshot values once all its batches are committed or
+    /// dropped, because another snapshot may never come to fill it.
     fn seal_decided(&mut self) {
         let Lane { queue, writer } = &self.lanes[lane_of(ValuesOwner::Snapshot)];
         let Some(open) = writer.segment() else { return };
@@ -336,7 +346,8 @@ impl ValueLog {
         }
     }
 
-    /// Marks each sealed segment without pending batches as committed or dropped.
+    /// Marks each finished segment whose batches are all committed or dropped, so that
+    /// `release_segments` can free it.
     fn update_retention(&mut self, capture_seq: u64) {
         let open = self.lanes.each_ref().map(|lane| lane.writer.segment().map(|open| open.slot));
         for segment in &mut self.segments {
@@ -352,8 +363,8 @@ impl ValueLog {
     }
 
     /// Releases the dropped segments and those that every retained checkpoint reflects. Returns
-    /// whether any were released. `oldest` is the capture number of the oldest retained checkpoint,
-    /// or `None` with fewer than two.
+    /// whether any were released. `oldest` is the capture number (see [`crate::ValueSlots`]) of the
+    /// oldest retained checkpoint, or `None` with fewer than two checkpoints.
     pub(crate) fn release_segments(&mut self, oldest: Option<u64>) -> bool {
         let in_flight = self.in_flight.first().map(|placed| placed.location.slot());
         let before = self.segments.len();
@@ -388,8 +399,8 @@ mod tests {
     use super::*;
     use crate::segment::recent::RecentFrames;
 
-    /// Regression: the scrubber read such a segment before its first frame was written, and
-    /// reported it as corrupt.
+    /// Regression: a snapshot's values were dropped while their segment's first write was in
+    /// flight. The scrubber read the unwritten segment and reported it as corrupt.
     #[test]
     fn segment_dropped_with_first_frame_in_flight_is_not_scrubbed() {
         let tail = Arc::new(RwLock::new(RecentFrames::new(0)));

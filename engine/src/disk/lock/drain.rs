@@ -1,9 +1,9 @@
-//! Waits for writes left in flight by a process whose lock did not outlive them.
+//! Waits for writes that a dead process left in flight after its directory lock was released.
 //!
-//! Older releases did not register the lock file with the ring, and one of them may have used the
+//! Older releases did not register the lock file with io_uring, and one of them may have used the
 //! directory last. An `fallocate` of space that a file already has changes nothing, but ext4, XFS
-//! and btrfs first wait for all direct writes in flight to the file. After a current release
-//! nothing is in flight, and the cost is one `fallocate` per file.
+//! and btrfs first wait for all direct writes in flight to the file. If a current release used the
+//! directory last, nothing is in flight, and the cost is one `fallocate` per file.
 
 use std::fs::{self, DirEntry, File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use crate::format::{CHECKPOINT_DIR, SLOT_DIR};
 
-/// Waits for all direct writes in flight to the directory's slots and checkpoints, from any
+/// Waits for all direct writes in flight to the directory's log and checkpoint files, from any
 /// process.
 ///
 /// Errors are ignored here. Startup later opens every file and reports them properly.

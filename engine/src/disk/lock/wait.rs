@@ -49,7 +49,8 @@ impl fmt::Display for LockWait<'_> {
     }
 }
 
-/// Locks `file`, the lock file of `dir`, waiting for the current holder as the module describes.
+/// Locks `file`, the lock file of `dir`. Waits briefly for a running holder, and up to 10 minutes
+/// for the in-flight I/O of an exited one.
 pub(super) fn lock(
     dir: &Path,
     file: &File,

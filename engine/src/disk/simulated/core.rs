@@ -46,7 +46,8 @@ pub(super) struct InFlightOp {
     fault: Option<Fault>,
 }
 
-/// The work to do when an operation is due. The volume holds its pending changes as an `Effect`.
+/// The work to do when a simulated operation completes. The operation's pending changes to files
+/// are stored separately, as an `Effect` in the `Volume`.
 enum Action {
     Open { path: String, mode: OpenMode },
     Close { file: FileId },
@@ -330,7 +331,7 @@ impl Core {
             (Action::Sync { inode, covered }, _) => {
                 self.volume.file_mut(inode).sync_failed(&covered, &mut self.random);
             }
-            // Any other failed operation has no effect.
+            // Apart from writes and file syncs, a failed operation has no effect.
             _ => {}
         }
         Err(io::Error::new(kind, "injected by the simulated disk"))
@@ -529,7 +530,8 @@ impl Action {
     }
 }
 
-/// Chooses fates for a seeded crash: per page, and per sector within torn pages.
+/// Decides at random what a simulated power loss does to unsynced data: per page, and per sector
+/// within torn pages.
 struct CrashFates {
     torn_ppm: u32,
     random: Random,

@@ -109,7 +109,8 @@ impl File {
         });
     }
 
-    /// Removes the covered versions of every dirty page, and passes the newest of them to `each`.
+    /// For every dirty page, removes the unsynced writes that a sync covers, and passes the newest
+    /// of them to `each`.
     fn take_covered(
         &mut self,
         covered: &Covered,

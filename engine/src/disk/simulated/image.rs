@@ -7,7 +7,8 @@ use super::{PAGE_BYTES, SECTOR_BYTES};
 
 pub(super) type Page = [u8; PAGE_BYTES];
 
-/// A page that was never written reads as zeros and takes no memory.
+/// A simulated file's content, as shared pages. A page that was never written reads as zeros and
+/// takes no memory.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
     pages: Arc<Vec<Option<Arc<Page>>>>,
@@ -21,7 +22,7 @@ pub(super) fn page_of(offset: u64) -> usize {
 }
 
 /// Splits a write into pages. All-zero pages share one allocation, because most writes zero-fill
-/// slots.
+/// new log files.
 pub(super) fn pages_of(bytes: &[u8]) -> Vec<Arc<Page>> {
     let (pages, rest) = bytes.as_chunks::<PAGE_BYTES>();
     assert!(rest.is_empty(), "writes are whole pages");
@@ -116,6 +117,8 @@ impl Image {
         out
     }
 
+    /// Flips one bit of the file's content.
+    ///
     /// Requires: `bit` is within the file.
     pub(super) fn flip_bit(&mut self, bit: u64) {
         let byte = bit / 8;

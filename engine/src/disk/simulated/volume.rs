@@ -227,7 +227,8 @@ impl Volume {
     pub(super) fn kill(&mut self, random: &mut Random) {
         for (op, effect) in std::mem::take(&mut self.pending_effects) {
             if random.chance(500_000) {
-                // An effect that can no longer be applied is ignored.
+                // Ignore an operation that can no longer be applied, such as the rename of a
+                // removed file.
                 drop(self.perform(op, effect));
             }
         }

@@ -22,7 +22,8 @@ use crate::disk::file_system::DurableBy;
 use crate::disk::{FileId, data_dir};
 use crate::mutant::{self, Mutant};
 
-/// The maximum table size. The kernel also caps it at the process's descriptor limit.
+/// The maximum size of the ring's table of registered files. The kernel also caps the size at the
+/// process's descriptor limit.
 const TABLE_SIZE_MAX: usize = 1_024;
 const VACANT: RawFd = -1;
 const UNREGISTERED: u32 = u32::MAX;
@@ -30,12 +31,13 @@ const UNREGISTERED: u32 = u32::MAX;
 pub(super) struct OpenFile {
     pub(super) fd: OwnedFd,
     pub(super) durable_by: DurableBy,
-    /// The file's index in the table, or [`UNREGISTERED`]. Accessed only by the ring's thread.
+    /// The file's index in the ring's table of registered files, or [`UNREGISTERED`]. Accessed only
+    /// by the ring's thread.
     index: AtomicU32,
 }
 
 impl OpenFile {
-    /// Returns the table index or descriptor to put in a submission entry.
+    /// Returns the registered-file index or descriptor to put in a submission entry.
     /// [`OpenFile::with_file_flags`] sets the flag that distinguishes the two.
     pub(super) fn target(&self) -> Fd {
         match self.index() {
@@ -150,7 +152,7 @@ impl Files {
         self.lock = None;
     }
 
-    /// Simulates a full table.
+    /// Makes the table of registered files appear full, for tests.
     #[cfg(test)]
     pub(super) fn fill_table(&mut self) {
         self.vacant.clear();

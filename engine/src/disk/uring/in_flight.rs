@@ -38,8 +38,8 @@ enum Work {
         mode: OpenMode,
         step: OpenStep,
     },
-    /// Submission transfers ownership of the descriptor: the kernel releases it even if the close
-    /// fails.
+    /// Closes a file. Submission transfers ownership of the descriptor: the kernel releases it even
+    /// if the close fails.
     Close {
         fd: Option<OwnedFd>,
     },
@@ -96,7 +96,7 @@ enum AllocateStep {
     SetSize,
 }
 
-/// What to do after a step completes.
+/// What to do after one io_uring request of a multi-step operation completes.
 pub(super) enum Next {
     /// Submit the entry for the operation's current step.
     Submit,
@@ -106,7 +106,7 @@ pub(super) enum Next {
     Completed(io::Result<Done>),
 }
 
-/// The disk state that a step needs.
+/// The disk state needed to choose an operation's next io_uring request.
 pub(super) struct RingContext<'a> {
     pub(super) dir: &'a DataDir,
     pub(super) can_truncate: bool,
@@ -271,8 +271,8 @@ impl InFlightOp {
 
 impl Work {
     /// Returns whether the current step may be resubmitted. A sync is never retried, because the
-    /// retry could succeed after the first attempt dropped dirty pages (P4). An interrupted close
-    /// has already released its descriptor.
+    /// retry could succeed after the first attempt dropped dirty pages (pitfall P4). An interrupted
+    /// close has already released its descriptor.
     fn is_repeatable(&self) -> bool {
         match self {
             Work::Close { .. } | Work::Sync { .. } => false,
@@ -487,7 +487,8 @@ mod tests {
         assert_eq!(written(&mut false, false, Ok(4_096)), Some(true));
     }
 
-    /// Data that a dead process left in the page cache may never have reached the device (P5).
+    /// Data that a dead process left in the page cache may never have reached the device (pitfall
+    /// P5).
     #[test]
     fn buffered_open_drops_cached_pages() {
         let path = tempfile::tempdir().unwrap();

@@ -12,9 +12,9 @@ use crate::disk::signal::Signal;
 /// Sets of io_uring setup flags, best first. A kernel that lacks a flag returns EINVAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SetupFlags {
-    /// Completion work runs only when the owner requests it (Linux 6.1).
+    /// The kernel runs completion work only when the ring's thread requests it (Linux 6.1).
     Deferred,
-    /// Completions do not interrupt the owner (Linux 5.19).
+    /// Completions do not interrupt the ring's thread (Linux 5.19).
     Cooperative,
     /// No setup flags.
     Plain,

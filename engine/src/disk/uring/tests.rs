@@ -102,8 +102,8 @@ fn moving_disk_to_another_thread_fails_in_flight_operations() {
         assert_eq!(out[0].tag, Tag(9));
         let message = out[0].result.as_ref().unwrap_err().to_string();
         assert!(message.contains("another thread"), "{message}");
-        // Later operations fail too. The kernel still holds the buffer, so dropping the disk leaks
-        // it.
+        // After the move to another thread, new operations fail too. The kernel still holds the
+        // stuck read's buffer, so dropping the disk leaks that buffer.
         run(&mut disk, write(file)).unwrap_err();
     })
     .join()
@@ -167,7 +167,7 @@ fn is_submitted_again(disk: &mut UringDisk, op: Op, steps: Vec<(u32, Option<Owne
 }
 
 /// After a failed sync the kernel may have dropped the dirty pages, and a retry would falsely
-/// succeed (P4).
+/// succeed (pitfall P4).
 #[test]
 fn interrupted_steps_are_retried_except_syncs() {
     let dir = tempfile::tempdir().unwrap();

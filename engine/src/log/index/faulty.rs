@@ -1,5 +1,5 @@
-//! Corruption tracking in the log index: which live entries are in holes, and where the readable
-//! ones are stored.
+//! Corruption tracking in the log index: which live entries are in holes (runs of corrupt frames),
+//! and where the readable ones are stored.
 
 use super::{FrameExtent, FrameRef, LogIndex, Stored};
 use crate::damage::{Check, FaultyRange, Hole, HoleFate};
@@ -7,8 +7,8 @@ use crate::format::TERM_UNKNOWN;
 use crate::types::Position;
 
 impl LogIndex {
-    /// Applies a REPAIR record from the given frame. Returns whether the entry was faulty;
-    /// otherwise the record has no effect.
+    /// Applies a REPAIR record, a replacement copy of entry `at` stored in the frame `extent`.
+    /// Returns whether the entry was unreadable; otherwise the record has no effect.
     pub(crate) fn repair(&mut self, at: Position, extent: FrameExtent) -> Result<bool, Check> {
         if at.index <= self.start.index {
             return Ok(false);
@@ -38,9 +38,10 @@ impl LogIndex {
         self.keep_hole(extent.seq, hole);
     }
 
-    /// Applies a hole that is known only to have appended the entries up to `last`.
+    /// Adds the unreadable entries up to `last`, for a run of corrupt frames that is known only to
+    /// have appended them.
     ///
-    /// Requires: no frame is open, and `last` is not before the last entry.
+    /// Requires: no frame's records are being applied, and `last` is not before the last entry.
     pub(crate) fn append_lost_upto(&mut self, last: Position, extent: FrameExtent, hole: Hole) {
         assert!(self.open_first.is_none());
         let first = self.last.index + 1;
@@ -85,8 +86,9 @@ impl LogIndex {
         }
     }
 
-    /// Returns the frame to read entry `index` from, with the range of entries readable there. For
-    /// a faulty entry, returns the corrupt frame with the range of faulty entries from `index` on.
+    /// Returns the frame to read entry `index` from, with the range of entries readable there. If
+    /// the entry has no readable copy, returns the corrupt frame with the range of unreadable
+    /// entries from `index` on.
     ///
     /// Requires: `index` is a live entry.
     pub(crate) fn frame_of(&self, index: u64) -> FrameRef {
@@ -127,7 +129,7 @@ impl LogIndex {
         ranges
     }
 
-    /// Describes the faulty entries of `frame`.
+    /// Describes the unreadable entries of `frame`.
     ///
     /// Requires: `frame` is a corrupt frame returned by [`LogIndex::frame_of`].
     pub(crate) fn faulty_in(&self, frame: &FrameRef) -> FaultyRange {
@@ -135,8 +137,8 @@ impl LogIndex {
         self.faulty_range(frame.first, frame.last, hole.clone())
     }
 
-    /// Returns the number of live entries that are faulty, or whose repair is in a frame after
-    /// `durable_seq`.
+    /// Returns the number of live entries that are unreadable, or whose repair is not durable yet
+    /// because its frame comes after `durable_seq`.
     pub(crate) fn unrepaired(&self, durable_seq: u64) -> u64 {
         let faulty = self
             .damaged_frames()
@@ -176,7 +178,8 @@ impl LogIndex {
         self.frames.get(at)
     }
 
-    /// Returns the state of the hole whose last frame is `seq`.
+    /// Returns whether the run of corrupt frames that ends with frame `seq` still needs repair, is
+    /// repaired, or lost no needed entry.
     pub(crate) fn fate_of_hole(&self, seq: u64) -> HoleFate {
         let frame = self.frame_numbered(seq).filter(|frame| frame.stored == Stored::Damaged);
         let Some(frame) = frame else { return HoleFate::Unneeded };

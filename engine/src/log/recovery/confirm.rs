@@ -1,7 +1,7 @@
 //! Rereads data before recovery discards it. A device can silently return misdirected, zeroed or
 //! stale data once. A frame misread this way looks torn, and a segment with a misread header looks
-//! absent. Both are intact on disk, so truncating them would lose acknowledged writes (P12, P13,
-//! P15).
+//! absent. Both are intact on disk, so truncating them would lose acknowledged writes (pitfalls
+//! P12, P13, P15).
 //!
 //! See "The second reading" in `docs/internals/durability.md` for what is reread and how the result
 //! is used.
@@ -33,13 +33,14 @@ impl Recovery<'_> {
         let (slot, offset) = (segment.slot, failure.offset);
         let start = usize::try_from(offset).expect("a slot is at most 1 GiB");
         let first = self.bytes.get(start..).unwrap_or_default();
-        // A header from an earlier use of the slot is invalid regardless of its body.
+        // A frame header left from an earlier use of the log file is invalid regardless of its
+        // body, so its body need not be reread.
         let header = FrameHeader::decode(self.tag, first).ok();
         let own = header.filter(|(header, _)| header.salt == segment.salt);
         let bytes = own.map_or(BLOCK_BYTES, |(header, _)| header.frame_bytes());
         let first = &first[..bytes.min(first.len())];
         if first.is_empty() {
-            // The segment is full.
+            // The segment fills its file, so there is no invalid frame to reread.
             return Ok(());
         }
         let mut second = Vec::new();
@@ -52,10 +53,10 @@ impl Recovery<'_> {
         }
     }
 
-    /// Confirms that `slot` holds no segment newer than `newest`.
+    /// Confirms that log file `slot` holds no segment newer than `newest`.
     ///
     /// Requires: `self.bytes` holds a second read of the start of `slot`, which is not the newest
-    /// segment's slot.
+    /// segment's file.
     pub(super) fn confirm_older(
         &self,
         slot: u32,

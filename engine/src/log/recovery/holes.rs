@@ -1,4 +1,5 @@
-//! Replays holes: applies the effect of corrupt frames on the log, as far as it is certain.
+//! Replays holes (runs of corrupt frames): applies their effect on the log, as far as that effect
+//! is certain.
 
 use super::{RecoveredLog, Recovery, check_frame, replay_record};
 use crate::damage::{Check, Damage, Hole, HoleFate, Proof};
@@ -10,7 +11,8 @@ use crate::segment::header::SegmentHeader;
 use crate::segment::scan::{Failure, Scan, ScannedHole};
 
 impl Recovery<'_> {
-    /// Applies a hole's effect to the log, and marks the entries lost in it as faulty.
+    /// Applies the known effect of a run of corrupt frames to the log, and marks the entries lost
+    /// there as unreadable.
     pub(super) fn replay_hole(
         &self,
         segment: &SegmentHeader,
@@ -48,8 +50,9 @@ impl Recovery<'_> {
     }
 }
 
-/// Applies the records of a frame with some corrupt payloads. An ENTRY with a corrupt payload
-/// becomes faulty, and a REPAIR with one is ignored. Intact records apply normally.
+/// Applies the records of a frame with some corrupt payloads. An ENTRY record with a corrupt
+/// payload becomes an unreadable entry, and a REPAIR record with one is ignored. Intact records
+/// apply normally.
 fn replay_damaged_frame(
     header: &FrameHeader,
     records: &[Record],

@@ -1,5 +1,6 @@
-//! Collects the entries of the marked kind, which recovery returns to the caller. They are copied
-//! while their segment is in memory, and filtered for liveness after the replay.
+//! Collects the entries of [`crate::Options::marked_kind`], which the caller needs before it
+//! replays the log. They are copied while their segment is in memory, and filtered for liveness
+//! after the replay.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use crate::segment::scan::Scan;
 use crate::types::{Entry, Position};
 
 impl Recovery<'_> {
-    /// Copies a segment's intact entries of the marked kind that follow the newest checkpoint.
+    /// Copies a segment's intact entries of [`crate::Options::marked_kind`] that follow the newest
+    /// checkpoint.
     ///
     /// Requires: `self.bytes` holds the segment.
     pub(super) fn copy_marked(&mut self, slot: u32, scan: &Scan) {
@@ -36,9 +38,9 @@ impl Recovery<'_> {
         }
     }
 
-    /// Returns the copied entries that are still live, in index order. A truncated, replaced,
-    /// dropped or faulty entry is recognized by its location, which differs from the log's location
-    /// for its index.
+    /// Returns the entries collected by `copy_marked` that are still in the log, in index order. A
+    /// truncated, replaced, dropped or corrupt entry is recognized by its location, which differs
+    /// from the log's location for its index.
     pub(super) fn live_marked(self, log: &RecoveredLog) -> Vec<Entry> {
         // Compare terms too: an empty payload has the same location as the next payload, which may
         // belong to the entry that replaced it.

@@ -64,7 +64,8 @@ impl Memory {
 
     fn recover_as(&mut self, on_damage: OnDamage, held: &[u32]) -> Result<RecoveredLog, OpenError> {
         let found = recover(self, &input(held, on_damage))?;
-        // Every test entry has the marked kind, so all readable live entries must be returned.
+        // Every test entry has the kind that recovery is asked to return, so `marked` must list all
+        // readable live entries.
         let marked = found.marked.iter().map(|entry| (entry.index, Some(entry.term)));
         let live = found.index.start().index + 1..=found.index.last().index;
         let intact = live.filter(|index| !found.index.is_faulty(*index));
@@ -85,7 +86,7 @@ fn input(held: &[u32], on_damage: OnDamage) -> RecoveryInput<'_> {
     }
 }
 
-/// The state of the log after a frame.
+/// The expected state of the log after one disk write (frame).
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct State {
     voted: HardState,
@@ -99,7 +100,7 @@ fn state_of(hard_state: HardState, index: &LogIndex) -> State {
     State { voted: hard_state, last: index.last(), runs: index.runs(), locations: frames.collect() }
 }
 
-/// A log, its slots, and its expected state after each frame.
+/// A log writer, its in-memory log files, and its expected state after each disk write.
 struct Model {
     log: Log,
     slots: Memory,
@@ -146,7 +147,8 @@ impl Model {
         self.log.append(Append { write: self.writes, hard_state, entries, ..Append::default() });
     }
 
-    /// Builds all frames that can start now, and marks the slots that they open as used.
+    /// Builds all log writes that can start now, and marks the log files in which they open a
+    /// segment as used.
     fn build(&mut self) -> Vec<BuiltFrame> {
         let mut frames = Vec::new();
         loop {
@@ -216,7 +218,8 @@ fn options(open: u64) -> Options {
     }
 }
 
-/// Builds a log of three segments with a few frames each. No watermark covers the newest frame.
+/// Builds a log of three segments with a few frames each. Nothing on disk records the newest frame
+/// as durable.
 fn small_log() -> Model {
     let mut model = Model::new();
     model.append(Some(1), 1, 2, 20);
@@ -279,8 +282,8 @@ fn bit_flip_is_harmless_or_rejected_or_reported_as_torn_tail() {
             flipped.0[slot][byte] ^= mask;
         }
     }
-    // The newest frame has 128 + 32 + 700 bytes. Headers are mostly zero bytes, which are flipped
-    // once each.
+    // Most bit flips reported as a torn tail lie in the newest frame's 128 + 32 + 700 bytes.
+    // Headers are mostly zero bytes, which are flipped once each.
     assert!(cut > 5_000 && refused > 9_000 && harmless > 10_000, "{cut} {refused} {harmless}");
 }
 
@@ -306,7 +309,7 @@ fn bit_flip_in_covered_frame_identifies_frame() {
     }
 }
 
-/// Returns the recovered state without its terms, which are unknown for some faulty entries.
+/// Returns the recovered state without its terms, which are unknown for some corrupt entries.
 fn state_without_terms(
     found: &RecoveredLog,
 ) -> (HardState, Position, Vec<(u64, u64, FrameExtent)>) {
@@ -404,7 +407,8 @@ fn torn_frame_is_truncated_for_all_sector_fates() {
         let mut slots = tear(&model.slots, &frames, fate);
         whole += u64::from(model.check(&mut slots, acknowledged) > acknowledged);
     }
-    // Four sectors hold data. The fate of the four padding sectors does not matter.
+    // The frame survives only if its four data sectors do. The four possible outcomes of each of
+    // its four padding sectors do not matter.
     assert_eq!(whole, 4u64.pow(4));
 }
 
@@ -449,7 +453,8 @@ fn segment_header_preserves_hard_state_of_skipped_segment() {
     model.append(Some(1), 1, 2, 20);
     model.settle();
     model.reopen();
-    // The chain skips a segment that contains only votes.
+    // Write a segment that contains only a vote. Later segment headers do not link to such a
+    // segment.
     model.append(Some(7), 3, 0, 0);
     model.settle();
     model.reopen();
@@ -473,7 +478,8 @@ fn stale_frame_of_torn_roll_is_not_resurrected() {
     let before = model.slots.clone();
     let roll = |model: &mut Model, entries: u64| {
         model.reopen();
-        // Write identical payloads in both attempts, as when a leader resends its entries.
+        // Write identical payloads in both attempts to open the new segment, as when a leader
+        // resends its entries.
         (model.opens, model.writes) = (9, 9);
         let mut frames = Vec::new();
         for index in 3..3 + entries {
@@ -512,8 +518,8 @@ fn log_ends_before_first_incomplete_in_flight_frame() {
         let end = acknowledged + u64::from(kept.trailing_ones());
         assert_eq!(model.check(&mut slots, acknowledged), end);
     }
-    // Complete any subset of the frames. Those before the first gap are acknowledged and must be
-    // recovered.
+    // Let any subset of the four in-flight writes complete. The writes before the first incomplete
+    // one are acknowledged and must be recovered.
     for done in 0..16u32 {
         let prefix = done.trailing_ones();
         for draw in 0..300u32 {
@@ -545,7 +551,7 @@ fn obsolete_segment_may_be_missing() {
     assert_eq!(before.index.runs(), after.index.runs());
 }
 
-/// Builds a log with one segment in slot 1. Slot 0 holds an obsolete earlier segment.
+/// Builds a log whose only live segment is in log file 1. File 0 holds an obsolete earlier segment.
 fn log_with_a_used_slot() -> Model {
     let mut model = Model::new();
     model.append(None, 1, 3, 20);
@@ -558,8 +564,9 @@ fn log_with_a_used_slot() -> Model {
     model
 }
 
-/// Regression: if the write that reopens a used slot is acknowledged and lost, the slot's first two
-/// blocks are still consistent. Recovery read no further, and truncated acknowledged entries.
+/// Regression: if the first write to a reused log file is acknowledged and lost, the file's first
+/// two blocks still form a valid old segment. Recovery read no further, and truncated acknowledged
+/// entries.
 #[test]
 fn lost_write_that_reopened_slot_is_detected_at_any_length() {
     for bytes in [20, 5_000, 10_000, 16_000] {
@@ -585,14 +592,15 @@ fn slot_outside_chain_is_read_only_as_far_as_needed() {
     let (start, slot) = (START_BYTES, SLOT_BYTES as u64);
     let second = START_BYTES + slot / 4;
     let scanned = |slots: &mut Memory, held| slots.recover_with(held).unwrap().bytes_scanned;
-    // Expected reads: the start of each slot, the chain with a reread of the block at its end, the
-    // start of the used slot, and the whole blank slot.
+    // Recovery should read the start of each of the three log files, all of the live file plus a
+    // reread of the block at the log's end, the first quarter of the obsolete file, and all of the
+    // blank file.
     let chain = slot + BLOCK_BYTES as u64;
     let each = [3 * start, chain, second, slot];
     assert_eq!(scanned(&mut model.slots, &[]), each.iter().sum());
     assert_eq!(scanned(&mut model.slots, &[0]), 3 * start + chain + slot);
-    // A slot with a corrupt header or first frame is read completely. If the header is corrupt
-    // rather than blank, and no watermark is found, the slot is read twice.
+    // A log file with a corrupt segment header or first frame is read completely. If the header is
+    // corrupt, and nothing in the file proves a lost write to be durable, the file is read twice.
     for (byte, readings) in [(20, 2), (BLOCK_BYTES + 20, 1)] {
         let mut slots = model.slots.clone();
         slots.0[0][byte] ^= 1;

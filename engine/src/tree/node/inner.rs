@@ -55,7 +55,8 @@ impl<V> Inner<V> {
         &self.counts
     }
 
-    /// Prefetches the node's heads, like [`super::leaf::Leaf::touch`].
+    /// Loads the node's search array (`heads`) into the CPU cache, like
+    /// [`super::leaf::Leaf::touch`].
     #[inline]
     pub(in crate::tree) fn touch(&self) -> usize {
         self.heads.touch()
@@ -124,8 +125,8 @@ impl<V: Clone> Inner<V> {
         if self.children.len() <= FANOUT {
             return None;
         }
-        // Ascending inserts split at the end, as in a leaf. The right node gets two children,
-        // because an only child would have no sibling to merge with.
+        // For ascending inserts, split near the end, so that the left node stays full. The right
+        // node gets two children, because an only child would have no sibling to merge with.
         let appended = fences.is_rightmost() && at == FANOUT - 1;
         Some(self.split(if appended { FANOUT - 1 } else { FANOUT / 2 }, fences))
     }
@@ -186,8 +187,8 @@ impl<V: Clone> Inner<V> {
         true
     }
 
-    /// Rebalances leaves `left` and `left + 1` with [`super::leaf::Leaf::redistribute`]. The caller
-    /// must recompute this node's heads.
+    /// Rebalances leaves `left` and `left + 1` with [`super::leaf::Leaf::redistribute`]. This
+    /// changes a separator, so the caller must recompute `self.heads`.
     fn redistribute(&mut self, left: usize, width: usize, fences: Fences<'_>) {
         let low = fences.of_child(&self.separators, left).low;
         let high = fences.of_child(&self.separators, left + 1).high;

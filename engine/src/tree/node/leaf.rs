@@ -32,7 +32,9 @@ pub(in crate::tree) struct Leaf<V> {
 impl<V> Leaf<V> {
     pub(in crate::tree) const EMPTY: Leaf<V> = Leaf { heads: Heads::EMPTY, items: Vec::new() };
 
-    /// Requires: `items` is sorted, within the fences, and at most `ITEMS_MAX` long.
+    /// Creates a leaf.
+    ///
+    /// Requires: `items` is sorted, within the key bounds `fences`, and at most `ITEMS_MAX` long.
     pub(in crate::tree) fn new(items: Vec<Item<V>>, fences: Fences<'_>) -> Leaf<V> {
         debug_assert!(items.len() <= ITEMS_MAX);
         Leaf { heads: Heads::of(&items, fences), items }
@@ -48,14 +50,14 @@ impl<V> Leaf<V> {
         self.heads.search(&self.items, key)
     }
 
-    /// Prefetches the leaf's heads. The last of their cache lines, or the next one, holds the
-    /// pointer to the items.
+    /// Loads the leaf's search array (`heads`) into the CPU cache. The array's last cache line, or
+    /// the next one, holds the pointer to the items.
     #[inline]
     pub(in crate::tree) fn touch(&self) -> usize {
         self.heads.touch()
     }
 
-    /// Estimates the index of `key` from its head alone.
+    /// Estimates the index of `key` from four of its bytes, without comparing full keys.
     #[inline]
     pub(in crate::tree) fn guess(&self, key: &[u8]) -> usize {
         self.heads.guess(key)
@@ -155,8 +157,8 @@ impl<V> Leaf<V> {
         self.heads = Heads::of(&self.items, fences);
     }
 
-    /// Computes the separator between this leaf and its right sibling, and updates the heads of
-    /// both. `fences` encloses both leaves.
+    /// Computes the separator between this leaf and its right sibling, and rebuilds the search
+    /// arrays of both. The key bounds `fences` enclose both leaves.
     fn separate(&mut self, right: &mut Leaf<V>, fences: Fences<'_>) -> Key {
         let last = self.items.last().expect("a leaf with a sibling has an item");
         let separator = Key::between(last.key.as_slice(), right.items[0].key.as_slice());

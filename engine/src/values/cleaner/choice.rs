@@ -1,23 +1,24 @@
-//! Selects victim slots for garbage collection with the cost-benefit rule of Rosenblum and
+//! Selects the slots (log files) to garbage-collect, with the cost-benefit rule of Rosenblum and
 //! Ousterhout (The Design and Implementation of a Log-Structured File System, TOCS 1992, section
 //! 3.5). An old slot is unlikely to empty on its own, so it is collected at a higher utilization
 //! than a young one.
 
-/// A sealed slot whose entries the log does not need any more.
+/// A log file that is eligible for garbage collection, because it is retained only for its values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Candidate {
     pub(crate) slot: u32,
-    /// Bytes of live values in the slot.
+    /// Bytes of live values in the log file.
     pub(crate) live_bytes: u64,
-    /// The slot's age, measured in bytes written to the log.
+    /// The file's age, measured in bytes written to the log since it became eligible for garbage
+    /// collection.
     pub(crate) age_bytes: u64,
 }
 
-/// Maximum victim slots per run. Victims are released only at the end of a run, so a large set of
-/// nearly empty slots is split across runs.
+/// Maximum number of log files per garbage collection run. The files are released only at the end
+/// of a run, so a large set of nearly empty files is split across runs.
 const VICTIMS_MAX: usize = 8;
 
-/// A slot that is more than this percent live is never collected.
+/// A log file that is more than this percent live is never garbage-collected.
 const LIVE_PERCENT_MAX: u64 = 90;
 
 impl Candidate {
@@ -35,8 +36,8 @@ impl Candidate {
     }
 }
 
-/// Selects the victims of a run: the best-scoring candidates whose live bytes fit in one slot, at
-/// most `VICTIMS_MAX`.
+/// Selects the log files for one garbage collection run: the best-scoring candidates whose live
+/// bytes fit in one file, at most `VICTIMS_MAX`.
 ///
 /// Selects none if the candidates are at least `target_percent` live, or if the run would free no
 /// more than large values can waste. Candidates without live bytes are ignored, because checkpoints
@@ -64,7 +65,8 @@ pub(crate) fn choose(
     let victims: Vec<Candidate> =
         candidates.iter().copied().take_while(fits).take(VICTIMS_MAX).collect();
     let live: u64 = victims.iter().map(|victim| victim.live_bytes).sum();
-    // Large values can leave a quarter of a slot unused, so a run must free more than that.
+    // Large values can leave a quarter of the destination file unused, so a run must free more than
+    // a quarter of a file.
     let gained = victims.len() as u64 * slot_bytes - live;
     if gained * 4 <= slot_bytes {
         return Vec::new();
@@ -102,8 +104,8 @@ mod tests {
         assert_eq!(chosen(&candidates, 60), [1, 3, 2]);
     }
 
-    /// Regression: when slots were short, a slot with three quarter-slot values was repeatedly
-    /// copied into an equally full slot.
+    /// Regression: on a full disk, a log file with three quarter-file values was repeatedly copied
+    /// into an equally full file.
     #[test]
     fn run_must_free_more_than_a_quarter_slot() {
         assert_eq!(chosen(&[candidate(1, 750, 9)], 100), [] as [u32; 0]);

@@ -16,20 +16,21 @@ const CREDIT_BYTES_MAX: u64 = 4 << 20;
 /// Maximum bytes copied per byte written.
 const RATIO_MAX: u64 = 8;
 
-/// Scan credit earned per byte written and, for `SCANNED_PER_COPIED`, per byte of copy credit.
+/// Bytes that the garbage collector may scan per byte written to the log and, for
+/// `SCANNED_PER_COPIED`, per byte that it is allowed to copy.
 const SCANNED_PER_WRITTEN: u64 = 2;
 const SCANNED_PER_COPIED: u64 = 4;
 /// Maximum accumulated scan credit.
 const SCAN_CREDIT_BYTES_MAX: u64 = 1 << 20;
-/// After this long without a write, scanning is not rate-limited.
+/// After this long without a log write, the garbage collector's scanning is not rate-limited.
 const IDLE_US: u64 = 10_000;
 
-/// How urgently garbage collection must free slots.
+/// How urgently garbage collection must free log files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Urgency {
-    /// Slots are ready or can be created, so the rate limit applies.
+    /// Free log files are ready or can be created, so the rate limit applies.
     Steady,
-    /// Writers are waiting for slots. There is no rate limit, and any slot that frees space is
+    /// The disk is full. There is no rate limit, and any log file whose collection frees space is
     /// collected.
     Full,
 }
@@ -45,7 +46,7 @@ pub(crate) struct RateLimiter {
     idle_from_us: Option<u64>,
     seen_us: u64,
     seen_bytes: u64,
-    /// The (live, dead) bytes of the current run's victim slots.
+    /// The (live, dead) bytes of the log files in the current garbage collection run.
     victims: (u64, u64),
 }
 
@@ -62,7 +63,8 @@ impl RateLimiter {
         }
     }
 
-    /// Starts a run whose victims have `live_bytes` live out of `whole_bytes`.
+    /// Starts a garbage collection run over log files that have `live_bytes` live out of
+    /// `whole_bytes`.
     pub(crate) fn begin(&mut self, live_bytes: u64, whole_bytes: u64) {
         self.victims = (live_bytes, whole_bytes.saturating_sub(live_bytes).max(1));
     }
@@ -156,7 +158,8 @@ mod tests {
         assert!(!limiter.may_spend(Urgency::Steady, (4 << 20) + 1));
     }
 
-    /// Regression: victims were scanned at full CPU speed, which delayed requests by 100 ms.
+    /// Regression: the garbage collector scanned log files at full CPU speed, which delayed
+    /// requests by 100 ms.
     #[test]
     fn scanning_is_limited_only_while_writes_are_active() {
         let mut limiter = RateLimiter::new(0);

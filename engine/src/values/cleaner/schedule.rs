@@ -13,20 +13,23 @@ use crate::values::cleaner::{
 };
 use crate::values::writer::ValueLog;
 
-/// The collector searches for victims this many times per slot of written log.
+/// How often the garbage collector looks for files to collect while one log file's worth of log is
+/// written.
 const SEARCHES_PER_SLOT: u64 = 4;
-/// Interval between searches for victims while writers wait for slots.
+/// Interval between searches for log files to garbage-collect while the disk is full.
 const FULL_SEARCH_US: u64 = 1_000_000;
-/// Target live percentage while writers wait for slots.
+/// Replaces `Options::clean_below_percent` while the disk is full, so that any amount of dead data
+/// triggers garbage collection.
 const FULL_PERCENT: u64 = 100;
 
 /// The parts of the engine that the garbage collector uses.
 pub(crate) struct CleanContext<'a> {
     pub(crate) slots: &'a mut SlotTable,
     pub(crate) values: &'a mut ValueLog,
-    /// Bytes written to the log since the open.
+    /// Bytes written to the log since the engine was opened.
     pub(crate) written_bytes: u64,
-    /// Number of state captures since the open; see [`crate::ValueSlots`].
+    /// How often the caller has captured its state for a checkpoint since the engine was opened;
+    /// see [`crate::ValueSlots`].
     pub(crate) capture_seq: u64,
     pub(crate) disk: &'a mut dyn Disk,
 }
@@ -38,11 +41,11 @@ pub(crate) struct Cleaning {
     urgency: Urgency,
     slot_bytes: u64,
     below_percent: u64,
-    /// Whether new victims may have appeared since the last search.
+    /// Whether more log files may have become worth collecting since the last search.
     needs_search: bool,
-    /// Bytes written to the log at the last search for victims.
+    /// Bytes written to the log at the last search for files to collect.
     searched_at_bytes: u64,
-    /// When to search for victims again while slots are short.
+    /// When to search again for log files to collect while the disk is full.
     search_due_us: u64,
 }
 
@@ -65,17 +68,18 @@ impl Cleaning {
         self.below_percent > 0
     }
 
-    /// Number of slots that are skipped because of an unreadable live value.
+    /// Number of log files that the garbage collector skips because of an unreadable live value.
     pub(crate) fn skipped_count(&self) -> usize {
         self.cleaner.skipped_count()
     }
 
-    /// The number and total size of the values moved since the open.
+    /// The number and total size of the values moved since the engine was opened.
     pub(crate) fn moved(&self) -> (u64, u64) {
         self.cleaner.moved()
     }
 
-    /// Requests a new search for victims, because the set of eligible slots has changed.
+    /// Requests a new search for log files to collect, because the set of eligible files has
+    /// changed.
     pub(crate) fn request_search(&mut self) {
         self.needs_search = true;
     }
@@ -89,7 +93,8 @@ impl Cleaning {
         })
     }
 
-    /// When the rate limiter allows the next step of `work`, if it is blocking one.
+    /// When the rate limiter will allow the next step of `work`; `None` if no step is waiting for
+    /// the limiter, or waiting alone cannot unblock it.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         match self.cleaner.next_step().filter(|_| !self.is_busy())? {
             Next::Scan => self.limiter.idle_from_us(),
@@ -98,7 +103,7 @@ impl Cleaning {
         }
     }
 
-    /// Handles the completion of a read from a victim slot.
+    /// Handles the completion of a read from a log file that is being garbage-collected.
     pub(crate) fn complete_read(&mut self, result: io::Result<Done>) {
         self.cleaner.complete_read(result);
     }
@@ -109,11 +114,12 @@ impl Cleaning {
     }
 
     /// Updates the rate limiter and returns whether `work` has something to do. `written_bytes` is
-    /// the total written to the log, and `is_starved` means that slots are short.
+    /// the total written to the log, and `is_starved` means that the disk is full.
     pub(crate) fn is_due(&mut self, now_us: u64, written_bytes: u64, is_starved: bool) -> bool {
         self.urgency = if is_starved { Urgency::Full } else { Urgency::Steady };
         if is_starved && now_us >= self.search_due_us {
-            // Deletes create victims while writing almost nothing to the log, so search on a timer.
+            // Deletions make log files worth collecting while writing almost nothing to the log, so
+            // on a full disk also search on a timer.
             self.needs_search = true;
             self.search_due_us = now_us.saturating_add(FULL_SEARCH_US);
         }
@@ -126,7 +132,8 @@ impl Cleaning {
         self.is_on() && self.needs_search
     }
 
-    /// Runs one step of the current run, or searches for victims if there is no run.
+    /// Runs one step of the current garbage collection run, or searches for log files to collect if
+    /// there is no run.
     ///
     /// Requires: `is_due` returned true.
     pub(crate) fn work(&mut self, index: &mut dyn ValueIndex, context: &mut CleanContext<'_>) {
@@ -157,7 +164,7 @@ impl Cleaning {
         }
     }
 
-    /// Begins a run if the eligible slots contain too much dead data.
+    /// Begins a garbage collection run if the eligible log files contain too much dead data.
     fn search_victims(&mut self, index: &dyn ValueIndex, context: &mut CleanContext<'_>) {
         (self.needs_search, self.searched_at_bytes) = (false, context.written_bytes);
         let candidates = context.slots.held().filter(|(slot, _)| !self.cleaner.skips(*slot));
@@ -181,8 +188,8 @@ impl Cleaning {
     }
 }
 
-/// Applies `change` (`begin_read` or `end_read`) to each victim. Victims count as being read for
-/// the whole run, which prevents their reuse.
+/// Applies `change` (`begin_read` or `end_read`) to each log file of a garbage collection run.
+/// These files count as being read for the whole run, which prevents their reuse.
 fn for_each_victim(slots: &mut SlotTable, victims: &[u32], change: fn(&mut SlotTable, u32)) {
     for slot in victims {
         change(slots, *slot);

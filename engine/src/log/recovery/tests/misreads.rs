@@ -3,7 +3,7 @@
 
 use super::*;
 
-/// Slots that return wrong data for the single read numbered `at`.
+/// In-memory log files that return wrong data for the single read numbered `at`.
 struct MisreadOnce<'a> {
     truth: &'a Memory,
     /// The data that the faulty read returns, from its block `from` on.
@@ -31,7 +31,7 @@ impl Slots for MisreadOnce<'_> {
     }
 }
 
-/// Slots that return different data on each read of one block.
+/// In-memory log files that return different data on each read of one block.
 struct Unsteady {
     slots: Memory,
     target: (u32, usize),
@@ -60,7 +60,8 @@ fn recover_from(slots: &mut dyn Slots, on_damage: OnDamage) -> Result<RecoveredL
     recover(slots, &input(&[], on_damage))
 }
 
-/// Returns logs whose last frame no watermark covers, each with earlier images of its slots.
+/// Returns test logs in which nothing records the last write as durable, each with earlier contents
+/// of its files to serve as stale reads.
 fn logs() -> Vec<(Model, Vec<Memory>)> {
     let mut logs = Vec::new();
     // A log with a single frame.
@@ -68,7 +69,7 @@ fn logs() -> Vec<(Model, Vec<Memory>)> {
     let empty = model.slots.clone();
     write_uncovered(&mut model, 1, 20);
     logs.push((model, vec![empty]));
-    // The newest segment has one frame, in a blank slot or in a reused one.
+    // Logs whose newest segment has one frame, in a blank log file or in a reused one.
     for mut model in [small_log(), log_with_a_used_slot()] {
         let before = model.slots.clone();
         let next = model.log.index().last().index + 1;
@@ -76,7 +77,7 @@ fn logs() -> Vec<(Model, Vec<Memory>)> {
         write_uncovered(&mut model, next, 6_000);
         logs.push((model, vec![before]));
     }
-    // The newest segment has several frames.
+    // A log whose newest segment has several frames.
     let mut model = small_log();
     let mut before = Vec::new();
     for (index, bytes) in [(8, 40), (9, 9_000), (10, 40)] {
@@ -87,7 +88,7 @@ fn logs() -> Vec<(Model, Vec<Memory>)> {
     logs
 }
 
-/// Appends an entry whose frame is acknowledged, but not covered by a later watermark.
+/// Appends an entry whose write is acknowledged, but which no later write records as durable.
 fn write_uncovered(model: &mut Model, index: u64, bytes: usize) {
     model.append(None, index, 1, bytes);
     for built in model.build() {
@@ -150,7 +151,7 @@ fn repeatedly_inconsistent_reads_fail_recovery() {
         let mut slots = Unsteady { slots: model.slots.clone(), target, wrong };
         recover_from(&mut slots, OnDamage::Refuse)
     };
-    // The first read is wrong, and later reads are correct.
+    // If only the first read of the last frame is wrong, recovery still finds the whole log.
     assert_eq!(open((newest, at), 1).unwrap().last_seq, intact.last_seq);
     for wrong in 2..=4 {
         match open((newest, at), wrong) {
@@ -161,7 +162,7 @@ fn repeatedly_inconsistent_reads_fail_recovery() {
             Err(other) => panic!("{other}"),
         }
     }
-    // At the end of the log no frame exists, and each read returns different data.
+    // Now make every read of the block just past the end of the log return different data.
     let end = usize::try_from(intact.chain.back().unwrap().end).unwrap();
     for wrong in 1..=4 {
         let Err(OpenError::Unsteady { slot, offset, .. }) = open((newest, end), wrong) else {
@@ -171,8 +172,8 @@ fn repeatedly_inconsistent_reads_fail_recovery() {
     }
 }
 
-/// Stale frames of any length can follow the end of the log. Rereading one block is enough to
-/// identify them.
+/// Stale frames of any length, from an earlier use of the log file, can follow the end of the log.
+/// Rereading one block is enough to identify them.
 #[test]
 fn end_of_log_is_confirmed_by_rereading_one_block() {
     let mut model = Model::new();
