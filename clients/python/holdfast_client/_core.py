@@ -208,12 +208,21 @@ class Core:
         return answer
 
     def exchange(
-        self, build: Callable[[], Any], until: float, *expected: type[T], cancel: Optional[Signal] = None, as_stream: bool = False
+        self,
+        build: Callable[[], Any],
+        until: float,
+        *expected: type[T],
+        cancel: Optional[Signal] = None,
+        as_stream: bool = False,
+        hold_seconds: float = 0.0,
     ) -> Flow[tuple[T, float]]:
         """Like `call`, but also returns the time at which the successful attempt was sent.
 
         With `as_stream`, the request is a `Watch` that opens a stream if the connection supports streams. The result is then a
         `Subscription` whose first `Events` have arrived.
+
+        `hold_seconds` is the longest time for which a node may hold the first attempt as a long poll. The deadline is postponed by
+        the time that the poll was actually held, so the retries after a failed poll get the caller's timeout and no more.
         """
         began, attempts = self.now, Attempts()
         answer: Any = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
@@ -229,9 +238,13 @@ class Core:
 
             attempt_until = self._attempt_deadline(message, attempts, until)
             stream = encode_body(messages.WatchOpen(message._replace(wait=False)), is_forwardable) if as_stream else None
-            answer = yield Send(address, encode_body(message, is_forwardable), attempt_until, cancel, stream)
+            answer = yield Send(address, encode_body(message, is_forwardable), attempt_until + hold_seconds, cancel, stream)
             if isinstance(answer, Subscription):
                 answer = yield from self._confirm(answer, attempt_until, cancel)
+            elif not isinstance(answer, Unreachable):
+                held = min(self.now - sent, hold_seconds)
+                began, until = began + held, until + held
+            hold_seconds = 0.0
             if isinstance(answer, expected):
                 self._unreachable.pop(address, None)
                 yield from self._learn_nodes(address, until)

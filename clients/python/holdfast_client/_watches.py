@@ -229,7 +229,7 @@ class WatchStream(Stream[Event]):
         core, failures = self._core, 0
         try:
             while not self._closed.was_notified and not self._is_full():
-                reply, after = yield from self._request(core.until(self._timeout) + WAIT_SECONDS, wait=True)
+                reply, after = yield from self._request(core.until(self._timeout), wait=True)
                 if isinstance(reply, Events):
                     self._apply(reply, after)
                     # A reply without events only reports progress, and the application may not call `next` for a long time.
@@ -292,7 +292,10 @@ class WatchStream(Stream[Event]):
         self._apply(reply, after)
 
     def _request(self, until: float, wait: bool) -> Flow[tuple[Union[Events, Subscription], Optional[ChangePosition]]]:
-        """Requests events from the current position. Returns the reply or, only with `wait`, a stream; and the position used."""
+        """Requests events from the current position. Returns the reply or, only with `wait`, a stream; and the position used.
+
+        The time for which a node holds a long poll does not count against `until`.
+        """
         after, is_first = self._watch.after, True
 
         def build() -> messages.Watch:
@@ -304,13 +307,17 @@ class WatchStream(Stream[Event]):
 
         expected: tuple[type[Union[Events, Subscription]], ...] = (Events, Subscription)
         while True:
+            hold = WAIT_SECONDS if wait and is_first else 0.0
             try:
-                reply, _ = yield from self._core.exchange(build, until, *expected, cancel=self._closed, as_stream=wait)
+                reply, _ = yield from self._core.exchange(build, until, *expected, cancel=self._closed, as_stream=wait, hold_seconds=hold)
                 return reply, after
             except Compacted:
                 # A concurrent request may have advanced the position beyond the compaction.
                 if self._watch.after == after:
                     raise
+                if hold:
+                    # The node may have held the long poll beyond the original deadline.
+                    until = self._core.until(self._timeout)
 
     def _apply(self, reply: Events, after: Optional[ChangePosition]) -> bool:
         """Applies a reply that began at `after`. Returns `False` if the reply is unusable and must be requested again."""

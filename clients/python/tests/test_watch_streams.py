@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import socket
 import threading
+import time
 import unittest
 from contextlib import suppress
 from typing import Any, Optional
@@ -44,6 +45,8 @@ class WatchNode(Node):
         self.revision = 4
         self.compacted = 0
         self.rejects_progress = False
+        self.is_down = False
+        """Whether the node closes every new connection."""
         self.requests: list[Any] = []
         self.streams: dict[tuple[socket.socket, int], ChangePosition] = {}
         self.polls: dict[tuple[socket.socket, int], ChangePosition] = {}
@@ -74,6 +77,9 @@ class WatchNode(Node):
                 connection.shutdown(socket.SHUT_RDWR)
 
     def _serve(self, connection: socket.socket, number: int) -> None:
+        if self.is_down:
+            connection.close()
+            return
         reader = FrameReader(1 << 24)
         self._open.add(connection)
         with suppress(OSError):
@@ -251,6 +257,36 @@ class ThreadStreams(unittest.TestCase):
             watcher = self.watch()
             self.node.streams.clear()
             self.assert_delivers(watcher)
+
+    def test_idle_watcher_outlasts_its_timeout_and_a_reconnect(self) -> None:
+        for version in (4, 3):
+            with self.subTest(version=version):
+                self.node.version = version
+                self.node.disconnect()
+                wait_for(lambda: not self.node.streams, "the end of the previous stream")
+                watcher = self.watch(timeout=1.0)
+                receiver = watcher._state._receiver
+                time.sleep(1.2)
+                self.node.disconnect()
+                self.assert_delivers(watcher)
+                self.assertIsNone(receiver.error)
+                self.done(watcher.close())
+
+    def test_blocked_watcher_fails_after_its_timeout_without_a_node(self) -> None:
+        # Regression: the watcher raised `Unavailable` 30 s after its timeout.
+        for version in (4, 3):
+            with self.subTest(version=version):
+                self.node.version = version
+                watcher = self.watch(timeout=1.0)
+                self.node.is_down = True
+                self.node.disconnect()
+                try:
+                    with self.assertRaisesRegex(Unavailable, "timed out after 1 s"):
+                        self.done(watcher.next(timeout=5.0))
+                    self.assertIsNotNone(watcher._state._receiver.error)
+                finally:
+                    self.done(watcher.close())
+                    self.node.is_down = False
 
     def test_progress_advances_the_position_after_the_events_before_it(self) -> None:
         for version in (4, 3):

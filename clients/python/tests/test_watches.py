@@ -6,17 +6,19 @@ import asyncio
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from itertools import chain, repeat
 from typing import Optional
 
 from fake_node import Node
-from script import BROKEN, REFUSED, Script, advance
+from script import BROKEN, REFUSED, Answer, Script, advance
 from support import TIMEOUT, cluster, wait_for
 
 from holdfast_client import ChangePosition, Client, Compacted, Event, EventKind, HoldfastError, Item, KeyRange, Put, Unavailable, aio
 from holdfast_client import _messages as m
-from holdfast_client._steps import Flow, Send
+from holdfast_client._steps import Flow, Send, Unreachable
 from holdfast_client._types import RangeItem
 from holdfast_client._watches import WatchStream
+from holdfast_client.errors import Code
 
 ITEM = Item(2, 9, 3, 0, b"Bonn")
 
@@ -111,6 +113,44 @@ class Scripted(unittest.TestCase):
             self.stream.fetch(), [BROKEN, m.Events(ChangePosition(5), False, ()), m.Events(ChangePosition(6), False, (event(6),))]
         )
         self.assertEqual([watch.wait for watch in self.script.messages()[-3:]], [True, False, True])
+
+    def after(self, seconds: float, reply: object) -> Answer:
+        """A scripted reply that takes `seconds` to arrive."""
+
+        def answer() -> object:
+            self.script.core.now += seconds
+            return reply
+
+        return answer
+
+    def test_outage_is_reported_one_timeout_after_the_long_poll_fails(self) -> None:
+        # Regression: the 30 s for which a node may hold a long poll were added to the deadline of the retries.
+        core = self.script.core
+        for held in (0.0, 20.0):
+            with self.subTest(held=held):
+                failed_at = core.now + held
+                with self.assertRaisesRegex(Unavailable, "timed out after 5 s"):
+                    self.script.play(self.stream.fetch(), chain([self.after(held, BROKEN)], repeat(REFUSED)))
+                self.assertAlmostEqual(core.now, failed_at + core.timeout)
+
+    def test_time_spent_connecting_counts_against_the_timeout(self) -> None:
+        core, unreachable = self.script.core, Unreachable(*REFUSED)
+        until = core.until(None)
+        with self.assertRaises(Unavailable):
+            self.script.play(self.stream.fetch(), chain([self.after(3.0, unreachable)], repeat(REFUSED)))
+        self.assertAlmostEqual(core.now, until)
+
+    def test_failover_late_in_a_long_poll_gets_the_whole_timeout(self) -> None:
+        reply = m.Events(ChangePosition(6), False, (event(6),))
+        self.script.play(self.stream.fetch(), [self.after(29.0, BROKEN), self.after(4.0, REFUSED), reply])
+        self.assertEqual(list(self.stream.ready), [event(6)])
+
+    def test_long_poll_that_is_compacted_late_is_retried_from_the_current_position(self) -> None:
+        poll = self.start_long_poll()
+        self.script.core.now += 20.0
+        retry = advance(poll, m.Error(Code.COMPACTED, m.Certainty.NOT_DONE, "compacted"))
+        self.assertIsInstance(retry, Send)
+        self.assertEqual(retry.until, self.script.core.until(None))
 
     def test_mirror_delivers_current_keys_and_then_changes(self) -> None:
         stream = WatchStream(self.script.core, None, m.Watch(KeyRange.all(), None, EventKind.ANY, False, False, False)).mirror()
