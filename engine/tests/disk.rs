@@ -271,20 +271,20 @@ fn wake_before_wait_is_not_lost(mut fixture: Fixture) {
 fn wake_from_another_thread_interrupts_wait(mut fixture: Fixture) {
     const ROUNDS: u64 = 2_000;
     let waker = fixture.disk.waker();
-    let wakes = Arc::new(AtomicU64::new(0));
+    let wake_count = Arc::new(AtomicU64::new(0));
     let (answer, answered) = mpsc::channel();
     let waking_thread = std::thread::spawn({
-        let wakes = Arc::clone(&wakes);
+        let wake_count = Arc::clone(&wake_count);
         move || {
             for _ in 0..ROUNDS {
-                wakes.fetch_add(1, Ordering::Release);
+                wake_count.fetch_add(1, Ordering::Release);
                 waker.wake();
                 answered.recv().unwrap();
             }
         }
     });
     for round in 1..=ROUNDS {
-        while wakes.load(Ordering::Acquire) < round {
+        while wake_count.load(Ordering::Acquire) < round {
             fixture.disk.wait(None);
         }
         answer.send(()).unwrap();

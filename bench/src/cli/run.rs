@@ -193,7 +193,7 @@ mod tests {
                 .starts_with("redis does not support range reads")
         );
         assert!(
-            error_of(&["--target", "etcd", "--history", "x"]).starts_with("not supported for etcd")
+            error_of(&["--target", "etcd", "--history", "x"]).ends_with("not supported for etcd")
         );
         assert_eq!(plan(&["--target", "etcd", "--workload", "E"]).unwrap().op, OpKind::YcsbE);
     }

@@ -87,7 +87,7 @@ enum Removal {
     RemovePart(String),
     /// Syncs the directory, which makes the unlinking of a partially received snapshot's files
     /// durable.
-    SyncPartRemoval,
+    SyncAfterParts,
     Shrink(FileId, u64),
     Close(FileId),
 }
@@ -175,7 +175,7 @@ impl Retained {
     /// be reused until the deletion finishes.
     pub(crate) fn is_deleting_parts(&self) -> bool {
         let mut steps = self.removals.iter().chain(&self.failed).chain(&self.removing);
-        steps.any(|removal| matches!(removal, Removal::SyncPartRemoval))
+        steps.any(|removal| matches!(removal, Removal::SyncAfterParts))
     }
 
     /// Schedules the deletion of all files received so far of an incoming snapshot.
@@ -188,7 +188,7 @@ impl Retained {
             self.removals.push_back(Removal::RemovePart(part_path(part.info.at.index, number)));
             self.deleting_part_slots.extend(&part.slots);
         }
-        self.removals.push_back(Removal::SyncPartRemoval);
+        self.removals.push_back(Removal::SyncAfterParts);
         for CheckpointFile { info, file, .. } in parts {
             self.schedule_truncation(info, file);
         }
@@ -322,7 +322,7 @@ impl Retained {
             Some(Removal::Remove(path) | Removal::RemovePart(path)) => {
                 Op::Remove { path: path.clone() }
             }
-            Some(Removal::SyncPartRemoval) => Op::SyncDir { path: CHECKPOINT_DIR.to_owned() },
+            Some(Removal::SyncAfterParts) => Op::SyncDir { path: CHECKPOINT_DIR.to_owned() },
             Some(Removal::Shrink(file, bytes)) => Op::Allocate { file: *file, bytes: *bytes },
             Some(Removal::Close(file)) => Op::Close { file: *file },
             None => return,
@@ -340,10 +340,10 @@ impl Retained {
         match (removal, result) {
             // A snapshot part whose unlink failed would reappear after a restart, so the slot files
             // that it references must not be reused yet.
-            (removal @ Removal::SyncPartRemoval, Ok(_)) if self.failed.iter().any(is_part) => {
+            (removal @ Removal::SyncAfterParts, Ok(_)) if self.failed.iter().any(is_part) => {
                 self.retry_later(now_us, removal);
             }
-            (Removal::SyncPartRemoval, Ok(_)) => {
+            (Removal::SyncAfterParts, Ok(_)) => {
                 self.deleting_part_slots.clear();
                 self.has_changed = true;
             }

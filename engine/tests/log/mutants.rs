@@ -9,7 +9,6 @@ use engine::Mutant;
 
 /// The test that catches `mutant`. Returns `None` for a mutant that shows only with two processes;
 /// the cluster simulator covers that case.
-#[expect(clippy::too_many_lines, reason = "one arm per mutant")]
 fn catching_test(mutant: Mutant) -> Option<&'static str> {
     Some(match mutant {
         Mutant::LockEndsWithProcess => return None,

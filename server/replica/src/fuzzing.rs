@@ -25,7 +25,7 @@ pub fn peer_frames(data: &[u8]) {
     let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
     match how % 4 {
         0 => read_wire(bytes),
-        1 => say_hello(bytes),
+        1 => send_hello(bytes),
         _ => Linked::new().run(bytes),
     }
 }
@@ -60,7 +60,7 @@ fn message_of(kind: u8, body: &[u8]) -> Option<PeerMessage> {
 
 /// Decodes hello messages from the fuzz input, and passes each to a bootstrapping node, a joining
 /// node and a member.
-fn say_hello(mut records: &[u8]) {
+fn send_hello(mut records: &[u8]) {
     const HELLO: u8 = 1;
     let part = |joins| LocalNode {
         me: member(1),
@@ -89,7 +89,7 @@ fn say_hello(mut records: &[u8]) {
             let answer = decode(&mut answer, HELLO_BYTES_MAX);
             assert!(
                 matches!(answer, Ok(Some(_))),
-                "others can read what this node says: {answer:?}"
+                "peers can decode this node's messages: {answer:?}"
             );
         }
     }

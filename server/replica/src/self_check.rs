@@ -314,7 +314,7 @@ mod tests {
         assert_eq!(
             verdict(5, &[(2, 7), (3, 7), (4, 7)], true),
             Verdict::Open,
-            "its own is unknown"
+            "this node's hash is unknown"
         );
         // Node 4 is not a voter, so its hash does not count toward a majority.
         assert_eq!(verdict(3, &[(1, 8), (2, 7), (4, 7)], true), Verdict::Open);

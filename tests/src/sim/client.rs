@@ -446,26 +446,26 @@ impl Client {
         match in_flight.request_kind {
             RequestKind::Session => worker.session_done(&result),
             RequestKind::Recorded(pending) => {
-                worker.handle_recorded(pending, result, ctx, recorder)
+                worker.handle_recorded(pending, result, ctx, recorder);
             }
             RequestKind::Locks(pending) => worker.handle_lock(pending, &result, ctx, recorder),
             RequestKind::Transaction(pending) => {
-                Worker::handle_transaction(pending, &result, ctx, recorder)
+                Worker::handle_transaction(pending, &result, ctx, recorder);
             }
             RequestKind::Dropped(pending) => {
-                Worker::handle_range_delete(pending, &result, ctx, recorder)
+                Worker::handle_range_delete(pending, &result, ctx, recorder);
             }
             RequestKind::Number { call_ns, register } => {
                 Worker::handle_sequential((call_ns, register), &result, ctx, recorder);
             }
             RequestKind::Range { call_ns } => {
-                worker.handle_range(call_ns, result, &self.plan, ctx, recorder)
+                worker.handle_range(call_ns, result, &self.plan, ctx, recorder);
             }
             RequestKind::Stale { kind, key } => {
                 Worker::handle_stale_read((kind, key), result, ctx, recorder);
             }
             RequestKind::Ledger(ledger_request) => {
-                Worker::handle_ledger(&ledger_request, &result, ctx, recorder)
+                Worker::handle_ledger(&ledger_request, &result, ctx, recorder);
             }
             RequestKind::Counted(kind) => ctx.counters.count_op(kind.name(), outcome_of(&result)),
         }

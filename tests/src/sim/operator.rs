@@ -78,7 +78,7 @@ pub enum MachineAction {
 /// The simulated operator, which runs one membership job at a time.
 #[derive(Debug)]
 pub struct Operator {
-    operator_plan: OperatorPlan,
+    plan: OperatorPlan,
     random: Random,
     job: Option<Job>,
     has_request: bool,
@@ -89,9 +89,9 @@ pub struct Operator {
 
 impl Operator {
     /// Creates an idle operator.
-    pub fn new(operator_plan: OperatorPlan, random: Random) -> Operator {
+    pub fn new(plan: OperatorPlan, random: Random) -> Operator {
         let (job, has_request, is_finished) = (None, false, false);
-        Operator { operator_plan, random, job, has_request, next_us: 1_000_000, is_finished }
+        Operator { plan, random, job, has_request, next_us: 1_000_000, is_finished }
     }
 
     /// Whether the operator has finished all its work.
@@ -157,7 +157,7 @@ impl Operator {
             self.end_job(now_us);
             return Vec::new();
         };
-        let is_late = now_us > job.begun_us + self.operator_plan.job_timeout_us;
+        let is_late = now_us > job.begun_us + self.plan.job_timeout_us;
         if is_late && !job.loses_disk && !ctx.faults_stopped {
             ctx.note(&[job.kind as u64], || format!("operator aborts: {job:?}"));
             self.end_job(now_us);
@@ -180,7 +180,7 @@ impl Operator {
 
     fn end_job(&mut self, now_us: u64) {
         self.job = None;
-        self.next_us = now_us + self.random.within(&self.operator_plan.pause_us);
+        self.next_us = now_us + self.random.within(&self.plan.pause_us);
     }
 
     fn begin(
@@ -211,7 +211,7 @@ impl Operator {
                 None
             }
             None => {
-                let kind = self.random.weighted(&self.operator_plan.jobs);
+                let kind = self.random.weighted(&self.plan.jobs);
                 let plan = self.plan(kind, members, nodes, ctx);
                 plan.map(|(steps, actions)| (kind, steps, actions))
             }

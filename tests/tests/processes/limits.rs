@@ -94,7 +94,7 @@ fn slow_reader_gets_all_responses_and_delays_no_other_client() {
 fn client_alternating_small_and_large_requests_gets_every_response() {
     run(async {
         let dir = tempfile::tempdir().unwrap();
-        let log = "HOLDFAST_LOG=info,service::native::inline=trace";
+        let log = "HOLDFAST_LOG=info,server::connection::seats=trace";
         let program = script(&format!("export {log}\nexec {PROGRAM} \"$@\""), &dir);
         let mut cluster = Cluster::start(program, 1, &["--slot-bytes", "8MiB"]);
         cluster.leader().await;

@@ -60,13 +60,13 @@ impl From<Error> for ProbeFailure {
 /// Queries the nodes at `endpoints`, and then every node that they report, until no new address
 /// appears. The result is sorted by id, with unknown ids last.
 pub(crate) async fn survey(client: &Client, endpoints: &[String]) -> Vec<Node> {
-    let mut probed = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     let mut probes = Vec::new();
     let mut next: BTreeSet<String> = endpoints.iter().cloned().collect();
     while !next.is_empty() {
         probes.extend(probe_all(client, &next).await);
-        probed.append(&mut next);
-        next = known_addresses(&probes).filter(|address| !probed.contains(address)).collect();
+        visited.append(&mut next);
+        next = known_addresses(&probes).filter(|address| !visited.contains(address)).collect();
     }
     let mut nodes = assemble(probes);
     fetch_stats(client, &mut nodes).await;

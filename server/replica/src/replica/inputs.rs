@@ -32,7 +32,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Input::Read(reply_to) => self.reads.open(reply_to.arrived(self.clock.arrived())),
             Input::Scan { revision } => self.compactor.pin(revision),
             Input::Watch { reply_to, after, .. } => {
-                self.out.answer(reply_to, Answer::ReadOn { after })
+                self.out.answer(reply_to, Answer::ReadOn { after });
             }
             Input::Fetch { reply_to, wanted, pin } => {
                 let reply_to = reply_to.arrived(self.clock.arrived());

@@ -34,7 +34,7 @@ fn snapshot_download_resumes_after_a_power_failure() {
     cluster.restart(follower);
     receive(&mut cluster, follower, 0);
     let first = cluster.node(follower).outbox().pulls()[0];
-    assert!(first > 6 << 20, "8 MiB had arrived, and it goes on from {first}");
+    assert!(first > 6 << 20, "8 MiB had arrived, and the transfer resumes from {first}");
     check_caught_up(&mut cluster, (leader, follower), keys);
     // After a restart the follower has all data, and no partial download remains.
     cluster.restart(follower);

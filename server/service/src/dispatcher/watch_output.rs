@@ -17,7 +17,7 @@ pub(super) struct WatchOutput {
     /// The memory reserved for pages whose values are being read from disk.
     pub(super) fetching_bytes: usize,
     /// The size of all the connection's unread output at the last call of `observe`.
-    observed_bytes: usize,
+    last_output_size: usize,
 }
 
 impl WatchOutput {
@@ -25,9 +25,9 @@ impl WatchOutput {
     /// read that many bytes, and half of them are credited to the watches.
     #[inline]
     pub(super) fn observe(&mut self, output_bytes: usize) {
-        let read_bytes = self.observed_bytes.saturating_sub(output_bytes);
+        let read_bytes = self.last_output_size.saturating_sub(output_bytes);
         self.unread_bytes = self.unread_bytes.saturating_sub(read_bytes / 2).min(output_bytes);
-        self.observed_bytes = output_bytes;
+        self.last_output_size = output_bytes;
     }
 
     /// Records that a page of events of `bytes` bytes was added to the output.

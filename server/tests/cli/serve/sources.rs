@@ -17,6 +17,7 @@ const DEBUG_ALLOWED: &[(&str, &str)] = &[
     // These messages describe a reply of the wrong type, which only a bug in the server causes.
     ("client/src/client.rs", "{response:?}"),
     ("client/src/core/sessions.rs", "{other:?}"),
+    ("client/src/core/watches.rs", "{response:?}"),
     ("client/src/transaction.rs", "reply.results"),
     ("server/ctl/src/connect.rs", "{response:?}"),
     ("server/ctl/src/hold/keep_alive.rs", "{response:?}"),

@@ -71,7 +71,7 @@ impl Client {
                 }
             }
             ClientPhase::Working if worker.session == Session::Wanted => {
-                self.open_session(at, now_us)
+                self.open_session(at, now_us);
             }
             ClientPhase::Working => self.send_next(at, ctx, recorder),
         }
