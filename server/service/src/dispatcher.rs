@@ -183,6 +183,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Whether the connection accepts another operation. Blocking lock acquires and waiting watches
     /// do not count toward the limit. Otherwise a client with many of them could not send the lock
     /// release that they wait for.
+    #[inline]
     pub fn has_capacity(&self) -> bool {
         let limits = &self.service.limits;
         let (held, held_bytes) = self.out.held_ops();
@@ -190,7 +191,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let bytes = self.inflight.bytes + self.confirmed.bytes + held_bytes;
         requests < limits.inflight_requests_max as usize
             && bytes < u64::from(limits.inflight_bytes_max)
-            && self.unwritten_bytes() < self.unwritten_bytes_max()
+            && self.has_output_room()
     }
 
     /// Whether the node's memory budget has room for a request of this size. A front end checks
@@ -219,6 +220,17 @@ impl<S: ReplySink> Dispatcher<S> {
             Some(sequencer) => sequencer.hold(envelope, op),
             None => self.start(envelope, op),
         }
+    }
+
+    /// Does what [`Dispatcher::submit_in`] does for a request of the native frame type `kind`,
+    /// without first moving the request into an [`Op`].
+    #[inline]
+    pub(crate) fn submit_request(&mut self, envelope: Envelope, kind: u8, request: Request) {
+        if self.out.sequencer.is_some() {
+            return self.submit_in(envelope, Op::Request(request));
+        }
+        let pending = PendingRequest::new(envelope.id, envelope.bytes, kind, Route::Reply);
+        self.start_request(pending, envelope.if_not_leader, request);
     }
 
     /// Announces that about `bytes` of requests will be submitted before the next flush, so that
@@ -260,16 +272,17 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Sends the submitted operations to the replica, as one batch.
+    #[inline]
     pub fn flush(&mut self) {
         if std::mem::take(&mut self.is_batch) {
             // Free the batch's command buffer, so that an idle connection does not keep it.
             self.commands = BytesMut::new();
         }
         self.request_confirmation();
-        if self.closing == Closing::No {
-            self.service.inbox.push_all(&mut self.inputs);
-        } else {
+        if self.closing != Closing::No {
             self.fail_outstanding();
+        } else if !self.inputs.is_empty() {
+            self.service.inbox.push_all(&mut self.inputs);
         }
     }
 
@@ -299,6 +312,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Whether reads or watches can be answered right away by [`Dispatcher::process`].
+    #[inline]
     pub fn has_ready_work(&self) -> bool {
         self.may_answer_read() || self.may_serve_watch()
     }
@@ -390,7 +404,7 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             has_advanced = true;
         }
-        while self.unwritten_bytes() < self.unwritten_bytes_max()
+        while self.has_output_room()
             && let Some((envelope, op)) = self.out.start_next()
         {
             self.start(envelope, op);
@@ -448,6 +462,14 @@ impl<S: ReplySink> Dispatcher<S> {
     /// from disk.
     fn unwritten_bytes(&self) -> usize {
         self.out.unwritten_bytes() + self.fetching_bytes
+    }
+
+    /// Whether the unread output is below its limit. Small output is below either limit, so the
+    /// common case does not read the node's shared budget.
+    #[inline]
+    fn has_output_room(&self) -> bool {
+        let bytes = self.unwritten_bytes();
+        bytes < SMALL_BYTES || bytes < self.unwritten_bytes_max()
     }
 
     fn unwritten_bytes_max(&self) -> usize {

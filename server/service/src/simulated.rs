@@ -157,7 +157,10 @@ impl Cluster {
             if !self.is_hub_paused {
                 service.match_watches(Micros(self.now_us));
             }
-            sent.extend(node.replica.outbox().messages.drain(..).map(|message| (*id, message)));
+            let messages = &mut node.replica.outbox().messages;
+            if !messages.is_empty() {
+                sent.extend(messages.drain(..).map(|message| (*id, message)));
+            }
         }
         for (from, (to, message)) in sent {
             if !self.isolated.contains(&from) && !self.isolated.contains(&to.0) {

@@ -121,7 +121,7 @@ impl<S: ReplySink> Dispatcher<S> {
                     self.inputs.push(Input::Scan { revision });
                 }
                 match consistency {
-                    Consistency::Linearizable => self.unconfirmed.push(Read { pending, query }),
+                    Consistency::Linearizable => self.queue_read(Read { pending, query }),
                     Consistency::Stale => self.answer_stale(&Read { pending, query }),
                 }
             }

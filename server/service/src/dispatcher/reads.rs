@@ -1,6 +1,5 @@
 //! Confirms reads with the replica, and answers them from the state.
 
-use crate::clients::Closing;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,6 +11,7 @@ use state::State;
 use super::inflight::{Read, Slot};
 use super::{Dispatcher, no_memory};
 use crate::budget::SMALL_BYTES;
+use crate::clients::Closing;
 use crate::queries::{Fetch, Query, QueryStep, View, answer_exceeds};
 use crate::service::Service;
 use crate::sink::ReplySink;
@@ -30,14 +30,26 @@ impl<S: ReplySink> Dispatcher<S> {
         if self.cursors.has_unconfirmed() {
             self.request_watch_confirmation();
         }
-        if self.unconfirmed.is_empty() {
-            return;
+        if !self.unconfirmed.is_empty() {
+            self.request_read_confirmation();
         }
+    }
+
+    /// Queues a linearizable read. The only voter needs no read-index confirmation.
+    #[inline]
+    pub(super) fn queue_read(&mut self, read: Read) {
         // On a FIFO connection, a read must not overtake one that still waits for its confirmation.
-        let may_overtake = self.out.sequencer.is_none() || self.inflight.reads == 0;
-        if self.is_sole_voter() && may_overtake {
-            return self.unconfirmed.drain(..).for_each(|read| self.confirmed.push(read));
+        let may_overtake = self.out.sequencer.is_none()
+            || (self.inflight.reads == 0 && self.unconfirmed.is_empty());
+        if may_overtake && self.is_sole_voter() {
+            self.confirmed.push(read);
+        } else {
+            self.unconfirmed.push(read);
         }
+    }
+
+    #[inline(never)]
+    fn request_read_confirmation(&mut self) {
         let reads = std::mem::take(&mut self.unconfirmed);
         let reply_to = self.register(Slot::Reads(reads));
         self.inputs.push(Input::Read(reply_to));
@@ -72,7 +84,7 @@ impl<S: ReplySink> Dispatcher<S> {
             let is_needed = |id| self.confirmed.contains(id) || self.closing != Closing::No;
             self.out.awaited_id().is_some_and(is_needed)
         };
-        self.unwritten_bytes() < self.unwritten_bytes_max() || is_awaited()
+        self.has_output_room() || is_awaited()
     }
 
     /// Answers the reads whose read index is confirmed, while the output buffer has room. Any later
@@ -81,7 +93,10 @@ impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn answer_reads(&mut self) {
         while !self.is_unfinished && self.may_answer_read() {
             self.answer_batch();
-            self.account(self.input_bytes);
+            // Small output can wait for the front end's own call of `account`.
+            if self.unwritten_bytes() >= SMALL_BYTES {
+                self.account(self.input_bytes);
+            }
         }
     }
 

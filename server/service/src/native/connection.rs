@@ -11,7 +11,7 @@ use super::intake::{Intake, Received};
 use crate::authenticator::Caller;
 use crate::budget::SMALL_BYTES;
 use crate::dispatcher::{Dispatcher, Load};
-use crate::op::{Envelope, Op, Order};
+use crate::op::{Envelope, Order};
 use crate::service::Service;
 use crate::sink::ReplySink;
 
@@ -106,7 +106,7 @@ impl Connection {
             // Write replies before parsing, so that a full output buffer stops the connection from
             // accepting more reads.
             self.dispatcher.process();
-            let parsed = if self.dispatcher.has_capacity() { self.parse() } else { Ok(()) };
+            let parsed = self.parse();
             // Loop again if the parsed requests include reads that can be answered without waiting
             // for the replica.
             let is_done = self.dispatcher.is_unfinished() || !self.dispatcher.has_ready_work();
@@ -122,23 +122,33 @@ impl Connection {
     }
 
     /// Submits the complete frames in the input, while there is capacity.
+    #[inline]
     pub(crate) fn parse(&mut self) -> Result<(), FrameError> {
-        let (limits, mut result) = (self.dispatcher.service().limits(), Ok(()));
+        if !self.intake.has_partial_request() {
+            self.intake.reserve();
+            return Ok(());
+        }
+        if self.dispatcher.has_capacity() { self.parse_frames() } else { Ok(()) }
+    }
+
+    /// Requires: the connection has capacity for at least one request.
+    fn parse_frames(&mut self) -> Result<(), FrameError> {
+        let limits = self.dispatcher.service().limits();
         self.dispatcher.expect_batch(self.intake.buffer.len());
-        while self.dispatcher.has_capacity() {
+        let result = loop {
             match self.intake.next(&limits, |bytes| self.dispatcher.has_memory_for(bytes)) {
                 Ok(Some(Received::Frame(frame))) => self.submit(frame),
                 Ok(Some(Received::Rejected { header, error })) => {
                     self.dispatcher.reject_frame(header.request_id, header.kind, error);
                 }
-                Ok(None) => break,
-                Err(error) => {
-                    result = Err(error);
-                    break;
-                }
+                Ok(None) => break Ok(()),
+                Err(error) => break Err(error),
             }
             self.sending = Transfer::default();
-        }
+            if self.intake.buffer.is_empty() || !self.dispatcher.has_capacity() {
+                break Ok(());
+            }
+        };
         self.intake.reserve();
         self.dispatcher.flush();
         result
@@ -146,15 +156,16 @@ impl Connection {
 
     fn submit(&mut self, Frame { header, body }: Frame) {
         let Header { kind, request_id: id, body_bytes, if_not_leader } = header;
-        let op = if StreamRequest::has_kind(kind) {
-            StreamRequest::decode(kind, body).map(Op::from)
-        } else {
-            Request::decode(kind, body).map(Op::Request)
-        };
         let envelope = Envelope { id, bytes: u64::from(body_bytes), if_not_leader };
-        match op {
-            Ok(op) => self.dispatcher.submit_in(envelope, op),
-            Err(error) => self.dispatcher.reject_frame(id, kind, error.into()),
+        let submitted = if StreamRequest::has_kind(kind) {
+            StreamRequest::decode(kind, body)
+                .map(|request| self.dispatcher.submit_in(envelope, request.into()))
+        } else {
+            Request::decode(kind, body)
+                .map(|request| self.dispatcher.submit_request(envelope, kind, request))
+        };
+        if let Err(error) = submitted {
+            self.dispatcher.reject_frame(id, kind, error.into());
         }
         if body_bytes as usize > SMALL_BYTES {
             self.dispatcher.account(self.intake.held_bytes());
