@@ -44,8 +44,8 @@ impl Barrier {
         self.watch(view, BTreeSet::is_empty).await
     }
 
-    /// Reads the current members and starts watching them. Each call starts a new watch, because
-    /// the changes made while this member was working may have been compacted.
+    /// Creates a handle to a barrier that opens when `size` members have entered. Each member needs
+    /// its own session.
     async fn look(&self) -> Result<View> {
         let mut changes = self.session.client().mirror(self.members.clone());
         let present = changes.next().await?.into_iter().map(|event| event.key).collect();
@@ -82,7 +82,8 @@ struct View {
 }
 
 impl View {
-    /// Applies one event, so that all members see the same sequence of states.
+    /// Applies the next membership change to `present`. Changes are applied one at a time, so that
+    /// all members see the same sequence of states.
     async fn see_next_change(&mut self) -> Result<()> {
         while self.events.is_empty() {
             self.events.extend(self.changes.next().await?);

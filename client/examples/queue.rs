@@ -25,12 +25,13 @@ pub struct Worker {
     session: Session,
     jobs: KeyRange,
     changes: Watcher,
-    /// A local copy of the queue's keys, in order. A job that a worker has claimed is followed by a
-    /// marker key that ends in `/taken`.
+    /// A local copy of the queue's keys, in order. When a worker claims a job, it adds a marker
+    /// key: the job's key followed by `/taken`.
     queue: BTreeMap<Bytes, Bytes>,
 }
 
-/// A job that this worker has claimed, until it completes or the session ends.
+/// A job that this worker has claimed. The claim lasts until the job completes or the worker's
+/// session ends.
 pub struct Job {
     /// The job string that the producer passed to `push`.
     pub name: Bytes,
@@ -71,8 +72,8 @@ impl Worker {
                 }
             }
             let events = match self.changes.next().await {
-                // The previous job took so long that the queue changes made meanwhile were
-                // compacted.
+                // Queue changes were compacted while the worker was busy with the previous job.
+                // Reload the whole queue.
                 Err(error) if error.code() == ErrorCode::Compacted => {
                     self.changes = self.session.client().mirror(self.jobs.clone());
                     self.queue.clear();

@@ -13,7 +13,8 @@ use holdfast_client::{
 
 /// A held lock.
 pub struct Lock {
-    /// The holder's key. Its sequence number is greater than that of every earlier holder.
+    /// The key that the lock's holder created. It ends in a sequence number, which is greater than
+    /// that of every earlier holder.
     pub key: Bytes,
     session: Session,
     revision: u64,

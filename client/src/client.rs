@@ -80,7 +80,7 @@ impl Default for ClientOptions {
 pub struct Client {
     commands: mpsc::UnboundedSender<Command>,
     timeout: Duration,
-    /// The session that this client's writes belong to, if any.
+    /// The session in which this client sends its writes, if any.
     session: Option<SessionKey>,
 }
 
@@ -175,12 +175,13 @@ impl Client {
         Ok(Client::new(commands, options.timeout))
     }
 
-    /// Creates a client that sends its commands to the driver task behind `commands`.
+    /// Creates a client handle. `commands` is the channel to the driver task, which owns the
+    /// connections.
     pub(crate) fn new(commands: mpsc::UnboundedSender<Command>, timeout: Duration) -> Client {
         Client { commands, timeout, session: None }
     }
 
-    /// Returns a clone of this client whose writes belong to `session`.
+    /// Returns a clone of this client that sends its writes in `session`.
     pub(crate) fn in_session(&self, session: SessionKey) -> Client {
         Client { session: Some(session), ..self.clone() }
     }
@@ -294,8 +295,9 @@ impl Client {
 
     /// Starts a membership change. Poll [`Client::members`] to see when it has completed.
     ///
-    /// The leader accepts a [`MemberChange::Quorum`] that the reachable voters cannot meet, after
-    /// which no leader can be elected. Check [`Client::members`] first, as `holdfast member` does.
+    /// The leader accepts a [`MemberChange::Quorum`] even if too few voters are reachable to form
+    /// the new quorum. No leader can be elected after such a change. Check [`Client::members`]
+    /// first, as `holdfast member` does.
     pub async fn change_members(&self, change: MemberChange) -> Result<()> {
         match self.call(Request::ChangeMembers(change)).await? {
             Response::ChangingMembers => Ok(()),
@@ -348,8 +350,8 @@ impl Client {
         }
     }
 
-    /// Waits for in-flight requests, including the background cleanup of dropped guards, sessions
-    /// and lock acquisitions. Call it before the process exits.
+    /// Waits until all in-flight requests have completed. This includes the background cleanup of
+    /// dropped lock guards, sessions and lock acquisitions. Call it before the process exits.
     ///
     /// Fails with [`Error::Timeout`] if requests are still in flight after the client's timeout.
     pub async fn settle(&self) -> Result<()> {
@@ -427,7 +429,8 @@ pub(crate) fn unexpected(response: &Response) -> Error {
     Error::UnexpectedReply { problem: format!("{response:?}") }
 }
 
-/// Returns the error for a call whose driver task has exited. The call's outcome is unknown.
+/// Returns the error to report when the client's background task exits before a call completes. The
+/// call's outcome is unknown.
 pub(crate) fn closed() -> Error {
     Error::Closed { certainty: Certainty::Unknown }
 }

@@ -253,7 +253,7 @@ pub(crate) fn poll_write_all(
             written => out.advance(written),
         }
     }
-    // The TLS layer may still buffer the last bytes.
+    // Flush the stream, because the TLS layer may still hold the last bytes in its buffer.
     Pin::new(stream).poll_flush(cx)
 }
 

@@ -66,7 +66,7 @@ impl Micros {
     }
 }
 
-/// Identifies a call in [`Output::Done`]. Never reused.
+/// The ID of a call. [`Output::Done`] carries this ID with the call's result. IDs are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub u64);
 
@@ -81,9 +81,9 @@ pub struct SessionKey(pub u64);
 /// The node that a call is sent to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Target {
-    /// Send the call to the current leader, whichever node that is.
+    /// Send the call to the cluster's current leader.
     Leader,
-    /// The node at this `host:port` address. The call is not retried.
+    /// Send the call to the node at this `host:port` address. The call is not retried.
     Endpoint(String),
 }
 
@@ -108,7 +108,8 @@ impl Call {
     }
 }
 
-/// An I/O action or an event that the core emits for its driver, the code that owns the sockets.
+/// An I/O action or an event from the client's state machine. The driver, which is the code that
+/// owns the sockets, must handle each output.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
     /// Open a connection, then call [`Core::connected`] or [`Core::disconnected`].
@@ -118,12 +119,13 @@ pub enum Output {
         /// The address to connect to, as `host:port`.
         addr: String,
     },
-    /// Close a connection or cancel the connection attempt. Report no further events for it.
+    /// Close a connection or cancel the connection attempt. The driver must not report further
+    /// events for this connection.
     Close {
         /// The connection to close.
         conn: ConnId,
     },
-    /// Send bytes, after those of earlier sends on the same connection.
+    /// Send bytes on a connection. The bytes must be written in the order of the `Send` outputs.
     Send {
         /// The connection to send the bytes on.
         conn: ConnId,
@@ -152,8 +154,8 @@ pub enum Output {
         /// The session whose keep-alives are overdue.
         session: SessionKey,
     },
-    /// A keep-alive was acknowledged after [`Output::SessionInJeopardy`], so the session is no
-    /// longer about to expire.
+    /// The session is no longer about to expire: a keep-alive was acknowledged after
+    /// [`Output::SessionInJeopardy`].
     SessionSafe {
         /// The session whose keep-alive was acknowledged.
         session: SessionKey,
@@ -173,15 +175,17 @@ pub enum Output {
 struct Pending {
     request: Request,
     role: Role,
-    /// The session of a write, and the write's sequence number once assigned.
+    /// The call's session, if any. The second element is the call's sequence number in that
+    /// session, once the number has been assigned.
     session: Option<(SessionKey, Option<u64>)>,
-    /// The index of the endpoint that the call is pinned to; `None` sends it to the leader.
+    /// The index of the only endpoint that may receive this call. With `None`, the call goes to the
+    /// leader.
     endpoint: Option<usize>,
     deadline: Micros,
     /// When the request was last sent.
     sent_at: Micros,
-    /// When an acquire stops waiting for its lock. Set on the first send, so that retries do not
-    /// extend the wait.
+    /// The time at which a lock acquisition stops waiting for its lock. It is set on the first
+    /// send, so that retries do not extend the wait.
     wait_until: Option<Micros>,
     /// The connection and request ID of the attempt in flight, if any.
     sent_on: Option<(ConnId, u64)>,
@@ -209,9 +213,10 @@ enum Role {
     Discovery,
     /// An internal status request that looks for the successor of an unresponsive leader.
     LeaderProbe,
-    /// The stream or poll that delivers a watch's events.
+    /// A call that delivers a watch's events, as a stream or as a long poll.
     Watch(WatchId),
-    /// A one-off, non-waiting watch request that finds out whether a watch has caught up.
+    /// A single watch request that returns immediately. It checks whether a watch has caught up
+    /// with the current revision.
     ProgressPoll(WatchId),
 }
 
@@ -230,18 +235,19 @@ pub struct Core {
     cluster_id: Option<u128>,
     jitter: Jitter,
     endpoints: Endpoints,
-    /// Whether the client was given only one endpoint and has yet to request the other nodes'
-    /// addresses. One endpoint is enough to connect, but not to fail over.
+    /// Whether the client still has to ask a node for the other nodes' addresses. This is needed if
+    /// the client was given only one endpoint, because failover requires more.
     needs_discovery: bool,
     conns: BTreeMap<ConnId, Conn>,
     pending: BTreeMap<Ticket, Pending>,
-    /// Unsent calls for the leader, ordered by priority class and then by age.
+    /// The unsent calls that go to the leader, ordered by priority class and then by age.
     waiting: BTreeSet<(Class, Ticket)>,
-    /// Unsent calls that are pinned to a specific endpoint.
+    /// The unsent calls that must go to a specific endpoint instead of the leader.
     pinned: BTreeSet<Ticket>,
     deadlines: BTreeSet<(Micros, Ticket)>,
     sessions: BTreeMap<SessionKey, Session>,
-    /// The next wake-up of each open session, so that idle sessions do not slow down calls.
+    /// The next timer of each open session, in time order. With this index, the core need not scan
+    /// idle sessions on every call.
     session_timers: BTreeSet<(Micros, SessionKey)>,
     watches: Watches,
     /// The number of calls in `pending` that belong to a watch.
@@ -249,13 +255,15 @@ pub struct Core {
     /// No request is sent to the leader before this time. Set when no leader was found or a node
     /// asked the client to back off.
     leader_retry_at: Micros,
-    /// The number of redirects and retry-later errors since the leader's last successful response.
+    /// The number of redirects and temporary errors since the leader's last successful response. It
+    /// determines the backoff.
     leader_failures: u32,
-    /// Whether the presumed leader's handshake is slow. If so, the next node to complete a
-    /// handshake becomes the presumed leader.
+    /// If true, the next node to complete a handshake becomes the presumed leader. Set when the
+    /// handshake with the currently presumed leader is slow.
     adopts_next_ready: bool,
     last_errors: LastErrors,
-    /// The last rejection of the client's credentials, unless a node has accepted them since.
+    /// The error with which a node last rejected the client's credentials. Cleared when any node
+    /// accepts the credentials.
     login_rejection: Option<protocol::Error>,
     outputs: VecDeque<Output>,
     dirty: BTreeSet<ConnId>,
@@ -303,8 +311,8 @@ impl Core {
         })
     }
 
-    /// Sets the credentials for future connections. Unless `is_private` is true, meaning that
-    /// connections are encrypted, the core sends them only to loopback addresses.
+    /// Sets the credentials for future connections. `is_private` states whether connections are
+    /// encrypted. If they are not, the core sends the credentials only to loopback addresses.
     pub fn log_in(&mut self, login: Login, is_private: bool) {
         self.login = Some((login, is_private));
     }

@@ -29,8 +29,9 @@ use crate::resolver::{self, NodeAddr, Resolver};
 use crate::session_state::SessionState;
 use crate::tls::wrap_stream;
 
-/// The maximum number of commands, and of connection events, that the driver handles in one
-/// iteration. The requests of an iteration share one write per connection.
+/// The maximum number of commands that the driver handles in one iteration of its loop. The same
+/// limit applies to connection events. The requests of one iteration are sent in one write per
+/// connection.
 const INPUTS_PER_TURN_MAX: usize = 1024;
 
 /// The limit on a socket's unsent data (`TCP_NOTSENT_LOWAT`), in bytes. With this limit, write
@@ -40,7 +41,7 @@ const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The channel that receives a call's result.
 pub(crate) type ReplyTo = oneshot::Sender<Result<Response, Error>>;
 
-/// A request from a client, session or guard handle to the driver task.
+/// A request to the driver task from a `Client`, a `Session` or another handle.
 pub(crate) enum Command {
     Call {
         request: protocol::Request,
@@ -77,7 +78,8 @@ pub(crate) enum Command {
         id: WatchId,
         buffer_bytes: usize,
     },
-    /// A caller has stopped waiting for a lock or for watch events.
+    /// A caller has stopped waiting for a lock or for watch events. The driver must find and cancel
+    /// the abandoned calls.
     AbandonWaits,
     /// Runs a cleanup that needs several calls, such as the resignation of a dropped `Leadership`.
     Cleanup(Pin<Box<dyn Future<Output = ()> + Send>>),
@@ -108,14 +110,15 @@ enum Event {
     LoginReloaded(Login),
 }
 
-/// The receiver of a call's result.
+/// Where the driver delivers a call's result.
 enum Waiter {
     Call {
         session: Option<SessionKey>,
-        /// The lock that the call acquires. It is released if the caller is gone when the grant
-        /// arrives.
+        /// The name of the lock that the call acquires, if any. If the caller is gone when the lock
+        /// is granted, the driver releases the lock.
         lock: Option<Bytes>,
-        /// Whether the call is an acquire or a watch, which must not stay pending without a caller.
+        /// Whether the call is a lock acquisition or a watch. The driver cancels such a call when
+        /// its caller stops waiting.
         is_wait: bool,
         reply_to: ReplyTo,
     },
@@ -142,7 +145,8 @@ struct Driver {
     resolver: Resolver,
     /// The cleanup tasks of dropped handles.
     cleanup_tasks: JoinSet<()>,
-    /// The callers of `Client::settle`, to be notified once nothing is pending.
+    /// One channel for each waiting caller of `Client::settle`. The driver notifies them once all
+    /// calls and cleanup tasks have completed.
     settling: Vec<oneshot::Sender<()>>,
 }
 
@@ -321,7 +325,7 @@ impl Driver {
         }
     }
 
-    /// Abandons the acquires and watches whose callers have stopped waiting.
+    /// Cancels each lock acquisition or watch call whose caller has stopped waiting.
     fn abandon_waits(&mut self, now: Micros) {
         let is_abandoned = |waiter: &Waiter| matches!(waiter, Waiter::Call { is_wait: true, reply_to, .. } if reply_to.is_closed());
         for (ticket, _) in self.waiters.extract_if(.., |_, waiter| is_abandoned(waiter)) {
@@ -346,7 +350,8 @@ impl Driver {
                 self.links.remove(&conn);
             }
             Output::Send { conn, bytes } => {
-                // If the connection's task has exited, that task reports the disconnect separately.
+                // A failed send needs no handling here: the connection's task has exited, and it
+                // reports the disconnect itself.
                 if let Some(link) = self.links.get(&conn)
                     && link.send(bytes).is_err()
                 {
@@ -368,7 +373,8 @@ impl Driver {
 
     fn deliver_watch_output(&self, id: WatchId, output: WatchOutput) {
         if let Some(outputs) = self.watches.get(&id) {
-            // If the receiver is gone, its `CloseWatch` command is already queued.
+            // Ignore a send error: the watch was dropped, and its `CloseWatch` command is already
+            // queued.
             outputs.send(output).ok();
         }
     }
@@ -501,8 +507,8 @@ impl Link {
     }
 
     async fn exchange(&mut self, conn: ConnId, events: &mpsc::UnboundedSender<Event>) -> LinkExit {
-        // Only the core knows the server's frame size limit. The protocol's maximum is safe to use
-        // here, because the buffer grows only with the bytes received.
+        // This task does not know the server's limit on message size, so it uses the protocol's
+        // maximum. That is safe, because the input buffer grows only as bytes arrive.
         let cap_after = Limits::with_value_bytes_max(VALUE_BYTES_MAX).reply_body_bytes_max();
         let mut cap = HANDSHAKE_BODY_BYTES_MAX;
         loop {

@@ -49,14 +49,15 @@ pub struct Leader {
 /// for the election's name and [`Leadership::token`]. For an external resource, pass the token and
 /// have the resource reject lower tokens.
 pub struct Leadership {
-    /// The election's lock and the state of the key that publishes the leader's value; `None` after
-    /// resignation.
+    /// The election's lock, and the state of the key that holds the leader's published value.
+    /// `None` after resignation.
     tenure: Option<Tenure>,
 }
 
 struct Tenure {
     lock: LockGuard,
-    /// The pending response to the last update of the election key. The next update waits for it.
+    /// The channel for the response to the in-flight update of the election key, if any. The next
+    /// update waits for this response.
     pending: Option<oneshot::Receiver<Result<Response>>>,
     /// The revision of the last successful update of the election key; 0 before the first.
     revision: u64,
@@ -222,8 +223,8 @@ impl Tenure {
     /// after the next update.
     async fn update(&mut self, operations: impl FnOnce(&Tenure) -> Vec<Operation>) -> Result<u64> {
         if self.pending.is_some() {
-            // The previous update's caller has stopped waiting. Only its completion matters, not
-            // its result.
+            // Wait for the previous update to complete, but ignore its result, because its caller
+            // has stopped waiting.
             self.finish_update().await.ok();
         }
         let request = Request::Transaction { origin: Origin::NONE, operations: operations(self) };
@@ -300,7 +301,8 @@ impl Observer {
     }
 }
 
-/// Returns the leader that an event announces. A key that is not tied to a session has no leader.
+/// Returns the new leader from a watch event on the election key. Returns `None` if the key was
+/// deleted or is not tied to a session.
 fn leader(event: Event) -> Option<Leader> {
     let item = event.item?;
     let Expiry::Session(session) = item.end() else { return None };
@@ -318,8 +320,8 @@ mod tests {
     use crate::driver::ReplyTo;
     use crate::session_state::SessionState;
 
-    /// Takes the next update of the election key from the queue. Returns the value that it puts
-    /// (`None` for a delete) and its reply channel.
+    /// Takes the next update of the election key from the command queue. Returns the new value
+    /// (`None` for a delete) and the channel for the update's response.
     fn next_update(
         commands: &mut mpsc::UnboundedReceiver<Command>,
     ) -> Option<(Option<Bytes>, ReplyTo)> {
@@ -338,8 +340,8 @@ mod tests {
         Response::Transaction { revision, results: Vec::new() }
     }
 
-    /// Regression: a proclamation that had timed out was retried concurrently with a later one, and
-    /// could overwrite the newer value.
+    /// Regression: a call to `proclaim` timed out and was retried concurrently with a later call.
+    /// The retry could overwrite the newer value.
     #[tokio::test(start_paused = true)]
     async fn timed_out_proclamation_completes_before_next_one() {
         let (commands, mut queue) = mpsc::unbounded_channel();

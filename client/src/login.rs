@@ -1,4 +1,4 @@
-//! Reading passwords and tokens from files, which can be rotated at run time.
+//! Reads passwords and tokens from files. The secrets can be rotated while the client runs.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -42,7 +42,8 @@ pub fn secret_of(source: impl BufRead) -> io::Result<String> {
     Ok(secret.to_owned())
 }
 
-/// Detects UTF-16 by its byte-order mark, or by the zero byte of a leading Latin-1 character.
+/// Returns the byte order if `start` looks like UTF-16. UTF-16 is recognized by a byte-order mark,
+/// or by the zero byte in a leading Latin-1 character.
 fn utf16_order(start: &[u8]) -> Option<ByteOrder> {
     match start {
         [0xFF, 0xFE, ..] | [1..=0xFF, 0, ..] => Some(u16::from_le_bytes),
@@ -51,8 +52,9 @@ fn utf16_order(start: &[u8]) -> Option<ByteOrder> {
     }
 }
 
-/// Reads the rest of the line and decodes it. `bytes` ends at the first 0x0A byte, which is only
-/// half of a code unit and may belong to a character other than the line feed.
+/// Reads the rest of a UTF-16 line from `source`, and decodes the whole line. `bytes` holds the
+/// input up to the first 0x0A byte. That byte is only half of a code unit, so it need not be the
+/// line feed.
 fn finish_utf16_line(
     mut bytes: Vec<u8>,
     source: &mut impl BufRead,
@@ -65,7 +67,7 @@ fn finish_utf16_line(
     while !is_complete(&bytes) && source.by_ref().take(1).read_to_end(&mut bytes)? > 0 {}
     let (pairs, rest) = bytes.as_chunks();
     let units: Vec<u16> = pairs.iter().copied().map(order).collect();
-    // Zero code units indicate UTF-32.
+    // Reject an odd number of bytes. Also reject zero code units, which indicate UTF-32.
     if !rest.is_empty() || units.contains(&0) {
         return Err(wrong_encoding());
     }
@@ -79,7 +81,7 @@ fn wrong_encoding() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// Credentials, and the file from which their secret is reloaded.
+/// Credentials, with the file from which the client reloads their password or token.
 #[derive(Clone, Debug)]
 pub(crate) struct ReloadableLogin {
     pub(crate) login: Login,
@@ -91,8 +93,8 @@ impl ReloadableLogin {
     /// in time.
     pub(crate) async fn read(self) -> Option<Login> {
         let ReloadableLogin { login, file } = self;
-        // A hung disk must neither block a runtime thread nor prevent a login with the previous
-        // secret. Only regular files are reread, because a pipe yields its secret only once.
+        // Read on a blocking thread with a timeout, so that a hung disk cannot block the runtime or
+        // the login. Reread only regular files, because a pipe yields its secret only once.
         let secret = spawn_blocking(move || file.is_file().then(|| secret_in(&file)));
         let secret = timeout(READ_TIMEOUT, secret).await.ok()?.ok()??.ok()?;
         Some(match login {
@@ -138,8 +140,8 @@ mod tests {
         }
     }
 
-    /// An earlier release stored a password from a UTF-16 file with its zero bytes. A UTF-8
-    /// byte-order mark lets the user still log in with such a password.
+    /// An earlier release included the zero bytes of a UTF-16 file in the stored password. The user
+    /// can still log in with such a password by starting the file with a UTF-8 byte-order mark.
     #[test]
     fn utf8_byte_order_mark_turns_utf16_detection_off() {
         assert_eq!(secret_of(&b"\xEF\xBB\xBFa\0b\0\n\0"[..]).unwrap(), "a\0b\0");

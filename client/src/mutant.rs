@@ -1,7 +1,7 @@
-//! Deliberate one-line bugs in the core, which the simulator must detect.
+//! Deliberate one-line bugs in the client's core, which the simulator must detect.
 //!
-//! With the `mutants` feature, [`Mutant::choose`] enables one for the whole process. Without the
-//! feature, every check is `false` at compile time.
+//! With the `mutants` feature, [`Mutant::choose`] enables one bug for the whole process. Without
+//! the feature, all bugs are disabled at compile time.
 
 #[cfg(feature = "mutants")]
 use std::sync::OnceLock;
@@ -14,9 +14,11 @@ use std::sync::OnceLock;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Mutant {
-    /// Retries a write without a session although it may have been applied (pitfall P45).
+    /// Retries a write that has no session, although the first attempt may have been applied. See
+    /// P45 in `docs/internals/pitfalls.md`.
     RepeatedWithoutSession,
-    /// Retries a write in a session with a new sequence number (pitfall P45).
+    /// Gives the retry of a session's write a new sequence number, which defeats deduplication. See
+    /// P45 in `docs/internals/pitfalls.md`.
     RepeatedUnderNewSequence,
 }
 

@@ -83,8 +83,8 @@ impl Lookup {
         let thread = std::thread::Builder::new().name("holdfast-names".to_owned());
         let spawned = thread.spawn(move || end(name.to_socket_addrs().map(Iterator::collect)));
         if let Err(error) = spawned {
-            // The channel's sender was dropped with the thread's closure, so callers see the lookup
-            // as failed.
+            // Logging is enough: the failed spawn dropped the result channel's sender, so callers
+            // see the lookup as failed.
             tracing::warn!(%error, "cannot start a thread for DNS resolution");
         }
         Lookup(receiver)

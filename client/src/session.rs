@@ -42,7 +42,7 @@ pub struct Session {
 
 struct Inner {
     client: Client,
-    /// A clone of `client` whose writes belong to this session.
+    /// A clone of `client` that sends its writes in this session.
     writes: Client,
     key: SessionKey,
     id: u64,
@@ -102,7 +102,7 @@ impl Session {
         &self.inner.client
     }
 
-    /// Returns the client whose writes belong to this session.
+    /// Returns a client that sends its writes in this session.
     pub(crate) fn writes(&self) -> &Client {
         &self.inner.writes
     }
@@ -284,7 +284,7 @@ impl Session {
         }
     }
 
-    /// Tells the driver to cancel the acquires whose callers have stopped waiting.
+    /// Tells the driver task to cancel each lock acquisition whose caller has stopped waiting.
     fn withdraw_acquires(&self) {
         if let Err(error) = self.inner.client.send(Command::AbandonWaits) {
             tracing::debug!(%error, "cannot cancel a lock acquisition; it ends with its session");
@@ -302,7 +302,7 @@ impl Session {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // Send the close unconditionally: it has no effect on a session that is already closed or
+        // Always send the close command. It has no effect on a session that is already closed or
         // lost.
         let close = Command::CloseSession {
             session: self.key,
@@ -315,8 +315,8 @@ impl Drop for Inner {
     }
 }
 
-/// A drop guard for a pending acquire. It cancels the acquire, or releases the lock if the grant
-/// raced with the cancellation.
+/// A drop guard for a pending lock acquisition. Dropping it cancels the acquisition, or releases
+/// the lock if the lock has just been granted.
 struct Acquire<'a> {
     session: &'a Session,
     names: Vec<Bytes>,

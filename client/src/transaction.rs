@@ -208,15 +208,15 @@ impl Session {
 /// therefore neither builds on values that were never stored nor commits half of a change.
 pub struct OptimisticTxn {
     client: Client,
-    /// When the transaction's first attempt began. Retries after a conflict stop one client timeout
-    /// later.
+    /// The time at which the transaction's first attempt began. Conflicts are retried until the
+    /// client's timeout has elapsed since then.
     began: Option<Instant>,
     /// The delay before the retry if the next commit conflicts.
     backoff: Duration,
     attempt: Attempt,
 }
 
-/// The reads and writes since the last commit.
+/// One attempt of an optimistic transaction: its reads and buffered writes since the last commit.
 #[derive(Default)]
 struct Attempt {
     /// The revision that all reads use; 0 before the first read.
@@ -225,10 +225,11 @@ struct Attempt {
     read_set: Vec<Condition>,
     /// The buffered writes. A value of `None` deletes the key.
     write_set: BTreeMap<Bytes, Option<Bytes>>,
-    /// Whether a failed read has discarded earlier reads or writes, in which case this attempt must
-    /// not commit.
+    /// Whether a failed read has discarded this attempt's earlier reads or writes. If so, the
+    /// attempt must not commit.
     is_incomplete: bool,
-    /// The operations of a failed commit. They are resent if the very next call is another commit.
+    /// The operations of the last commit, if it failed. They are resent if the application commits
+    /// again without reading or writing first.
     failed_commit: Vec<Operation>,
     /// Whether the operations in `failed_commit` may have been applied.
     may_be_stored: bool,
@@ -351,9 +352,9 @@ impl OptimisticTxn {
         Ok(is_stored)
     }
 
-    /// Runs a read at the revision of the transaction's earlier reads. Buffered writes are moved
-    /// out of `self` during the read, so that a cancelled read discards them just as a failed read
-    /// does.
+    /// Runs a read at the same revision as the transaction's earlier reads. If the read fails or is
+    /// cancelled, the buffered writes are discarded. To cover cancellation, the writes are moved
+    /// out of `self` until the read succeeds.
     async fn read<T, F>(&mut self, read: impl FnOnce(Client, u64) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,

@@ -320,8 +320,8 @@ async fn settle_waits_for_withdrawal_of_dropped_acquire() {
     assert_eq!(node.sessions(), 1, "only the holder's session remains");
 }
 
-/// Regression: only complete responses counted as activity, and the timeout was 1 s, so the first
-/// half of a large value was transferred repeatedly.
+/// Regression: a large value never finished transferring over a slow link. Only complete responses
+/// counted as activity, so the connection timed out after 1 s and the transfer restarted.
 #[tokio::test]
 async fn large_value_crosses_slow_link_in_both_directions() {
     let node = Fake::leader().await;
@@ -343,8 +343,8 @@ async fn keep_place_is_an_alias_of_commit_offset() {
     assert_eq!(client.keep_place("indexer", 1).await, Err(error));
 }
 
-/// Polls `Watcher::next` until the node has the watch, then cancels the call. The watch keeps
-/// running in the background.
+/// Polls `Watcher::next` until the node has registered the watch, then cancels the call. The watch
+/// keeps running in the background.
 async fn start_waiting(node: &Fake, watcher: &mut Watcher) {
     tokio::select! {
         biased;

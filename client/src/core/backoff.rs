@@ -9,7 +9,8 @@ pub(super) const RECONNECT_US_MAX: u64 = 500_000;
 /// The maximum backoff between attempts to find the leader, in microseconds. It is well below the
 /// election timeout, so that clients find a new leader promptly.
 pub(super) const LEADER_SEARCH_US_MAX: u64 = 80_000;
-/// The number of doublings after which every backoff has reached its maximum.
+/// The maximum number of times that a backoff doubles. This is enough for every backoff to reach
+/// its upper limit.
 const DOUBLINGS_MAX: u32 = 8;
 
 /// A seeded `SplitMix64` random number generator, which is good enough for jitter.

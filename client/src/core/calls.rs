@@ -53,7 +53,8 @@ impl Core {
         self.send_waiting(now);
     }
 
-    /// Returns the index of the endpoint that `target` pins a call to, or `None` for the leader.
+    /// Returns the index of the endpoint that `target` names, or `None` if the target is the
+    /// leader.
     pub(super) fn endpoint_of(&mut self, target: &Target) -> Result<Option<usize>, Error> {
         let Target::Endpoint(addr) = target else { return Ok(None) };
         let endpoint = self.endpoints.learn(addr);
@@ -98,7 +99,8 @@ impl Core {
         }
     }
 
-    /// Adds a call to the send queue for the leader or for its pinned endpoint.
+    /// Adds a call to a send queue. Calls for the leader and calls for a specific endpoint have
+    /// separate queues.
     fn queue(&mut self, ticket: Ticket) {
         let pending = self.pending.get(&ticket).expect("only pending calls are queued");
         if pending.endpoint.is_some() {
@@ -122,9 +124,9 @@ impl Core {
         ticket
     }
 
-    /// Sends a queued call on a connection that is ready and has capacity. The call waits if its
-    /// session has no free sequence number, and fails if the node's version or limits do not allow
-    /// the request.
+    /// Sends a queued call on `conn`, which must be ready and have capacity. If the call's session
+    /// has no free sequence number, the call waits. If the node's version or limits do not allow
+    /// the request, the call fails.
     pub(super) fn send_call(&mut self, now: Micros, conn: ConnId, ticket: Ticket) {
         self.dequeue(ticket);
         if let Some(id) = self.watch_of(ticket) {
@@ -134,12 +136,14 @@ impl Core {
         }
     }
 
-    /// Returns the watch whose events the call delivers, if any.
+    /// Returns the ID of a watch if the call `ticket` is that watch's stream or long poll. Returns
+    /// `None` for any other call.
     pub(super) fn watch_of(&self, ticket: Ticket) -> Option<WatchId> {
         if let Role::Watch(id) = self.pending.get(&ticket)?.role { Some(id) } else { None }
     }
 
-    /// Encodes a call's request on a connection, or fails the call if the node does not allow it.
+    /// Encodes a call's request into a connection's output buffer. Fails the call if the node's
+    /// protocol version or limits do not allow the request.
     pub(super) fn send_request(&mut self, now: Micros, conn: ConnId, ticket: Ticket) {
         let id = self.take_id();
         let link = self.conns.get_mut(&conn).expect("the caller checked that the entry exists");
@@ -162,8 +166,9 @@ impl Core {
         self.dirty.insert(conn);
     }
 
-    /// Fills in the deduplication fields (`Origin`) of a call in a session: the call's sequence
-    /// number, assigned on the first attempt, and the session's lowest unanswered sequence number.
+    /// Fills in the `Origin` of a call in a session, which the server uses to deduplicate retries.
+    /// The origin has the call's sequence number and the session's lowest unanswered sequence
+    /// number. A call gets its number on the first attempt.
     fn fill_in_origin(&mut self, ticket: Ticket) -> Result<(), NotSent> {
         let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
         let Some((key, sequence)) = pending.session else {
@@ -212,17 +217,17 @@ impl Core {
         self.finish(ticket, Err(Error::SessionLost { certainty, reason }));
     }
 
-    /// Returns whether the session's oldest unanswered request is a blocking lock acquisition,
-    /// which keeps the session's window of sequence numbers from advancing.
+    /// Returns true if the session's oldest unanswered request is a blocking lock acquisition.
+    /// Until that request completes, the session has only a limited supply of sequence numbers.
     fn is_behind_acquire(&self, key: SessionKey) -> bool {
         let oldest = self.sessions.get(&key).and_then(Session::oldest_unanswered);
         let pending = oldest.and_then(|oldest| self.pending.get(&oldest));
         pending.is_some_and(|pending| pending.class() == Class::Acquire)
     }
 
-    /// Fails a call because its session has used up its window of sequence numbers while a blocking
-    /// lock acquisition waits. The window advances only when its oldest request completes, and an
-    /// acquisition can wait indefinitely.
+    /// Fails a call because its session has run out of sequence numbers while waiting for a lock.
+    /// More numbers become available only when the lock acquisition completes, which can take
+    /// indefinitely long.
     fn reject_behind_acquire(&mut self, ticket: Ticket) {
         let message = "this session cannot send more requests until its waiting lock acquisition \
                        completes; use a dedicated session to wait for locks";
@@ -230,12 +235,12 @@ impl Core {
         self.finish(ticket, Err(Error::Refused(refusal)));
     }
 
-    /// Requeues a session's calls that were waiting for a sequence number, as many as its window
-    /// now has room for.
+    /// Requeues the calls of a session that were waiting for a sequence number. It normally
+    /// requeues only as many calls as there are free numbers.
     pub(super) fn release_held_back(&mut self, key: SessionKey) {
-        // While a blocking acquire waits, the session's window of sequence numbers may not advance
-        // for a long time. Requeue all postponed calls, so that the calls that do not fit are
-        // rejected.
+        // While the session waits for a lock, no sequence numbers may become free for a long time.
+        // In that case, requeue all postponed calls, so that the excess calls fail instead of
+        // waiting.
         let is_behind_acquire = self.is_behind_acquire(key);
         let Some(session) = self.sessions.get_mut(&key) else {
             return;
@@ -253,7 +258,7 @@ impl Core {
     }
 
     /// Handles an attempt with an unknown outcome, for example after a lost connection. Retries the
-    /// call if it is idempotent and not pinned to an endpoint; otherwise fails it with `error`.
+    /// call if it is idempotent and addressed to the leader. Otherwise fails the call with `error`.
     pub(super) fn retry_or_fail(&mut self, ticket: Ticket, error: impl FnOnce() -> Error) {
         let Some(pending) = self.pending.get_mut(&ticket) else {
             return;
@@ -269,8 +274,8 @@ impl Core {
         self.finish(ticket, Err(error));
     }
 
-    /// Requeues a call whose last attempt is known not to have been applied. This is safe for any
-    /// request.
+    /// Requeues a call for another attempt. The last attempt must be known to have had no effect,
+    /// which makes the retry safe for any request.
     pub(super) fn requeue(&mut self, ticket: Ticket) {
         if let Some(pending) = self.pending.get_mut(&ticket) {
             pending.sent_on = None;
@@ -342,9 +347,11 @@ impl Core {
         Some(pending)
     }
 
-    /// Detaches a lock request from its caller and keeps the request running in the background. An
-    /// acquire that may have been applied runs until it is withdrawn or its lock is released. A
-    /// release in a session runs until it succeeds. Returns `false` for any other call.
+    /// Turns a lock request into a background call when its caller stops waiting, so that no lock
+    /// stays held. Returns true for these two kinds of call:
+    /// - An acquire that may have been applied. It runs until it is withdrawn or its lock is
+    ///   released.
+    /// - A release in a session. It runs until it succeeds.
     fn make_orphan(&mut self, ticket: Ticket) -> bool {
         let Some(pending) = self.pending.get_mut(&ticket) else {
             return false;
@@ -408,8 +415,8 @@ impl Core {
     }
 }
 
-/// The call cannot be sent: it is waiting for a sequence number of its session, or it has just
-/// failed.
+/// A marker that a call was not sent. The call is either waiting for a free sequence number in its
+/// session, or has just failed.
 struct NotSent;
 
 impl Pending {
@@ -430,8 +437,8 @@ impl Pending {
         }
     }
 
-    /// Returns whether the call may use the sequence numbers that its session reserves for
-    /// releases.
+    /// Returns which of its session's sequence numbers the call may use. Some numbers are reserved
+    /// for lock releases and for transactions that store no value.
     fn share(&self) -> WindowShare {
         let only_releases = if let Request::Transaction { operations, .. } = &self.request {
             !operations.iter().any(Operation::stores)
@@ -488,15 +495,16 @@ impl Pending {
         }
     }
 
-    /// Returns the outcome to report, unknown or not done, if the call fails now without a
-    /// response.
+    /// Returns the outcome to report if the call fails now without a response. The outcome is
+    /// unknown if the call may have changed state, and "not done" otherwise.
     pub(super) fn certainty_without_response(&self) -> Certainty {
         let may_be_done = self.changes_state() && (self.maybe_done || self.sent_on.is_some());
         if may_be_done { Certainty::Unknown } else { Certainty::NotDone }
     }
 
-    /// Converts a final rejection into the caller's error. If an earlier attempt may have been
-    /// applied, the outcome stays unknown, unless the rejection comes from the replicated log.
+    /// Converts a rejection that ends a call into the error for the caller. If an earlier attempt
+    /// may have been applied, the outcome is reported as unknown. The exception is a rejection that
+    /// comes from the replicated log, which holds for all attempts.
     pub(super) fn final_error(&self, refusal: Refusal) -> Error {
         let is_from_log = matches!(
             refusal.code,

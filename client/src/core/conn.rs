@@ -14,48 +14,51 @@ use super::{Micros, Ticket};
 const RESOLVING_US_MAX: u64 = 30_000_000;
 /// How long the client waits for a handshake before it also tries other nodes, in microseconds.
 pub(super) const SLOW_CONNECT_US: u64 = 1_000_000;
-/// The wait for a handshake before other nodes are also tried, in microseconds, if the node has
-/// failed before or another node is connected. It is shorter than `SLOW_CONNECT_US`, to keep
-/// sessions from expiring.
+/// A shorter form of `SLOW_CONNECT_US`: how long the client waits for a handshake before it also
+/// tries other nodes, in microseconds. It applies if the node has failed before or another node is
+/// connected. The shorter wait helps to keep sessions from expiring.
 pub(super) const SLOW_CONNECT_SHORT_US: u64 = 200_000;
-/// How long a node may be silent with requests in flight before the client pings it, in
-/// microseconds.
+/// The client pings a node that has requests in flight after this much silence, in microseconds.
 const PING_AFTER_US: u64 = 400_000;
-/// While a connection carries only watches, each ping doubles the ping interval up to this
-/// limit. It bounds both the time to notice a silent node and the ping rate of an idle client.
+/// The maximum ping interval of a connection that carries only watches, in microseconds. Each ping
+/// doubles the interval up to this limit. The value balances fast failure detection against the
+/// ping rate of an idle client.
 const WATCH_PING_AFTER_US_MAX: u64 = 1_500_000;
-/// The minimum ping timeout, excluding the estimated transfer time of in-flight requests, in
-/// microseconds.
+/// The minimum ping timeout, in microseconds. The client adds the estimated time to transfer the
+/// in-flight requests.
 const PING_TIMEOUT_US: u64 = 600_000;
-/// How long a node may be silent with a response due before the client probes the other nodes for a
-/// new leader, in microseconds. With the default election timeout, no new leader is elected sooner.
+/// How long a response from the leader may be overdue before the client asks the other nodes about
+/// a new leader, in microseconds. With the default election timeout, an election cannot finish
+/// sooner.
 const PROBE_AFTER_US: u64 = 250_000;
-/// While the leader is silent, the client repeats its search for a new leader at intervals of the
-/// silence so far divided by this number.
+/// Sets how often the client looks for a new leader while the current leader is silent. The
+/// interval is the duration of the silence divided by this number.
 const PROBE_INTERVAL_DIVISOR: u64 = 10;
 /// The idle timeout of a connection to a follower, in microseconds.
 const IDLE_US_MAX: u64 = 10_000_000;
 
-/// How long the client lets a follower forward its requests before it asks for the leader again, in
-/// microseconds.
+/// How long the client sends its requests through a follower, in microseconds. Afterwards, the
+/// client tries again to reach the leader directly.
 const RELAYING_US: u64 = 5_000_000;
 /// The first protocol version in which followers forward requests to the leader.
 const RELAYING_VERSION: u16 = 3;
 
-/// The part of the server's per-connection limits (requests here, bytes below) that is reserved for
-/// keep-alives and pings. Without the reserve they could queue behind blocking acquires, and the
-/// connection and its sessions would time out.
+/// The number of in-flight requests per connection that are reserved for keep-alives, pings and
+/// other urgent requests. Without a reserve, these could queue behind blocking lock acquisitions,
+/// and the connection and its sessions would time out. `RESERVED_BYTES` is the matching reserve in
+/// bytes.
 const RESERVED_REQUESTS: usize = 8;
 const RESERVED_BYTES: usize = 64 << 10;
 
-/// The assumed maximum of data in network buffers between the client and a node, in bytes. A ping
-/// queues behind this data.
+/// The maximum amount of data that the client expects in network buffers on the way to a node, in
+/// bytes. A ping must wait behind this data.
 const BUFFERED_BYTES_MAX: u64 = 256 << 10;
 
 /// The estimated latency and bandwidth of the link to a node, based on earlier connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LinkEstimate {
-    /// The timeout for connecting, and again for the handshake, in microseconds.
+    /// The timeout for establishing a connection, in microseconds. The handshake then gets the same
+    /// amount of time.
     handshake_us_max: u64,
     /// A conservative estimate of the link's bandwidth.
     bytes_per_second: u64,
@@ -91,8 +94,8 @@ impl LinkEstimate {
         }
     }
 
-    /// Relaxes the estimate after a connection timed out in `phase`, so that the next connection
-    /// gets more time in that phase.
+    /// Makes the link estimate more pessimistic after a connection timed out in `phase`. The next
+    /// connection then gets a longer timeout in that phase.
     fn record_timeout(&mut self, phase: Phase) {
         if phase == Phase::Ready {
             let rate = self.bytes_per_second / 2;
@@ -109,7 +112,8 @@ impl LinkEstimate {
     }
 }
 
-/// The lifecycle phase of a connection. A connection never goes back from `Handshaking` or `Ready`.
+/// The lifecycle phase of a connection. Once a connection reaches `Handshaking`, its phase only
+/// advances.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Phase {
     /// DNS resolution is in progress.
@@ -123,7 +127,7 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    /// Describes a stall in this phase, for error messages.
+    /// Returns the error text for a connection that is stuck in this phase.
     pub(super) fn stall_message(self) -> &'static str {
         match self {
             Phase::Resolving => "DNS resolution has not completed",
@@ -148,21 +152,24 @@ pub(super) enum SentKind {
     /// is ignored.
     Superseded(Ticket, Class),
     Ping,
-    /// An open watch stream, with the call that receives its events. The call is `None` once the
-    /// stream is being canceled.
+    /// An open watch stream. The ticket identifies the call that receives the stream's events. It
+    /// is `None` once the stream is being canceled.
     Stream(Option<Ticket>),
-    /// A request to cancel the stream with this request ID.
+    /// A request to cancel a watch stream. `stream` is the ID of the request that opened the
+    /// stream.
     Cancel {
         stream: u64,
     },
-    /// A request for the current revision, sent for the watch stream that has this request ID.
+    /// A request for the current revision, to report a watch's progress. `stream` is the ID of the
+    /// request that opened the watch's stream.
     Progress {
         stream: u64,
     },
 }
 
 impl SentKind {
-    /// Returns the call of which this request is the latest attempt, if any.
+    /// Returns the ticket of the call that this request belongs to. Returns `None` if the request
+    /// has no call, or if the call has since been resent.
     pub(super) fn current_attempt(self) -> Option<Ticket> {
         match self {
             SentKind::Request(ticket, _) => Some(ticket),
@@ -187,7 +194,8 @@ impl SentKind {
         }
     }
 
-    /// Returns whether the response may be delayed indefinitely.
+    /// Returns true if the request is a blocking lock acquisition or a watch. The node may delay
+    /// the response to these indefinitely.
     fn may_wait(self) -> bool {
         matches!(self.class(), Some(Class::Acquire | Class::Watch))
     }
@@ -196,8 +204,8 @@ impl SentKind {
 /// The priority class of a request. Classes are sent in declaration order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Class {
-    /// Keep-alives, and requests that release locks or sessions, for which other clients may be
-    /// waiting.
+    /// Keep-alives, lock releases and requests to close a session. They are sent first, because a
+    /// delay could expire a session or block other clients.
     Urgent,
     /// Requests that complete promptly and are not urgent, such as reads and writes.
     Ordinary,
@@ -232,18 +240,22 @@ pub(super) struct Conn {
     watches: usize,
     streams: usize,
     estimate: LinkEstimate,
-    /// When the connection counts as slow if its handshake has not completed.
+    /// The time after which an unfinished handshake counts as slow, so that the client also tries
+    /// other nodes.
     slow_at: Micros,
     phase_began_at: Micros,
     /// Whether the handshake is slow, so that other nodes are tried in parallel.
     is_slow: bool,
-    /// When the node's current silence began: the latest of the last phase change, the node's last
-    /// activity, and the first send on an idle connection.
+    /// The start of the node's current silence, from which the connection's timers are measured. It
+    /// is reset by a phase change, by activity of the node, and by the first send on an idle
+    /// connection.
     quiet_since: Micros,
-    /// Since when the node has owed a response without showing activity. Blocking acquires and
-    /// watches do not count, because they may wait indefinitely.
+    /// The time since which the client has been waiting for a response with no activity from the
+    /// node. Blocking lock acquisitions and watches do not count, because they may wait
+    /// indefinitely.
     response_due_since: Micros,
-    /// When the other nodes were last probed for a new leader.
+    /// The time at which the client last asked the other nodes whether one of them has replaced
+    /// this node as the leader.
     probed_at: Micros,
     /// When the current ping timeout started, if it is running.
     pinged_at: Option<Micros>,
@@ -292,8 +304,9 @@ impl Conn {
         }
     }
 
-    /// Starts asking the node to forward requests to the leader. Returns `false` if the node does
-    /// not support forwarding or is already forwarding.
+    /// Starts a period in which the client asks this node to forward requests to the leader.
+    /// Returns `false` if the node does not support forwarding, or if such a period is already
+    /// running.
     pub(super) fn begin_relaying(&mut self, now: Micros) -> bool {
         let begins = self.version >= RELAYING_VERSION && now >= self.relays_until;
         if begins {
@@ -302,7 +315,8 @@ impl Conn {
         begins
     }
 
-    /// Returns whether the node should forward or reject a request if it is not the leader.
+    /// Returns what a request should ask the node to do if the node is not the leader: forward the
+    /// request or reject it.
     pub(super) fn if_not_leader(&self, now: Micros) -> IfNotLeader {
         if now < self.relays_until { IfNotLeader::Relay } else { IfNotLeader::Refuse }
     }
@@ -318,7 +332,7 @@ impl Conn {
         self.quiet_since = now;
     }
 
-    /// Returns whether no request is in flight.
+    /// Returns true if the connection has no requests in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.sent.is_empty()
     }
@@ -328,8 +342,8 @@ impl Conn {
         self.sent.into_values().map(|sent| sent.kind)
     }
 
-    /// Returns the link estimate for the next connection to this node, relaxed if this connection
-    /// timed out.
+    /// Returns the latency and bandwidth estimate to use for the next connection to this node. If
+    /// this connection timed out, the estimate allows more time.
     pub(super) fn estimate(&self, reason: CloseReason) -> LinkEstimate {
         let mut estimate = self.estimate;
         if reason == CloseReason::Unresponsive {
@@ -342,14 +356,13 @@ impl Conn {
     pub(super) fn has_room(&self, class: Class) -> bool {
         let requests_max = self.limits.inflight_requests_max as usize;
         let bytes_max = self.limits.inflight_bytes_max as usize;
-        // Watch streams do not count here, because they have a separate limit; see
-        // `accepts_stream`.
+        // Exclude watch streams from the counts, because `accepts_stream` limits them separately.
         let (sent, waiting) = (self.sent.len() - self.streams, self.waiting - self.streams);
         let (requests, bytes) = match class {
             // Leave room for one more request, so that a ping can always be sent.
             Class::Urgent => (1, 0),
-            // Limit blocking requests to half of the in-flight limit. If they used all of it, the
-            // requests that unblock them could not be sent.
+            // Limit blocking requests to half of the in-flight limit. The rest must stay free for
+            // other requests, such as the lock release that a waiter needs.
             Class::Acquire | Class::Watch if waiting >= requests_max / 2 => return false,
             Class::Ordinary | Class::Acquire | Class::Watch => (RESERVED_REQUESTS, RESERVED_BYTES),
         };
@@ -366,13 +379,14 @@ impl Conn {
         self.version >= StreamRequest::SINCE && self.streams < streams_max
     }
 
-    /// Returns the call of the stream `id`, unless the stream has ended or is being canceled.
+    /// Returns the ticket of the call that receives the events of watch stream `id`. Returns `None`
+    /// if the stream has ended or is being canceled.
     pub(super) fn stream_call(&self, id: u64) -> Option<Ticket> {
         self.sent_kind(id).filter(|kind| kind.is_stream())?.current_attempt()
     }
 
-    /// Detaches the watch stream `id` from the call that receives its events, so that later events
-    /// are ignored. Returns `false` if `id` is not a stream with such a call.
+    /// Detaches the watch stream `id` from its call, so that later events are ignored. Returns
+    /// `false` if `id` is not a stream or is already detached.
     pub(super) fn detach_stream(&mut self, id: u64) -> bool {
         let sent = self.sent.get_mut(&id);
         let stream = sent.filter(|sent| matches!(sent.kind, SentKind::Stream(Some(_))));
@@ -382,7 +396,8 @@ impl Conn {
     /// Records that a batch of events has arrived on the watch stream `id`.
     pub(super) fn record_batch(&mut self, id: u64) {
         self.watch_ping_after_us = PING_AFTER_US;
-        // The node has read the request that opened the stream, so its bytes are not in flight.
+        // The node has evidently read the request that opened the stream. Stop counting that
+        // request's bytes as in flight.
         if let Some(sent) = self.sent.get_mut(&id) {
             self.sent_bytes -= std::mem::take(&mut sent.bytes);
         }
@@ -439,8 +454,8 @@ impl Conn {
         self.sent.len() > self.waiting
     }
 
-    /// Returns the time at which the node will have been silent long enough for another node to
-    /// have become the leader.
+    /// Returns the time at which the client starts to suspect that this silent node has been
+    /// replaced as the leader. Returns `Micros::NEVER` if no response is due.
     pub(super) fn suspected_at(&self) -> Micros {
         if self.expects_response() {
             self.response_due_since.plus(PROBE_AFTER_US.max(self.handshake_us.saturating_mul(2)))
@@ -486,8 +501,8 @@ impl Conn {
         }
     }
 
-    /// Starts the ping timeout. Returns whether a ping must be sent, which is the case unless one
-    /// is already in flight.
+    /// Starts the ping timeout. Returns true if the caller must send a ping, and false if a ping is
+    /// already in flight.
     pub(super) fn expect_pong(&mut self, now: Micros) -> bool {
         self.pinged_at = Some(now);
         !self.has_ping

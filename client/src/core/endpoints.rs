@@ -6,7 +6,8 @@ use super::backoff::Jitter;
 use super::conn::LinkEstimate;
 use super::{ConnId, Micros};
 
-/// The maximum number of known endpoints. Leader hints to further addresses are ignored.
+/// The maximum number of known endpoints. Once the list is full, the client ignores leader hints
+/// that name a new address.
 const ENDPOINTS_MAX: usize = 64;
 /// How long the cluster is expected to need to replace a failed leader, in microseconds.
 const FAILOVER_US: u64 = 2_000_000;
@@ -24,15 +25,15 @@ pub(super) struct Endpoint {
     pub(super) is_slow: bool,
     /// When the last established connection to this node closed.
     pub(super) disconnected_at: Option<Micros>,
-    /// The node's permanent rejection of this client, if the last connection attempt ended in one.
+    /// The error from the last connection attempt, if the node rejected this client permanently.
     pub(super) refusal: Option<Refusal>,
     pub(super) estimate: LinkEstimate,
 }
 
 impl Endpoint {
-    /// Returns whether the node is unreachable from this client. A node that was connected within
-    /// the last `FAILOVER_US` does not count: it has probably just failed, and a new leader will be
-    /// elected soon.
+    /// Returns true if the client's attempts to connect to the node fail or are slow. Returns false
+    /// if the node was connected within the last `FAILOVER_US`. Such a node has probably just
+    /// crashed, and a new leader will be elected soon.
     pub(super) fn is_unreachable(&self, now: Micros) -> bool {
         let was_just_connected =
             self.disconnected_at.is_some_and(|until| now < until.plus(FAILOVER_US));
@@ -107,9 +108,9 @@ impl Endpoints {
         self.leader = endpoint;
     }
 
-    /// Picks the next presumed leader: the next node whose backoff has expired, or else the node
-    /// whose backoff expires first. A node with a slow handshake is picked only if all nodes are
-    /// slow. With a single endpoint, nothing changes.
+    /// Picks another node to try as the leader. This is the next node whose reconnect backoff has
+    /// expired or, if there is none, the node whose backoff expires first. A node with a slow
+    /// handshake is picked only if all nodes are slow. With a single endpoint, nothing changes.
     pub(super) fn rotate(&mut self, now: Micros) {
         let count = self.all.len();
         let others = (1..=count).map(|step| (self.leader + step) % count);

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Each node's last error since the leader last responded. A single latest error would not be
-/// enough, because it could come from the node with the least informative message.
+/// The last error from each node since the leader last responded, for use in timeout messages.
+/// Errors are kept per node, because the most recent error overall may be the least informative.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastErrors(BTreeMap<String, String>);
 
@@ -14,8 +14,8 @@ impl LastErrors {
         self.0.insert(addr.to_owned(), problem.to_owned());
     }
 
-    /// Records a redirect from the node at `addr`, unless an error or redirect is already recorded
-    /// for that node.
+    /// Records a redirect to the leader from the node at `addr`. Does nothing if that node already
+    /// has a recorded error or redirect.
     pub(super) fn record_redirect(&mut self, addr: &str, redirect: &str) {
         self.0.entry(addr.to_owned()).or_insert_with(|| redirect.to_owned());
     }

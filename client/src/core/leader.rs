@@ -75,7 +75,7 @@ impl Core {
         self.send_waiting(now);
     }
 
-    /// Sends as many queued calls as possible, and opens the connections that they need.
+    /// Sends as many queued calls as possible, and opens connections for them where needed.
     pub(super) fn send_waiting(&mut self, now: Micros) {
         if self.leader_retry_at <= now {
             self.leader_retry_at = Micros(0);
@@ -187,7 +187,7 @@ impl Core {
         });
     }
 
-    /// Fails the queued calls that are pinned to `endpoint`.
+    /// Fails the queued calls that are addressed specifically to `endpoint`.
     pub(super) fn fail_waiting_for(&mut self, endpoint: usize, error: &Error) {
         let pinned = self.pinned.iter().copied();
         let tickets: Vec<Ticket> = pinned
@@ -254,8 +254,9 @@ impl Core {
         self.outputs.push_back(Output::Close { conn });
     }
 
-    /// Handles a report from the node on `conn` that it is not the leader: follows the hint, starts
-    /// forwarding through that node, or tries the next node.
+    /// Handles a report from the node on `conn` that it is not the leader. The client switches to
+    /// the leader named in `hint`. If that leader is unreachable, the client sends its requests
+    /// through the reporting node where possible. Otherwise it tries the next node.
     pub(super) fn not_leader(&mut self, now: Micros, conn: ConnId, hint: Option<&LeaderHint>) {
         let Some(endpoint) = self.leader_endpoint_of(now, conn) else {
             return;
@@ -263,8 +264,8 @@ impl Core {
         self.leader_failures += 1;
         let hinted = hint.and_then(|hint| self.endpoints.learn(&hint.addr));
         if let Some(leader) = hinted
-            // The hint can name the endpoint itself if one address, such as a load balancer's,
-            // serves all nodes.
+            // The leader hint can name the endpoint that sent it. This happens if one address, such
+            // as a load balancer's, serves all nodes.
             && (leader == endpoint || self.endpoints.get(leader).is_unreachable(now))
             && self.conn_mut(conn).begin_relaying(now)
         {
@@ -284,8 +285,8 @@ impl Core {
         }
     }
 
-    /// Connects to the leader while a follower forwards requests, so that the client knows whether
-    /// the leader is reachable when the forwarding period ends.
+    /// Starts a direct connection to the leader while a follower forwards the client's requests.
+    /// When the forwarding period ends, the client then knows whether the leader is reachable.
     fn connect_to_leader(&mut self, now: Micros, leader: usize) {
         let Endpoint { conn, retry_at, .. } = *self.endpoints.get(leader);
         if conn.is_none() && retry_at <= now {
@@ -310,8 +311,8 @@ impl Core {
         }
     }
 
-    /// Resets the leader backoff after a successful response on `conn`, if that is the presumed
-    /// leader's connection.
+    /// Handles a successful response on `conn`. If the response came from the presumed leader,
+    /// resets the backoff and clears the recorded errors.
     pub(super) fn leader_answered(&mut self, conn: ConnId) {
         let endpoint = self.conn(conn).endpoint;
         if endpoint == self.endpoints.leader() {
@@ -321,8 +322,8 @@ impl Core {
     }
 
     /// Returns the endpoint of `conn` if that node is still the presumed leader and no backoff is
-    /// active. When several requests fail with the same error, only the first error therefore
-    /// changes the presumed leader or starts a backoff.
+    /// active. Error handlers use this check so that a burst of failed requests changes the
+    /// presumed leader or starts a backoff only once.
     fn leader_endpoint_of(&self, now: Micros, conn: ConnId) -> Option<usize> {
         let endpoint = self.conns.get(&conn)?.endpoint;
         (endpoint == self.endpoints.leader() && now >= self.leader_retry_at).then_some(endpoint)
@@ -354,8 +355,8 @@ impl Core {
         }
     }
 
-    /// Returns the earliest time at which the client may reconnect for a call that is pinned to an
-    /// endpoint.
+    /// Returns the earliest time at which a queued call to a specific endpoint may reconnect to
+    /// that endpoint.
     pub(super) fn pinned_wake_at(&self) -> Micros {
         let pending = self.pinned.iter().filter_map(|ticket| self.pending.get(ticket));
         let endpoints = pending.filter_map(|pending| pending.endpoint);

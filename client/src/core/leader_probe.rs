@@ -12,8 +12,8 @@ use super::{ConnId, Core, Micros, Pending, Role};
 const PROBE_TIMEOUT_US: u64 = 1_000_000;
 
 impl Core {
-    /// Returns the connection to the presumed leader, if the client knows other nodes that could
-    /// replace it.
+    /// Returns the connection to the presumed leader, so that the caller can check it for silence.
+    /// Returns `None` if the client knows no other node to fail over to.
     fn monitored_leader_conn(&self) -> Option<ConnId> {
         let conn = self.endpoints.get(self.endpoints.leader()).conn;
         conn.filter(|_| self.endpoints.has_alternatives())
@@ -23,8 +23,8 @@ impl Core {
         self.monitored_leader_conn().map_or(Micros::NEVER, |conn| self.conn(conn).next_probe_at())
     }
 
-    /// If the leader has been silent for long enough, sends a status request to every other node
-    /// that has none pending.
+    /// Looks for a new leader if the current leader has been silent for too long. Sends a status
+    /// request to each other node, unless an earlier such request is still pending.
     pub(super) fn tick_leader_probe(&mut self, now: Micros) {
         let Some(conn) = self.monitored_leader_conn().filter(|_| self.probe_wake_at() <= now)
         else {
@@ -45,7 +45,7 @@ impl Core {
     }
 
     /// Switches to the node on `conn` if its status shows that it has replaced the unresponsive
-    /// leader. Only the node's own role counts, because a follower's view of the leader may be
+    /// leader. The node must report itself as the leader, because a follower's information may be
     /// stale.
     pub(super) fn check_for_new_leader(&mut self, now: Micros, conn: ConnId, status: &NodeStatus) {
         let Some(silent) = self.monitored_leader_conn() else { return };
@@ -55,8 +55,8 @@ impl Core {
             return;
         }
         self.endpoints.set_leader(self.conn(conn).endpoint);
-        // Keep the old connection if it carries a call that cannot be retried: the node may only be
-        // slow, and may still respond.
+        // Keep the connection to the old leader if it carries a call that cannot be retried. The
+        // old leader may only be slow, and may still respond.
         let cannot_retry = |pending: &Pending| {
             pending.sent_on.is_some_and(|(on, _)| on == silent)
                 && (pending.endpoint.is_some() || !pending.request.is_idempotent())

@@ -17,8 +17,8 @@ const DISCOVERY_TIMEOUT_US: u64 = 5_000_000;
 const MISMATCHED_RESPONSE: &str = "received a response that does not match its request";
 
 impl Core {
-    /// Handles the first frame of a connection: the node's `Welcome` or its rejection of the
-    /// handshake.
+    /// Handles the first message on a connection. It is either the node's `Welcome` or a rejection
+    /// of the handshake.
     pub(super) fn handle_welcome(&mut self, now: Micros, conn: ConnId, frame: Frame) {
         let welcome = match Welcome::decode(frame.header.kind, frame.body) {
             Ok(Ok(welcome)) => welcome,
@@ -55,8 +55,8 @@ impl Core {
         }
     }
 
-    /// Handles a node's permanent rejection of this client. If every known node has rejected it,
-    /// fails all calls that are queued for the leader.
+    /// Handles a node's permanent rejection of this client. If all known nodes have rejected the
+    /// client, fails every call that is queued for the leader.
     pub(super) fn handle_permanent_rejection(
         &mut self,
         now: Micros,
@@ -81,7 +81,7 @@ impl Core {
         }
     }
 
-    /// Handles a frame that arrives after the handshake.
+    /// Decodes and handles a protocol message that arrives after the handshake.
     pub(super) fn handle_reply_frame(&mut self, now: Micros, conn: ConnId, frame: Frame) {
         let (kind, request_id) = (frame.header.kind, frame.header.request_id);
         let handled = if kind == kind::EVENTS {
@@ -98,8 +98,8 @@ impl Core {
         }
     }
 
-    /// Handles a frame of watch events. Events for an open watch are passed on still encoded, for
-    /// the consumer to decode.
+    /// Handles a message with a batch of watch events. For an open watch, the events are passed on
+    /// in encoded form, and the watch's consumer decodes them.
     fn handle_events(
         &mut self,
         now: Micros,
@@ -112,7 +112,8 @@ impl Core {
         let ticket = sent.and_then(SentKind::current_attempt);
         match ticket.and_then(|ticket| self.pending.get(&ticket)).map(|pending| pending.role) {
             Some(Role::Watch(id)) => {
-                // Copy the body, or a small buffered batch would keep a whole read buffer alive.
+                // Copy the message body. Otherwise a small batch of buffered events would keep a
+                // whole socket read buffer allocated.
                 let batch = EventBatch::decode(Bytes::copy_from_slice(&body))?;
                 if is_stream {
                     self.conn_mut(conn).record_batch(request_id);
@@ -136,7 +137,7 @@ impl Core {
         Ok(())
     }
 
-    /// Handles the response to a watch stream's cancel request or progress request.
+    /// Handles the response to a request that cancels a watch stream or asks for its progress.
     fn handle_stream_response(
         &mut self,
         now: Micros,
@@ -194,8 +195,8 @@ impl Core {
                 let Response::Error(refusal) = response else {
                     return self.close_conn(now, conn, MISMATCHED_RESPONSE);
                 };
-                // A progress request must use the same connection as its watch stream, so the
-                // stream is canceled and both are retried.
+                // The progress request failed. It must use the same connection as its watch stream,
+                // so cancel the stream and retry both.
                 if let Some(ticket) = self.conn(conn).stream_call(stream) {
                     self.cancel_stream(now, ticket);
                     self.handle_error(now, conn, ticket, refusal);
@@ -287,8 +288,9 @@ impl Core {
         }
     }
 
-    /// Returns whether `refusal` is a `NotLeader` error for a request that was sent before the
-    /// client started forwarding through this node.
+    /// Returns true if `refusal` is an outdated `NotLeader` error. The error is outdated if the
+    /// client now forwards requests through this node, but sent the failed request before
+    /// forwarding began.
     fn predates_relaying(
         &self,
         now: Micros,
@@ -329,8 +331,8 @@ impl Core {
     }
 }
 
-/// Returns whether a connection-level error announces a graceful shutdown, which guarantees that
-/// unanswered requests were not applied.
+/// Returns true if a connection-level error announces a graceful shutdown of the node. In that
+/// case, the unanswered requests were not applied.
 fn is_graceful_shutdown(error: &Refusal) -> bool {
     (error.code, error.certainty) == (ErrorCode::ShuttingDown, Certainty::NotDone)
 }

@@ -1,4 +1,5 @@
-//! The client-side state of one session: its TTL and its window of sequence numbers.
+//! The client-side state of one session: its TTL, and the sequence numbers that let the server
+//! deduplicate its writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,18 +10,19 @@ use super::{Micros, Ticket};
 /// The number of keep-alives sent per TTL.
 const KEEP_ALIVES_PER_TTL: u64 = 3;
 
-/// The number of sequence numbers in a session's window that are reserved for lock releases and
-/// transactions that store nothing. A blocking acquire keeps the window from advancing, and the
-/// session must still be able to release the locks that other clients are waiting for.
+/// How many of a session's sequence numbers are reserved for lock releases and for transactions
+/// that store no value. A session can run out of numbers while it waits for a lock. It must still
+/// be able to release its other locks, because other clients may be waiting for them.
 pub(super) const RESERVED_SEQUENCES: u64 = 64;
 
-/// Which part of its session's window of sequence numbers a call may use.
+/// Whether a call may use its session's reserved sequence numbers. A session has a limited window
+/// of numbers, and reserves some of them for lock releases and deletes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum WindowShare {
-    /// All sequence numbers, including those reserved for releases. For calls that only release
-    /// locks or delete keys.
+    /// The call may use all of the session's sequence numbers, including the reserved ones. This
+    /// applies to lock releases and to transactions that store no value.
     Whole,
-    /// Only the sequence numbers that are not reserved for releases.
+    /// The call must not use the sequence numbers that its session reserves for lock releases.
     Unreserved,
 }
 
@@ -39,18 +41,18 @@ pub(super) enum Phase {
 
 /// The state of one session.
 ///
-/// Invariant: `unanswered` maps exactly the sequence numbers that may still be resent to their
-/// calls. All of them are below `next_sequence`.
+/// Invariant: `unanswered` has one entry for each call that may still be resent, keyed by the
+/// call's sequence number. All of these numbers are below `next_sequence`.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     pub(super) phase: Phase,
     pub(super) id: u64,
     pub(super) ttl_us: u64,
-    /// When the session must be assumed to have expired: one TTL after its last acknowledged
-    /// renewal was sent.
+    /// The time at which the client must assume that the session has expired. This is one TTL after
+    /// the client sent the last acknowledged renewal.
     pub(super) alive_until: Micros,
-    /// When the session is reported as in jeopardy (about to expire) unless a keep-alive is
-    /// acknowledged; `None` while it is in jeopardy.
+    /// The time at which the client reports the session as in jeopardy (about to expire). Each
+    /// acknowledged keep-alive postpones this time. `None` while the session is in jeopardy.
     safe_until: Option<Micros>,
     pub(super) keep_alive_at: Micros,
     pub(super) keep_alive: Option<Ticket>,
@@ -87,9 +89,9 @@ impl Session {
         self.renewed(ttl_ms, sent_at);
     }
 
-    /// Records a renewal by a request that was sent at `sent_at`. Measuring the TTL from that time
-    /// is safe, because the server cannot have started its timer earlier. Returns whether the
-    /// session was in jeopardy.
+    /// Records that the server has renewed the session. The new TTL is measured from `sent_at`, the
+    /// send time of the request, because the server cannot have started its timer earlier. Returns
+    /// true if the session was in jeopardy (about to expire).
     pub(super) fn renewed(&mut self, ttl_ms: u64, sent_at: Micros) -> bool {
         self.ttl_us = ttl_ms.saturating_mul(1000);
         self.alive_until = sent_at.plus(self.ttl_us);
@@ -97,13 +99,14 @@ impl Session {
         self.safe_until.replace(sent_at.plus(self.ttl_us / 3 * 2)).is_none()
     }
 
-    /// Returns whether the session has come into jeopardy, because two thirds of its TTL have
-    /// passed without a renewal. Returns `true` only once per occurrence.
+    /// Returns true if the session has just come into jeopardy: two thirds of its TTL have passed
+    /// without a renewal. After returning true once, it returns false until the session has been
+    /// renewed.
     pub(super) fn enters_jeopardy(&mut self, now: Micros) -> bool {
         self.safe_until.take_if(|until| *until <= now).is_some()
     }
 
-    /// Returns whether a keep-alive is due and none is pending.
+    /// Returns true if it is time to send a keep-alive and the previous keep-alive has completed.
     pub(super) fn is_keep_alive_due(&self, now: Micros) -> bool {
         self.keep_alive.is_none() && self.keep_alive_at <= now
     }
@@ -119,8 +122,8 @@ impl Session {
         }
     }
 
-    /// Returns how many more sequence numbers a call with `share` may use before the window of
-    /// unanswered requests is full.
+    /// Returns the number of free sequence numbers in the session. `share` determines whether the
+    /// numbers reserved for lock releases are included.
     pub(super) fn room(&self, share: WindowShare) -> u64 {
         let used = self.next_sequence - self.lowest_unanswered(self.next_sequence);
         let room = SESSION_WINDOW.checked_sub(used);
@@ -147,15 +150,15 @@ impl Session {
         self.unanswered.remove(&sequence);
     }
 
-    /// Returns the deduplication fields for the request with this sequence number, including the
-    /// current lowest unanswered number.
+    /// Returns the fields that the server uses to deduplicate the request `sequence`. They include
+    /// the session's current lowest unanswered sequence number.
     pub(super) fn origin(&self, sequence: u64) -> Origin {
         let lowest_unanswered = self.lowest_unanswered(sequence);
         Origin { session: self.id, sequence, lowest_unanswered }
     }
 
-    /// Returns the oldest unanswered call, which must complete before the window of sequence
-    /// numbers can advance.
+    /// Returns the session's oldest unanswered call. No further sequence numbers become available
+    /// until this call completes.
     pub(super) fn oldest_unanswered(&self) -> Option<Ticket> {
         self.unanswered.first_key_value().map(|(_, ticket)| *ticket)
     }

@@ -7,8 +7,8 @@ use super::session::{Phase, Session};
 use super::{Core, Micros, Output, Role, SessionKey, Ticket};
 use crate::Error;
 
-/// The delay before retrying a keep-alive that failed for a reason other than session expiry, in
-/// microseconds.
+/// The delay before a failed keep-alive is retried, in microseconds. There is no retry if the
+/// session has expired.
 const KEEP_ALIVE_RETRY_US: u64 = 200_000;
 
 impl Core {
@@ -110,8 +110,8 @@ impl Core {
             self.outputs.push_back(Output::SessionOpened { session: key, id, ttl_ms });
             self.release_held_back(key);
         } else {
-            // The caller abandoned the session while it was being opened. Close it instead of
-            // waiting for its TTL to elapse.
+            // The caller gave up while the session was being opened. Close the session now, so that
+            // it does not linger until its TTL elapses.
             let close = Request::SessionClose { session: id };
             let deadline = sent_at.plus(ttl_ms.saturating_mul(1000));
             self.enqueue(close, Role::Orphan, None, None, deadline);

@@ -57,7 +57,7 @@ impl World {
         let endpoints: Vec<String> = endpoints.iter().map(|addr| (*addr).to_owned()).collect();
         let mut core = Core::new(Hello::new("test"), &endpoints, 1).unwrap();
         core.endpoints.set_leader(0);
-        // Keep the client from requesting the other nodes' addresses. That has its own test.
+        // Turn off the discovery of the other nodes' addresses, which has its own test.
         core.needs_discovery = false;
         World {
             core,
@@ -435,8 +435,8 @@ fn unreachable_cluster_times_out_with_cause() {
     assert!((4..60).contains(&world.connects.len()), "{} attempts", world.connects.len());
 }
 
-/// Regression: all nodes had a corrupt entry and failed as leader in turn. The timeout error showed
-/// only the last response, a redirect or "no leader", and hid the corruption.
+/// Regression: every node had a corrupt entry, so each one failed after it became the leader. The
+/// timeout error showed only the last response, a redirect or "no leader", and hid the corruption.
 #[test]
 fn timeout_reports_last_error_of_every_node_despite_redirects() {
     let mut world = World::new(&["a:1", "b:1"]);
@@ -497,8 +497,8 @@ fn sessionless_write_is_retried_if_not_applied() {
     }
 }
 
-/// Regression: a put that arrived after a stopping node had finished reading was reported as
-/// unknown, although it was not applied.
+/// Regression: a put arrived after a node that was shutting down had stopped reading. The put was
+/// not applied, but its outcome was reported as unknown.
 #[test]
 fn unanswered_write_is_retried_after_graceful_shutdown() {
     let mut world = World::with_leader();
@@ -714,8 +714,8 @@ fn pinned_call_is_not_retried() {
     assert_eq!(world.core.endpoints.leader(), 0, "the presumed leader is unchanged");
 }
 
-/// Regression: no timer woke the core when the reconnect backoff of a call to a specific endpoint
-/// expired, so the call waited until its deadline.
+/// Regression: a call to a specific endpoint waited until its deadline, because no timer woke the
+/// core when the reconnect backoff expired.
 #[test]
 fn pinned_call_connects_when_backoff_expires() {
     let mut world = World::with_leader();
@@ -1115,8 +1115,8 @@ mod any_schedule {
         ]
     }
 
-    /// Returns whether a node may have applied a request that it handled with `step`. `None` means
-    /// that the connection broke before the response.
+    /// Returns true if the scripted node may have applied a request. `step` is the node's reaction
+    /// to the request; `None` means that the connection broke before the response.
     fn may_have_executed(step: Option<Step>) -> bool {
         matches!(step, None | Some(Step::Answer | Step::Refuse(_, Certainty::Unknown)))
     }

@@ -10,12 +10,12 @@ use super::Session;
 use crate::client::Client;
 use crate::{Error, Result};
 
-/// How long the client waits for the node's response after the wait of a timed lock acquisition has
+/// The extra time that the client allows for the node's response after a timed lock wait has
 /// elapsed.
 const REPLY_GRACE: Duration = Duration::from_secs(2);
 
-/// Returns the total timeout of an acquire, given its `wait` and the client's `timeout`. `None`
-/// means no timeout.
+/// Returns the total timeout of a lock acquisition, given its `wait` and the client's `timeout`.
+/// `None` means no timeout.
 pub(crate) fn acquire_timeout(wait: Wait, timeout: Duration) -> Option<Duration> {
     match wait {
         Wait::Try => Some(timeout),
@@ -119,8 +119,8 @@ impl LockGuard {
 
     /// Releases all locks of this guard. When this call succeeds, other clients can acquire them.
     pub async fn release(mut self) -> Result<()> {
-        // If this future is dropped, the release still completes in the background, so `drop` must
-        // not send a second release.
+        // Mark the lock as released first, so that the guard's `Drop` sends no second release. The
+        // release completes in the background even if this future is dropped.
         self.held = false;
         self.session.release(self.name().clone(), self.token).await
     }
@@ -210,8 +210,8 @@ impl WaitBudget {
         }
     }
 
-    /// Returns the timeout for opening a session: the client's `timeout`, capped by the timeout of
-    /// an acquire with the remaining wait.
+    /// Returns the timeout for opening the lock's session. This is the client's `timeout`,
+    /// shortened if the lock acquisition would time out sooner.
     fn open_timeout(&self, timeout: Duration) -> Duration {
         acquire_timeout(self.remaining(), timeout).map_or(timeout, |limit| limit.min(timeout))
     }

@@ -1,4 +1,4 @@
-//! The consumer's end of a watch that the driver task keeps open.
+//! The receiving end of a watch. The driver task keeps the watch open.
 //!
 //! Events arrive encoded and are decoded here, in the consumer's task. The driver's cost is
 //! therefore per batch and not per event, and buffered events take no more memory than on the wire.
@@ -13,8 +13,9 @@ use crate::core::{WatchId, WatchOutput, WatchSpec};
 use crate::driver::Command;
 use crate::{Error, Result};
 
-/// How many bytes of events the consumer reads before it notifies the driver task. This must be at
-/// most half of the watch's buffer, or a paused watch might never resume.
+/// How many bytes of events the consumer reads before it reports the freed buffer space to the
+/// driver task. This must be at most half of the watch's buffer. Otherwise a watch that was paused
+/// by a full buffer might never resume.
 const REPORT_BYTES: usize = WatchSpec::BUFFER_BYTES_DEFAULT / 4;
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
@@ -24,16 +25,17 @@ pub(super) struct Subscription {
     client: Client,
     id: WatchId,
     outputs: mpsc::UnboundedReceiver<WatchOutput>,
-    /// An output that was taken from `outputs` but could not be merged into the previous batch. It
-    /// is returned next.
+    /// An output that was read ahead from `outputs` but did not fit into the previous batch of
+    /// events. The next read returns it first.
     held: Option<WatchOutput>,
     /// The size of the consumed events that have not been reported to the driver task yet, in
     /// bytes.
     unreported_bytes: usize,
-    /// Whether a progress request has no result yet.
+    /// Whether the consumer has requested the watch's progress and is still waiting for the result.
     awaits_progress: bool,
-    /// Whether the consumer has blocked in `next` since it last got events or progress. A failure
-    /// is reported as an error only in that case.
+    /// Whether the consumer has had to wait in `next` since it last received events or progress. If
+    /// so, a failure of the watch is returned as an error. Otherwise it is returned as
+    /// `Delivery::Interrupted`.
     is_awaited: bool,
 }
 
@@ -70,8 +72,8 @@ impl Subscription {
         })
     }
 
-    /// Requests a [`Delivery::Progress`]. Returns `false` and does nothing if an earlier request
-    /// has no result yet.
+    /// Asks the watch to deliver a [`Delivery::Progress`] once it has caught up. Returns `false`
+    /// and does nothing if an earlier progress request is still pending.
     pub(super) fn request_progress(&mut self) -> Result<bool> {
         if self.awaits_progress {
             return Ok(false);
@@ -105,8 +107,8 @@ impl Subscription {
         self.held.take().or_else(|| self.outputs.try_recv().ok())
     }
 
-    /// Decodes `batch` and the batches that are buffered behind it, up to one page in total. A slow
-    /// consumer thus gets fewer and larger deliveries.
+    /// Decodes `batch` and merges it with further buffered batches, up to `RANGE_PAGE_BYTES_MAX` in
+    /// total. A slow consumer thus gets fewer and larger deliveries.
     fn merge_batches(&mut self, mut batch: EventBatch, mut bytes: usize) -> Result<Delivery> {
         let mut events = Vec::new();
         loop {

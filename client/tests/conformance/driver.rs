@@ -1,6 +1,6 @@
-//! The conformance driver of the Rust client. `clients/conformance/README.md` describes the line
-//! protocol. A malformed request is a mistake in a scenario, so it panics and is reported as a
-//! crash.
+//! Runs the shared conformance scenarios against the Rust client. `clients/conformance/README.md`
+//! describes the line protocol. A malformed request is a mistake in a scenario, so this program
+//! panics on it and reports a crash.
 
 #![expect(clippy::print_stdout, reason = "replies go to standard output")]
 
@@ -29,12 +29,12 @@ enum Object {
 #[derive(Clone)]
 struct Handle {
     object: Object,
-    /// Signals that the client was closed. A client shares it with every object created from the
-    /// client, and each call in flight holds a receiver.
+    /// Signals that the client was closed. The client and all objects created from it share this
+    /// sender. Each call in flight holds a receiver.
     closed: watch::Sender<bool>,
 }
 
-/// The result of a call, and the object that it created.
+/// The JSON result of a call, and the new object if the call created one.
 type Outcome = (Value, Option<Object>);
 
 #[derive(Default)]
@@ -105,8 +105,8 @@ impl Driver {
     async fn close(&self, client: &Client, closed: &watch::Sender<bool>) -> Result<()> {
         closed.send_replace(true);
         closed.closed().await;
-        // This removes only this client's handles: other clients are still open or were already
-        // removed.
+        // Remove the handles of all closed clients. This affects only the current client, because
+        // the handles of earlier closed clients are already gone.
         self.handles.lock().await.retain(|_, handle| !*handle.closed.borrow());
         client.settle().await
     }

@@ -16,8 +16,8 @@ use protocol::{
 
 /// The input size limit. Longer inputs add no coverage.
 const BYTES_MAX: usize = 4_096;
-/// The maximum number of consecutive wake-ups without the clock advancing. More mean that the core
-/// is spinning.
+/// The maximum number of consecutive wake-ups without the clock advancing. Reaching this limit
+/// means that the core is in a busy loop.
 const WAKES_MAX: usize = 1_000;
 /// The buffer limit of each watch, in bytes. It is small enough that a few batches of events fill
 /// it.
@@ -97,8 +97,8 @@ impl World {
             6 => self.disconnect(first),
             7 => self.deliver(first, rest),
             8 => self.watch(first),
-            // Any other action is a response, whose frame type has the top bit set. The first data
-            // byte selects the request that it answers, if any.
+            // Any other action byte sends a response. The message kind is the action byte with its
+            // top bit set. The first data byte selects the connection and the request to answer.
             kind => self.answer(kind | 128, first, rest),
         }
         self.drain_outputs();
@@ -161,8 +161,9 @@ impl World {
         self.waiting.remove(&ticket);
     }
 
-    /// Acts on one of four watches: opens it, or else closes it, requests its progress or consumes
-    /// its batches.
+    /// Performs an action on one of four watches; `choice` selects both. A watch that is not open
+    /// is opened. For an open watch, the action is to close it, request its progress or consume its
+    /// events.
     fn watch(&mut self, choice: u8) {
         let (id, action) = (WatchId(u64::from(choice % 4)), choice / 4 % 4);
         let Some(consumer) = self.watches.get_mut(&id) else {

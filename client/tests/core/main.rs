@@ -2,8 +2,8 @@
 //! against arbitrary server responses.
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
-// Use the crate name that the workspace and the fuzz target use, because the fuzz target shares a
-// module with this test.
+// Import the client crate as `client`. The fuzz target shares a module with this test, and that
+// module uses this name.
 extern crate holdfast_client as client;
 
 mod fuzzing;

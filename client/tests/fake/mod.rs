@@ -55,7 +55,8 @@ pub(crate) struct State {
     keys: BTreeMap<Bytes, Item>,
     history: history::History,
     pub(crate) watches: watches::Watches,
-    /// The highest protocol version that new connections get, if it is limited.
+    /// The highest protocol version that the fake node accepts on new connections; `None` for no
+    /// limit.
     version_max: Option<u16>,
     next_session: u64,
     /// The cached responses of each session, by sequence number.

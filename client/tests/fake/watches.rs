@@ -6,7 +6,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::history::History;
 
-/// The watches that wait for changes, on all connections.
+/// The watches that are waiting for changes on a fake node, across all connections.
 #[derive(Default)]
 pub(crate) struct Watches {
     waiting: Vec<Waiting>,
@@ -26,13 +26,14 @@ impl Watches {
         self.waiting.len()
     }
 
-    /// Registers a long poll. [`Watches::notify`] answers it once there are events, or at its next
-    /// call if the watch does not wait.
+    /// Registers a long poll. [`Watches::notify`] responds to it once there are events. A poll that
+    /// does not wait gets its response on the next call to `notify`.
     pub(super) fn poll(&mut self, id: u64, watch: Watch, to: &UnboundedSender<BytesMut>) {
         self.waiting.push(Waiting { id, watch, is_stream: false, to: to.clone() });
     }
 
-    /// Executes a stream request. Requires: all streams have sent their events up to `revision`.
+    /// Executes a request that opens a watch stream, cancels it or asks for its progress. Requires:
+    /// all streams have sent their events up to `revision`.
     pub(super) fn execute(
         &mut self,
         id: u64,
