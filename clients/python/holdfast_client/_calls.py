@@ -1,4 +1,4 @@
-"""Key-value operations of clients and sessions, implemented as flows: generators that yield their I/O to a runner."""
+"""Key-value operations of clients and sessions. Each is a generator that yields its I/O to the threaded or asyncio runner."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .errors import ConditionFailed, check
 T = TypeVar("T")
 
 Expected = Union[None, int, str, bytes]
-"""The expectation of a compare-and-set: `None` (absent), a `mod_revision` or a value."""
+"""The state that a compare-and-set expects of a key: `None` (absent), a `mod_revision` or a value."""
 
 
 class Reads:
@@ -132,7 +132,7 @@ class Stream(Generic[T]):
         self._timeout = timeout
 
     def pop(self) -> list[T]:
-        """Removes the next item that has already been fetched, and returns it as a list of at most one."""
+        """Removes the next fetched item and returns it in a one-element list. Returns an empty list if no item is ready."""
         return [self.ready.popleft()] if self.ready else []
 
     def fetch(self) -> Flow[bool]:

@@ -1,7 +1,8 @@
 """The blocking, thread-safe client.
 
-Each method builds a flow and passes it to the runner. The runner of `holdfast_client.aio` returns a coroutine, so the asyncio
-client reuses these methods and only declares them as awaitable. Every method must therefore return the runner's result unchanged.
+Each method builds a generator (a flow) and passes it to a runner, which does the I/O. The runner of `holdfast_client.aio` returns a
+coroutine, so the asyncio client reuses these methods and only declares them as awaitable. Every method must therefore return the
+runner's result unchanged.
 """
 
 from __future__ import annotations
@@ -174,7 +175,7 @@ class LockContext(LockHandle):
             raise
 
     def _guard(self, abandon: Callable[[], None]) -> object:
-        """Arranges to call `abandon` when this object is dropped, which releases the lock if an interrupt has skipped `__exit__`."""
+        """Arranges to call `abandon` when this object is garbage collected. This releases the lock if an interrupt skipped `__exit__`."""
         runner = self._runner
         return weakref.ref(self, lambda _: runner.call_soon(abandon))
 

@@ -126,7 +126,7 @@ def _list(inner: Codec) -> Codec:
         for value in values:
             inner.write(out, value)
 
-    # Every item takes at least one byte, so a bogus count hits the end of the body before it exhausts memory.
+    # Every item takes at least one byte. With a bogus item count, decoding therefore fails before it can exhaust memory.
     return Codec(write, lambda reader: tuple(inner.read(reader) for _ in range(reader.take_number(4))))
 
 
@@ -159,7 +159,8 @@ def _record(record: Any) -> Codec:
     fields: Optional[list[Codec]] = None
 
     def codecs() -> list[Codec]:
-        # Derived on first use, because operations are recursive. Threads may race here, so the list is assigned, never extended.
+        # Derive the field codecs on first use, because transaction operations are recursive types. Threads may race here, so assign
+        # the whole list instead of extending it.
         nonlocal fields
         if fields is None:
             fields = [codec_of(hint) for hint in get_type_hints(record, include_extras=True).values()]

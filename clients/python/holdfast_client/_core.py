@@ -23,18 +23,18 @@ T = TypeVar("T")
 DISCOVERY_SECONDS = 3.0
 """How long a call waits for the addresses of the other nodes."""
 CLOSE_SECONDS_MIN = 1.0
-"""The lower bound on the default timeout for closing one session while the client shuts down."""
+"""The minimum default timeout for closing one session while the client shuts down."""
 CLOSE_CONCURRENCY = 16
-"""The number of sessions that are closed at the same time."""
+"""The maximum number of sessions that the client closes concurrently when it shuts down."""
 BACKOFF_SECONDS_MIN = 0.02
 BACKOFF_SECONDS_MAX = 0.5
 
 RETRYABLE = range(Code.NOT_LEADER, Code.TOO_MANY_REQUESTS + 1)
-"""A request that certainly did not take effect is retried after these errors."""
+"""The error codes after which the client may retry a request, provided that a retry is safe."""
 TRY_ELSEWHERE = (Code.UNSUPPORTED_VERSION, Code.WRONG_CLUSTER, Code.UNAUTHENTICATED)
 """Errors that may be specific to one node. A call fails with them only after every known node has returned one."""
 EXECUTION_ERRORS = (Code.NOT_HOLDER, Code.TOKEN_PASSED, Code.LIMIT_DIFFERS, Code.CONDITION_FAILED, Code.NOT_A_COUNTER)
-"""Errors that result from executing the request. They prove that no earlier attempt took effect either."""
+"""Errors that a node returns only after executing a request. They prove that earlier attempts also had no effect."""
 FORWARDING_SECONDS = 60.0
 """How long requests are forwarded through a follower before the client tries the leader's address again."""
 UNREACHABLE_SECONDS = 10.0
@@ -59,23 +59,25 @@ WITHOUT_EFFECT = (
     messages.LockAcquire,
     messages.LockClaim,
 )
-"""Requests whose outcome never needs to be reported as unknown. A failed acquire is withdrawn, and an orphaned session expires.
+"""Requests that are always reported as not done when they fail, never as unknown.
+
+Most are reads. The client withdraws a failed lock acquire, and a session that was opened unnoticed expires by its TTL.
 """
 
 
 def then(flow: Flow[S], make: Callable[[S], T]) -> Flow[T]:
-    """Runs `flow`, and returns `make` applied to its result."""
+    """Runs the generator `flow` to completion, passes its result to `make`, and returns the result of `make`."""
     return make((yield from flow))
 
 
 def immediately(function: Callable[[], T]) -> Flow[T]:
-    """Wraps `function` as a flow (a generator for the runner) that returns its result without any I/O or waiting."""
+    """Wraps `function` in a generator, so that a runner can execute it. The generator does no I/O and never waits."""
     yield from ()
     return function()
 
 
 class Attempts:
-    """What one call has learned from its failed attempts."""
+    """The history of one call's failed attempts, which determines where to retry and which error to report."""
 
     def __init__(self) -> None:
         self.failures = 0
@@ -83,13 +85,13 @@ class Attempts:
         self.may_have_applied = False
         """Whether an attempt may have taken effect."""
         self.refusing: set[str] = set()
-        """Addresses at which another attempt would get the same refusal."""
+        """The addresses that have rejected this call permanently, so that a retry there is pointless."""
         self.unusable: set[str] = set()
         """Addresses that refused the client or did not answer."""
         self.redirects: set[tuple[str, int]] = set()
-        """Each address that answered as a follower, with the id of the leader that it named."""
+        """The redirects received so far. Each is the address of a follower and the node ID of the leader that it reported."""
         self.login_rejection: Optional[Error] = None
-        """The last rejection of the client's credentials, unless a node has accepted them since."""
+        """The error with which a node last rejected the client's credentials. Cleared when any node accepts the credentials."""
 
     def note(self, address: str, answer: Error) -> None:
         if isinstance(answer, Rejected) and answer.code == Code.UNAUTHENTICATED:
@@ -107,7 +109,10 @@ class Attempts:
             self.redirects.add((address, answer.leader.node))
 
     def rules_out(self, leader: messages.Leader) -> bool:
-        """Whether the leader's advertised address is unusable, or leads to another node, as a load balancer's does."""
+        """Whether the client should avoid the leader's advertised address.
+
+        This is true if the address was unusable, or if a follower responded there, as can happen behind a load balancer.
+        """
         return leader.address in self.unusable or (leader.address, leader.node) in self.redirects
 
 
@@ -119,10 +124,10 @@ class Core:
         """The monotonic time in seconds. The runner sets it before it resumes a call, because the core reads no clock."""
         self.timeout = timeout
         self.cluster_id = cluster_id
-        """The cluster that this client accepts: the configured one, or the first one that responded."""
+        """The ID of the only cluster that this client accepts. Unless configured, it comes from the first node that responds."""
         self.random = random
         self.caller: Callable[[], object] = lambda: None
-        """Identifies the current thread or task. Set by the runner."""
+        """A function that returns the identity of the current thread or asyncio task. The runner sets it."""
         self.closed = False
         """Set when the client starts to close. From then on it sends nothing except requests that close sessions."""
         self.stopped = False
@@ -132,20 +137,23 @@ class Core:
         self.sessions: dict[SessionState, None] = {}
         """The sessions that may still exist in the cluster, oldest first."""
         self.guards: dict[object, object] = {}
-        """Weak references whose callbacks release a lock that the application has dropped. Stored here so that they stay alive."""
+        """Weak references to lock objects. Each callback releases a lock that the application has dropped.
+
+        The references are stored here, because a callback runs only while its weak reference is alive.
+        """
         self.spawned: list[Flow[None]] = []
-        """Background work (flows), such as keep-alives, that the runner has yet to start."""
+        """The generators of background work, such as keep-alives, that the threaded or asyncio runner has not started yet."""
         self.can_spawn = True
         """False while the runner cannot start background work, for example because no new thread can be created."""
         self._unreachable: dict[str, float] = {}
-        """For each address at which connecting timed out, the time until which the client avoids it."""
+        """Maps each address that had a connect timeout to the time at which the client may try it again."""
         self._endpoints = tuple(endpoints)
         self._nodes = list(endpoints)
         """All known node addresses."""
         self._target = endpoints[0]
         """The address to which requests are sent."""
         self._forwarding_until = 0.0
-        """Until this time, requests ask the node to forward them to the leader, whose own address was unreachable."""
+        """Until this time, the client asks a follower to forward its requests, because the leader's address was unreachable."""
         self._discovered_from: Optional[str] = None
         """The node that the client last asked for the addresses of the other nodes."""
 
@@ -159,7 +167,7 @@ class Core:
             self.cluster_id = welcome.cluster_id
 
     def reset_after_fork(self) -> None:
-        """Forgets the parent's sessions and background work. What is known about the cluster remains valid."""
+        """Forgets the parent's sessions and background work in a forked child. Keeps the node addresses and the cluster ID."""
         self.closing, self.sessions, self.guards, self.spawned = Signal(), {}, {}, []
 
     def check_open(self) -> None:
@@ -179,7 +187,7 @@ class Core:
         self.closing.notify()
 
     def close_sessions(self, reason: str, timeout: float) -> Flow[None]:
-        """Closes all sessions, however many there are. Gives up when one request gets no reply within the timeout."""
+        """Closes all sessions. `timeout` applies to each close request, and the first request that fails ends the attempt."""
         queue = list(self.sessions)
         for session in queue:
             session.mark_closed(reason)
@@ -195,7 +203,8 @@ class Core:
 
         self.spawned.extend([work() for _ in range(min(len(queue), CLOSE_CONCURRENCY) - 1)])
         while self.sessions and not failures:
-            # Resend closes that are already in flight in the background. Closing is idempotent, and background work may not run.
+            # Also resend the close requests that background work is already sending, because that work may never run. Closing a
+            # session is idempotent.
             queue[:] = queue or self.sessions
             yield from work()
         if self.sessions and not self.stopped:
@@ -231,7 +240,8 @@ class Core:
             self._check_allowed(message, attempts)
             if self.now >= until:
                 if attempts.login_rejection:
-                    # One node rejected the credentials and no other served the call. Report the rejection, which a timeout would hide.
+                    # A node rejected the credentials, and no other node served the call. Report the rejection, because a timeout
+                    # error would hide the cause.
                     raise _failure(message, attempts.login_rejection, attempts.may_have_applied)
                 problem = f"request timed out after {until - began:.3g} s; last error: {answer.message}"
                 raise _failure(message, answer._replace(code=Code.TIMEOUT, message=problem), attempts.may_have_applied)
@@ -274,7 +284,7 @@ class Core:
         yield Wait(self.now + self._backoff(failures, error))
 
     def _confirm(self, subscription: Subscription, until: float, cancel: Optional[Signal]) -> Flow[Any]:
-        """Waits for a stream's first reply. Returns the subscription if the node accepted the stream, and the failure otherwise."""
+        """Waits for the first reply on a watch stream. Returns the subscription if the node accepted the stream, or else the error."""
         while (reply := subscription.peek()) is None and self.now < until:
             if self.closed or (cancel and cancel.was_notified):
                 reply = CLOSED
@@ -288,9 +298,10 @@ class Core:
         )
 
     def _attempt_deadline(self, message: Any, attempts: Attempts, until: float) -> float:
-        """Returns the deadline of one attempt. Opening a session gets half of the remaining time while untried nodes are left.
+        """Returns the deadline of one attempt of a call.
 
-        A lock acquire may allow little time to open its session, so one silent node must not use all of it.
+        An attempt to open a session gets only half of the remaining time if other nodes have not been tried yet. A lock acquire may
+        allow little time to open its session, and one silent node must not use all of that time.
         """
         if isinstance(message, messages.SessionOpen) and set(self._nodes) - attempts.tried - {self._target}:
             return self.now + (until - self.now) / 2
@@ -312,7 +323,7 @@ class Core:
         """Chooses the next node to try, unless a concurrent call has already switched nodes."""
         leader = answer.leader
         if leader and not was_forwardable and (attempts.rules_out(leader) or self._is_avoided(leader.address)):
-            # This client cannot reach the leader directly, but the node that answered can.
+            # This client cannot reach the leader directly. Send the requests through the follower that responded.
             self._target, self._forwarding_until = address, self.now + FORWARDING_SECONDS
         elif leader and leader.address != address and not attempts.rules_out(leader):
             self._target = leader.address
@@ -334,7 +345,8 @@ class Core:
         if self._discovered_from == address or self.closed:
             return
         self._discovered_from = address
-        # Use at most half of the remaining time: the call already has its reply, which must be returned before the deadline.
+        # Use at most half of the remaining time for this status request. The caller's own reply has already arrived, and must be
+        # returned before the deadline.
         status = yield Send(address, encode_body(messages.Status()), self.now + min((until - self.now) / 2, DISCOVERY_SECONDS))
         if isinstance(status, Error) and status.code in RETRYABLE:
             self._discovered_from = None  # The next call asks again: without the other addresses there is no failover.
@@ -347,7 +359,7 @@ class Core:
 
 
 def _is_refusal(answer: Error) -> bool:
-    """Whether this address will not serve the client, although another one may."""
+    """Whether the error means that one node will not serve this client, although another node may."""
     return answer.code in TRY_ELSEWHERE or (isinstance(answer, Unreachable) and answer.code not in RETRYABLE)
 
 
@@ -358,7 +370,7 @@ def _is_safe_to_retry(message: Any) -> bool:
 
 
 def _failure(message: Any, answer: Error, may_have_applied: bool) -> HoldfastError:
-    """The exception for a failed call, given its last error and whether an earlier attempt may have taken effect."""
+    """Returns the exception for a failed call. `may_have_applied` states whether an earlier attempt may have taken effect."""
     if isinstance(message, WITHOUT_EFFECT):
         return error_of(answer._replace(certainty=Certainty.NOT_DONE))
     if may_have_applied and answer.certainty is Certainty.NOT_DONE and answer.code not in EXECUTION_ERRORS:

@@ -16,10 +16,10 @@ Path = Union[None, str, "os.PathLike[str]"]
 
 PASSWORD = 1
 TOKEN = 2
-"""The extension tags for credentials in the `Hello` message."""
+"""`PASSWORD` and `TOKEN` are the tags of the extension fields that carry credentials in the `Hello` message."""
 
 VERIFY_X509_PARTIAL_CHAIN = 0x80000
-"""The `ssl` module of Python 3.9 lacks this constant."""
+"""The TLS verification flag that allows an intermediate CA as the trust anchor. The `ssl` module of Python 3.9 lacks it."""
 SECRET_FILE_BYTES_MAX = 64 * 1024
 
 
@@ -60,7 +60,8 @@ class Credentials:
             if self._context is None or stamp != self._stamp:
                 self._context, self._stamp = self._read(), stamp
         except OSError:
-            # A renewal replaces the certificate and key one by one; keep the old context until they match. `SSLError` is an `OSError`.
+            # A certificate renewal replaces the certificate and the key one after the other. Keep the old TLS context until the two
+            # files match. This handler also catches `SSLError`, which is an `OSError`.
             if self._context is None:
                 raise
         return self._context
@@ -75,13 +76,13 @@ class Credentials:
         return context
 
     def login(self, address: str) -> bytes:
-        """The credentials for the `Hello` to a node. Without TLS, they are sent only to loopback addresses."""
+        """Returns the encoded credentials for the handshake with `address`. Without TLS, only loopback addresses get credentials."""
         if not self._cacert and not _is_on_this_machine(address):
             return b""
         try:
             self._login = _login(*self._named, reread=True)
         except (OSError, ValueError):
-            pass  # The file is being replaced, or it is a pipe. The last secret stays in use.
+            pass  # The secret file is being replaced or is a pipe. Keep the previous secret.
         return self._login
 
 
@@ -120,7 +121,10 @@ def _first_line(variable: str, reread: bool) -> Optional[str]:
 
 
 def _encoding_of(data: bytes) -> str:
-    """Detects UTF-16, which Windows PowerShell writes, by its byte-order mark or by the zero byte of an initial ASCII character."""
+    """Returns a secret file's encoding: UTF-8, or UTF-16 as Windows PowerShell writes it.
+
+    UTF-16 is recognized by a byte-order mark, or by the zero byte in an initial ASCII character.
+    """
     if data[:2] == b"\xff\xfe" or data[1:2] == b"\0":
         return "utf-16-le"
     if data[:2] == b"\xfe\xff" or data[:1] == b"\0":

@@ -35,7 +35,7 @@ class Leader(NamedTuple):
 
 
 class LeadershipState(LockState):
-    """A candidacy in an election: the lock, plus the election key while the lock is held."""
+    """The state of an election candidate. The leader holds the election's lock and publishes its value in the election key."""
 
     def __init__(self, core: Core, name: bytes, value: Text, session: SessionState, wait: Optional[float]) -> None:
         super().__init__(core, Claim((name,)), session, session.ttl, wait)
@@ -63,7 +63,7 @@ class LeadershipState(LockState):
         yield from self.release(timeout)
 
     def exit(self) -> Flow[None]:
-        # If this caller has already resigned, another thread or task may now lead through this object. Leave that leadership alone.
+        # A caller that has already resigned must not release again. Another thread or task may now be the leader through this object.
         if self._core.caller() in self._resigned:
             self._resigned.discard(self._core.caller())
         elif self._granted():
@@ -79,11 +79,11 @@ class LeadershipState(LockState):
         try:
             yield from self._delete_key(session, token, timeout)
         except ConditionFailed:
-            pass  # Another leader owns the key, and so the lock. The release below reports that.
+            pass  # Another leader owns the election key, so the lock is lost too. The release below reports the loss.
         yield from super()._release(session, token, timeout)
 
     def _release_in_background(self, session: SessionState, token: int) -> Flow[None]:
-        # Release the lock even if the delete fails: a stale key is better than a leadership that stays taken.
+        # Release the lock even if deleting the election key fails. A stale key is better than an election that no candidate can win.
         yield from quietly(self._delete_key(session, token, session.ttl))
         yield from super()._release_in_background(session, token)
 
@@ -99,7 +99,7 @@ class LeadershipState(LockState):
         return (yield from self._change(session, delete, timeout))
 
     def _change(self, session: SessionState, change: Callable[[], Sequence[Operation]], timeout: Optional[float]) -> Flow[int]:
-        """Updates the election key. Waits for the outcome of the previous update, which could otherwise take effect later."""
+        """Updates the election key. First waits for the previous update, so that the older update cannot overwrite this one."""
         until = self._core.until(timeout)
         while self._is_update_pending and self._core.now < until and session.state() is not State.LOST:
             yield Wait(until, self._update_done)
@@ -145,20 +145,20 @@ class LeaderStream(Stream[Optional[Leader]]):
             self._events = self._begin()
             events = yield from self._events.next(None)
         self.revision = self._events.revision
-        # A mirror delivers no events if the election key does not exist when it starts.
+        # An empty batch means that the election key did not exist when the watch began, so there is no leader.
         self.ready.extend([_leader(event) for event in events] or [None])
         return True
 
     def _begin(self) -> WatchStream:
         events = WatchStream(self._core, self._timeout, self._watch).mirror()
-        # A dropped observer must not keep its watch on the node.
+        # Cancel the watch on the node when the application drops this observer.
         self._close_events = weakref.finalize(self, events.close)
         self._close_events.atexit = False
         return events
 
 
 def _leader(event: Event) -> Optional[Leader]:
-    """The leader that an event announces. A key that is not attached to a session names no leader."""
+    """Returns the new leader from a watch event on the election key, or `None` if the key was deleted or has no session."""
     if event.item is None or not 0 < event.item.end < TIMED:
         return None
     return Leader(event.item.value, event.item.end, event.revision)

@@ -16,14 +16,15 @@ EXIT_SECONDS_MAX = 5.0
 RUNNERS: weakref.WeakSet[BaseRunner] = weakref.WeakSet()
 
 
-# Registered on import, so it runs after the application's exit handlers. The clients stay usable for handlers that run later.
+# This exit handler is registered on import, so it runs after handlers that the application registers later. It closes only the
+# sessions, so the clients stay usable in any remaining handlers.
 @atexit.register
 def _close_sessions() -> None:
     if _has_crashed() or _has_daemon_threads():
         return
     for runner in list(RUNNERS):
         if runner.process.is_current() and runner.core.sessions and not runner.core.stopped:
-            # The event loop of an asyncio client has ended by now.
+            # Use a blocking runner, because the event loop of an asyncio client has ended by now.
             blocking = runner if isinstance(runner, Runner) else Runner(runner.core, runner.name, runner.credentials)
             blocking.run(runner.core.close_sessions("the interpreter is exiting", min(runner.core.close_timeout(), EXIT_SECONDS_MAX)))
 
@@ -35,5 +36,5 @@ def _has_crashed() -> bool:
 
 def _has_daemon_threads() -> bool:
     """Whether the application has a daemon thread. Such a thread runs during exit handlers and may still rely on a lock."""
-    # The client's own threads are either not listed or listed as dummy threads.
+    # Ignore dummy threads. The client's own threads appear in `threading.enumerate` only as dummies, if at all.
     return any(thread.daemon and not thread.name.startswith("Dummy-") for thread in threading.enumerate())

@@ -18,7 +18,7 @@ FORWARDABLE = 1
 FORWARDING_SINCE = 3
 """The first protocol version that supports forwarding."""
 CHECKED_FROM = 8
-"""The checksum covers the header bytes before the checksum field, and everything from this offset on."""
+"""The offset of the first header byte after the checksum field. The checksum covers the whole frame except that field."""
 
 EXTENSIBLE = (Hello, Welcome, Error)
 

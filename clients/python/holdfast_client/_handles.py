@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class Handle(Generic[S]):
-    """The base of all objects that the application holds: their state, and the threaded or asyncio runner that does their I/O."""
+    """The base class of the client's public objects. It pairs an object's state with the runner that does the object's I/O."""
 
     def __init__(self, runner: Any, state: S) -> None:
         self._runner = runner
@@ -36,7 +36,7 @@ class ClientHandle(Handle[Writes]):
     """Provides the constructor that the threaded and asyncio clients share."""
 
     _runner_class: Any
-    """The runner class: threaded or asyncio."""
+    """The class that executes this client's calls and does their I/O, with either threads or asyncio."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class WatcherHandle(ItemsHandle[Event]):
 
 
 class OptimisticTxnHandle(Handle[OptimisticTxnState]):
-    """The buffered writes of an optimistic transaction."""
+    """The methods that buffer the writes of an optimistic transaction. They send no request."""
 
     def put(self, key: Text, value: Text, *, ttl: Optional[float] = None) -> None:
         """Buffers a put until `commit`. With a `ttl` the key expires that many seconds after the commit; otherwise it is permanent."""
@@ -149,7 +149,7 @@ class SessionHandle(Handle[SessionState]):
 
 
 class LockHandle(Handle[LockState]):
-    """The properties of a lock or a leadership."""
+    """The read-only properties that lock objects and leadership objects share."""
 
     @property
     def name(self) -> bytes:
@@ -163,10 +163,10 @@ class LockHandle(Handle[LockState]):
 
     @property
     def token(self) -> int:
-        """The fencing token of the current grant, which is higher than that of every earlier grant of any lock.
+        """The fencing token under which the lock is held. It is higher than every token that any lock was granted earlier.
 
-        Raises `RuntimeError` if this object is not acquired, and `SessionLost` if it was acquired by the parent of a
-        forked process.
+        Raises `RuntimeError` if this object is not acquired, and `SessionLost` if it was acquired by the parent of a forked
+        process.
         """
         return self._state.held()
 
@@ -176,5 +176,5 @@ def encode_ttl(ttl: Optional[float]) -> int:
 
 
 def keep_original_error(error: Optional[BaseException]) -> AbstractContextManager[object]:
-    """Suppresses a cleanup error at the end of a `with` block if it would mask the block's own exception."""
+    """Returns a context that suppresses client errors if `error` is set, so that cleanup cannot mask a `with` block's exception."""
     return suppress(HoldfastError) if error else nullcontext()

@@ -29,12 +29,12 @@ class Claim(NamedTuple):
 
     names: tuple[bytes, ...]
     mode: int = 0
-    """The wire encoding: 0 is exclusive, 1 is shared, and any other value is the number of semaphore permits."""
+    """The lock mode in its wire encoding: 0 is exclusive, 1 is shared, and any other value is the number of semaphore permits."""
     delay_ms: int = 0
 
     @classmethod
     def of(cls, names: tuple[Text, ...], shared: bool, limit: int, delay: float) -> Claim:
-        """Validates the caller's arguments. A node cannot do this, because limits 0 and 1 encode other modes on the wire."""
+        """Validates the lock options and builds a `Claim`. A node cannot validate `limit`, because 0 and 1 encode other lock modes."""
         check(1 <= limit <= LIMIT_MAX, f"semaphore limit must be between 1 and 100,000, got {limit}")
         check(not shared or limit == 1, f"shared=True cannot be combined with limit={limit}")
         check(0 <= delay <= DELAY_SECONDS_MAX, f"lock delay must be between 0 and 3,600 s, got {delay:g} s")
@@ -61,13 +61,13 @@ class Hold(Request):
 
 
 Guard = Callable[[Callable[[], None]], object]
-"""Takes a callback, and returns a weak reference that calls it when the application has dropped the lock object."""
+"""A function that takes a callback and returns a weak reference to a lock object. Dropping the object runs the callback."""
 
 
 class LockState:
-    """Locks that are held together, in a given session or in a private one.
+    """The state of a lock object, which acquires one or more locks together. It uses the caller's session or opens its own.
 
-    Threads and tasks that share the object use it one at a time, in order of arrival. Every use ends in `_finish`.
+    Threads and tasks that share the object use it one at a time, in order of arrival. Every use ends with a call to `_finish`.
     """
 
     def __init__(self, core: Core, claim: Claim, session: Optional[SessionState], ttl: float, wait: Optional[float]) -> None:
@@ -78,14 +78,15 @@ class LockState:
         self._uses_given_session = session is not None
         self._ttl = ttl
         self._wait = wait
-        """How many seconds `enter` waits; `None` for no limit."""
+        """How many seconds a `with` block waits to acquire the lock; `None` for no limit."""
         self._holds: list[Hold] = []
         """The thread or task that currently uses this lock object, followed by those waiting to use it."""
         self._turn = Signal()
 
     def acquire(self, wait: Optional[float]) -> Flow[bool]:
         if wait is None:
-            # A caller that passes no timeout may ignore the result, so raise instead of returning False when the lock times out.
+            # A caller that passes no timeout may ignore the result. If the lock object's default timeout expires, raise an
+            # exception instead of returning False.
             yield from self.enter()
             return True
         return (yield from self._acquire(Hold(self._core.caller()), wait))
@@ -100,7 +101,7 @@ class LockState:
             self._core.guards[hold] = guard(lambda: self._abandon(hold))
 
     def release(self, timeout: Optional[float]) -> Flow[None]:
-        """Releases the locks, so that other clients can acquire them when the flow returns.
+        """Releases the locks. When the call completes, other clients can acquire them.
 
         An error means that the locks were lost earlier, or that they may stay held for a while.
         """
@@ -118,7 +119,7 @@ class LockState:
         self._finish(hold)
 
     def exit(self) -> Flow[None]:
-        """Ends a `with` block."""
+        """Releases the locks at the end of a `with` block."""
         return self.release(None)
 
     def abandon_own(self) -> None:
@@ -151,7 +152,7 @@ class LockState:
         if self._holds and self._holds[0].owner == hold.owner:
             raise RuntimeError("this thread or task already holds this lock object, which is not reentrant")
         until = core.now + max(0.0, wait)
-        # A try-lock (a wait of 0) waits for the node's reply for the client's timeout, like any other call.
+        # A try-lock (a wait of 0) allows the client's normal timeout for the node's reply. Other acquires allow a short grace period.
         give_up = until + (min(REPLY_GRACE_SECONDS, core.timeout) if wait > 0 else core.timeout)
         yield Undo(lambda: self._abandon(hold))
         try:
@@ -188,7 +189,7 @@ class LockState:
                 open_until = give_up
 
     def _abandon(self, hold: Hold) -> None:
-        """Gives up `hold`, whether its acquire is queued, granted or partly released. Cleans up in the background. Idempotent."""
+        """Ends one use of the lock object. Withdraws its acquire request or releases its locks in the background. Idempotent."""
         if hold.session and not hold.is_finished and hold.process.is_current():
             if self._uses_given_session:
                 self._core.spawned.append(quietly(self._withdraw(hold.session, hold)))

@@ -581,7 +581,7 @@ class LockClaimant(NamedTuple):
     mode: u32
     """0 for an exclusive lock, 1 for a shared lock, otherwise the number of permits of a semaphore."""
     since_ms: u64
-    """When the hold or the wait began, in milliseconds since the Unix epoch by the cluster's clock; 0 if unknown."""
+    """When the lock was acquired or the wait began, in milliseconds since the Unix epoch (cluster clock); 0 if unknown."""
 
 
 class LockStatus(NamedTuple):

@@ -1,4 +1,4 @@
-"""Optimistic transactions: reads at one revision, and writes that commit only if nothing that was read has changed."""
+"""Optimistic transactions. They read at one revision, and commit their writes only if the keys read are unchanged."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ T = TypeVar("T")
 class OptimisticTxnState:
     """The state of an optimistic transaction, shared by the threaded and asyncio clients.
 
-    After an exception the application may retry either the failed call or its whole read-modify-write loop. Neither may apply a
-    change twice or drop it silently.
+    After an exception, the application may retry either the failed call or its whole read-modify-write loop. In both cases, the
+    transaction must never apply a change twice or drop it silently.
     """
 
     _revision: int
     """The revision of all reads; 0 before the first read."""
     _is_invalidated: bool
-    """Whether a failed read discarded the buffered writes. The next commit then fails, in case the application retried only the read."""
+    """Whether a failed read discarded the buffered writes. If so, the next commit fails, because the transaction may be incomplete."""
 
     def __init__(self, core: Core, writes: Writes, timeout: Optional[float]) -> None:
         self._core = core
@@ -37,7 +37,7 @@ class OptimisticTxnState:
         """The deadline for retrying conflicts; `None` before the first read."""
         self._tries = 0
         self._retry_operations: list[Operation] = []
-        """The transaction of a commit that raised. It is sent again only if the very next call is another commit."""
+        """The operations of the last commit, if it raised. They are resent if the application commits again without a read or write."""
         self._may_have_applied = False
         """Whether an earlier commit attempt with `_retry_operations` may have taken effect."""
         self._begin()
@@ -80,7 +80,8 @@ class OptimisticTxnState:
     def commit(self) -> Flow[bool]:
         until, is_invalidated = self._retry_deadline(), self._is_invalidated
         if self._written and not is_invalidated:
-            # Unlike an `If`, a `Require` has no result that the node would have to reconstruct from history for a retry.
+            # Check the read set with `Require` instead of `If`. An `If` has a result, which the node would have to reconstruct from
+            # history when the commit is retried.
             self._retry_operations = [*map(Require, self._seen), *self._written.values()]
             self._may_have_applied = False
         self._begin()
@@ -106,7 +107,7 @@ class OptimisticTxnState:
                 return False
             self._until = None
             if may_have_applied_before and error.certainty is Certainty.NOT_DONE:
-                # Even a conflict proves nothing: the earlier attempt may have caused it.
+                # The outcome stays unknown even after a conflict, because the earlier commit attempt may have caused the conflict.
                 raise error_of(
                     Error(error.code, Certainty.UNKNOWN, f"an earlier commit got no response, and its retry failed: {error}")
                 ) from error
@@ -114,7 +115,7 @@ class OptimisticTxnState:
         return True
 
     def _checked(self, read: Flow[T]) -> Flow[T]:
-        """Runs a read. If it fails, discards the transaction's work so far, so that a restarted loop does not build on it."""
+        """Runs a read. If the read fails, discards any buffered writes, so that a restarted transaction does not see them."""
         try:
             return (yield from read)
         except BaseException as error:
@@ -147,7 +148,7 @@ class OptimisticTxnState:
         self._seen[condition] = None
 
     def _retry_deadline(self) -> float:
-        """Starts the retry deadline if necessary, and returns it.
+        """Returns the deadline for retrying conflicts, and sets it on first use.
 
         The deadline never interrupts a call, because that would leave the outcome of a commit unknown.
         """

@@ -16,14 +16,14 @@ CONNECT_SECONDS = 3.0
 """The limit on connecting to one node, including the handshake, so that time remains to try other nodes."""
 UNSENT_BYTES = 64 * 1024
 TCP_NOTSENT_LOWAT: Optional[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
-"""The socket option that limits unsent data. Interpreters built against old headers lack the constant, so Linux gets a fallback."""
+"""The socket option that limits unsent data. Some Python builds lack the constant, so its Linux value is the fallback."""
 CLIENT_NAME = "holdfast-client-python"
 
 Endpoints = Union[None, str, Sequence[str]]
 
 
 def now() -> float:
-    """Monotonic seconds that include system suspend, because a session's TTL keeps running during it."""
+    """Returns monotonic time in seconds. Where possible, it counts system suspend, because a session's TTL also runs then."""
     clock = getattr(time, "CLOCK_BOOTTIME", None)
     return time.monotonic() if clock is None else time.clock_gettime(clock)
 
@@ -50,7 +50,7 @@ def split_endpoint(endpoint: str) -> tuple[str, int]:
 
 
 def prepare(connected: socket.socket) -> None:
-    """Disables Nagle's algorithm and limits unsent data, so that progress in sending shows that the node is alive."""
+    """Configures a new socket: disables Nagle's algorithm, and limits unsent data so that send progress shows a live node."""
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if TCP_NOTSENT_LOWAT is not None:
         with suppress(OSError):  # Some sandboxes do not implement the option.

@@ -7,12 +7,12 @@ import threading
 
 
 class Process:
-    """One process. Compare instances with `is`: unlike a process id, an instance is never reused."""
+    """The identity of one process, for detecting forks. Compare instances with `is`; unlike a process ID, they are never reused."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
         self.lock = threading.RLock()
-        """Serializes resetting the client state inherited through a fork. It is new in each process, so it cannot be inherited locked."""
+        """Guards the reset of client state after a fork. Each process creates its own lock, so a child never inherits it locked."""
 
     def is_current(self) -> bool:
         return self is current_process()

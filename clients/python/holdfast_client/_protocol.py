@@ -20,7 +20,7 @@ PAGE_BYTES = 1_052_672
 """The limit on the body of a paginated response."""
 
 PING_SECONDS = 0.5
-"""The client pings a node that has a request outstanding and has transferred no bytes for this long."""
+"""The client pings a node after this many seconds without traffic, if a request is outstanding."""
 PING_SECONDS_MAX = 5.0
 """The ping interval doubles after each ping, up to this limit, because a lock or watch may wait for hours."""
 DEAD_SECONDS = 1.5
@@ -28,9 +28,10 @@ DEAD_SECONDS = 1.5
 
 
 class ConnectionState:
-    """Every request gets exactly one response: the node's, or a local `Error` that states whether it may have taken effect.
+    """The protocol state of one connection, without I/O.
 
-    A watch stream is the exception: it stays outstanding and gets any number of `Events`, until an `Error` or its cancellation.
+    Every request gets exactly one response. It comes from the node, or is a local `Error` that states whether the request may have
+    taken effect. A watch stream is the exception: it gets any number of `Events`, until it fails or is cancelled.
     """
 
     def __init__(self, address: str, client: str, cluster_id: Optional[int], now: float, login: bytes = b"") -> None:
@@ -47,9 +48,9 @@ class ConnectionState:
         self.has_lost_streams = False
         """Whether the connection ended while watch streams were open."""
         self._outstanding: dict[int, bool] = {}
-        """Maps the ID of each outstanding request to whether a caller is waiting for its response."""
+        """The outstanding requests by ID. Each value states whether a caller is still waiting for the response."""
         self._handlers: dict[int, Callable[[Any], object]] = {}
-        """The outstanding requests whose responses go to a function instead of `responses`."""
+        """The callbacks of outstanding requests, by request ID. A response with a callback is not stored in `responses`."""
         self._streams: set[int] = set()
         """The outstanding requests that are watch streams."""
         self._last_id = 0
@@ -89,7 +90,7 @@ class ConnectionState:
 
         def canceled(reply: Any) -> None:
             if isinstance(reply, Error):
-                # Only closing the connection can remove the stream now.
+                # The cancel request failed, so only closing the connection can end the watch stream.
                 self.end(f"could not cancel a watch stream: {reply.message}")
             self._streams.discard(stream_id)
             self._outstanding.pop(stream_id, None)
@@ -103,9 +104,10 @@ class ConnectionState:
         return self.welcome is not None and request.since <= self.welcome.version
 
     def has_capacity(self, unsent: int = 0) -> bool:
-        """Whether another request may be sent after `unsent` queued ones.
+        """Whether the connection has room for another request, given that `unsent` requests are already queued.
 
-        Only half of the node's limit on outstanding requests is used, because older nodes count blocked lock acquires against it.
+        The client uses only half of the node's limit on outstanding requests, because older nodes count blocked lock acquires
+        against that limit.
         """
         return self.welcome is not None and self.ended is None and self.outstanding() + unsent < self.welcome.inflight_requests_max // 2
 
@@ -136,7 +138,7 @@ class ConnectionState:
 
     def end(self, reason: str, code: Code = Code.UNAVAILABLE) -> None:
         """Marks the connection as failed, and fails all outstanding requests."""
-        # Requests are sent only after the handshake, so before it none can have taken effect.
+        # Before the handshake completes, no request has been sent, so the outcome is "not done".
         self._end(Error(code, Certainty.UNKNOWN if self.welcome else Certainty.NOT_DONE, f"{self.address}: {reason}"))
 
     def record_activity(self, now: float) -> None:
@@ -144,11 +146,11 @@ class ConnectionState:
         self.active_at, self._probed_at = now, None
 
     def is_silent_since(self, time: float) -> bool:
-        """Whether the node has shown no sign of life after this time."""
+        """Whether the node has been silent since `time`."""
         return self.active_at <= time
 
     def check_at(self) -> float:
-        """The time at which to call `check` if there is no traffic until then."""
+        """Returns the time at which `check` must next run to ping the node or detect its failure. Traffic postpones this time."""
         if not self._outstanding or self.welcome is None:
             return float("inf")  # The connect timeout covers the handshake.
         return self.active_at + self._ping_interval if self._probed_at is None else self._probed_at + DEAD_SECONDS
@@ -196,7 +198,7 @@ class ConnectionState:
             if request_id not in self._streams or not isinstance(message, Events):
                 self._complete(request_id, message)
             elif request_id in self._handlers:
-                # An active stream gets the same quick failure detection as a new request.
+                # Reset the ping interval when events arrive, so that a node failure is detected quickly on an active watch stream.
                 self._ping_interval = PING_SECONDS
                 self._handlers[request_id](message)
 
@@ -218,7 +220,7 @@ class ConnectionState:
 
     def _end(self, reason: Error) -> None:
         if self.ended is None:
-            # Later requests are never sent, so they certainly do not take effect.
+            # Store the error for later requests as "not done", because a closed connection never sends them.
             self.ended = reason._replace(certainty=Certainty.NOT_DONE)
             self.has_lost_streams = self.has_streams()
             for request_id in list(self._outstanding):

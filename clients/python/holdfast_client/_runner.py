@@ -1,4 +1,4 @@
-"""The base class of the threaded and asyncio runners."""
+"""The base class of the threaded and asyncio runners, which execute a client's calls and do their I/O."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LISTENER_FAILED = "a session listener raised an exception"
 
 
 class BaseRunner:
-    """Executes one client's calls, which are generators (flows) that yield I/O steps. Subclasses run only one flow at a time."""
+    """Executes one client's calls. Each call is a generator that yields I/O steps. Subclasses resume only one generator at a time."""
 
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
         self.core = core
@@ -28,7 +28,7 @@ class BaseRunner:
         """The process that owns the connections, the sessions and the background work."""
 
     def call(self, function: Callable[[], T]) -> T:
-        """Calls a function that accesses the client's shared state, while none of the client's calls is executing."""
+        """Runs `function` with exclusive access to the client's shared state, and returns its result."""
         return function()
 
     def _check_process(self) -> None:
@@ -50,7 +50,7 @@ class BaseRunner:
         raise NotImplementedError
 
     def _advance(self, flow: Flow[Any], outcome: Any, cleanups: Cleanups) -> Union[Send, Wait, Callback]:
-        """Resumes a call's generator until it yields its next I/O or wait step. Raises `StopIteration` with the result at its end."""
+        """Resumes a call's generator and returns its next I/O or wait step. Raises `StopIteration` with the result when the call ends."""
         self.core.now = now()
         try:
             step = flow.send(outcome)

@@ -23,11 +23,12 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 WINDOW = 1024
-"""The deduplication window: a write's sequence number must be less than this far above the session's oldest unanswered one."""
+"""The size of a session's deduplication window. A new sequence number must be below the oldest unanswered one plus this value."""
 RESERVED = 64
-"""Sequence numbers reserved for releases and deletes, which other clients may be waiting for.
+"""How many of a session's sequence numbers are reserved for lock releases and deletes.
 
-A queued acquire keeps the window from advancing, so other writes could otherwise use all of it.
+A session can run out of numbers while it waits for a lock. It must still be able to release locks and delete keys, because other
+clients may be waiting for that.
 """
 FOREVER_MS = 2**64 - 1
 TTL_SECONDS_MIN = 1.0
@@ -51,7 +52,7 @@ class State(Enum):
 
 
 class Request:
-    """One numbered request of a session. The caller creates this object, so that it can clean up after an interrupt at any point."""
+    """A session's request that has a sequence number. The caller creates the object first, so that it can clean up after interrupts."""
 
     origin: Optional[Origin] = None
     token: Optional[int] = None
@@ -59,7 +60,7 @@ class Request:
 
 
 class Listener:
-    """Calls one application listener with session state changes, in order. Runs in the background, so it delays nothing else."""
+    """Passes session state changes to one application callback, in order. It runs in the background, so it delays no other work."""
 
     def __init__(self, function: Callable[[State], object]) -> None:
         self._function = function
@@ -89,16 +90,16 @@ class SessionState(Writes):
         self._process = current_process()
         """Only this process may use the session: a forked child would reuse its sequence numbers."""
         self._confirmed_at = confirmed_at
-        """The send time of the last request whose response confirmed that the session is alive."""
+        """The time from which the session's TTL is measured: when the last acknowledged keep-alive or open request was sent."""
         self._notified_state = State.SAFE
         self._last_sequence = 0
         self._unanswered: dict[Request, int] = {}
         """The sequence number of each request that has no response yet, in ascending order."""
         self._is_closing = False
         self._changed = Signal()
-        """Notified when the state may have changed."""
+        """Wakes waiting calls when the session's `State` may have changed."""
         self._window = Signal()
-        """Notified when a sequence number is freed or the session ends."""
+        """Wakes the writes that are waiting for a free sequence number, when a number is freed or the session ends."""
 
     @classmethod
     def open(cls, core: Core, ttl: float, label: Text, timeout: Optional[float]) -> Flow[SessionState]:
@@ -132,7 +133,7 @@ class SessionState(Writes):
         """Waits until the session is in `state`, is lost, or the timeout expires. Returns whether it is in `state`."""
         until = float("inf") if timeout is None else self._core.until(timeout)
         while self.state() not in (state, State.LOST) and self._core.now < until:
-            # Wake at the state transitions directly, because the keep-alive flow may notice them late.
+            # Set a timer for the session's next state change, because the keep-alive task may notice the change late.
             changes = [self._confirmed_at + self.ttl * 2 / 3, self.ends_at()]
             next_change = min(time for time in changes if time > self._core.now)
             yield Wait(min(until, next_change), self._changed)
@@ -175,9 +176,9 @@ class SessionState(Writes):
         expected: type[T],
         on_unknown_outcome: Optional[Callable[[Flow[T]], object]] = None,
     ) -> Flow[T]:
-        """Sends a deduplicated write.
+        """Sends a write in this session, so that the cluster deduplicates its retries.
 
-        If the call ends with an unknown outcome, passes `on_unknown_outcome` a generator (flow) that keeps retrying the write.
+        If the call ends with an unknown outcome, it calls `on_unknown_outcome` with a generator that keeps retrying the write.
         """
         until, request, write = self._core.until(timeout), Request(), build(NO_SESSION)
         try:
@@ -195,9 +196,10 @@ class SessionState(Writes):
             raise
 
     def acquire(self, claim: Claim, request: Request, until: float, give_up: float) -> Flow[bool]:
-        """Waits for locks until `until`, and for the node's reply until `give_up`. Returns whether they were granted.
+        """Requests the locks in `claim`, and returns whether they were granted.
 
-        After an exception the request may still be queued or granted: the caller must `withdraw` it or close the session.
+        The request waits in the lock queue until the time `until`. The client waits for the node's reply until the time `give_up`.
+        After an exception, the request may still be queued or granted: the caller must `withdraw` it or close the session.
         """
         core = self._core
         is_try = until <= core.now
@@ -224,7 +226,7 @@ class SessionState(Writes):
         return request.token is not None
 
     def withdraw(self, claim: Claim, request: Request) -> Flow[None]:
-        """Cancels an acquire that has no reply yet. Sets the request's token if the grant came first."""
+        """Cancels a lock acquire that has no reply yet. If the lock was already granted, stores the fencing token in `request`."""
         origin = request.origin
         if origin and request in self._unanswered:
             answer: Any = yield from self._repeat(request, claim.message(origin, 1), LockGranted, messages.LockNotAcquired)
@@ -305,7 +307,7 @@ class SessionState(Writes):
             next_change = self.ends_at() if self.state() is State.JEOPARDY else self._confirmed_at + self.ttl * 2 / 3
             try:
                 _, sent = yield from core.exchange(lambda: keep_alive, next_change, messages.SessionAlive)
-                # A late reply does not revive a session that the application may have seen as lost.
+                # Ignore a late keep-alive reply if the session is already lost, because the application may have seen that state.
                 if self.state() is not State.LOST:
                     self._confirmed_at, due = sent, sent + self.ttl / 3
             except HoldfastError as error:
@@ -340,14 +342,14 @@ class SessionState(Writes):
 
 
 def _is_release(write: Any) -> bool:
-    """Whether the write only releases a lock or deletes keys, so that other clients may be waiting for it."""
+    """Whether the write only releases a lock or deletes keys. Such a write may use the session's reserved sequence numbers."""
     if isinstance(write, messages.Transaction):
         return not any(map(stores, write.operations))
     return isinstance(write, messages.LockRelease)
 
 
 def quietly(flow: Flow[object]) -> Flow[None]:
-    """Runs a background cleanup and ignores its errors. Locks and keys that it fails to remove expire with the session."""
+    """Runs a background cleanup and ignores client errors. Any remaining locks and keys expire with their session."""
     try:
         yield from flow
     except HoldfastError:

@@ -1,6 +1,6 @@
 """Connections for the threaded client. Each carries one request at a time, and is pooled while idle.
 
-Watch streams are the exception: those on one node share a connection, which a thread of its own reads.
+Watch streams are the exception. The streams to one node share a connection, and a dedicated thread reads from it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from .errors import Code
 
 READ_BYTES = 256 * 1024
 TIMER_SLACK_SECONDS = 0.02
-"""A socket timeout may fire this much early by the clock of `now`."""
+"""The tolerance for socket timeouts that fire early, as measured by `now()`."""
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 IDLE_MAX = 16
 """The limit on idle connections per node."""
@@ -75,7 +75,7 @@ class Connection:
     """A socket and its protocol state. Not thread-safe."""
 
     def __init__(self, address: str, client: str, cluster_id: Optional[int], until: float, credentials: Credentials) -> None:
-        """Raises `OSError` if the node cannot be reached."""
+        """Connects to the node at `address`. Raises `OSError` if the node cannot be reached."""
         self._process = current_process()
         self._socket = _connect(address, until)
         prepare(self._socket)
@@ -98,7 +98,7 @@ class Connection:
         return self.state.ended is not None
 
     def is_idle(self) -> bool:
-        """Whether the connection is open and has no outstanding request. A call that timed out or was interrupted leaves its request."""
+        """Whether the connection is open with no requests in flight. The request of an interrupted call may still be in flight."""
         return self.state.ended is None and not self.state.outstanding()
 
     def is_usable(self) -> bool:
@@ -114,10 +114,10 @@ class Connection:
         return False
 
     def transfer(self, wakeup: socket.socket) -> None:
-        """Sends and receives what is possible. First waits for the socket, for `wakeup` or until the next liveness check."""
+        """Sends and receives once. Blocks first until the socket is ready, `wakeup` is readable or a liveness check is due."""
         state = self.state
         self._socket.setblocking(False)
-        # Unlike `select`, `poll` accepts any descriptor number; unlike `epoll`, it has no state that a forked child would share.
+        # Prefer `poll`. Unlike `select`, it accepts any descriptor number. Unlike `epoll`, it shares no state with a forked child.
         with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
             selector.register(wakeup, selectors.EVENT_READ)
             selector.register(self._socket, selectors.EVENT_READ | (selectors.EVENT_WRITE if state.outgoing else 0))
@@ -133,11 +133,11 @@ class Connection:
         state.check(now())
 
     def shut_down(self) -> None:
-        """Ends the connection, also in forked children, and wakes the thread that uses it. Safe to call from any thread."""
+        """Shuts down the socket, which wakes any thread that is blocked on it. Thread-safe. Does nothing in a forked child."""
         if not self._process.is_current():
-            return  # A finalizer in a forked child can still reach a connection of the parent.
+            return  # A finalizer in a forked child must not shut down the parent's connection.
         with suppress(OSError):
-            # `SSLSocket.shutdown` would turn off TLS for a concurrent send.
+            # Call the base class's method, because `SSLSocket.shutdown` would turn off TLS for a concurrent send.
             socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def close_descriptor(self) -> None:
@@ -171,24 +171,24 @@ class Connection:
             sent = self._socket.send(state.outgoing)
             del state.outgoing[:sent]
             if self._was_full:
-                # The send buffer was full, so the node must have accepted bytes.
+                # This send succeeded after the send buffer was full. The node has therefore accepted bytes and is alive.
                 state.record_activity(now())
             self._was_full = bool(state.outgoing)
         except OSError as problem:
             if problem.errno is not None:
                 state.end(str(problem), code_of(problem))
             elif not isinstance(problem, socket.timeout) or now() - began < seconds - TIMER_SLACK_SECONDS:
-                raise  # Not from the socket: signal handlers commonly raise `TimeoutError`, which is an `OSError`.
+                raise  # This error is not from the socket. It may be a `TimeoutError` from a signal handler.
 
 
 class StreamConnection:
-    """A connection that carries watch streams, and the state of the thread that drives it until the last stream has ended.
+    """A connection that carries watch streams. A dedicated thread does its I/O until the last stream has ended.
 
-    Only background threads use it, so no asynchronous exception can leave its lock held.
+    Only background threads use this object, so an interrupt such as `KeyboardInterrupt` cannot leave its lock held.
     """
 
     def __init__(self, connection: Connection) -> None:
-        """Raises `OSError` if the process has no descriptors left."""
+        """Takes over `connection` for watch streams. Raises `OSError` if the process has no file descriptors left."""
         self.connection = connection
         self._lock = threading.RLock()
         self._actions: list[Action] = []
@@ -197,7 +197,7 @@ class StreamConnection:
         self._wakeup.setblocking(False)
 
     def subscribe(self, address: str, request: Body) -> Optional[Subscription]:
-        """Opens a stream, unless the connection is full, has ended or leads to another node."""
+        """Opens a watch stream. Returns `None` if this connection is full, has ended or is not connected to `address`."""
         state = self.connection.state
         with self._lock:
             if self._is_finished or state.address != address or not state.has_capacity(len(self._actions)):
@@ -248,11 +248,11 @@ class Pool:
         self._busy: set[Connection] = set()
         self._streaming: list[StreamConnection] = []
         self._streaming_lock = threading.Lock()
-        """Makes watchers that connect at the same time share one connection. Only background threads take it."""
+        """Serializes opening watch streams on new connections, so that they share one connection. Only background threads take it."""
         self._closed = Signal()
 
     def send(self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Any:
-        """Returns the reply, a `Subscription` or an `Error`. Calls `on_welcome` with the greeting of a new connection."""
+        """Sends one request. Returns the reply, a `Subscription` or an `Error`. Passes a new connection's `Welcome` to `on_welcome`."""
         if step.stream and (subscription := self._subscribe(step.address, step.stream)):
             return subscription
         connection = self._take_idle(step.address)
@@ -276,7 +276,7 @@ class Pool:
                 on_welcome(hello_response)
             if step.stream and connection.state.supports(step.stream):
                 if step.cancel:
-                    step.cancel.waiters.discard(connection.shut_down)  # Other watchers may join this connection.
+                    step.cancel.waiters.discard(connection.shut_down)  # Other watchers may share the connection.
                 with self._streaming_lock:
                     subscription = self._subscribe(step.address, step.stream)
                     if subscription is None:
@@ -316,7 +316,7 @@ class Pool:
             streams.close_wakeup()
 
     def _subscribe(self, address: str, request: Body) -> Optional[Subscription]:
-        """Opens a stream on a connection that already carries streams, if one has room."""
+        """Opens a watch stream on an existing stream connection to `address`. Returns `None` if no such connection has room."""
         for streams in list(self._streaming):
             if subscription := streams.subscribe(address, request):
                 return subscription

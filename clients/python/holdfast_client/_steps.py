@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Signal:
-    """Wakes only the calls that wait for one piece of state, so that the runner need not poll every waiting call."""
+    """A notification that some state has changed. It wakes only the calls that wait on it, so other calls need not be polled."""
 
     def __init__(self) -> None:
         self.waiters: set[Callable[[], object]] = set()
@@ -30,19 +30,19 @@ class Signal:
 
 
 class Send(NamedTuple):
-    """Sends one request to one node, once. The result is the reply, or an `Error` in its place."""
+    """Asks the runner to send one request to one node, without retries. The result is the node's reply or an `Error`."""
 
     address: str
     request: Body
     until: float
     cancel: Optional[Signal] = None
-    """Notified when the reply is no longer needed."""
+    """A signal that the caller notifies when it no longer needs the reply."""
     stream: Optional[Body] = None
-    """Sent instead of `request` if the connection supports watch streams. The result is then a `Subscription`."""
+    """A request that opens a watch stream. It replaces `request` if the node supports streams; the result is then a `Subscription`."""
 
 
 class Unreachable(Error):
-    """The result of a `Send` for which no connection could be established."""
+    """The error for a request that was not sent, because the client could not connect to the node."""
 
 
 class Rejected(Unreachable):
@@ -55,20 +55,20 @@ class Wait(NamedTuple):
     until: float
     signal: Optional[Signal] = None
     latches: tuple[Signal, ...] = ()
-    """Signals that other threads or finalizers may notify at any time. They also end the wait if they were notified before it began."""
+    """Further signals that end the wait, even if they were notified before the wait began. Any thread or finalizer may notify them."""
 
 
 class Callback(NamedTuple):
-    """Calls a function of the application, awaits its result if necessary, and logs its exceptions."""
+    """Asks the runner to call an application function. The runner awaits the result if necessary, and logs any exception."""
 
     function: Callable[[], object]
 
 
 class Undo(NamedTuple):
-    """Registers an idempotent cleanup that the runner calls if the call ends with any exception. No other flow runs meanwhile.
+    """Asks the runner to call `function` if the current call ends with any exception. The function must be idempotent.
 
-    A flow's own handlers are not enough: an asynchronous exception such as `KeyboardInterrupt` can also arrive inside a handler,
-    or after the flow has returned.
+    The runner resumes the call immediately, so no other call runs in between. The `except` blocks of a call are not enough for
+    cleanup: `KeyboardInterrupt` can also arrive inside such a block, or after the generator has returned.
     """
 
     function: Callable[[], object]

@@ -18,7 +18,7 @@ from ._subscriptions import Action, Subscription
 from .errors import Code
 
 HEAD_START_SECONDS = 0.25
-"""How long the first address of a node is tried before the next one is tried as well."""
+"""How long the client tries to connect to one of a node's IP addresses before it also tries the next."""
 
 
 async def wait_until(future: asyncio.Future[Any], until: float) -> None:
@@ -71,13 +71,13 @@ class Connection(asyncio.Protocol):
                 self.retire()
 
     def schedule(self, action: Action) -> None:
-        """Runs a watch stream's action, such as a cancellation, on this connection's protocol state, and sends the resulting requests."""
+        """Calls `action` with this connection's protocol state, for example to cancel a watch stream. Then sends any new requests."""
         action(self.state, now())
         if self.state.ended is None:
             self._pump_soon()
 
     def retire(self) -> None:
-        """Takes no new requests, and closes once no caller waits for a reply and no watch stream is open."""
+        """Stops using this connection for new requests. It closes when its waiting calls and its watch streams have all ended."""
         self._is_retired = True
         if not self._waiting and not self.state.has_streams():
             self.close()
@@ -86,7 +86,8 @@ class Connection(asyncio.Protocol):
         return not self._is_retired and self.state.has_capacity()
 
     def close(self) -> None:
-        # Fail outstanding requests now: a stopped event loop never calls `connection_lost`, but watchers resume on the next loop.
+        # Fail the outstanding requests now, because a stopped event loop never calls `connection_lost`. Watchers need the failure
+        # to resume on the next event loop.
         self.state.end("the connection was closed")
         try:
             self._transport.abort()
@@ -156,7 +157,7 @@ class Connection(asyncio.Protocol):
 
 
 class Connections:
-    """A client's connections: one per node, and more when a connection's request window is full."""
+    """A client's connections. There is one per node, plus more if a connection reaches its limit on outstanding requests."""
 
     def __init__(self, client: str, credentials: Credentials) -> None:
         self._client = client
@@ -166,7 +167,7 @@ class Connections:
         self._connecting: dict[str, asyncio.Task[Union[Connection, Error]]] = {}
 
     async def send(self, step: Send, cluster_id: Optional[int], on_welcome: Callable[[Welcome], None]) -> Any:
-        """Returns the reply, a `Subscription` or an `Error`. Calls `on_welcome` with the node's greeting."""
+        """Sends one request. Returns the reply, a `Subscription` or an `Error`. Passes the node's `Welcome` to `on_welcome`."""
         connection = await self._connection(step, cluster_id)
         if isinstance(connection, Error):
             return connection
@@ -200,7 +201,7 @@ class Connections:
         return [connection for connections in self._open_connections.values() for connection in connections]
 
     def _retire_silent(self, since: float) -> None:
-        """Stops using connections that have been silent since `since`. A firewall that dropped one has probably dropped the others."""
+        """Stops using all connections that have been silent since `since`. A firewall often drops several connections together."""
         for other in self._all():
             if other.state.welcome and other.state.is_silent_since(since):
                 other.retire()

@@ -1,7 +1,7 @@
-"""The queue between one watch stream on a connection and the flow that consumes the stream.
+"""The queue of replies between a watch stream's connection and the background task that consumes the stream.
 
-The connection appends replies, in the threaded client from its own thread, and one background flow takes them. The queue needs
-no lock, because each side writes only its own byte counter and the operations of a deque are atomic.
+The connection appends replies, and one background task removes them. In the threaded client, the two sides run in different
+threads. The queue needs no lock, because each side writes only its own byte counter and the operations of a deque are atomic.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ EVENT_OVERHEAD_BYTES = 256
 """The approximate memory that an event takes besides its key and values."""
 
 Action = Callable[[ConnectionState, float], object]
-"""A function that the owner of a connection calls with the connection's protocol state and the current time."""
+"""An operation on a connection, such as opening a watch stream. It is called with the protocol state and the current time."""
 
 
 def size_of(event: Event) -> int:
@@ -32,7 +32,7 @@ def size_of(event: Event) -> int:
 
 
 class ProgressReply(NamedTuple):
-    """The reply to a progress request. It is wrapped because an `Error` here does not end the stream."""
+    """The reply to a watch's progress request. The wrapper distinguishes a failed progress request from a failed watch stream."""
 
     message: Any
 
@@ -41,7 +41,7 @@ class Subscription:
     """One watch stream. Its replies are `Events` and `ProgressReply` in the node's order, until an `Error` ends the stream."""
 
     def __init__(self, address: str, request: Body, schedule: Callable[[Action], None]) -> None:
-        """Opens the stream. `schedule` passes actions to the owner of the connection, which calls them in order."""
+        """Opens a watch stream with `request`. `schedule` queues an action on the stream's connection; actions run in order."""
         self.address = address
         self.arrived = Signal()
         """Wakes the watcher's background receiver when a reply arrives."""
@@ -54,7 +54,7 @@ class Subscription:
         schedule(lambda state, now: self._open(state, request, now))
 
     def peek(self) -> Optional[Any]:
-        """Returns the next reply without removing it, or `None`. After `None`, any reply that arrives ends the next `wait`."""
+        """Returns the next reply without removing it, or `None` if there is none. Also rearms the signal that `wait` uses."""
         self.arrived.was_notified = False
         return self._replies[0][0] if self._replies else None
 
@@ -67,11 +67,11 @@ class Subscription:
         return reply
 
     def wait(self, until: float, cancel: Optional[Signal]) -> Wait:
-        """The step that waits for a reply, the deadline or the cancellation."""
+        """Returns a `Wait` step that ends when a reply arrives, the time `until` passes or `cancel` is notified."""
         return Wait(until, latches=(self.arrived, cancel) if cancel else (self.arrived,))
 
     def request_progress(self) -> None:
-        """Sends a progress request. Its reply is queued after all events up to the reported revision."""
+        """Asks the node for its current revision. The reply arrives after all of the stream's events up to that revision."""
         request = encode_body(WatchProgress())
         self._schedule(lambda state, now: state.submit(request, now, lambda reply: self._append(ProgressReply(reply))))
 

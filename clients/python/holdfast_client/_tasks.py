@@ -1,7 +1,7 @@
-"""Runs flows for asyncio, on one event loop at a time.
+"""Executes a client's calls with asyncio, on one event loop at a time.
 
-Connections and tasks belong to a loop; flows do not. When the client is used from a new loop, it reconnects and resumes its
-background flows there.
+Connections and tasks belong to a loop, but the generators that implement calls and background work do not. When the client is used
+from a new loop, it reconnects and resumes its background work there.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ from .errors import Code
 T = TypeVar("T")
 
 _INHERITED: list[object] = []
-"""Transports and tasks of a parent process. Finalizing them could unregister the parent's sockets from the shared epoll instance."""
+"""Keeps the parent's transports and tasks alive in a forked child.
+
+Finalizing them could unregister the parent's sockets from the epoll instance that both processes share.
+"""
 
 
 class Job:
@@ -38,7 +41,7 @@ class Job:
 
 
 class Runner(BaseRunner):
-    """Runs any number of a client's flows concurrently on an event loop."""
+    """Executes a client's calls and background work concurrently on an asyncio event loop."""
 
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
         super().__init__(core, name, credentials)
@@ -123,7 +126,7 @@ class Runner(BaseRunner):
             return await self._connections.send(step, self.core.cluster_id, self.core.on_welcome)
         loop = asyncio.get_running_loop()
         if isinstance(step, Callback):
-            # In a separate task the listener may close the client or raise `CancelledError`.
+            # Run the session listener in a separate task, so that it can safely close the client or raise `CancelledError`.
             task = loop.create_task(_call_listener(step.function))
             self._listeners.add(task)
             task.add_done_callback(self._listeners.discard)
@@ -136,7 +139,7 @@ class Runner(BaseRunner):
                 woken.set_result(None)
 
         def wake() -> None:
-            # A watcher's finalizer can run in any thread, and in a forked child.
+            # Check the process and thread first: a watcher's finalizer can call this function from any thread or from a forked child.
             if not process.is_current():
                 return
             if threading.get_ident() == thread:

@@ -1,4 +1,4 @@
-"""Runs flows for threads: the calling thread does its own I/O, and each background flow gets a thread.
+"""Executes a client's calls with threads. Each calling thread does its own I/O, and each background task gets a new thread.
 
 An asynchronous exception (`KeyboardInterrupt`, the time limit of a task queue) can arrive between any two bytecodes of a calling
 thread. This module therefore uses only primitives that are implemented in C. `threading.Event` and `threading.Thread.start` take
@@ -27,11 +27,11 @@ from ._steps import Flow, Send, Wait
 T = TypeVar("T")
 
 WAIT_SECONDS_MAX = 86_400.0
-"""Longer waits are split, because the platform limits timeouts."""
+"""The maximum duration of one blocking wait. Longer waits are split, because the platform limits timeouts."""
 
 
 class Runner(BaseRunner):
-    """Runs any number of a client's flows concurrently on threads."""
+    """Executes a client's calls and background work concurrently on threads."""
 
     def __init__(self, core: Core, name: str, credentials: Credentials) -> None:
         super().__init__(core, name, credentials)
@@ -67,7 +67,7 @@ class Runner(BaseRunner):
             raise
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        """Like `call`, but in another thread, because a finalizer can run while this thread is in the middle of the client's logic."""
+        """Runs `function` under the client's mutex in a new thread. Finalizers need this, because they can interrupt the client's code."""
         with suppress(RuntimeError):  # The interpreter is shutting down.
             _thread.start_new_thread(self.call, (function,))
 
@@ -88,7 +88,10 @@ class Runner(BaseRunner):
             return result
 
     def _repair_mutex(self, is_nested: bool) -> None:
-        """Releases the mutex if an interrupt left it held. Python 3.9 can deliver one between a `with` block and its `__exit__`."""
+        """Releases the mutex if an interrupt left it held.
+
+        In Python 3.9, an interrupt can arrive just before a `with` block's `__exit__`.
+        """
         if not is_nested and self._mutex._is_owned():
             self._mutex.release()
 
@@ -102,7 +105,7 @@ class Runner(BaseRunner):
             try:
                 _thread.start_new_thread(self._run_spawned, ())
             except RuntimeError as problem:
-                # Python 3.12 starts no threads in exit handlers. The next step tries again.
+                # Python 3.12 cannot start threads in exit handlers. The work stays queued, and the next call to this method retries.
                 if self.core.can_spawn and threading.main_thread().is_alive():
                     logging.getLogger(__package__).warning("cannot start a thread, so sessions may expire: %s", problem)
                 self.core.can_spawn = False
@@ -118,7 +121,7 @@ class Runner(BaseRunner):
             self.run(flow)
 
     def _prepare(self, step: Any) -> Callable[[], Any]:
-        """Returns the blocking part of a step, which runs without the mutex."""
+        """Returns a function that performs the blocking part of an I/O or wait step. The caller runs it without holding the mutex."""
         if isinstance(step, Send):
             return lambda: self._pool.send(step, self.core.cluster_id, self.core.on_welcome)
         if isinstance(step, Wait):
@@ -138,7 +141,7 @@ class Runner(BaseRunner):
 
 
 def _thread_id() -> int:
-    # Looked up on each call, because gevent replaces the function.
+    # Look up `threading.get_ident` on each call, because gevent replaces that function.
     return threading.get_ident()
 
 

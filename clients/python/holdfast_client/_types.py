@@ -97,7 +97,11 @@ class Scan(NamedTuple):
 
 
 TIMED = 1 << 63
-"""The bit that marks a put's `life` field as a TTL in milliseconds, and `Item.end` as an expiry time, instead of a session ID."""
+"""The flag bit for keys with a TTL.
+
+If the bit is set, a put's `life` is a TTL in milliseconds and `Item.end` is an expiry time. Otherwise, a nonzero value in these
+fields is a session ID.
+"""
 
 
 def lasting(seconds: float) -> int:
@@ -139,7 +143,7 @@ class KeyChange(NamedTuple):
 
 
 class ChangePosition(NamedTuple):
-    """A position in the stream of changes: after `revision`, and after the first `changes` changes of the next revision."""
+    """A position in the history of changes. It covers everything up to `revision`, plus the next revision's first `changes` changes."""
 
     revision: u64
     changes: u64 = 0
@@ -159,9 +163,9 @@ class Event(NamedTuple):
     revision: u64
     """The revision of the change. Events with the same revision were applied atomically."""
     time_ms: u64
-    """The cluster's time in milliseconds since the Unix epoch, with a resolution of 100 ms; 0 for a mirror's initial keys."""
+    """The cluster time of the change in milliseconds since the Unix epoch (100 ms resolution); 0 for `Client.mirror`'s initial keys."""
     user: str
-    """The user who made the change. Empty without authentication, for the cluster's own changes and for a mirror's initial keys."""
+    """The user who made the change. Empty without authentication, for changes by the cluster, and for `Client.mirror`'s initial keys."""
     key: bytes
     item: Optional[Item]
     """The new item, or `None` if the key was deleted."""
@@ -178,6 +182,6 @@ class ConsumerOffset(NamedTuple):
 
 Items = Sequence[RangeItem]
 
-# Former names. Pickles written by earlier releases look them up in this module.
+# The former names of two classes. They must stay in this module, because pickles from earlier releases refer to them.
 Moment = ChangePosition
 ReaderPlace = ConsumerOffset

@@ -1,8 +1,8 @@
-"""Watches: events in order, without gaps or duplicates.
+"""Watches, which deliver events in order, without gaps or duplicates.
 
-A background flow receives the events, and callers only wait for it. A caller that times out or is cancelled therefore leaves the
-watch on the node, and the progress that the node reports is never lost. The flow uses a stream on connections with protocol
-version 4 and long polls on older ones. Both resume from the watcher's position, so the flow can switch at any reconnect.
+A background task receives the events, and callers only wait for that task. If a caller times out or is cancelled, the watch stays
+open on the node and no progress report is lost. The task uses a stream on connections with protocol version 4, and long polls on
+older connections. Both resume from the watcher's position, so the task can switch between them at any reconnect.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from .errors import Code, Compacted, HoldfastError
 WAIT_SECONDS = 30.0
 """The longest time for which a node holds a long poll."""
 STREAM_SILENCE_SECONDS = 32.0
-"""The longest time between two frames of a healthy stream, not counting the network."""
+"""The longest time between two messages on a healthy watch stream, excluding network delay."""
 POLL_SECONDS = 0.1
-"""How often a waiting caller polls the node itself while no background receiver can be started."""
+"""The interval at which a waiting caller polls the node directly if the background task for its watch cannot be started."""
 
 
 class ProgressRequest:
-    """A progress request on a stream. All callers that ask before it is sent share it."""
+    """A request for the current revision on a watch stream. Callers that ask before the request is sent share its result."""
 
     def __init__(self) -> None:
         self.is_done = False
@@ -59,17 +59,17 @@ class WatchStream(Stream[Event]):
         self._before = watch.after
         """The position before the first event in `ready`."""
         self._keys: Optional[RangeStream] = None
-        """The initial keys that a mirror must deliver before any change."""
+        """The range read of the existing keys, which `Client.mirror` delivers before any change. `None` if no such read is pending."""
         self._ready_bytes = 0
         """The approximate size of the events in `ready`."""
         self._progress_target: Optional[int] = None
-        """A revision that `request_progress` returned before the events up to it had been received."""
+        """A revision that `request_progress` has reported but the watch has not reached yet. `next` catches up to it without waiting."""
         self._receiver: Optional[Receiver] = None
         self._changed = Signal()
         self._closed = Signal()
 
     def open(self) -> Flow[WatchStream]:
-        """Fixes the watch's start position, so that every later change is delivered."""
+        """Opens the watch by fetching its start position from a node. Every change after that position is delivered."""
         yield from self._read(self._core.until(self._timeout))
         return self
 
@@ -80,15 +80,16 @@ class WatchStream(Stream[Event]):
         return self
 
     def close(self) -> None:
-        """Cancels the stream or long poll, and wakes the callers. Safe in a finalizer."""
+        """Cancels the watch's stream or long poll, and wakes the waiting callers. Safe to call from a finalizer."""
         self._closed.notify()
         self._changed.notify()
 
     def upto(self) -> Optional[ChangePosition]:
-        """The position up to which all events were consumed; `None` while a mirror delivers its initial keys."""
+        """The position up to which all events were consumed. `None` while `Client.mirror` is still delivering the existing keys."""
         if not self.ready or self._before is None:
             return None if self.ready or self._keys else self._watch.after
-        # Some events of the next revision may have been consumed. Redelivering them is better than skipping the rest.
+        # Report the position before the first unread revision. If that revision was partly consumed, a resumed watch repeats some
+        # events but skips none.
         return max(self._before, ChangePosition(self.ready[0].revision - 1))
 
     def pop(self) -> list[Event]:
@@ -108,8 +109,8 @@ class WatchStream(Stream[Event]):
     def next(self, wait: Optional[float]) -> Flow[list[Event]]:
         """Returns the next batch of events.
 
-        The batch is empty after `wait` seconds without a change, if a mirror starts with no keys, or if the position reaches the
-        progress target without further events.
+        The batch is empty if `wait` seconds pass without a change, or if `Client.mirror` finds no existing keys. It is also empty
+        if the watch reaches the revision from `request_progress` without further events.
         """
         until = float("inf") if wait is None else self._core.now + wait
         while self._keys and not self.ready and not self._closed.was_notified:
@@ -125,13 +126,13 @@ class WatchStream(Stream[Event]):
         return self._take_all()
 
     def request_progress(self, timeout: Optional[float]) -> Flow[int]:
-        """Returns a linearizable revision, and receives the events up to it as far as the buffer allows."""
+        """Returns the cluster's current revision (linearizable). Also fetches the events up to that revision, if the buffer has room."""
         self._check_open()
         until = self._core.until(self._timeout if timeout is None else timeout)
         revision = yield from self._stream_progress(until)
         if revision is None:
             self._check_open()
-            # The reply to a watch without a position is the current position.
+            # Send a watch request without a start position. The node responds with its current position.
             probe = self._watch._replace(after=None, wait=False)
             reply, _ = yield from self._core.exchange(lambda: probe, until, Events, cancel=self._closed)
             revision = reply.upto.revision
@@ -193,24 +194,26 @@ class WatchStream(Stream[Event]):
             try:
                 yield from self._read(until)
             except Compacted:
-                # A node may have accepted the background long poll before the compaction, so let that poll's reply decide.
+                # The background long poll may have been accepted before the compaction, and may still succeed. Report the error
+                # only if no such poll is running.
                 if not self._running():
                     raise
 
     def _catch_up(self, revision: int, until: float) -> Flow[None]:
-        """Receives the events up to `revision` with single requests, or as many as fit into the buffer."""
+        """Fetches events with non-waiting requests until the watch reaches `revision` or its buffer is full."""
         core = self._core
         while not self._has_received(revision) and not self._is_full() and not self._closed.was_notified:
             try:
                 yield from self._read(until)
             except Compacted:
-                # A node that holds the background request reports its progress shortly after a compaction.
+                # The watch's background request may still be valid: its node reports progress shortly after a compaction. If that
+                # request is running, wait and retry.
                 if not self._running():
                     raise
                 yield Wait(min(until, core.now + POLL_SECONDS), self._changed)
 
     def _stream_progress(self, until: float) -> Flow[Optional[int]]:
-        """Requests progress on the open stream. Returns the revision, or `None` if the caller must use single requests instead."""
+        """Asks for the current revision on the open watch stream. Returns `None` if there is no stream or the request fails."""
         core, receiver = self._core, self._running()
         subscription = receiver.subscription if receiver else None
         if receiver is None or subscription is None:
@@ -232,7 +235,7 @@ class WatchStream(Stream[Event]):
                 reply, after = yield from self._request(core.until(self._timeout), wait=True)
                 if isinstance(reply, Events):
                     self._apply(reply, after)
-                    # A reply without events only reports progress, and the application may not call `next` for a long time.
+                    # Keep polling if the reply only reports progress, because the application may not call `next` for a long time.
                     if reply.events:
                         return
                     continue
@@ -254,7 +257,7 @@ class WatchStream(Stream[Event]):
     def _consume(
         self, receiver: Receiver, subscription: Subscription, after: Optional[ChangePosition]
     ) -> Flow[tuple[Optional[Error], int]]:
-        """Applies the replies of a stream that began at `after`. Returns the error that ended it, if any, and its frame count."""
+        """Buffers the events of a watch stream that began at `after`. Returns the stream's error, if any, and the number of batches."""
         core, frames = self._core, 0
         until = core.until(self._timeout) + STREAM_SILENCE_SECONDS
         progress: Optional[ProgressRequest] = None
@@ -279,22 +282,23 @@ class WatchStream(Stream[Event]):
                 problem = f"{subscription.address}: protocol error: unexpected response {type(reply).__name__} on a watch stream"
                 return Error(Code.INTERNAL, Certainty.NOT_DONE, problem), frames
             elif core.now >= until:
-                # Pings detect a dead connection. This detects a node that answers pings but no longer serves the stream.
+                # The watch stream has timed out. Pings cannot detect this case, in which the node is alive but no longer serves the stream.
                 return Error(Code.TIMEOUT, Certainty.NOT_DONE, f"{subscription.address}: the watch stream went silent"), frames
             else:
                 yield subscription.wait(until, self._closed)
         return None, frames
 
     def _read(self, until: float) -> Flow[None]:
-        """Sends one request that does not wait, and applies the reply."""
+        """Fetches the available events with one non-waiting request, and buffers them."""
         reply, after = yield from self._request(until, wait=False)
         assert isinstance(reply, Events)
         self._apply(reply, after)
 
     def _request(self, until: float, wait: bool) -> Flow[tuple[Union[Events, Subscription], Optional[ChangePosition]]]:
-        """Requests events from the current position. Returns the reply or, only with `wait`, a stream; and the position used.
+        """Requests events from the watch's current position. Returns the reply and the position that the request used.
 
-        The time for which a node holds a long poll does not count against `until`.
+        With `wait`, the request is a long poll or opens a stream; for a stream, the reply is a `Subscription`. The time for which a
+        node holds a long poll does not count against `until`.
         """
         after, is_first = self._watch.after, True
 
@@ -320,14 +324,15 @@ class WatchStream(Stream[Event]):
                     until = self._core.until(self._timeout)
 
     def _apply(self, reply: Events, after: Optional[ChangePosition]) -> bool:
-        """Applies a reply that began at `after`. Returns `False` if the reply is unusable and must be requested again."""
+        """Buffers a reply's events and advances the watch. `after` is the request's position. Returns `False` if a retry is needed."""
         position, events = self._watch.after, reply.events
         if position is not None and position != after:
-            # A concurrent request has advanced the position into or beyond this reply.
+            # A concurrent request has advanced the watch's position, so some or all of this reply's events are duplicates.
             if reply.upto <= position:
                 return True
             if position.changes and events:
-                # A position counts all changes of a revision, not only the watched ones, so it does not identify an event.
+                # The position is inside a revision, and its count includes changes to unwatched keys. The duplicate events cannot
+                # be identified, so the caller must request them again.
                 return False
             events = [event for event in events if event.revision > position.revision]
         upto = reply.upto if position is None else max(position, reply.upto)
@@ -343,7 +348,7 @@ class WatchStream(Stream[Event]):
         self.ready.extend(events)
 
     def _read_keys(self, keys: RangeStream) -> Flow[bool]:
-        """Reads one page of a mirror's initial keys. Returns whether this call read the last page."""
+        """Reads one page of the existing keys for `Client.mirror`, as put events. Returns whether this call read the last page."""
         yield from keys.fetch()
         if self._keys is not keys:
             return False

@@ -34,7 +34,7 @@ class Node:
         self.hangs_up = False
         self.reads_slowly = False
         self.dead_connections = 0
-        """The number of initial connections that drop all requests, as if a firewall had forgotten them."""
+        """The node ignores all requests on its first `dead_connections` connections, as if a firewall had dropped them."""
         self.dropped: list[Any] = []
         self._listener = socket.socket()
         # A small receive buffer keeps unread data queued at the sender.

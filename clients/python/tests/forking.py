@@ -20,11 +20,11 @@ class Child:
                 sender.send(function())
             except Exception as error:  # noqa: BLE001 (the parent raises it)
                 sender.send(error)
-            os._exit(0)  # The parent's exit handlers stop the cluster.
+            os._exit(0)  # Skip the inherited exit handlers, which would stop the test cluster.
 
         self._process = context.Process(target=run, daemon=True)
         with warnings.catch_warnings():
-            # Forking a process that has threads is the subject of these tests.
+            # Suppress the warning about forking a process that has threads, because these tests do so on purpose.
             warnings.simplefilter("ignore", DeprecationWarning)
             self._process.start()
         sender.close()

@@ -11,7 +11,7 @@ FILES = {"_client.py", "_elections.py", "_locks.py", "_runner.py", "_sessions.py
 
 
 def interrupt_at(line: int, function: Callable[[], object]) -> bool:
-    """Calls the function, and interrupts it before the given number of executed lines. Returns whether it got that far."""
+    """Calls `function`, and raises `KeyboardInterrupt` in it after about `line` executed lines. Returns whether it was interrupted."""
     remaining = line
 
     def trace(frame: FrameType, event: str, _: Any) -> Any:

@@ -32,7 +32,7 @@ def advance(flow: Flow[Any], outcome: Any = None) -> Any:
 
 
 class Script:
-    """Feeds a core scripted responses in order, and records its requests."""
+    """Runs the client's calls against a list of scripted responses, and records the requests that they send."""
 
     def __init__(self, *endpoints: str) -> None:
         self.core = Core(endpoints or ("a:1", "b:1", "c:1"), 5.0, None, Random(1))
@@ -40,12 +40,12 @@ class Script:
         self.sent: list[tuple[str, Any]] = []
         self.forwardable: list[bool] = []
         self.statuses: Iterator[Any] = iter(())
-        """The replies to status requests, which `sent` omits."""
+        """The scripted replies to status requests. Status requests are not recorded in `sent`."""
         self.runs_background = False
         """Whether queued background work runs to completion as soon as the call under test waits."""
 
     def play(self, flow: Flow[T], responses: Iterable[Answer]) -> T:
-        """Runs a flow to completion. It must not need more responses than given, and must use all of them if they are a list."""
+        """Runs a call's generator to completion with scripted `responses`. Fails if they run out, or if a list of them is not used up."""
         left, outcome = iter(responses), None
         while True:
             try:

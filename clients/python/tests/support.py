@@ -22,14 +22,14 @@ GOLDEN = os.path.join(ROOT, "protocol", "tests", "golden")
 TIMEOUT = 30.0
 """How many seconds any cluster operation may take before a test fails."""
 
-# asyncio tests run in debug mode, which logs every slow step, and a busy machine has many.
+# Silence asyncio's warnings about slow callbacks. Its debug mode is on in tests, and logs many of them on a busy machine.
 logging.getLogger("asyncio").setLevel(logging.ERROR)
 
 sys.path.insert(0, PACKAGE)
 
 from holdfast_client import _locks, _protocol
 
-# These tests kill nodes but never hang them, so a silent node is only starved of CPU.
+# Lengthen the client's timeouts. These tests never hang a node, so a silent node is only short of CPU time.
 _protocol.DEAD_SECONDS = TIMEOUT
 _locks.REPLY_GRACE_SECONDS = _locks.OPEN_SECONDS_MIN = TIMEOUT
 

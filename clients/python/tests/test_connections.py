@@ -171,7 +171,7 @@ class Connections(unittest.TestCase):
 
 class Interrupts(unittest.TestCase):
     def setUp(self) -> None:
-        # A process that a shell script starts in the background ignores SIGINT.
+        # Install the default SIGINT handler, because a process ignores SIGINT if a shell script starts it in the background.
         before = signal.signal(signal.SIGINT, signal.default_int_handler)
         self.addCleanup(signal.signal, signal.SIGINT, before)
 

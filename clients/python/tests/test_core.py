@@ -41,18 +41,19 @@ class Retries(unittest.TestCase):
         self.assertEqual(self.script.forwardable, [False, False, False, True, True])
 
     def test_follower_behind_the_leaders_advertised_address_forwards(self) -> None:
-        # Regression: behind a load balancer the client asked the same follower again without the relay flag until the timeout.
+        # Regression: behind a load balancer, the client retried at the same follower until the timeout and never asked it to forward.
         self.assertEqual(self.put(refusal(Code.NOT_LEADER, leader="a:1"), m.PutDone(9)), 9)
         self.assertEqual([address for address, _ in self.script.sent], ["a:1", "a:1"])
         self.assertEqual(self.script.forwardable, [False, True])
 
     def test_followers_that_redirect_to_each_other_forward(self) -> None:
-        # Regression: addresses that lead to the wrong nodes sent the client in a circle.
+        # Regression: the advertised addresses led to the wrong nodes, and the client followed their redirects in a loop.
         self.put(refusal(Code.NOT_LEADER, leader="b:1"), refusal(Code.NOT_LEADER, leader="a:1"), m.PutDone(9))
         self.assertEqual(self.script.forwardable, [False, False, True])
 
     def test_follower_forwards_if_the_leaders_address_rejects_the_client(self) -> None:
-        # Regression: only a refused connection led to relaying, not a certificate that lacks the advertised address.
+        # Regression: the client used forwarding only if the leader refused the connection. It did not if the leader's certificate
+        # lacked the advertised address.
         for code in (Code.UNAUTHENTICATED, Code.WRONG_CLUSTER, Code.UNSUPPORTED_VERSION):
             with self.subTest(code.name):
                 self.setUp()
@@ -71,7 +72,7 @@ class Retries(unittest.TestCase):
         self.assertEqual(caught.exception.code, Code.UNAUTHENTICATED)
 
     def test_next_call_avoids_a_leader_that_did_not_accept_a_connection_in_time(self) -> None:
-        # Regression: calls with a short timeout each spent all of it on connecting to the leader.
+        # Regression: every call with a short timeout spent its whole timeout trying to connect to the unreachable leader.
         def time_out() -> m.Error:
             self.script.core.now += 5
             return Unreachable(Code.TIMEOUT, m.Certainty.NOT_DONE, "no connection in time")

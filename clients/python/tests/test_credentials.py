@@ -63,13 +63,13 @@ class CertificateAuthorities(InDirectory):
         client.do_handshake()
 
     def test_intermediate_ca_is_trusted_without_its_root(self) -> None:
-        # Regression: before Python 3.13 this failed with "unable to get issuer certificate".
+        # Regression: before Python 3.13, the TLS handshake failed with "unable to get issuer certificate".
         self.issue("intermediate", "ca", "root")
         self.issue("node", "node", "intermediate")
         self.handshake("intermediate")
 
     def test_root_without_key_usage_is_trusted(self) -> None:
-        # Regression: since Python 3.13 this failed with "CA cert does not include key usage extension".
+        # Regression: since Python 3.13, the TLS handshake failed with "CA cert does not include key usage extension".
         self.issue("node", "node", "root")
         self.handshake("root")
 
@@ -86,7 +86,7 @@ class SecretFiles(InDirectory):
             return Credentials(None, None, None, None, None, None).login("127.0.0.1:1")
 
     def test_token_is_trimmed_but_a_password_is_not(self) -> None:
-        # Regression: a trailing space made a valid token unknown.
+        # Regression: a valid token was rejected if its file had a trailing space.
         self.assertEqual(self.login(b" token \t\r\n"), self.login(b"token"))
         self.assertTrue(self.login(b" password \n", "app").endswith(b" password "))
 

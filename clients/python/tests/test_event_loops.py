@@ -31,7 +31,7 @@ class EventLoops(unittest.TestCase):
         run(lock.release())
 
     def test_client_works_in_one_loop_after_another(self) -> None:
-        # Regression: the second loop reused a transport of the first: the write was stored, but raised OutcomeUnknown.
+        # Regression: the second event loop reused a transport of the first. The write was stored, but raised OutcomeUnknown.
         self.check_successive_loops(asyncio.run)
 
     def test_client_works_in_one_uvloop_after_another(self) -> None:
@@ -84,7 +84,7 @@ class EventLoops(unittest.TestCase):
 
 class IdleSessions(unittest.TestCase):
     def test_idle_sessions_add_no_work_to_a_call(self) -> None:
-        # Regression: after each step the runner evaluated the condition of every waiting flow.
+        # Regression: after each I/O step, the client checked every waiting background task, so idle sessions slowed down all calls.
         replies = {m.Get: GOT, m.SessionOpen: m.SessionOpened(5, 1, 86_400_000), m.SessionClose: m.SessionClosed(True), m.Ping: m.Pong()}
         node = Node(lambda request: replies[type(request)])
         self.addCleanup(node.close)

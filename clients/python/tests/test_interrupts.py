@@ -42,7 +42,7 @@ class Interrupts(unittest.TestCase):
             pool.submit(wait_for, lambda: not list(locks(KeyRange.prefix("interrupted/"))), "the release of all locks").result()
 
     def test_interrupt_leaks_no_lock_with_a_private_session(self) -> None:
-        # Regression: an interrupt between two steps left the lock held and its session alive.
+        # Regression: an interrupt between two I/O steps of a call left the lock held and its session alive.
         self.check(lambda name: self.client.lock(name, ttl=600))
 
     def test_interrupt_leaks_no_lock_of_a_shared_session(self) -> None:

@@ -1,4 +1,4 @@
-"""No session listener can stop the keep-alive or silence another listener."""
+"""A misbehaving session listener cannot stop keep-alives or keep other listeners from being called."""
 
 from __future__ import annotations
 

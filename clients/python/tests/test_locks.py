@@ -214,7 +214,7 @@ class Timeouts(unittest.TestCase):
                 self.assert_ends_early(client.lock("a"))
 
     def test_timeout_covers_a_node_that_does_not_reply(self) -> None:
-        # Regression: the client waited for the reply for its own timeout, in addition to that of the acquire.
+        # Regression: if the node did not reply, an acquire waited for the client's timeout in addition to the acquire's timeout.
         replies = {m.SessionOpen: m.SessionOpened(5, 1, 600_000), m.SessionClose: m.SessionClosed(True), m.Ping: m.Pong()}
         node = Node(lambda request: replies.get(type(request)))
         self.addCleanup(node.close)

@@ -43,8 +43,8 @@ class Errors(unittest.TestCase):
         self.assertEqual(self.script.messages()[-1], first)
 
     def test_conflict_of_a_repeated_commit_is_unknown_if_the_first_may_be_stored(self) -> None:
-        # Regression: the repetition conflicted with its own first attempt and returned False, so the loop applied the change
-        # twice.
+        # Regression: a resent commit conflicted with its own first attempt and returned False. The application's retry loop then
+        # applied the change twice.
         self.assertRaises(OutcomeUnknown, self.script.play, self.draft.commit(), [BROKEN])
         self.assertRaises(OutcomeUnknown, self.script.play, self.draft.commit(), [CONFLICT])
         self.draft.write("sum", "80")

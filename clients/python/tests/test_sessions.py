@@ -49,7 +49,7 @@ class Scripted(unittest.TestCase):
         self.lock = LockState(self.core, JOB, self.session, 9.0, None)
 
     def listen(self, function: Callable[[State], object]) -> None:
-        """Registers a listener that is called at the moment of the change, since the script has no concurrency."""
+        """Registers a session listener that is called synchronously, because scripted tests run no concurrent background work."""
 
         class Immediate(Listener):
             def notify(self, core: object, state: State) -> None:

@@ -174,7 +174,7 @@ class Stress(unittest.TestCase):
         finally:
             is_armed = False
             signal.setitimer(signal.ITIMER_REAL, 0)
-            # A signal that is still pending must not meet the default action, which ends the process.
+            # Keep a handler installed. With the default action, a SIGALRM that is still pending would end the process.
             signal.signal(signal.SIGALRM, previous if callable(previous) else interrupt)
 
     @in_rounds

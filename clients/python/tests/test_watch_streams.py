@@ -38,7 +38,7 @@ MEBIBYTE = b"x" * (1 << 20)
 
 
 class WatchNode(Node):
-    """Serves long polls and streams. Every watch matches every event, and each frame has at most one event."""
+    """A fake node that serves long polls and watch streams. Every watch matches every event. Each reply has at most one event."""
 
     def __init__(self) -> None:
         self.version = 4
@@ -330,7 +330,7 @@ class ThreadStreams(unittest.TestCase):
 
 
 class TaskStreams(ThreadStreams):
-    """The same tests for the asyncio client, whose event loop runs in another thread."""
+    """Runs the tests of `ThreadStreams` with the asyncio client, whose event loop runs in another thread."""
 
     def connect(self) -> Any:
         self.loop = asyncio.new_event_loop()

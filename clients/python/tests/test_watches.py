@@ -59,7 +59,7 @@ class Scripted(unittest.TestCase):
         self.assertEqual(set(self.asked_after()), {None, ChangePosition(4)})
 
     def start_long_poll(self) -> Flow[None]:
-        """Lets a `next` time out at revision 8, and returns its long poll, which was sent from revision 4."""
+        """Starts a background long poll from revision 4 and returns it. The `next` call that started it times out at revision 8."""
         waiting = self.stream.next(2.0)
         advance(waiting)
         poll = self.script.core.spawned.pop()
