@@ -27,9 +27,9 @@ struct Disk {
 }
 
 impl Disk {
-    /// Applies a write. The order matters, because a crash may leave any prefix of these steps. A
-    /// real disk sets `finished` later, once the device confirms that this write and all earlier
-    /// ones are durable.
+    /// Stores a write and marks it as durable. The order of the steps matters, because a crash may
+    /// leave any prefix of them. A real disk sets `finished` later, once the device confirms that
+    /// this write and all earlier ones are durable.
     fn write(&mut self, write: &Write) {
         self.hard_state = write.hard_state.unwrap_or(self.hard_state);
         if let Some(from) = write.truncate_from {
@@ -113,7 +113,8 @@ impl Node {
             }
             self.raft.applied(batch.last());
         }
-        // 5. Read back entries that the core has evicted: at least one, and more if they fit.
+        // 5. Read the entries that the core has evicted from its cache. A response needs at least
+        //    one entry, and may have more if they fit.
         for load in out.loads.drain(..) {
             let entry = self.disk.log[position(load.first)].clone();
             self.raft.loaded(load.id, Some(vec![entry]));

@@ -21,8 +21,8 @@ pub enum Kind {
     Noop,
     /// A [`Membership`](crate::Membership), encoded. Always alone in its batch.
     Membership,
-    /// Ends one member's recovery from possible data loss: the member votes again once it durably
-    /// holds this entry and the entry is committed. The payload is the node ID and the
+    /// Ends one member's recovery from possible data loss. The member votes again once this entry
+    /// is committed and is durable on that member. The payload is the node ID and the
     /// [`RecoveryId`], each a little-endian u64. Always alone in its batch.
     Barrier,
 }
@@ -39,18 +39,19 @@ pub(crate) fn barrier_for(id: NodeId, recovery_id: RecoveryId) -> Bytes {
     payload.freeze()
 }
 
-/// Contiguous entries of one term and one kind, at least one. Cloning and slicing cost two
-/// reference counts, whatever the length. Two batches are equal when their entries are.
+/// One or more contiguous log entries of one term and one kind. Cloning or slicing a batch
+/// increments at most two reference counts, whatever its length. Two batches are equal if their
+/// entries are equal.
 #[derive(Clone)]
 pub struct Batch {
     term: Term,
     first: LogIndex,
     kind: Kind,
-    /// The end offset of each payload in `body`, before slicing. `None` if `body` is a single
-    /// payload.
+    /// The end offset of each payload in `body`. Slicing the batch does not change this list.
+    /// `None` if `body` is a single payload.
     ends: Option<Arc<[u32]>>,
-    /// The positions in `ends` of this batch's entries. A slice shares `ends` and `body` with the
-    /// original batch and narrows only this range.
+    /// The range of `ends` that belongs to this batch's entries. A slice shares `ends` and `body`
+    /// with the original batch and narrows only this range.
     view: Range<u32>,
     body: Bytes,
 }
@@ -170,7 +171,8 @@ impl Batch {
         (self.first.0..=self.last().0).map(|index| (LogIndex(index), self.payload(LogIndex(index))))
     }
 
-    /// The end of each payload within [`Batch::body`], as [`Batch::from_body`] takes it.
+    /// Returns the end offset of each payload within [`Batch::body`]. [`Batch::from_body`] expects
+    /// the same format.
     pub fn ends(&self) -> impl ExactSizeIterator<Item = u32> + '_ {
         let start = self.start_of(self.view.start);
         (0..self.len()).map(move |at| {
@@ -179,7 +181,7 @@ impl Batch {
         })
     }
 
-    /// The payloads back to back, not copied.
+    /// Returns the concatenated payloads without copying them.
     pub fn body(&self) -> Bytes {
         let range = self.start_of(self.view.start)..self.end_of(self.view.end - 1);
         self.body.slice(range.start as usize..range.end as usize)

@@ -58,8 +58,8 @@ impl Candidate {
         Candidate { has_requested: false, transfer, granted: Vec::new() }
     }
 
-    /// Requests votes once the candidate's own vote is durable. A candidate that requested votes
-    /// earlier could be elected, crash, forget the term, and campaign in the same term again.
+    /// Requests votes once the candidate's own vote is durable. If it requested them earlier, it
+    /// could win, crash, forget the term, and campaign in the same term again.
     pub(crate) fn maybe_request_votes(&mut self, core: &mut Core) -> Option<Next> {
         let durable = core.log.durable();
         let is_vote_durable = durable.hard_state == core.hard_state();

@@ -4,9 +4,9 @@ use crate::mutant::Bugs;
 use crate::{LogIndex, Micros, NodeId, RecoverError};
 
 /// The configuration of one node. Start from [`Config::new`];
-/// [`Raft::recover`](crate::Raft::recover) rejects values that are out of range. Members may differ
-/// in everything but `entry_bytes_max`, though very different election timeouts slow down
-/// elections.
+/// [`Raft::recover`](crate::Raft::recover) rejects values that are out of range. `entry_bytes_max`
+/// and `lease` must be equal on all members. The other values may differ, but very different
+/// election timeouts slow down elections.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Config {
     /// The ID of this node. Not 0.
@@ -37,22 +37,24 @@ pub struct Config {
     /// The largest payload of one entry. Must be equal on all members: a follower cannot store a
     /// larger entry, and closes the connection that delivers one.
     pub entry_bytes_max: u32,
-    /// The limit on payload bytes in one [`Ready::committed`](crate::Ready::committed). It is
-    /// exceeded only by a single larger entry, or by the entries of one [`Load`](crate::Load). At
-    /// least 1.
+    /// The limit on payload bytes in one [`Ready::committed`](crate::Ready::committed). At least 1.
+    /// A single larger entry may exceed the limit, and so may the entries read from disk by one
+    /// [`Load`](crate::Load).
     pub committed_bytes_per_ready: u64,
-    /// The limit on reads waiting for their read index. Further reads are rejected. At least 1.
+    /// The maximum number of reads that may wait for a read index. Further reads are rejected. At
+    /// least 1.
     pub reads_max: u32,
     /// The limit on payload bytes requested in one [`Load`](crate::Load). At least 1.
     pub load_bytes_max: u32,
-    /// The leader lease: how long the leader may serve reads without confirming its leadership by a
-    /// round of heartbeats, counted from sending a heartbeat that a commit quorum has acknowledged.
-    /// With `None`, every read waits for such a round. Must be equal on all members.
+    /// The duration of the leader lease. During the lease, the leader serves reads without
+    /// confirming its leadership by a round of heartbeats. The lease starts when a heartbeat is
+    /// sent, and is valid once a commit quorum acknowledges that heartbeat. With `None`, every read
+    /// waits for a round of heartbeats. Must be equal on all members.
     ///
-    /// Lease reads depend on clocks. A member that has acknowledged a heartbeat votes for no other
-    /// leader for `election_ticks - 1` ticks of its own clock. The lease must be shorter than that
-    /// period by more than the clocks of any two members can drift apart during it, and may be at
-    /// most 90% of the period.
+    /// Lease reads depend on clocks. After acknowledging a heartbeat, a member votes for no other
+    /// leader for `election_ticks - 1` ticks of its own clock. The lease may be at most 90% of that
+    /// period. The remaining margin must exceed the clock drift between any two members during the
+    /// period.
     pub lease: Option<Micros>,
     /// The deliberate bug to inject, for checking that the tests catch it.
     #[cfg(feature = "mutants")]

@@ -35,7 +35,8 @@ pub(crate) struct Core {
     pub(crate) log: Log,
     term: Term,
     vote: Option<NodeId>,
-    /// The candidate to reply to once this node's vote is durable.
+    /// The candidate that this node has voted for but not yet replied to. The reply is sent once
+    /// the vote is durable.
     vote_reply_due: Option<NodeId>,
     commit_index: LogIndex,
     /// The last entry handed to the caller for applying.
@@ -44,8 +45,8 @@ pub(crate) struct Core {
     replay: Replay,
     install: Option<Install>,
     recovering: Option<Recovering>,
-    /// Whether an unreadable entry in this node's log may contain a newer membership. If so, the
-    /// node must not lead or campaign.
+    /// True if this node's membership is outdated because a newer membership entry in its log is
+    /// unreadable. The node must then not lead or campaign.
     pub(crate) lacks_members: bool,
     /// How many bytes of entries this node has space for. Replies report this value to the leader
     /// for flow control.
@@ -61,8 +62,8 @@ pub(crate) struct Core {
     failover: Option<FastFailover>,
     /// With leases enabled, the node grants no vote to a new leader before this tick.
     vote_withheld_until: u64,
-    /// The tick since which this node has known no leader. While a leader is alive, this is the
-    /// future tick at which its last heartbeat times out.
+    /// The tick since which this node has had no leader. While a leader is alive, this tick is in
+    /// the future: it is when the leader's last heartbeat times out.
     leaderless_since: u64,
     /// The tick at which the disk last made progress.
     disk_progress_at: u64,
@@ -72,8 +73,8 @@ pub(crate) struct Core {
     /// The number of the newest read round: a round of heartbeats that confirms leadership for
     /// pending reads.
     round: Round,
-    /// The last ID assigned to a log read (`Load`), a snapshot send or install, or a read-index
-    /// request.
+    /// The most recently assigned request ID. Log reads (`Load`), snapshot sends, snapshot installs
+    /// and read-index requests all share this counter.
     last_assigned_id: u64,
     /// Output collected for the next `ready` call.
     out: Ready,
@@ -295,7 +296,8 @@ impl Core {
         self.out.snapshots.push(order);
     }
 
-    /// Completes the caller's reads with `outcome`.
+    /// Completes the read-index requests `tokens`. The caller receives `outcome` for each of them
+    /// in the next `Ready`.
     pub(crate) fn complete_reads(
         &mut self,
         tokens: impl IntoIterator<Item = ReadToken>,

@@ -56,7 +56,8 @@ pub enum StepError {
     /// The message contradicts an earlier message from the same leader in the same term.
     #[error("an append replaces entry {index}, which the leader already sent in this term")]
     ReplacesMatched { index: LogIndex },
-    /// The message contradicts entries that are known to match the sender's log.
+    /// The message conflicts with an entry in this node's log, although that entry is known to
+    /// match the sender's log.
     #[error("an append's previous entry {index} conflicts with the entry that is known to match")]
     ContradictsMatched { index: LogIndex },
     /// An entry exceeds this node's size limit, because the sender has a higher one.

@@ -10,14 +10,15 @@ use crate::{
     SnapshotMeta, StepError,
 };
 
-/// Whether the leader may base a lease on this node's replies, judging by its heartbeats. The value
-/// only changes in declaration order, from `Unknown` towards `Possible`.
+/// Whether the leader may use this follower's replies to hold a lease. The follower infers this
+/// from the leader's heartbeats. The value only changes in declaration order, from `Unknown`
+/// towards `Possible`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum LeaderLease {
     /// No heartbeat has arrived yet. The leader may still hold a lease based on a reply that this
     /// node sent before it restarted.
     Unknown,
-    /// No heartbeat has carried a send time, so the leader does not use leases.
+    /// The leader does not use leases: none of its heartbeats has carried a send time.
     Waived,
     Possible,
 }
@@ -35,7 +36,8 @@ pub(crate) struct Follower {
     matched: LogIndex,
     /// The last index acknowledged on the current connection to the leader.
     acknowledged: Option<LogIndex>,
-    /// An acknowledgement is due once the entries up to this index are durable.
+    /// The follower sends its next acknowledgement once the entries up to this index are durable.
+    /// `None` if no acknowledgement is scheduled.
     ack_due_at: Option<LogIndex>,
     /// Reads that are waiting for a read index from the leader.
     reads: PendingReads,
@@ -70,8 +72,8 @@ impl Follower {
         (self.leader, self.heard) = (Some(leader), Some(core.ticks()));
     }
 
-    /// Whether the leader sent a message within the election timeout. A non-voting follower
-    /// remembers its last leader indefinitely, so `leader` alone does not show this.
+    /// Returns true if the leader sent a message within the election timeout. A known leader is not
+    /// necessarily alive, because a non-voting follower remembers its last leader indefinitely.
     pub(crate) fn hears_its_leader(&self, core: &Core) -> bool {
         self.heard.is_some_and(|heard| core.is_recent(heard))
     }
@@ -85,10 +87,12 @@ impl Follower {
         }
     }
 
-    /// Starts an early election (fast failover) if `peer` is the leader and its connection broke
-    /// without being replaced. Waiting an election timeout for a dead leader is pointless, and a
-    /// live leader is protected by the followers that still hear it. If the leader may hold a
-    /// lease, the node must wait regardless of the connection.
+    /// Starts an early election (fast failover) if `peer` is the leader. Called when the connection
+    /// to `peer` broke and was not replaced.
+    ///
+    /// If the leader is dead, waiting for the election timeout is pointless. If it is alive, the
+    /// followers that still hear it reject the pre-vote. If the leader may hold a lease, this node
+    /// must wait for the timeout anyway.
     pub(crate) fn suspect(&mut self, core: &mut Core, peer: NodeId) {
         let is_free = self.leader_lease == LeaderLease::Waived && !core.withholds_vote();
         if self.leader == Some(peer) && (is_free || core.bugs().lease_ends_with_link()) {
@@ -137,8 +141,8 @@ impl Follower {
         core.check_against_install(upto, batches)?;
         merge(core, conflict.or(injected_truncation(core, upto, batches)), batches);
         self.matched = self.matched.max(upto);
-        // Entries and probes need a reply; a commit notice does not. Probes and notices are both
-        // empty appends, and one that does not advance the commit index is a probe.
+        // Appends with entries need a reply, and so do probes. A notice of a new commit index does
+        // not. Probes and notices are both empty appends; only a notice advances the commit index.
         let is_notice = batches.is_empty()
             && commit.min(self.matched) > core.commit_index()
             && self.acknowledged.is_some_and(|acknowledged| prev.index <= acknowledged);
@@ -250,12 +254,14 @@ fn merge(core: &mut Core, conflict: Option<LogIndex>, batches: &[Batch]) {
 
 // Follower decisions that mutation tests can alter; see `raft/src/mutant.rs`.
 impl Follower {
-    /// The highest index that may be committed. Entries after `matched` may be from another leader.
+    /// The highest index that this follower may mark as committed. Entries after `matched` may be
+    /// from another leader.
     fn committable_index(&self, core: &Core) -> LogIndex {
         if core.bugs().commits_beyond_matched() { core.log.last_index() } else { self.matched }
     }
 
-    /// The last index up to which the log matches the leader's, is durable and is readable.
+    /// The highest index that this follower may acknowledge. All entries up to it match the
+    /// leader's log, are durable and are readable.
     fn acknowledgeable_index(&self, core: &Core) -> LogIndex {
         let bugs = core.bugs();
         let intact = core.log.intact_index();
@@ -268,8 +274,8 @@ fn term_is_durable(core: &Core) -> bool {
     core.log.durable().hard_state.term == core.term() || core.bugs().ack_without_durable_term()
 }
 
-/// For mutation tests: the index at which an injected bug truncates entries that do not conflict.
-/// `None` if no such bug is enabled.
+/// For mutation tests: returns the index from which a deliberate bug wrongly truncates the log.
+/// Returns `None` if no such bug applies.
 fn injected_truncation(core: &Core, upto: LogIndex, batches: &[Batch]) -> Option<LogIndex> {
     let bugs = core.bugs();
     let cuts = if batches.is_empty() {

@@ -31,13 +31,13 @@ pub(crate) struct Leader {
     progress: Vec<Progress>,
     reads: Reads,
     transfer: Option<Transfer>,
-    /// Whether this leader has sent `TimeoutNow` in its term. If so, it may no longer serve reads
-    /// from its lease.
+    /// Whether this leader has sent `TimeoutNow` in its term. If so, it may no longer use its lease
+    /// to serve reads.
     has_sent_timeout_now: bool,
     /// The index of the no-op that this leader appended as the first entry of its term.
     noop: LogIndex,
-    /// The indices of entries proposed with `propose_long` (slow to apply) that the leader has not
-    /// applied yet.
+    /// The indices of the slow-to-apply entries that the leader has not applied yet. Such entries
+    /// come from `propose_long`.
     long: VecDeque<LogIndex>,
     /// The tick at which the leader next sends heartbeats.
     heartbeat_at: u64,
@@ -70,8 +70,8 @@ impl Leader {
         }
         self.reprobe_silent_peers(core);
         self.append_barriers(core);
-        // A membership change may have shrunk the quorum to peers that already confirmed the
-        // pending reads.
+        // A membership change may have shrunk the quorum, so the replies already received may now
+        // be enough to confirm the pending reads.
         self.maybe_complete_rounds(core);
         if core.ticks() >= self.heartbeat_at {
             self.send_heartbeats(core);
@@ -79,7 +79,7 @@ impl Leader {
         None
     }
 
-    /// Sends everything that is due: heartbeats that confirm pending reads, appends, and
+    /// Sends all messages that are due: appends, heartbeats to confirm pending reads, and
     /// `TimeoutNow` for a leadership transfer.
     pub(crate) fn ready(&mut self, core: &mut Core) {
         while self.long.pop_front_if(|long| *long <= core.applied_index()).is_some() {}
@@ -137,7 +137,8 @@ impl Leader {
         self.peer(id).map(|progress| progress.status(core))
     }
 
-    /// The lowest last index among the snapshots that are being sent to peers, if any.
+    /// Returns the last index of the oldest snapshot that is being sent to a peer, if any. The
+    /// entries after that index must stay in the log, so that the peer can catch up.
     pub(crate) fn oldest_offer(&self) -> Option<LogIndex> {
         let offers = self.progress.iter().filter_map(|progress| match progress.state {
             State::Snapshot { offered, .. } => offered,
@@ -152,8 +153,9 @@ impl Leader {
         self.progress.iter().for_each(|progress| progress.send_heartbeat(core, announced));
     }
 
-    /// The largest value that a commit quorum has reached. The leader contributes `own`, and each
-    /// peer contributes the result of `of`, unless it is recovering from data loss.
+    /// Returns the largest value that a commit quorum has reached, for a per-member value such as
+    /// the match index. `own` is the leader's value, and `of` returns a peer's value. Peers that
+    /// are recovering from data loss do not count.
     fn reached_by_quorum<T: Ord + Copy + Default>(
         &self,
         core: &Core,
@@ -166,7 +168,8 @@ impl Leader {
         })
     }
 
-    /// The most bytes of entries that every member of some commit quorum has space for.
+    /// Returns how many bytes of new entries a commit quorum has space for, according to the free
+    /// space that each member reports.
     pub(crate) fn quorum_credit_bytes(&self, core: &Core) -> u32 {
         self.reached_by_quorum(core, core.credit_bytes, |peer| peer.report.credit_bytes)
     }
@@ -199,9 +202,10 @@ impl Leader {
         Ok(id)
     }
 
-    /// The last entry whose effects may be visible on another node. The commit of a slow-to-apply
-    /// entry is not announced until the leader has applied it, so until then the leader's own reads
-    /// need not wait for that entry.
+    /// Returns the last entry whose effects may be visible on another node. This is the commit
+    /// index, unless a slow-to-apply entry holds it back. The leader announces such an entry's
+    /// commit only after applying it. Until then, the leader's own reads need not wait for the
+    /// entry.
     fn visible_index(&self, core: &Core) -> LogIndex {
         let commit = core.commit_index();
         let long = self.long.iter().find(|long| **long > core.applied_index());

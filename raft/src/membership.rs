@@ -50,8 +50,8 @@ impl Voters {
         Voters { quorums: Quorums::majority(ids.len()), ids }
     }
 
-    /// The largest value that at least `quorum` voters have reached, where `value` gives each
-    /// voter's value.
+    /// Returns the largest value that at least `quorum` voters have reached. `value` returns each
+    /// voter's value, such as its match index.
     fn reached<T: Ord + Copy + Default>(&self, quorum: u8, value: &impl Fn(NodeId) -> T) -> T {
         let mut values = [T::default(); VOTERS_MAX];
         let values = &mut values[..self.ids.len()];
@@ -199,8 +199,8 @@ impl Membership {
         std::iter::once(&self.voters).chain(&self.outgoing)
     }
 
-    /// The largest value that a commit quorum has reached, in both voter sets during joint
-    /// consensus.
+    /// Returns the largest value, such as a match index, that a commit quorum has reached. During
+    /// joint consensus, a quorum of each voter set must have reached it.
     pub(crate) fn reached_by_commit_quorum<T: Ord + Copy + Default>(
         &self,
         value: impl Fn(NodeId) -> T,

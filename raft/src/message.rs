@@ -108,8 +108,9 @@ pub enum AppendOutcome {
     Rejected {
         /// The `prev` of the rejected append, which lets the leader detect a stale rejection.
         prev: LogId,
-        /// Where the logs may still agree: the follower's last entry with index and term at most
-        /// those of the rejected append's `prev`, never below the follower's commit index.
+        /// Tells the leader where the logs may still agree. This is the follower's last entry whose
+        /// index and term do not exceed those of `prev`. It is never below the follower's commit
+        /// index.
         hint: LogId,
     },
 }

@@ -81,8 +81,8 @@ mutants! {
     WindowKeptOnPeerLost window_kept_on_peer_lost
     /// Installing a snapshot keeps later entries that conflict with it.
     InstallKeepsConflictingTail install_keeps_conflicting_tail
-    /// The leader uses entries from a disk read that it requested for an earlier connection to the
-    /// peer.
+    /// The leader accepts the result of a stale disk read, which it requested during an earlier
+    /// connection to the peer.
     StaleLoadAccepted stale_load_accepted
     /// Voters change in one step, without joint consensus.
     ChangeInOneStep change_in_one_step
@@ -125,8 +125,8 @@ mutants! {
     HandsOutUnapplied hands_out_unapplied
     /// Entries stay in memory until they are handed out for applying.
     UnappliedKept unapplied_kept
-    /// A node does not detect data loss when the leader's match index for it is beyond the end of
-    /// its log.
+    /// A node fails to detect data loss, although its log ends before the index that it has
+    /// acknowledged to the leader.
     LossIgnored loss_ignored
     /// A peer's acknowledgements still count after its connection is lost.
     LostPeerCounts lost_peer_counts

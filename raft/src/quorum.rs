@@ -2,8 +2,9 @@
 //!
 //! Elections and commits may use different quorum sizes (Howard, Malkhi and Spiegelman, *Flexible
 //! Paxos*, 2016). Every election quorum must intersect every commit quorum, so that a new leader
-//! has all committed entries, and every other election quorum, so that a term has one leader. Read
-//! rounds and the leader's quorum check use commit quorums, because every election intersects one.
+//! has all committed entries. Any two election quorums must also intersect, so that a term has one
+//! leader. The leader uses commit quorums to confirm reads and to check its quorum, because every
+//! election quorum intersects them.
 
 /// The maximum number of voters in one set.
 pub const VOTERS_MAX: usize = 9;
@@ -47,8 +48,8 @@ impl Quorums {
     }
 }
 
-/// The largest value that at least `quorum` of `values`, one per voter, have reached. Reorders
-/// `values`.
+/// Returns the largest value that at least `quorum` voters have reached. `values` has one element
+/// per voter, and is reordered.
 ///
 /// Requires: `1 <= quorum <= values.len()`.
 pub(crate) fn reached<T: Ord>(values: &mut [T], quorum: u8) -> &T {

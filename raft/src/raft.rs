@@ -36,18 +36,18 @@ enum Role {
 }
 
 impl Raft {
-    /// Builds a node from its stored state, which must include a membership. `seed` only determines
-    /// election timeouts and the IDs of recoveries from data loss; use a different seed for every
-    /// node and every start.
+    /// Builds a node from its stored state, which must include a membership. `seed` is used only to
+    /// randomize election timeouts and recovery IDs. Use a different seed for every node and every
+    /// start.
     pub fn recover(config: Config, stored: Stored, seed: u64) -> Result<Raft, RecoverError> {
         let core = Core::recover(config, stored, seed)?;
         Ok(Raft { role: Role::Follower(Follower::new(&core)), core })
     }
 
     /// Advances the timers by one tick. Call it every [`Config::tick`], at most once per event-loop
-    /// iteration and after that iteration's messages, so that a process pause is not mistaken for a
-    /// silent leader. `now` is the caller's monotonic clock; a value below the previous one is
-    /// ignored.
+    /// iteration, and after that iteration's messages. This order keeps a process pause from being
+    /// mistaken for a silent leader. `now` is the caller's monotonic clock; a value below the
+    /// previous one is ignored.
     pub fn tick(&mut self, now: Micros) {
         let core = &mut self.core;
         core.tick(now);
@@ -130,8 +130,8 @@ impl Raft {
         }
         if term > self.core.term() {
             if is_vote && self.hears_a_leader() {
-                // A candidate that cannot reach the leader must not unseat a leader that this node
-                // still hears.
+                // This node still hears the leader, so ignore the vote request. A candidate must
+                // not unseat a live leader just because it cannot reach that leader.
                 return false;
             }
             self.change_role(Some(Next::Follower { term }));
@@ -140,7 +140,8 @@ impl Raft {
     }
 
     /// Passes a message of the current term to the role that handles it. Only the leader sends
-    /// appends, heartbeats and snapshot offers, so for those the node first follows the sender.
+    /// appends, heartbeats and snapshot offers. On such a message, this node first becomes a
+    /// follower of the sender.
     fn dispatch(&mut self, from: NodeId, message: Message) -> Result<(), StepError> {
         if let Message::Append { .. } | Message::Heartbeat { .. } | Message::Snapshot { .. } =
             message
@@ -192,8 +193,8 @@ impl Raft {
                 let hears_a_leader = self.hears_a_leader();
                 next = self.core.handle_pre_vote(from, (term, last), hears_a_leader);
             }
-            // Ignore a late reply to a request from this node's earlier role, or a request that the
-            // current role does not serve.
+            // Ignore messages that do not apply to the current role, such as late replies to
+            // requests that this node sent in an earlier role.
             (
                 _,
                 Message::Append { .. }
@@ -228,17 +229,18 @@ impl Raft {
             Role::Leader(leader) => leader.partial_message_received(core, from),
             Role::Follower(follower) if follower.leader() == Some(from) => {
                 core.wait_for_leader();
-                // Round 0 and time 0 confirm no read and no lease.
+                // Reply with round 0 and send time 0, so that the reply confirms no read and
+                // extends no lease.
                 core.send(from, core.heartbeat_reply(Round(0), Micros(0)));
             }
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
     }
 
-    /// Sets whether this node's membership is known to be outdated: a peer reports a different
-    /// membership at the same entry, so an entry that is unreadable here must have changed it. The
-    /// node neither leads nor campaigns until that entry is repaired or a snapshot arrives. Call
-    /// this before [`Raft::peer_up`] for that peer.
+    /// Sets whether this node's membership is known to be outdated. That is the case if a peer
+    /// reports a different membership at the same log entry: an entry that is unreadable on this
+    /// node must have changed the membership. The node neither leads nor campaigns until that entry
+    /// is repaired or a snapshot arrives. Call this before [`Raft::peer_up`] for that peer.
     pub fn set_lacks_members(&mut self, lacks: bool) {
         self.core.lacks_members = lacks;
         if lacks && !matches!(self.role, Role::Follower(_)) {
@@ -262,9 +264,9 @@ impl Raft {
         if let Role::Follower(follower) = &mut self.role {
             follower.hear(&self.core, from);
             if was_pre_candidate {
-                // Becoming a pre-candidate discarded any pending acknowledgement. Schedule a new
-                // one, because a leader that has sent a snapshot sends nothing more until it is
-                // acknowledged.
+                // Becoming a pre-candidate discarded any pending acknowledgement, so schedule a new
+                // one. The leader may be waiting for it: after a snapshot, the leader sends no
+                // entries until it gets an acknowledgement.
                 follower.schedule_ack(self.core.commit_index());
             }
         }
@@ -327,8 +329,8 @@ impl Raft {
     }
 
     /// Reports that a connection is lost, along with its messages in flight. Ignored unless `link`
-    /// is the current connection. If the peer was a leader without leases, this node grants votes
-    /// immediately and soon campaigns.
+    /// is the current connection. If the peer was the leader and leases are disabled, this node
+    /// starts granting votes immediately, and campaigns soon.
     pub fn peer_lost(&mut self, peer: NodeId, link: Link) {
         if self.core.link_to(peer) != Some(link) {
             return;
@@ -379,9 +381,9 @@ impl Raft {
         self.core.applied(upto);
     }
 
-    /// Completes a [`Load`](crate::Load) with at least one contiguous entry starting at the first
-    /// requested index, or with `None` if the entries are unavailable. Ignored if the load is no
-    /// longer needed.
+    /// Completes a [`Load`](crate::Load), a request to read entries from disk. `batches` must hold
+    /// one or more contiguous entries, starting at the first requested index. Pass `None` if the
+    /// entries are unavailable. Ignored if the load is no longer needed.
     pub fn loaded(&mut self, load: LoadId, batches: Option<Vec<Batch>>) {
         if self.replays(load) {
             self.core.replay(batches);
@@ -406,8 +408,9 @@ impl Raft {
         }
     }
 
-    /// Repairs the log with entries from a peer. Entries that are unreadable locally and have the
-    /// same term are rewritten ([`Write::repairs`](crate::Write::repairs)); all others are ignored.
+    /// Repairs the log with entries from a peer. A local entry is rewritten
+    /// ([`Write::repairs`](crate::Write::repairs)) if it is unreadable and the peer's copy has the
+    /// same term. All other entries in `batches` are ignored.
     pub fn repair(&mut self, batches: &[Batch]) {
         if self.core.repair(batches)
             && let Ok((leader, core)) = self.leading()
@@ -449,8 +452,8 @@ impl Raft {
 
     // Requests to a leader.
 
-    /// Borrows the leader state and the core. If this node is not the leader, the error is the
-    /// known leader.
+    /// Borrows the leader state and the core. If this node is not the leader, returns an error with
+    /// the current leader's ID, if known.
     fn leading(&mut self) -> Result<(&mut Leader, &mut Core), Option<NodeId>> {
         let known = self.leader();
         let Role::Leader(leader) = &mut self.role else { return Err(known) };
@@ -497,9 +500,9 @@ impl Raft {
         leader.transfer(core, target)
     }
 
-    /// Requests a read index: the index at or above which a read is linearizable. A follower asks
-    /// its leader. Unless this returns an error, the result arrives exactly once in
-    /// [`Ready::reads`](crate::Ready::reads). The read waits until the leader has committed an
+    /// Requests a read index. A read is linearizable once the state machine has applied that index.
+    /// A follower asks its leader. Unless this returns an error, the result arrives exactly once in
+    /// [`Ready::reads`](crate::Ready::reads). The request waits until the leader has committed an
     /// entry of its own term.
     pub fn read(&mut self, token: ReadToken) -> Result<(), ReadError> {
         match &mut self.role {

@@ -50,8 +50,8 @@ pub enum More {
     Yes,
 }
 
-/// One change of persistent state. After a crash any prefix of (hard state, reset, truncation,
-/// batches) is legal, with or without any of the repairs.
+/// One change to the persistent state. Its parts are ordered: hard state, reset, truncation,
+/// batches. A crash may leave any prefix of these parts, and any subset of the repairs.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Write {
     pub number: WriteNumber,
@@ -93,7 +93,8 @@ pub enum Lane {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ReadReady {
     pub token: ReadToken,
-    /// The read index: the read is linearizable at or above it.
+    /// The read index, or the reason why there is none. The read is linearizable once the state
+    /// machine has applied this index.
     pub outcome: Result<LogIndex, ReadError>,
 }
 
@@ -116,8 +117,9 @@ pub enum SnapshotOrder {
     Send { id: SendId, peer: NodeId, link: Link },
     /// The transfer is over: stop streaming and unpin the snapshot.
     StopSending { id: SendId },
-    /// Receive the snapshot that `from` streams as `send`, make it durable and load it, then call
-    /// [`Raft::snapshot_received`](crate::Raft::snapshot_received). Replaces an earlier install.
+    /// Receive a snapshot from the leader `from`; `send` identifies the transfer. Make the snapshot
+    /// durable, load it, and then call [`Raft::snapshot_received`](crate::Raft::snapshot_received).
+    /// Replaces an earlier install.
     Install {
         id: InstallId,
         meta: SnapshotMeta,
@@ -144,8 +146,8 @@ pub enum Event {
     LeaderReady { term: Term },
     /// The leader stepped down voluntarily.
     SteppedDown { term: Term, cause: StepDownCause },
-    /// This node is no longer the leader. Whether its proposals from `first` on will commit is
-    /// unknown.
+    /// This node is no longer the leader. Its proposals from index `first` on may or may not
+    /// commit.
     ProposalsLost {
         /// The first index that is not known to be committed.
         first: LogIndex,
@@ -211,7 +213,7 @@ pub struct PeerStatus {
     pub state: PeerState,
     /// The bytes of entries sent to the peer and not yet acknowledged.
     pub inflight_bytes: u64,
-    /// Whether the peer is connected and, if this node is the leader, has replied within the
+    /// True if the peer is connected. On the leader, the peer must also have replied within the
     /// election timeout.
     pub active: bool,
     /// Whether the peer is recovering from possible data loss and so counts towards no quorum;
@@ -220,7 +222,8 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    /// The status of a peer when only its connection state is known.
+    /// Creates a status in which only the connection state, `is_up`, is known. Used for peers whose
+    /// replication this node does not track.
     pub(crate) fn unknown(id: NodeId, is_up: bool) -> PeerStatus {
         PeerStatus {
             id,

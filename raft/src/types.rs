@@ -49,7 +49,7 @@ pub struct LogId {
     pub index: LogIndex,
 }
 
-/// The state besides the log that must survive a crash (paper, figure 2).
+/// The term and vote, which must survive a crash like the log (paper, figure 2).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct HardState {
     /// The latest term this node has seen.

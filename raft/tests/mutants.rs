@@ -8,12 +8,12 @@ use crate::common::model::run;
 use crate::common::scripted::{self, ScriptedCase};
 use raft::{Config, Mutant};
 
-/// The number of random seeds to try on each injected bug (mutant) before reporting it as not
-/// caught. The unmodified core passes this many seeds.
+/// The number of random seeds to try before a deliberate bug (mutant) is reported as not caught.
+/// The core passes all of these seeds when no bug is enabled.
 const SEEDS_MAX: u64 = 6_000;
 
-/// The injected bugs (mutants) that randomized tests rarely catch, each with a hand-written test
-/// that does.
+/// Pairs each deliberate bug (mutant) that randomized tests rarely catch with a hand-written test
+/// that catches it.
 const SCRIPTED_CASES: [(Mutant, ScriptedCase); 9] = [
     (Mutant::LeaseEndsWithLink, scripted::lease_outlasts_the_connections_of_its_leader),
     (Mutant::StaleRejectionLowers, scripted::stale_rejection_does_not_lower_next_index),
@@ -26,7 +26,8 @@ const SCRIPTED_CASES: [(Mutant, ScriptedCase); 9] = [
     (Mutant::LostPeerCounts, scripted::loss_of_an_acknowledged_uncommitted_entry_is_detected),
 ];
 
-/// Describes the scripted case or first seed that kills the mutant, with the panic message.
+/// Runs tests with the deliberate bug `mutant` enabled. Returns the scripted case or first seed
+/// that fails, with its panic message. Returns `None` if no test catches the bug.
 fn killed_by(mutant: Mutant) -> Option<String> {
     let inject = |config: &mut Config| config.mutant = Some(mutant);
     let panic_message = |run: &dyn Fn()| {
@@ -51,7 +52,7 @@ fn message_of(panic: &(dyn Any + Send)) -> String {
     text.unwrap_or_default().lines().take(3).collect::<Vec<_>>().join(" ")
 }
 
-/// Prints what kills each mutant, and asserts that none survives.
+/// Prints which test catches each deliberate bug (mutant), and asserts that all are caught.
 fn expect_kills(mutants: impl Iterator<Item = Mutant>) {
     let kills: Vec<_> = mutants.map(|mutant| (mutant, killed_by(mutant))).collect();
     for (mutant, kill) in &kills {

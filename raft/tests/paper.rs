@@ -369,7 +369,8 @@ fn leader_brings_every_follower_of_figure_7_to_its_own_log() {
     }
 }
 
-/// With conflict hints from both sides, there is at most one rejection per conflicting term.
+/// Leader and follower both use term information to skip conflicting entries. Finding where their
+/// logs agree therefore takes at most one rejection per conflicting term.
 #[test]
 fn search_for_the_common_point_takes_a_round_trip_per_term_not_per_entry() {
     let long: Vec<u64> = std::iter::repeat_n(1, 40).chain(std::iter::repeat_n(2, 400)).collect();
@@ -487,7 +488,7 @@ fn late_and_duplicated_appends_change_nothing() {
     assert!(world.node(1).events.iter().all(|e| !matches!(e, Event::Truncated { .. })));
 }
 
-/// A node ignores vote requests within the minimum election timeout of hearing from a leader
+/// A node ignores vote requests if it has heard from a leader within the minimum election timeout
 /// (section 6).
 #[test]
 fn vote_and_pre_vote_are_not_considered_while_a_leader_is_heard() {

@@ -77,8 +77,8 @@ fn a1_leader_counts_only_its_durable_entries() {
     assert_eq!(world.raft(1).commit_index(), proposed.index);
 }
 
-/// A write of a deposed leader's entries completes after they were replaced. It must not mark the
-/// new leader's entries at the same indices as durable.
+/// A deposed leader's entries are replaced while their write is still in flight. When that write
+/// completes, it must not mark the new leader's entries at the same indices as durable.
 #[test]
 fn a2_completed_old_write_does_not_acknowledge_replacement_entries() {
     let mut world = world(5);
@@ -357,9 +357,9 @@ fn c5_leadership_transfer_revokes_the_lease() {
     scripted::leadership_transfer_revokes_the_lease(&|_| {});
 }
 
-/// Regression: a late vote rejection raised the term of a follower on whose heartbeat reply the
-/// leader's lease depended. The follower forgot the leader and immediately voted for another, while
-/// reads were still served under the lease.
+/// Regression: the leader's lease depended on a follower's heartbeat reply. A late vote rejection
+/// then raised that follower's term. The follower forgot the leader and immediately voted for
+/// another node, while the leader still served reads under its lease.
 #[test]
 fn c5_follower_honours_a_lease_across_a_term_change() {
     let mut world = with_leader_and(|config| config.lease = Some(config.lease_max()));
@@ -382,9 +382,9 @@ fn c5_follower_honours_a_lease_across_a_term_change() {
     assert!(asks(&mut world));
 }
 
-/// Just before it restarted, a sole voter may have been one of two voters and acknowledged the
-/// other's heartbeat. With leases enabled, it must wait for that lease to expire before it
-/// campaigns.
+/// A sole voter restarts. Just before that, the cluster may have had a second voter that was the
+/// leader and held a lease. With leases enabled, the node must wait for that lease to expire before
+/// it campaigns.
 #[test]
 fn c5_restarted_sole_voter_waits_for_leases_to_expire() {
     for lease in [None, Some(Config::new(NodeId(1)).lease_max())] {
@@ -415,9 +415,9 @@ fn a11_rebuilt_node_does_not_lead_with_an_empty_log() {
     }
 }
 
-/// Regression: a cluster grew from three members to five, and the membership entry was unreadable
-/// on one of the original three. After a long time without a leader that node campaigned, won with
-/// two votes of three, and led while a majority of the five had another leader.
+/// Regression: a cluster grew from three members to five, and one of the original three could not
+/// read the membership entry. After a long time without a leader, that node campaigned and won with
+/// two votes out of three. Meanwhile a majority of the five had another leader.
 #[test]
 fn a12_node_with_an_unreadable_membership_does_not_campaign() {
     for told_at in [None, Some(1), Some(999)] {
@@ -474,9 +474,10 @@ fn c2_read_reply_is_sent_only_on_the_requests_connection() {
     }
 }
 
-/// Regression: a follower acknowledged everything, missed a few heartbeats, and lost its match
-/// index when its role changed. The leader assumed that a heartbeat had delivered the commit index,
-/// and sent nothing more until the next proposal.
+/// Regression: a follower acknowledged all entries, missed a few heartbeats and became a
+/// pre-candidate. It thereby forgot how far its log matched the leader's, and ignored the commit
+/// index in the next heartbeat. The leader considered that commit index delivered, and sent nothing
+/// more until the next proposal.
 #[test]
 fn b_follower_that_had_lost_its_leader_learns_of_a_commit_while_nothing_is_proposed() {
     let mut world = with_leader();
@@ -516,9 +517,9 @@ fn offer_for_an_unknown_snapshot_send_is_ignored() {
 
 // D: elections.
 
-/// One node has the better log in a low term, another has a worse log in a higher term, and the
-/// third is down. They would reject each other forever if a rejection did not carry a term to
-/// adopt.
+/// One node has the more up-to-date log but a low term. Another has an older log but a higher term,
+/// and the third is down. The two would reject each other forever if rejections did not carry a
+/// term to adopt.
 #[test]
 fn d1_better_log_in_a_low_term_wins_over_a_higher_term() {
     let mut world = world(3);
@@ -577,8 +578,8 @@ fn d4_member_returning_from_isolation_does_not_unseat_the_leader() {
     assert!((1..=3).all(|id| world.raft(id).term() == Term(1)));
 }
 
-/// One of three links is broken. The member that cannot reach the leader must not unseat it through
-/// the member that can.
+/// The link between the leader and one follower is broken. That follower must not unseat the leader
+/// by getting the other follower's vote.
 #[test]
 fn d4_one_broken_link_does_not_unseat_the_leader() {
     let mut world = with_leader();
@@ -620,8 +621,9 @@ fn d7_leader_whose_disk_hangs_steps_down_and_stays_down_until_a_write_completes(
     world.campaign(1);
 }
 
-/// Regression: during a burst of large values each write completed soon after the previous one, but
-/// the last ones had queued for so long that the leader considered its disk stalled.
+/// Regression: the leader wrongly considered its disk stalled during a burst of large values. Each
+/// write completed soon after the previous one, but the last writes had been queued for a long
+/// time.
 #[test]
 fn d7_backlogged_disk_that_makes_progress_is_not_stalled() {
     let mut world = with_leader();
@@ -1056,8 +1058,8 @@ fn e6_follower_evicts_uncommitted_entries() {
     assert!((1..=5).all(|id| world.raft(id).applied_index() == LogIndex(51)));
 }
 
-/// Regression: adding a leader's uncommitted bytes to an unlimited cache size overflowed to a tiny
-/// limit.
+/// Regression: with an unlimited cache size, the leader added its uncommitted bytes to the limit.
+/// The sum overflowed to a tiny limit.
 #[test]
 fn e6_cache_without_a_limit_keeps_everything() {
     let mut world = with_leader_and(|config| config.cache_bytes_max = u64::MAX);
@@ -1066,8 +1068,8 @@ fn e6_cache_without_a_limit_keeps_everything() {
     assert!(world.raft(1).cached_bytes() > 10 * 400);
 }
 
-/// Regression: entries read back from disk that slightly exceeded the per-`Ready` limit were handed
-/// out in two parts, and the next disk read did not start in the meantime.
+/// Regression: entries read back from disk slightly exceeded the per-`Ready` limit, so they were
+/// handed out in two parts. The next disk read did not start in the meantime.
 #[test]
 fn e6_next_entries_are_read_back_while_others_are_applied() {
     let mut world = with_leader_and(|config| {
@@ -1102,8 +1104,8 @@ fn offer(term: u64, meta: SnapshotMeta) -> Message {
     Message::Snapshot { term: Term(term), meta, send: SendId(1) }
 }
 
-/// Creates a node whose log has the terms in `log`, and has node 2 offer it the snapshot `meta`.
-/// Returns the node, the ID of the resulting install and the node's output.
+/// Creates a node with one log entry per term in `log`. Node 2 then offers it the snapshot `meta`.
+/// Returns the node, the ID of the resulting install, and the node's output.
 fn offered(log: &[u64], meta: &SnapshotMeta) -> (Raft, InstallId, Ready) {
     let terms = (1..).zip(log).fold(Vec::new(), |mut runs: Vec<(Term, LogIndex)>, (at, &term)| {
         if runs.last().is_none_or(|run| run.0.0 < term) {
@@ -1167,7 +1169,8 @@ fn f1_failed_install_is_refused_and_offered_again() {
     assert!(matches!(out.snapshots[..], [SnapshotOrder::Install { .. }]));
 }
 
-/// Like [`offered`], after which the leader stays silent until the node becomes a pre-candidate.
+/// Starts a snapshot install like [`offered`], then lets time pass without leader messages until
+/// the node becomes a pre-candidate.
 fn offered_then_leader_silent() -> (Raft, InstallId, Ready) {
     let (mut raft, install, mut out) = offered(&[1], &meta(5, 3));
     for now in 1..=50 {
@@ -1417,7 +1420,8 @@ fn oversized_entry_is_an_error_and_is_not_appended() {
     assert_eq!(world.raft(2).last_index(), LogIndex(3));
 }
 
-/// A member whose log starts after entry 10 of term 5 and ends at 12 of term 6.
+/// Returns a member whose log is purged up to entry 10 (term 5). It still has entry 11 (term 5) and
+/// entry 12 (term 6).
 fn purged_member() -> Raft {
     let stored = Stored {
         hard_state: hard_state(7),
@@ -1596,7 +1600,8 @@ fn invalid_stored_state_is_rejected() {
     assert!(matches!(error, Some(RecoverError::Config(_))));
 }
 
-/// A received snapshot may become durable before the term in which it was sent.
+/// A received snapshot may become durable before the node has persisted the sender's term. After a
+/// restart, the node must adopt that term without a vote.
 #[test]
 fn snapshot_of_a_term_that_is_not_yet_durable_is_recovered_without_a_vote() {
     let stored = Stored {

@@ -1,5 +1,6 @@
-//! Hands committed entries to the state machine in bounded chunks, each after the previous one is
-//! applied. The remaining entries wait in the log on disk, so they need no memory.
+//! Hands committed entries to the state machine in bounded chunks. A chunk is handed out only after
+//! the previous one is applied. The remaining entries wait in the log on disk, so they need no
+//! memory.
 
 use std::collections::VecDeque;
 
@@ -30,7 +31,8 @@ impl Core {
         self.replay = Replay::default();
     }
 
-    /// The last committed entry that can be applied without a snapshot or a repair.
+    /// The highest index that this node can apply from its own log. This is the commit index,
+    /// unless an unreadable entry comes first.
     pub(crate) fn appliable_index(&self) -> LogIndex {
         self.commit_index.min(self.log.readable_upto())
     }
@@ -80,7 +82,8 @@ impl Core {
         id
     }
 
-    /// Whether `load` reads entries for the local state machine, rather than for a peer.
+    /// Returns true if the disk read `load` fetches entries for the local state machine, rather
+    /// than for a peer.
     pub(crate) fn replays(&self, load: LoadId) -> bool {
         self.replay.load == Some(load)
     }

@@ -36,8 +36,8 @@ impl Core {
         }
     }
 
-    /// Checks that each payload in `batch` is valid for its kind and within `entry_bytes_max`. The
-    /// log can never store a larger entry, so the operator must configure this node with the
+    /// Checks that each payload in `batch` is valid for its kind and is at most `entry_bytes_max`
+    /// long. This node can never store a larger entry, so the operator must configure it with the
     /// leader's limits.
     pub(crate) fn check_contents(&self, batch: &Batch) -> Result<(), StepError> {
         if !batch.is_valid() {
@@ -69,8 +69,8 @@ impl Core {
     }
 }
 
-/// Checks that the batches follow `prev` and each other without gaps, and that their terms never
-/// decrease or exceed the leader's term.
+/// Checks that `batches` continue the log after `prev` without gaps. Their terms must never
+/// decrease, and must not exceed the leader's `term`.
 fn check_contiguous(term: Term, prev: LogId, batches: &[Batch]) -> Result<(), StepError> {
     let mut before = prev;
     for batch in batches {

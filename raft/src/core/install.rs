@@ -34,9 +34,9 @@ impl Core {
         self.install = Some(Install { id, meta, from, send, is_outdated: false });
     }
 
-    /// Checks an append against the snapshot being installed. A log that matches the leader's
-    /// beyond the snapshot's last entry must contain that entry; otherwise the install would drop
-    /// acknowledged entries.
+    /// Checks that an append is consistent with the snapshot being installed. If the append reaches
+    /// the snapshot's last index, the entry there must have the snapshot's term. Otherwise the
+    /// install would drop acknowledged entries.
     pub(crate) fn check_against_install(
         &self,
         upto: LogIndex,
@@ -71,8 +71,8 @@ impl Core {
         None
     }
 
-    /// Applies a received snapshot to the log. A log that contains the snapshot's last entry is
-    /// consistent with the snapshot and keeps its later entries. Any other log is discarded.
+    /// Applies a received snapshot to the log. If the log contains the snapshot's last entry, the
+    /// entries after it are kept. Otherwise the whole log is discarded.
     fn install(&mut self, mut meta: SnapshotMeta) {
         let last = meta.last;
         assert!(last.index > self.applying_index);
@@ -104,8 +104,8 @@ impl Core {
         self.log.contains(last) || (reaches_it && self.bugs().install_keeps_conflicting_tail())
     }
 
-    /// Cancels a snapshot install that began in an earlier term, or whose last entry the node can
-    /// now apply from its own log.
+    /// Cancels the snapshot install in progress if it is obsolete: either the term has changed, or
+    /// the node can now reach the snapshot's state from its own log.
     pub(crate) fn stop_outdated_install(&mut self) {
         let reached = self.appliable_index();
         let is_over = |i: &Install| i.is_outdated || i.meta.last.index <= reached;

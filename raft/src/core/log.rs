@@ -28,7 +28,7 @@ pub(crate) struct Log {
 
 // Queries.
 impl Log {
-    /// The entry before the first one of the log.
+    /// The ID of the entry just before the log's first entry.
     pub(crate) fn start(&self) -> LogId {
         self.terms.start()
     }
@@ -45,7 +45,8 @@ impl Log {
         self.terms.term(index)
     }
 
-    /// The ID of the entry at `index`, if that entry is in the log or is the log's start.
+    /// Returns the term and index of the entry at `index`. Also works for the entry just before the
+    /// log's first entry. Returns `None` for any other index outside the log.
     pub(crate) fn id(&self, index: LogIndex) -> Option<LogId> {
         self.term(index).map(|term| LogId { term, index })
     }
@@ -84,8 +85,8 @@ impl Log {
         self.faulty().first().map_or(self.last_index(), LogIndex::prev)
     }
 
-    /// The unreadable entries for which no repair has been queued, as (term, first index, last
-    /// index) runs.
+    /// Lists the unreadable entries that still need a good copy from a peer. Each element is a run
+    /// of entries: (term, first index, last index).
     pub(crate) fn unrepaired(&self) -> Vec<(Term, LogIndex, LogIndex)> {
         let mut runs = Vec::new();
         for (first, last) in self.writes.unrepaired_within(LogIndex(0), self.last_index()) {
@@ -105,9 +106,9 @@ impl Log {
         self.cache.first().unwrap_or(self.last_index().next())
     }
 
-    /// Validates entries that the caller read back from disk, which must be contiguous, start at or
-    /// before `next`, and match the log's terms. The storage layer verifies its own bytes, so a
-    /// mismatch is a bug in the caller and panics.
+    /// Validates and returns entries that the caller read back from disk. They must be contiguous,
+    /// start at or before `next`, and match the log's terms. Panics on a mismatch: the storage
+    /// layer verifies its own bytes, so a mismatch is a bug in the caller.
     pub(crate) fn checked_load(&self, next: LogIndex, batches: Option<Vec<Batch>>) -> Vec<Batch> {
         let batches = batches.unwrap_or_default();
         let mut expected = batches.first().map_or(next, Batch::first);
@@ -153,8 +154,8 @@ impl Log {
         self.writes.append(batch);
     }
 
-    /// Queues a rewrite of the unreadable entries that `batch` covers, if their terms match the
-    /// log's.
+    /// Queues repairs that overwrite unreadable log entries with their copies in `batch`. A copy is
+    /// used only if its term matches the log's.
     pub(super) fn repair(&mut self, batch: &Batch) {
         for (first, last) in self.writes.unrepaired_within(batch.first(), batch.last()) {
             if self.terms.conflict(batch.term(), first, last).is_none() {
@@ -178,8 +179,8 @@ impl Log {
         }
     }
 
-    /// Discards the log and restarts it after a durable snapshot. Writes that are still in flight
-    /// hold entries of the old log, so their completion marks nothing above `committed` as durable.
+    /// Discards the log and restarts it after a durable snapshot. Any write still in flight belongs
+    /// to the old log, so its completion must not mark entries above `committed` as durable.
     pub(super) fn reset(&mut self, meta: SnapshotMeta, committed: LogIndex) {
         self.terms = TermRuns::new(meta.last);
         self.memberships.install((meta.last.index, meta.membership.clone()), false);

@@ -24,8 +24,8 @@ pub struct Stored {
     pub hard_state: HardState,
     /// The newest snapshot. If there is none yet, it has index 0 and the initial membership.
     pub snapshot: SnapshotMeta,
-    /// The entry before the first one of the log. It must be at or before the snapshot's last
-    /// entry.
+    /// The ID of the entry just before the log's first entry. It must be at or before the
+    /// snapshot's last entry.
     pub log_start: LogId,
     /// Each term in the log with the first index that has it, in order.
     pub terms: Vec<(Term, LogIndex)>,
@@ -40,8 +40,8 @@ pub struct Stored {
     /// Entries that are present but unreadable, as sorted inclusive index ranges. The other fields
     /// count them as present.
     pub faulty: Vec<(LogIndex, LogIndex)>,
-    /// Set if this node may have lost votes or acknowledgements; see
-    /// [`Raft::recovery_id`](crate::Raft::recovery_id).
+    /// Set if this node is recovering because it may have lost votes or acknowledgements. The value
+    /// identifies the recovery; see [`Raft::recovery_id`](crate::Raft::recovery_id).
     pub doubt: Option<RecoveryId>,
 }
 
@@ -134,9 +134,9 @@ impl Core {
     pub(crate) fn recover(config: Config, stored: Stored, seed: u64) -> Result<Core, RecoverError> {
         config.validate()?;
         let runs = stored.validate()?;
-        // A received snapshot may become durable before the hard state with its sender's term. This
-        // node has cast no vote and acknowledged nothing in that term, so it can enter the term
-        // without a vote.
+        // A crash can leave a received snapshot on disk without the hard state that records its
+        // sender's term. This node has cast no vote and acknowledged nothing in that term, so it
+        // can enter the term without a vote.
         let known = stored.hard_state.term.max(runs.last_id().term);
         let is_behind = known > stored.hard_state.term;
         let snapshot = (stored.snapshot.last.index, stored.snapshot.membership);

@@ -1,12 +1,14 @@
 //! The recovering state: a member that may have lost votes or acknowledgements. Status output and
 //! public fields call this state "in doubt".
 //!
-//! A disk that lost the tail of its log may have lost votes and acknowledgements with it, and the
-//! node cannot tell which. So the node does not vote or campaign, and its replies count towards no
-//! quorum, until it durably holds a barrier. A barrier is an entry that a leader appended for this
-//! specific recovery, hence after the loss, and that the other members committed without this node.
-//! A candidate that benefits from a lost vote lacks the barrier, but needs the vote of a member
-//! that holds it. `spec/README.md` lists weaker rules that the model checker refuted.
+//! A disk that lost the tail of its log may also have lost votes and acknowledgements, and the node
+//! cannot tell which. So the node does not vote or campaign, and its replies count towards no
+//! quorum, until it durably holds a barrier.
+//!
+//! A barrier is a log entry that a leader appends for one specific recovery, and therefore after
+//! the loss. The other members commit it without this node. A candidate that benefits from a lost
+//! vote lacks the barrier. It cannot win, because it needs the vote of a member that holds the
+//! barrier. `spec/README.md` lists weaker rules that the model checker refuted.
 //!
 //! The caller persists the recovery ID before any later write, and removes it before calling
 //! [`Raft::end_recovery`](crate::Raft::end_recovery).
@@ -19,8 +21,8 @@ use crate::{Batch, Event, Kind, LogIndex, RecoveryId};
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Recovering {
     id: RecoveryId,
-    /// The index of the barrier entry that the leader appended to end this recovery, once that
-    /// entry is in the log.
+    /// The log index of this recovery's barrier: the entry that the leader appends to end the
+    /// recovery. `None` until that entry is in this node's log.
     barrier: Option<LogIndex>,
 }
 
@@ -35,9 +37,9 @@ impl Core {
         self.recovering.as_ref().map(|recovering| recovering.id)
     }
 
-    /// Starts recovering if the log ends before `acknowledged`, the index that the leader has
-    /// recorded for this member. A shorter log proves data loss: the directory was restored from an
-    /// older copy, or the disk dropped durable writes. Votes may be lost too.
+    /// Detects data loss and starts a recovery from it. `acknowledged` is the leader's match index
+    /// for this member. A log that ends before that index proves a loss: the directory was restored
+    /// from an older copy, or the disk dropped durable writes. Votes may be lost too.
     pub(crate) fn detect_data_loss(&mut self, acknowledged: LogIndex) {
         let has_lost = acknowledged > self.log.last_index() && self.recovering.is_none();
         if has_lost && !self.bugs().loss_ignored() {
@@ -46,8 +48,8 @@ impl Core {
         }
     }
 
-    /// Records the index of the newly appended `batch` if it is the barrier entry that ends this
-    /// member's recovery.
+    /// Checks whether the newly appended `batch` is this member's barrier, and if so records its
+    /// index. The barrier is the entry that ends the member's recovery from data loss.
     pub(super) fn track_barrier(&mut self, batch: &Batch) {
         let Some(recovering) = &mut self.recovering else { return };
         if batch.kind() == Kind::Barrier
@@ -57,15 +59,16 @@ impl Core {
         }
     }
 
-    /// Forgets the barrier entry that would end this member's recovery, if a truncation from index
-    /// `from` on removes it.
+    /// Called when the log is truncated from index `from` on. If that removes the barrier entry,
+    /// which ends this member's recovery from data loss, forgets the barrier's index.
     pub(super) fn forget_barrier(&mut self, from: LogIndex) {
         if let Some(recovering) = &mut self.recovering {
             recovering.barrier = recovering.barrier.filter(|&barrier| barrier < from);
         }
     }
 
-    /// Whether the barrier entry that ends this node's recovery is committed, durable and readable.
+    /// Returns true if this node's barrier entry is committed, durable and readable. The node may
+    /// then end its recovery from data loss.
     pub(crate) fn holds_barrier(&self) -> bool {
         let barrier = self.recovering.as_ref().and_then(|recovering| recovering.barrier);
         barrier.is_some_and(|barrier| barrier <= self.commit_index.min(self.log.intact_index()))

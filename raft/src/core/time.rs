@@ -47,8 +47,8 @@ impl Core {
         self.failover = None;
     }
 
-    /// Restarts the election timer after contact with the leader. The jitter is half of that used
-    /// after a split vote, because clients are blocked until a failed leader is replaced.
+    /// Restarts the election timer after contact with the leader. Uses half as much jitter as after
+    /// a split vote, because clients are blocked until a failed leader is replaced.
     pub(crate) fn wait_for_leader(&mut self) {
         let timeout = self.election_timeout();
         self.election_at = self.ticks + self.rng.within(timeout, timeout.div_ceil(2));
@@ -56,9 +56,9 @@ impl Core {
     }
 
     /// Schedules a pre-vote without waiting for the election timeout. All followers of a killed
-    /// leader call this at the same moment, so they start in order of node ID, one heartbeat
-    /// interval apart. They retry, because a voter rejects pre-votes until its own connection to
-    /// the leader breaks.
+    /// leader call this at the same moment, so their pre-votes are staggered: in order of node ID,
+    /// one heartbeat interval apart. Each follower retries, because a voter rejects pre-votes until
+    /// its own connection to the leader breaks.
     pub(crate) fn start_fast_failover(&mut self) {
         let (own, stagger_ticks) = (self.config.id, u64::from(self.config.heartbeat_ticks));
         let linked = self.links.iter().map(|known| known.0);
@@ -69,8 +69,8 @@ impl Core {
         self.failover = Some(FastFailover { since: self.ticks, round_ticks });
     }
 
-    /// Cancels the rapid pre-vote retries that follow a broken leader connection. Called once an
-    /// election has begun, which another attempt would only disturb.
+    /// Stops fast failover: the rapid pre-vote retries after the connection to the leader breaks.
+    /// Called once an election has begun, because another attempt would only disturb that election.
     pub(super) fn end_fast_failover(&mut self) {
         if self.failover.is_some() {
             self.reset_election_timer();
@@ -96,8 +96,8 @@ impl Core {
         self.vote_withheld_until = self.leaderless_since;
     }
 
-    /// Records that this node stepped down. This restarts the leaderless period after which a node
-    /// with unreadable entries may campaign.
+    /// Records that this node stepped down, so that time without a leader is counted from now. A
+    /// node with unreadable entries may campaign only after a long time without a leader.
     pub(crate) fn stepped_down(&mut self) {
         self.leaderless_since = self.leaderless_since.max(self.ticks);
     }

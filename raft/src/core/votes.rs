@@ -8,9 +8,13 @@ use crate::{LogId, Membership, Message, NodeId, Term};
 const LAST_RESORT_TIMEOUTS: u64 = 5;
 
 impl Core {
-    /// Whether this node may campaign. The node must be able to lead, and be a voter in the last
-    /// committed membership or a later one. An uncommitted removal does not disqualify the node,
-    /// because that entry may exist only in its own log.
+    /// Returns true if this node may campaign. It must be a voter in the last committed membership
+    /// or a later one. An uncommitted removal does not disqualify the node, because that entry may
+    /// exist only in its own log.
+    ///
+    /// The node must also be fit to lead: its disk works, it is not recovering from data loss, and
+    /// its log has reached `stands_from`. With unreadable entries, it campaigns only as a last
+    /// resort.
     pub(crate) fn may_campaign(&self) -> bool {
         let has_vote = |membership: &Membership| membership.is_voter(self.config.id);
         self.log.memberships.since(self.commit_index).any(has_vote)
@@ -20,8 +24,8 @@ impl Core {
             && (self.log.faulty().is_empty() || self.is_last_resort())
     }
 
-    /// Whether the node must withhold its vote because a leader's lease may depend on its last
-    /// heartbeat reply.
+    /// Returns true if the node must not vote yet. A leader may still hold a lease that is based on
+    /// this node's last heartbeat reply.
     pub(crate) fn withholds_vote(&self) -> bool {
         self.config.lease.is_some()
             && self.ticks < self.vote_withheld_until
@@ -29,11 +33,12 @@ impl Core {
     }
 
     /// Grants a pre-vote if the proposed term is new, the candidate's log is up to date, no leader
-    /// is alive, and this node could actually vote. A vote held up by a stalled disk wins no
-    /// election.
+    /// is alive, and this node could actually vote. A node cannot vote if its disk is stalled or it
+    /// is recovering from data loss.
     ///
-    /// A rejection carries this node's term, which a lagging pre-candidate adopts. So a long log in
-    /// a low term and a short log in a high term cannot block each other forever.
+    /// A rejection carries this node's term, and a lagging pre-candidate adopts it. Otherwise a
+    /// node with a long log and a low term, and one with a short log and a high term, could block
+    /// each other forever.
     pub(crate) fn handle_pre_vote(
         &mut self,
         from: NodeId,
@@ -83,13 +88,13 @@ impl Core {
         last >= self.log.last_id() || self.bugs().votes_for_old_log()
     }
 
-    /// Whether there has been no leader for so long that this node should campaign despite its
-    /// unreadable entries. Its longer log may be what stops an intact node from winning. This node
-    /// then leads, brings the intact node up to date, and transfers leadership.
+    /// Returns true if this node should campaign despite its unreadable entries, because there has
+    /// been no leader for a long time. Its longer log may be stopping an intact node from winning.
+    /// This node then leads, brings the intact node up to date, and transfers leadership.
     ///
     /// Two cases are excluded. A node that is a quorum on its own has no successor. A node that
-    /// cannot read the latest membership would count votes by an old membership while others commit
-    /// by the new one.
+    /// cannot read the latest membership would count votes by an old membership, while the others
+    /// commit by the new one.
     fn is_last_resort(&self) -> bool {
         let wait_ticks = LAST_RESORT_TIMEOUTS * self.election_timeout();
         self.ticks >= self.leaderless_since + wait_ticks

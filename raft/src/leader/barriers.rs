@@ -9,12 +9,14 @@ use crate::leader::{Leader, append};
 
 impl Leader {
     /// Appends a barrier entry for each member that is recovering from data loss and has none yet.
-    /// Once committed and durable on the member, the barrier ends its recovery. A member that has
-    /// the entry but is still recovering after an election timeout gets a new barrier: the member
-    /// overlooked the first one because a snapshot covered it or the member restarted.
+    /// The recovery ends once the barrier is committed and durable on the member.
+    ///
+    /// A member can miss its barrier if it restarts or if a snapshot covers the entry. So if a
+    /// member has the entry but is still recovering after an election timeout, it gets a new
+    /// barrier.
     pub(super) fn append_barriers(&mut self, core: &mut Core) {
-        // Append nothing during a leadership transfer: the target must catch up with the whole log,
-        // and will append the barrier entries itself once it leads.
+        // Append nothing during a leadership transfer, because the target must catch up with the
+        // whole log. The target appends the pending recovery barriers itself once it leads.
         if !self.is_ready(core) || self.transfer.is_some() {
             return;
         }

@@ -1,13 +1,13 @@
 //! Membership changes on the leader (paper, section 6; thesis, section 4.3).
 //!
 //! Only one change runs at a time, and none before the leader has committed an entry of its own
-//! term. The second step of a voter change is derived from the log: a leader whose newest
-//! membership is joint and committed appends the membership without the old voters, whichever
-//! leader began the change.
+//! term. The second step of a voter change is derived from the log. If the newest membership is
+//! joint and committed, the leader appends the membership without the old voters. It does so even
+//! if an earlier leader began the change.
 //!
 //! The leader replicates to a removed member until that member learns of its removal. A removed
-//! leader leads, without counting itself, until its removal is committed, and then transfers
-//! leadership.
+//! leader keeps leading until its removal is committed, but does not count itself towards quorums.
+//! It then transfers leadership.
 
 use crate::core::Core;
 use crate::leader::progress::Progress;

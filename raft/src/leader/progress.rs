@@ -33,8 +33,8 @@ pub(super) struct Progress {
     pub(super) acked_heartbeat_at: Micros,
     /// The newest commit index sent to the peer.
     pub(super) commit_sent: LogIndex,
-    /// The barrier entry that this leader appended to end the peer's recovery from data loss, if
-    /// any.
+    /// The entry that this leader appended to end the peer's recovery from data loss. `None` if the
+    /// leader has appended no such entry.
     pub(super) barrier: Option<Barrier>,
     /// The index of the entry that removed the peer. Replication continues until the peer learns of
     /// its removal.
@@ -71,12 +71,13 @@ pub(super) enum State {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Replicate {
     pub(super) window: Window,
-    /// The tick since which the oldest append in the window has been waiting for its
-    /// acknowledgement.
+    /// The tick at which the leader began to wait for the peer's next acknowledgement. After an
+    /// election timeout without one, the leader probes again.
     pub(super) waiting_since: u64,
-    /// Whether to send an empty append that requests an acknowledgement again.
+    /// True if the peer's acknowledgement is overdue. The leader then sends an empty append to
+    /// request it again.
     pub(super) needs_reprobe: bool,
-    /// The outstanding request to read this peer's next entries from disk, because they are not in
+    /// The pending disk read for this peer's next entries. Set when those entries are no longer in
     /// memory.
     pub(super) load: Option<LoadId>,
     /// Entries read back from the log and waiting to be sent.
@@ -127,14 +128,16 @@ impl Progress {
         }
     }
 
-    /// Whether the peer has the entry that removed it and has been sent that entry's commit.
+    /// Returns true if a removed peer needs no more replication. The peer has stored its removal
+    /// entry, and the leader has sent it a commit index that covers this entry.
     pub(super) fn has_left(&self) -> bool {
         self.removed
             .is_some_and(|removed| self.match_index >= removed && self.commit_sent >= removed)
     }
 
-    /// Records that the peer durably holds the entries up to `match_index`. While probing, this
-    /// replaces earlier acknowledgements, because entries may have become unreadable.
+    /// Records that the peer durably holds the entries up to `match_index`. While the leader is
+    /// probing, the match index may decrease, because entries may have become unreadable on the
+    /// peer.
     pub(super) fn acknowledged(&mut self, match_index: LogIndex, ticks: u64) {
         let known = match &self.state {
             State::Probe { .. } => LogIndex(0),
@@ -221,8 +224,8 @@ impl Progress {
             State::Probe { probed_at } => *probed_at = probed_at.map(|_| core.ticks()),
             State::Replicate(replicate) => {
                 replicate.waiting_since = core.long_ago();
-                // The model checker never reaches a limit on appends in flight, so only whether the
-                // window is empty matters.
+                // The model checker never reaches the limit on appends in flight. It only needs to
+                // know whether any append is in flight.
                 if !replicate.window.is_empty() {
                     replicate.window = Window::default();
                     replicate.window.push(sent, 0);

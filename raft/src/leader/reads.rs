@@ -1,13 +1,13 @@
 //! Linearizable reads with read-index rounds (thesis, section 6.4).
 //!
-//! Reads that arrive between two `Ready`s share one round, so one heartbeat per peer confirms them
-//! all. Round numbers increase across all terms of a node, and a reply echoes its term and round,
-//! so a reply to an earlier heartbeat confirms nothing.
+//! All reads that arrive between two `Ready`s share one round, so one heartbeat per peer confirms
+//! them all. Round numbers increase across all terms of a node, and a reply echoes its term and
+//! round. A reply to an earlier heartbeat therefore confirms nothing.
 //!
-//! With leases, once a commit quorum has acknowledged a heartbeat, the leader needs no round until
-//! the lease expires, because those members vote for no other node until then. A leader that has
-//! sent `TimeoutNow` has no lease for the rest of its term, because voters grant the transfer
-//! target their votes even though the leader is alive.
+//! With leases, the leader needs no round once a commit quorum has acknowledged a heartbeat. Those
+//! members vote for no other node until the lease expires. A leader that has sent `TimeoutNow` has
+//! no lease for the rest of its term, because voters grant their votes to the transfer target even
+//! though the leader is alive.
 
 use std::collections::VecDeque;
 
@@ -33,8 +33,8 @@ struct ReadRound {
     round: Round,
     /// The commit index when this round of heartbeats began.
     index: LogIndex,
-    /// The last entry whose effects may have been visible on another node when this round of
-    /// heartbeats began.
+    /// The read index for the leader's own reads in this heartbeat round. It is the last entry that
+    /// another node could have exposed when the round began.
     visible: LogIndex,
     requesters: Vec<Requester>,
 }
@@ -61,16 +61,16 @@ impl Reads {
         Ok(())
     }
 
-    /// Assigns all waiting reads to the heartbeat round `round`. Local reads will get the read
-    /// index `visible`, and followers' reads `index`.
+    /// Assigns all waiting reads to the heartbeat round `round`. The leader's own reads get
+    /// `visible` as their read index. Reads requested by followers get `index`.
     fn begin(&mut self, round: Round, index: LogIndex, visible: LogIndex) {
         assert!(self.rounds.back().is_none_or(|newest| newest.round < round));
         let requesters = std::mem::take(&mut self.waiting);
         self.rounds.push_back(ReadRound { round, index, visible, requesters });
     }
 
-    /// Completes the rounds up to `upto` and returns their reads. A quorum has acknowledged `upto`,
-    /// so there was no newer leader when that round began.
+    /// Completes the heartbeat rounds up to `upto`, and returns their reads, each with its read
+    /// index. A quorum has acknowledged `upto`, so there was no newer leader when that round began.
     fn complete(&mut self, upto: Round) -> Vec<(Requester, LogIndex)> {
         let mut answered = Vec::new();
         while let Some(round) = self.rounds.pop_front_if(|round| round.round <= upto) {
@@ -154,8 +154,9 @@ impl Leader {
     }
 }
 
-/// The newest read round that a reply to `round` confirms. That is `round` itself, unless a
-/// mutation test injects a bug that confirms the next round too.
+/// Returns the newest heartbeat round that is confirmed once a quorum has replied to `round`.
+/// Normally this is `round` itself. A deliberate bug for mutation tests confirms the next round
+/// too.
 fn confirmed_by(core: &Core, round: Round) -> Round {
     Round(round.0 + u64::from(core.bugs().earlier_round_confirms()))
 }

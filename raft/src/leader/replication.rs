@@ -95,7 +95,8 @@ impl Leader {
         progress.become_probe(core, next, None);
     }
 
-    /// The next index of the peer that is waiting for the disk read `load`, if any.
+    /// Finds the peer that is waiting for the disk read `load`, and returns the next index to send
+    /// to it. Returns `None` if no peer is waiting.
     pub(crate) fn awaited(&self, load: LoadId) -> Option<LogIndex> {
         let waiting = self.progress.iter().find(|progress| progress.awaits(load))?;
         Some(waiting.next_index)
@@ -224,9 +225,8 @@ impl Progress {
         }
     }
 
-    /// Sends appends until the limit on unacknowledged appends (the window) is reached. Every
-    /// append carries the commit index; if there are no entries to send, an empty append announces
-    /// a new commit index.
+    /// Sends appends until no entries are left or flow control stops it. Every append carries the
+    /// commit index. If there are no entries to send, an empty append announces a new commit index.
     fn fill_window(&mut self, core: &mut Core, commit: LogIndex) {
         let mut has_sent = false;
         while let Some(batches) = self.next_entries(core) {
@@ -236,8 +236,8 @@ impl Progress {
             self.send_append(core, (prev, commit), batches);
             has_sent = true;
             if core.log.term(last).is_none() {
-                // The log was purged past these entries after they were read, so the next append
-                // would have no `prev`.
+                // The log was purged past these entries after they were read from disk. The next
+                // append would have no known previous entry, so stop here.
                 return;
             }
         }
@@ -319,9 +319,9 @@ fn agreement_upto(core: &Core, hint: LogId) -> LogIndex {
     core.log.terms.last_at_most(hint).map_or(before_start.min(hint.index), |id| id.index)
 }
 
-/// How many more bytes may be sent, within both the limit on unacknowledged appends and the free
-/// space that the peer reported (`credit_bytes`). A peer without space gets nothing; a peer with
-/// any space can always get one message.
+/// Returns how many more bytes the leader may send to a peer. Two limits apply: the window of
+/// unacknowledged appends, and the peer's reported free space (`credit_bytes`). A peer without
+/// space gets nothing; a peer with any space can always get one message.
 fn send_budget(config: &Config, window: &Window, credit_bytes: u32) -> u64 {
     let limit = config.window_bytes_max.min(u64::from(credit_bytes));
     if window.count() >= config.window_count_max as usize {
@@ -330,8 +330,8 @@ fn send_budget(config: &Config, window: &Window, credit_bytes: u32) -> u64 {
     limit.saturating_sub(window.bytes())
 }
 
-/// The time from which a heartbeat reply extends the leader's lease: when the heartbeat was sent. A
-/// bug injected by mutation tests uses the time of the reply instead.
+/// Returns the start of the lease that a heartbeat reply grants. This is `sent_at`, the time when
+/// the heartbeat was sent. A deliberate bug for mutation tests uses the time of the reply instead.
 fn lease_start(core: &Core, sent_at: Micros) -> Micros {
     if core.bugs().lease_from_receipt() { core.now() } else { sent_at }
 }

@@ -58,7 +58,8 @@ impl Leader {
         is_voter && is_heard && core.link_to(id).is_some()
     }
 
-    /// The eligible transfer target with the highest match index. Ties go to `chosen`.
+    /// Returns the eligible transfer target with the highest match index. On a tie, prefers
+    /// `chosen`, the current target.
     fn furthest(&self, core: &Core, chosen: Option<NodeId>) -> Option<NodeId> {
         let able = self.progress.iter().filter(|progress| self.can_take_over(core, progress.id));
         let furthest =
@@ -82,9 +83,9 @@ impl Leader {
         }
     }
 
-    /// Aborts a transfer that has timed out, and starts one if this node should not lead. The
-    /// target of an automatic transfer may change, because a new leader starts the transfer before
-    /// it knows its peers' progress.
+    /// Aborts a leadership transfer that has timed out, and starts one if this node should not
+    /// lead. An automatic transfer may switch to a better target, because a new leader can start it
+    /// before learning its peers' progress.
     pub(super) fn drive_transfer(&mut self, core: &mut Core) {
         let should_resign = reason_to_resign(core).is_some();
         match self.transfer {

@@ -11,8 +11,8 @@
 use crate::raft::{Raft, Role};
 use crate::{Batch, Micros};
 
-/// The tick count that normalization gives every node, large enough to subtract an election timeout
-/// from.
+/// The tick count of every node after normalization. It is large enough that subtracting an
+/// election timeout cannot underflow.
 const NOW: u64 = 1 << 32;
 
 /// A timeout that the model checker can trigger.
@@ -22,7 +22,8 @@ pub enum Timer {
     Election,
     /// The leader's heartbeat interval, and its timeout for unacknowledged appends.
     Heartbeat,
-    /// The leader's quorum check, with all peers silent.
+    /// The leader's check that a quorum is still responding. It fires as if all peers had been
+    /// silent for an election timeout.
     Quorum,
 }
 

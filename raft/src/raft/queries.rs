@@ -73,8 +73,8 @@ impl Raft {
         self.as_leader()?.transfer_target()
     }
 
-    /// The most bytes of entries that every member of some commit quorum has space for; see
-    /// [`Raft::set_credit`]. `None` unless this node is the leader.
+    /// Returns how many bytes of new entries a commit quorum has space for; see
+    /// [`Raft::set_credit`]. Returns `None` unless this node is the leader.
     pub fn quorum_credit_bytes(&self) -> Option<u32> {
         Some(self.as_leader()?.quorum_credit_bytes(&self.core))
     }
@@ -100,21 +100,21 @@ impl Raft {
         self.core.log.memberships.newest().0
     }
 
-    /// The membership in force after the entry at `index`, for a snapshot at that index. `None` if
-    /// `index` is before the oldest membership that the node knows.
+    /// Returns the membership in force after the entry at `index`. A snapshot at that index must
+    /// store this membership. Returns `None` if `index` is before the oldest known membership.
     pub fn membership_at(&self, index: LogIndex) -> Option<&Membership> {
         self.core.log.memberships.at(index)
     }
 
-    /// The ID of this node's recovery from possible loss of votes or acknowledgements; `None` if
-    /// the node is not recovering. Recovery can start at any time; the caller must then persist the
-    /// ID before the next [`Ready::write`](crate::Ready::write).
+    /// Returns the recovery ID if this node is recovering because it may have lost votes or
+    /// acknowledgements. Recovery can start at any time. The caller must then persist the ID before
+    /// the next [`Ready::write`](crate::Ready::write).
     pub fn recovery_id(&self) -> Option<RecoveryId> {
         self.core.recovery_id()
     }
 
-    /// Whether this node may end its recovery from data loss: the barrier entry that the leader
-    /// appended for the recovery is committed, and durable on this node.
+    /// Returns true if this node may end its recovery from data loss. The leader appends a barrier
+    /// entry for each recovery. That entry must be committed, and durable on this node.
     pub fn can_end_recovery(&self) -> bool {
         self.core.holds_barrier()
             || (self.core.bugs().doubt_ends_at_once()
@@ -144,29 +144,31 @@ impl Raft {
         self.core.log.durable().index
     }
 
-    /// The entry before the first one of the log.
+    /// The ID of the entry just before the log's first entry.
     pub fn log_start(&self) -> LogId {
         self.core.log.start()
     }
 
     /// The highest index up to which the log may be purged. All entries up to it are applied and
-    /// durable, and a peer that is receiving a snapshot can continue from the log without a gap.
+    /// durable. If a peer is receiving a snapshot, the entries after that snapshot are kept.
     pub fn purge_floor(&self) -> LogIndex {
         let own = self.core.applied_index().min(self.durable_index());
         let offer = self.as_leader().and_then(Leader::oldest_offer);
         offer.map_or(own, |offer| own.min(offer))
     }
 
-    /// Whether an unreadable entry is known to have changed the membership; see
-    /// [`Raft::set_lacks_members`].
+    /// Returns true if this node's membership is known to be outdated, because a newer membership
+    /// entry is unreadable. See [`Raft::set_lacks_members`].
     pub fn lacks_members(&self) -> bool {
         self.core.lacks_members
     }
 
-    /// The entries that are present but unreadable, as (term, first index, last index) runs. Fetch
-    /// them from any peer that has the same entries and pass them to [`Raft::repair`]. Until the
-    /// repair is durable, this node acknowledges and applies nothing from the first of them on, and
-    /// campaigns only as a last resort.
+    /// Lists the log entries that are present but unreadable. Each element is a run of entries:
+    /// (term, first index, last index). Fetch them from any peer that has the same entries, and
+    /// pass them to [`Raft::repair`].
+    ///
+    /// Until the repair is durable, this node acknowledges and applies only the entries before the
+    /// first unreadable one. It campaigns only as a last resort.
     pub fn faulty(&self) -> Vec<(Term, LogIndex, LogIndex)> {
         self.core.log.unrepaired()
     }
@@ -176,13 +178,14 @@ impl Raft {
         self.core.log.cache.bytes()
     }
 
-    /// Whether a [`Load`](crate::Load) reads entries for the local state machine. Any other load is
-    /// for a peer, which gets a snapshot if the entries are unreadable.
+    /// Returns true if a [`Load`](crate::Load) fetches entries for the local state machine. Any
+    /// other load is for a peer; if its entries are unreadable, that peer gets a snapshot.
     pub fn replays(&self, load: LoadId) -> bool {
         self.core.replays(load)
     }
 
-    /// The first entry of a [`Load`](crate::Load) that a peer is still waiting for, if any.
+    /// Returns the first index that a peer still needs from a [`Load`](crate::Load). Returns `None`
+    /// if no peer is waiting for that load.
     pub fn awaited(&self, load: LoadId) -> Option<LogIndex> {
         self.as_leader()?.awaited(load)
     }

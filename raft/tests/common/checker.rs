@@ -11,7 +11,7 @@ use raft::{
 
 use super::disk::{Disk, Entry};
 
-/// The part of the cluster's history that the invariants need.
+/// The recorded history of the cluster, against which the safety invariants are checked.
 #[derive(Default)]
 pub(crate) struct Checker {
     /// The kind, payload and predecessor of every entry ever written.
@@ -43,8 +43,8 @@ impl Checker {
         self.committed.get(at).copied()
     }
 
-    /// Checks a write for Log Matching against everything ever written, and that it truncates no
-    /// committed entry. `disk` is the state before the write.
+    /// Checks that a write satisfies Log Matching against every entry ever written. Also checks
+    /// that the write truncates no committed entry. `disk` is the state before the write.
     pub(crate) fn wrote(&mut self, node: NodeId, disk: &Disk, write: &Write) {
         let was = disk.volatile.hard_state;
         if let Some(now) = write.hard_state {
@@ -84,8 +84,8 @@ impl Checker {
         self.identity.insert(id, (entry.kind, entry.payload.clone(), prev));
     }
 
-    /// Checks that everything a message promises is durable on the sender's disk, and that the
-    /// message implies no second vote or second leader in its term.
+    /// Checks an outgoing message. Any vote or acknowledgement in it must be durable on the
+    /// sender's disk. The message must not imply a second vote or a second leader in its term.
     pub(crate) fn check_sent(&mut self, from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
         assert_promise(from, to, message, disk);
         let term = message.term();
@@ -137,9 +137,9 @@ impl Checker {
         self.votes.retain(|(voter, _), _| *voter != node);
     }
 
-    /// Checks that the entries a node considers committed survive any crash on a quorum, and are
-    /// equal on all nodes. A membership change may have been proposed since the commit, so
-    /// `members` has the memberships from then and now.
+    /// Checks the entries that `node` considers committed, up to `upto`. They must be durable on a
+    /// quorum, and equal on all nodes. A membership change may have been proposed since the commit,
+    /// so `members` holds both the earlier and the current membership.
     pub(crate) fn committed(
         &mut self,
         node: NodeId,
@@ -211,7 +211,8 @@ pub(crate) fn commits(members: &Membership, holds: impl Fn(NodeId) -> bool) -> b
     is_enough(&members.voters) && members.outgoing.as_ref().is_none_or(is_enough)
 }
 
-/// Asserts that everything a message promises is durable on the sender's disk.
+/// Asserts that the sender's disk backs a message: the term, vote or entries that the message
+/// relies on must be durable.
 pub(crate) fn assert_promise(from: NodeId, to: NodeId, message: &Message, disk: &Disk) {
     assert_ne!(from, to);
     let term = message.term();

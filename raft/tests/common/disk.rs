@@ -1,8 +1,8 @@
-//! A simulated disk that guarantees only the ordering of writes that the Raft core requires.
+//! A simulated disk that guarantees only the write ordering that the Raft core requires.
 //!
-//! Fault model: a crash leaves the state after some write at or above the last acknowledged one,
-//! plus any prefix of the next write's steps (hard state, reset, truncation, entries). A snapshot
-//! is durable as soon as it is stored, independently of the writes.
+//! Fault model: a crash keeps every acknowledged write and any prefix of the unacknowledged ones.
+//! The next write may be partly applied: any prefix of its steps (hard state, reset, truncation,
+//! entries) survives. A snapshot is durable as soon as it is stored, independently of the writes.
 //!
 //! Tests can inject two more faults: unreadable entries, and the loss of a durable log tail
 //! together with the term and vote.
@@ -228,8 +228,9 @@ impl Disk {
         }
     }
 
-    /// Simulates a crash that keeps the first `writes` unacknowledged writes and the first `steps`
-    /// parts (hard state, reset, truncation, single entries) of the next one.
+    /// Simulates a crash. The first `writes` unacknowledged writes survive. Of the next write, only
+    /// the first `steps` steps survive. The hard state, the reset, the truncation and each entry
+    /// are one step each.
     pub(crate) fn crash(&mut self, writes: usize, steps: usize) {
         let kept: Vec<Write> = self.unacknowledged.drain(..).collect();
         for write in kept.iter().take(writes) {
@@ -290,8 +291,8 @@ impl Disk {
         decoded.unwrap_or_else(|| self.snapshot.meta.membership.clone())
     }
 
-    /// Whether the entry, or a snapshot that covers it, survives every crash, or did until the test
-    /// injected data loss.
+    /// Returns true if the entry `id` is durable, either in the log or in a snapshot. An entry also
+    /// counts if it was durable until the test injected data loss.
     pub(crate) fn keeps(&self, id: LogId) -> bool {
         id.index <= self.snapshot.meta.last.index
             || self.durable.contains(id)

@@ -108,8 +108,8 @@ struct Model {
     counts: Counts,
 }
 
-/// The fuzz target. The bytes choose the cluster and its faults or, if the first byte is odd,
-/// arbitrary messages to a single node; see [`arbitrary_peers`].
+/// The fuzz target. If the first byte is even, the remaining bytes choose a cluster and its faults.
+/// If it is odd, they choose arbitrary messages to a single node; see [`arbitrary_peers`].
 pub(crate) fn raft_step(bytes: &[u8]) {
     let Some((first, rest)) = bytes.split_first() else { return };
     let random = Random::of_bytes(&rest[..rest.len().min(BYTES_MAX)]);
@@ -482,7 +482,8 @@ impl Model {
         (self.pick_node(), self.pick_node())
     }
 
-    /// Usually picks a node that believes it is the leader, and otherwise `id`.
+    /// Picks the node that receives a request. Usually this is a node that believes it is the
+    /// leader; otherwise it is `id`.
     fn leader_or(&mut self, id: u64) -> u64 {
         if self.random.chance(20) || self.world.node(id).role() == RoleKind::Leader {
             return id;
@@ -490,8 +491,8 @@ impl Model {
         self.world.leader().unwrap_or(id)
     }
 
-    /// Usually picks the leader with the oldest term, which may have been replaced without knowing
-    /// it, and otherwise `id`.
+    /// Picks the node that receives a read. Usually this is the leader with the oldest term,
+    /// because it may be deposed without knowing it. Otherwise it is `id`.
     fn reader_or(&mut self, id: u64) -> u64 {
         let leaders = self.world.nodes.iter().filter(|node| node.role() == RoleKind::Leader);
         let oldest = leaders.min_by_key(|node| node.raft.as_ref().map(Raft::term));
@@ -633,9 +634,9 @@ fn draw_config(random: &mut Random) -> Config {
     Config { lease, ..config }
 }
 
-/// Draws `voters` voters from the first `nodes` nodes, and makes some of the others learners.
-/// Sometimes uses non-majority quorums, unless `spares_one` requires elections to succeed without
-/// one voter.
+/// Draws a random membership: `voters` voters among the first `nodes` nodes, and some of the others
+/// as learners. Sometimes uses non-majority quorums. With `spares_one`, always uses majorities, so
+/// that elections can succeed without one voter.
 fn draw_membership(random: &mut Random, nodes: u64, voters: u64, spares_one: bool) -> Membership {
     let mut ids: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
     while ids.len() as u64 > voters {

@@ -1,5 +1,5 @@
-//! Scripted cases for deliberate bugs that random runs rarely trigger. Each runs without its bug as
-//! a regular test, and with the bug to show that the test catches it.
+//! Hand-written tests for deliberate bugs that random runs rarely trigger. Each runs twice: as a
+//! regular test, and with its bug enabled to show that it catches the bug.
 
 use bytes::Bytes;
 use raft::{Batch, Config, Event, LogIndex, Message, NodeId, PeerState, RoleKind, Term};
@@ -105,8 +105,8 @@ pub(crate) fn apply_backlog_is_not_kept_in_memory(configure: &dyn Fn(&mut Config
     assert!((1..=3).all(|id| world.raft(id).applied_index() == LogIndex(51)));
 }
 
-/// While the leader applies an entry proposed as slow to apply, no peer learns of the entry's
-/// commit, and the leader serves reads from the state before that entry.
+/// An entry is proposed as slow to apply. Until the leader has applied it, no peer learns that it
+/// is committed. Meanwhile the leader serves reads from the state before that entry.
 pub(crate) fn slow_entry_is_not_visible_before_the_leader_applies_it(
     configure: &dyn Fn(&mut Config),
 ) {
@@ -167,9 +167,9 @@ pub(crate) fn node_restored_from_an_old_copy_recovers_and_catches_up(
     assert_eq!(world.raft(3).recovery_id(), None);
 }
 
-/// Regression: node 3 acknowledged an uncommitted entry and was then restored from a copy without
-/// it. The old acknowledgement still counted, and the entry was committed while only the leader had
-/// it.
+/// Regression: node 3 acknowledged an uncommitted entry, and was then restored from a backup that
+/// lacked the entry. The old acknowledgement still counted, so the entry was committed while only
+/// the leader had it.
 pub(crate) fn loss_of_an_acknowledged_uncommitted_entry_is_detected(
     configure: &dyn Fn(&mut Config),
 ) {

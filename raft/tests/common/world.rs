@@ -82,10 +82,10 @@ pub(crate) struct Node {
     /// The number of ticks during which the node led with a stalled disk.
     pub(crate) stalls: u64,
     out: Ready,
-    /// Each pending read, with the lowest read index that is linearizable for it.
+    /// The pending reads, each with the lowest read index that keeps it linearizable.
     reads: BTreeMap<ReadToken, LogIndex>,
-    /// For each unacknowledged write, the tick at which it was issued or the disk last made
-    /// progress.
+    /// One tick per unacknowledged write, used to detect a stalled disk. It is the later of the
+    /// write's issue time and the disk's last progress.
     issued: VecDeque<u64>,
     /// The tick of each peer's newest message in the current term.
     heard: BTreeMap<NodeId, u64>,
@@ -107,7 +107,7 @@ impl Node {
         self.raft.is_some()
     }
 
-    /// Whether the disk has no write that it can complete.
+    /// Returns true if the disk is idle: either it is stalled, or all its writes are complete.
     fn is_idle(&self) -> bool {
         self.disk_hangs || self.disk.unacknowledged.is_empty()
     }
@@ -146,16 +146,17 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) wire: Vec<InFlight>,
     pub(crate) checker: Checker,
-    /// Whether nodes apply committed entries and complete log reads as soon as the core asks,
-    /// instead of when the test says so.
+    /// If true, nodes apply committed entries and complete log reads as soon as the core asks. If
+    /// false, the test triggers these steps.
     pub(crate) applies_immediately: bool,
-    /// Whether all disks are full, so that no node can persist the end of its recovery from data
-    /// loss.
+    /// Simulates full disks on all nodes. While set, a node cannot end its recovery from data loss,
+    /// because it cannot persist that change.
     pub(crate) is_full: bool,
-    /// The shared clock. A node that has ticked more often is ahead of it.
+    /// The cluster's simulated time. A node's own clock runs ahead of it if that node has ticked
+    /// more often.
     pub(crate) now: Micros,
-    /// The nodes' actions since the scenario player last collected them for its trace; `None` if
-    /// recording is off.
+    /// The node actions recorded for the scenario trace and not yet collected. `None` if recording
+    /// is off.
     pub(crate) seen: Option<Vec<Recorded>>,
     /// Whether to print every step, for replaying a seed (`RAFT_TRACE`).
     is_tracing: bool,
@@ -311,8 +312,9 @@ impl World {
         node.raft = Some(raft);
     }
 
-    /// Crashes a node. Its disk keeps `writes` unacknowledged writes and the first `steps` parts
-    /// (hard state, reset, truncation, single entries) of the next one.
+    /// Crashes a node. The first `writes` unacknowledged writes survive. Of the next write, only
+    /// the first `steps` steps survive. The hard state, the reset, the truncation and each entry
+    /// are one step each.
     pub(crate) fn crash(&mut self, id: u64, writes: usize, steps: usize) {
         self.print_trace(|| format!("{id} crashes, keeps {writes} writes and {steps} steps"));
         for peer in self.ids() {
@@ -572,9 +574,9 @@ impl World {
         Ok(token)
     }
 
-    /// The lowest read index that is linearizable for a read that starts now on this node. This is
-    /// the cluster's commit index, except that a leader may stop before a slow-to-apply entry that
-    /// no node has applied.
+    /// Returns the lowest valid read index for a read that starts now on node `id`. Normally this
+    /// is the cluster's commit index. On a leader, it may stop before a slow-to-apply entry if no
+    /// node has applied that entry.
     fn least_index(&mut self, id: u64) -> LogIndex {
         let committed = self.checker.commit_index();
         let long = self.long.range(self.visible.next()..).next().copied();
@@ -628,8 +630,8 @@ impl World {
         }
     }
 
-    /// Offers the node's newest snapshot for each transfer that its core has ordered and that has
-    /// no offer yet.
+    /// Starts the snapshot transfers that the node's core has requested, by offering the newest
+    /// snapshot. Skips transfers that already have an offer.
     pub(crate) fn offer_snapshots(&mut self, id: u64) {
         let node = self.node(id);
         let snapshot = node.disk.snapshot.clone();
@@ -673,8 +675,8 @@ impl World {
 
 // Corruption, data loss and repair.
 impl World {
-    /// Makes a stopped node lose its entries from `from` on, its term and its vote. The node
-    /// detects the loss.
+    /// Simulates data loss on a stopped node: it loses its term, its vote and its entries from
+    /// index `from` on. The node detects the loss and restarts in recovery.
     pub(crate) fn lose_from(&mut self, id: u64, from: LogIndex) {
         self.last_token += 1;
         let recovery_id = RecoveryId(self.last_token);
@@ -933,12 +935,14 @@ impl World {
         self.elect_among(id, &self.ids());
     }
 
-    /// Makes `id` campaign and win, with only `ids` voting. Those nodes first time out their
-    /// leader, and their own campaign messages are dropped.
+    /// Makes `id` campaign and win, with only `ids` voting. First advances those voters by an
+    /// election timeout, so that they give up on their leader. Their own campaign messages are
+    /// dropped.
     pub(crate) fn elect_among(&mut self, id: u64, ids: &[u64]) {
         self.forget_leader(id, ids);
         for _ in 0..3 {
-            // Campaign up to three times, because an attempt may only teach the node a newer term.
+            // Campaign up to three times, because an attempt can fail when the node's term is
+            // behind. The node then adopts the newer term.
             self.campaign(id);
             self.settle_among(ids);
             if self.node(id).role() == RoleKind::Leader {
@@ -968,8 +972,8 @@ impl World {
         }
     }
 
-    /// Ticks the nodes in `ids` other than `id` until they time out their leader, and drops their
-    /// messages.
+    /// Advances each node in `ids`, except `id`, by an election timeout, so that it gives up on its
+    /// leader. Drops the messages that those nodes send.
     fn forget_leader(&mut self, id: u64, ids: &[u64]) {
         for &other in ids.iter().filter(|&&other| other != id) {
             let timeout = u64::from(self.node(other).config.election_ticks);

@@ -45,8 +45,8 @@ impl History {
         if keepers.count() * 2 <= members.len() {
             return Err(format!("no majority stores {:?}, which is committed", self.committed));
         }
-        // The last committed entry was committed in its own term, so leaders of that term or later
-        // must have all committed entries.
+        // The last committed entry was committed in its own term. Every leader of that term or a
+        // later one must therefore have all committed entries.
         let elected = |f: &&&Facts| f.role == RoleKind::Leader && f.term >= self.committed.last();
         if !members.iter().filter(elected).all(|leader| leader.log.begins_with(self.committed)) {
             return Err(format!("a leader lacks some of {:?}, which is committed", self.committed));

@@ -129,7 +129,8 @@ impl Mails {
         a == b || self.mail(a).holds(self.mail(b))
     }
 
-    /// The message set `mail` for `to`, with node IDs permuted.
+    /// Applies a permutation of node IDs to `mail`, a set of messages addressed to `to`. Returns
+    /// the ID of the resulting set.
     pub(crate) fn renamed(&mut self, to: NodeId, mail: MailId, permutation: usize) -> MailId {
         let key = (mail, to.0 << 32 | permutation as u64);
         if let Some(&renamed) = self.renamed.get(&key) {

@@ -36,10 +36,10 @@ pub(crate) enum Input {
     },
     Fire(Timer),
     Propose,
-    /// The member's oldest unacknowledged writes, as many as given, become durable.
+    /// Makes this many of the member's unacknowledged writes durable, oldest first.
     Sync(usize),
-    /// A crash followed by a restart. The disk keeps `writes` unacknowledged writes and the first
-    /// `steps` parts of the next one.
+    /// A crash followed by a restart. The first `writes` unacknowledged writes survive, and so do
+    /// the first `steps` parts of the next write.
     Crash {
         writes: usize,
         steps: usize,
@@ -59,8 +59,8 @@ pub(crate) struct Facts {
     pub(crate) committed: Terms,
     /// The prefix of the log that survives every crash.
     pub(crate) kept: Terms,
-    /// The in-memory log and every log that a crash may leave, omitting prefixes of logs already
-    /// listed.
+    /// The logs that this member may end up with: its in-memory log, and every log that a crash may
+    /// leave. A log is omitted if it is a prefix of one already listed.
     pub(crate) possible: Vec<Terms>,
     pub(crate) proposed: usize,
     pub(crate) writes: usize,
@@ -186,8 +186,8 @@ impl Member {
         }
     }
 
-    /// Every possible crash outcome, as the number of unacknowledged writes that survive and the
-    /// number of surviving parts of the next write.
+    /// Lists every possible crash outcome as a pair. The first number is how many unacknowledged
+    /// writes survive completely. The second is how many parts of the next write survive.
     pub(crate) fn crashes(&self) -> Vec<(usize, usize)> {
         let mut cuts = vec![(self.disk.unacknowledged.len(), 0)];
         for (at, write) in self.disk.unacknowledged.iter().enumerate() {
@@ -234,7 +234,8 @@ fn payload(term: Term, index: LogIndex) -> Bytes {
     Bytes::from(format!("{term}/{index}"))
 }
 
-/// Clears the message fields that only serve status output.
+/// Clears the last index in a follower's reply. That field is only used for status output, and
+/// would make equivalent messages look different.
 fn plain(mut message: Message) -> Message {
     if let Message::AppendReply { report, .. } | Message::HeartbeatReply { report, .. } =
         &mut message

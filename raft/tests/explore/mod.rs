@@ -49,8 +49,8 @@ fn three_members_keep_every_invariant_within_small_bounds() {
 }
 
 /// Verifies the partial-order reduction in `raft/tests/explore/reduction.rs`, within one term. With
-/// a second term the check would fail spuriously: the model checker's state normalization lets a
-/// node acknowledge less than is durable before an eager step, which a real node does not do.
+/// a second term, the check would report a false failure. The cause is state normalization: it lets
+/// a node acknowledge less than is durable, which a real node does not do.
 #[test]
 fn partial_order_reduction_is_sound_within_one_term() {
     let bounds = Bounds { reconnects: 1, ..ONE_TERM };

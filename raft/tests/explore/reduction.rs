@@ -14,8 +14,8 @@ use super::space::{Cause, MEMBERS, MemberId, Move, Space, at_of};
 pub(crate) type LocalState = (MemberId, [MailId; MEMBERS]);
 
 impl Space {
-    /// The next step, if any, that the member can take immediately (eagerly) because it disables no
-    /// other step.
+    /// Returns the member's next eager step, if any. A step is eager if it disables no other step,
+    /// so the search can take it immediately.
     pub(crate) fn eager_step(
         &mut self,
         at: MemberId,
@@ -27,16 +27,16 @@ impl Space {
         let cause = if facts.broken.is_some() {
             return None;
         } else if facts.writes > 0 && facts.role != RoleKind::Leader && !may_crash {
-            // Completing a write early hides nothing: a slow write only delays messages, and any
-            // message may be delayed anyway.
+            // Completing a write early hides no behaviour from the search. A slow write only delays
+            // messages, and any message may be delayed anyway.
             Cause::Sync
         } else if is_idle && facts.term < self.bounds.terms {
-            // Starting a pre-vote early hides nothing, because it changes neither the member's term
-            // nor its vote.
+            // Starting a pre-vote early hides no behaviour from the search, because it changes
+            // neither the member's term nor its vote.
             Cause::Silence
         } else if is_idle {
-            // The member is in the last term that the search allows and cannot campaign, so
-            // learning the leader disables no other step.
+            // The member is in the highest term that the search allows, so it cannot campaign.
+            // Learning who the leader is therefore disables no other step.
             let (id, now) = (self.id(at), facts.term);
             let says_who_leads = |number: &usize| {
                 let message = self.mails.message(id, *number).1;
@@ -49,9 +49,10 @@ impl Space {
         Some(self.after(at, cause))
     }
 
-    /// Checks that every step the member could take now is still possible after its eager steps,
-    /// reaches the same state, and sends at least the same messages. Recurses into successors that
-    /// have eager steps pending.
+    /// Verifies that eager steps, which the search takes before all others, hide no behaviour.
+    /// Every step that is possible now must still be possible after them. It must reach the same
+    /// state and send at least the same messages. Recurses into successors that have eager steps
+    /// pending.
     pub(crate) fn confirm(&mut self, now: LocalState, may_crash: bool) {
         let mail = now.1[at_of(self.id(now.0))];
         if self.eager_step(now.0, mail, may_crash).is_none()
@@ -75,7 +76,8 @@ impl Space {
         }
     }
 
-    /// The states that the member can reach in one step followed by its eager steps.
+    /// Returns the states that the member can reach in one step. After that step, the member also
+    /// takes all eager steps: those that disable no other step.
     fn steps_from(&mut self, now: LocalState, may_crash: bool) -> Vec<LocalState> {
         let moves = self.moves(now.0, now.1[at_of(self.id(now.0))]);
         let next = moves.iter().filter(|step| may_crash || !step.is_crash).map(|step| {
@@ -90,7 +92,8 @@ impl Space {
         one.0 == other.0 && mails.all(|(&one, other)| self.mails.holds(one, other))
     }
 
-    /// Takes eager steps until none is left.
+    /// Advances the member until it has no eager step left. A step is eager if it disables no other
+    /// step.
     fn take_eager_steps(&mut self, mut now: LocalState, may_crash: bool) -> LocalState {
         let own = at_of(self.id(now.0));
         loop {

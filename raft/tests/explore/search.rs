@@ -1,8 +1,8 @@
 //! The state-space search.
 //!
-//! A message may be delayed, duplicated or lost, so the set of deliverable messages only grows, and
-//! a cluster with more messages can do everything that one with fewer can. Among states with equal
-//! members and history, the search keeps only those whose message sets are maximal.
+//! A message may be delayed, duplicated or lost, so the set of deliverable messages only grows. A
+//! state with more deliverable messages allows every behaviour of a state with fewer. So among
+//! states with equal members and history, the search keeps only those with maximal message sets.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -35,8 +35,8 @@ struct Found {
     state: State,
     /// The index of the predecessor state.
     before: u32,
-    /// The index of the next state in the linked list of states that differ only in messages and
-    /// fault budget.
+    /// The index of the next state in a linked list. All states in the list have the same members
+    /// and history, and differ only in their messages and remaining faults.
     next: Option<u32>,
     is_covered: bool,
 }
@@ -47,11 +47,12 @@ pub(crate) struct Search {
     pub(crate) histories: Vec<History>,
     history_ids: Map<History, u32>,
     found: Vec<Found>,
-    /// For each combination of member states and history, the index of the newest state found,
-    /// which heads a linked list of the others.
+    /// Maps each combination of member states and history to a linked list of cluster states. The
+    /// value is the index of the list's head, which is the newest state found.
     heads: Map<([MemberId; MEMBERS], u32), u32>,
-    /// Pending states, ordered by largest fault budget and then by least progress. Most states that
-    /// subsume a given state are then known before it is visited.
+    /// The states that still need a visit. Those with the most remaining faults come first, then
+    /// those with the least progress. This order tends to find more general states early, so that
+    /// the states they subsume can be skipped.
     queue: BTreeMap<(Reverse<Faults>, u64), VecDeque<u32>>,
     pub(crate) counters: Counters,
     /// Whether to verify the partial-order reduction during the search.
@@ -61,9 +62,10 @@ pub(crate) struct Search {
 /// Search statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Counters {
-    /// Distinct combinations of members and history, ignoring messages.
+    /// The number of distinct combinations of member states and history. Messages are ignored.
     pub(crate) states: u64,
-    /// Distinct states including messages, not counting subsumed states.
+    /// The number of distinct states, including their messages. A state is not counted if another
+    /// state allows all of its behaviours.
     pub(crate) with_messages: u64,
     /// The number of states visited.
     pub(crate) visited: u64,
@@ -161,9 +163,14 @@ impl Search {
         state
     }
 
-    /// Reduces `state`: takes the steps that disable no other step (eager steps), adds the messages
-    /// that members can send without changing state, and drops messages that can have no further
-    /// effect. `before` is already reduced, so only the differences from it are examined.
+    /// Simplifies `state` so that the search has fewer states to visit:
+    ///
+    /// - Takes the steps that disable no other step (eager steps).
+    /// - Adds the messages that members can send without changing state.
+    /// - Drops the messages that can have no further effect.
+    ///
+    /// `before` is the already simplified predecessor, so only the differences from it are
+    /// examined.
     fn settle(&mut self, before: Option<&State>, mut state: State) -> State {
         let mut done = self.done(&state);
         let may_crash = state.faults.crashes > 0;
@@ -205,8 +212,8 @@ impl Search {
         state
     }
 
-    /// A bit set of the members that cannot learn anything from a reply to an old request: they are
-    /// in the highest term that the search allows, and neither lead that term nor can win it.
+    /// Returns a bit set of the members that no longer need replies to their old requests. Such a
+    /// member is in the highest term that the search allows, and is neither leader nor candidate.
     fn done(&self, state: &State) -> u64 {
         let is_done = |id: MemberId| {
             let facts = self.space.facts(id);
@@ -227,8 +234,8 @@ impl Search {
         id
     }
 
-    /// Records and queues a newly reached state and checks its invariants, unless a known state
-    /// already allows all of its behaviours.
+    /// Records a newly reached state, queues it, and checks its invariants. Does nothing if a known
+    /// state already allows all of its behaviours.
     fn arrive(&mut self, state: State, before: u32) -> Result<(), Box<Violation>> {
         let same = self.renamed(state);
         let state = same[0];
@@ -259,8 +266,8 @@ impl Search {
         Ok(())
     }
 
-    /// Removes from the linked list at `head` the states that any state in `same` subsumes, and
-    /// returns the new head.
+    /// Removes redundant states from the linked list at `head`, and returns the new head. A state
+    /// is redundant if some state in `same` allows all of its behaviours.
     fn drop_covered(&mut self, head: Option<u32>, same: &[State]) -> Option<u32> {
         let at = head?;
         let next = self.drop_covered(self.found[at as usize].next, same);
@@ -300,8 +307,9 @@ impl Search {
         path
     }
 
-    /// Symmetry reduction: of all states that differ only in node IDs, the smallest represents them
-    /// all. Returns every permutation that yields the smallest members.
+    /// Symmetry reduction: states that differ only in node IDs are equivalent. Permutes the node
+    /// IDs of `state`, and returns the results whose member states sort lowest. The search uses the
+    /// first result as the representative.
     pub(crate) fn renamed(&mut self, state: State) -> Vec<State> {
         let mut smallest = vec![state];
         for permutation in 1..self.space.mails.permutations().len() {

@@ -65,7 +65,8 @@ pub(crate) struct Space {
     pub(crate) bounds: Bounds,
     known: Vec<Known>,
     facts: Vec<Facts>,
-    /// For each member state, its image under each permutation of node IDs.
+    /// For each member state, the equivalent state under each permutation of node IDs. Filled in on
+    /// demand.
     renamed: Vec<[Option<MemberId>; 6]>,
     ids: Map<u128, MemberId>,
     pub(crate) mails: Mails,
@@ -74,7 +75,7 @@ pub(crate) struct Space {
     settled: Map<u128, (MailId, [MailId; MEMBERS])>,
     /// The states for which the partial-order reduction has been verified.
     pub(crate) confirmed: Set<(LocalState, bool)>,
-    /// How often the Raft core was run on an input, rather than served from the memoized results.
+    /// The number of times the Raft core actually ran. Memoized results are not counted.
     pub(crate) runs: u64,
 }
 
@@ -209,7 +210,8 @@ impl Space {
         step
     }
 
-    /// All steps that change the member's state.
+    /// Returns every step that changes the member's state, including deliveries of the messages in
+    /// `mail`.
     pub(crate) fn moves(&mut self, at: MemberId, mail: MailId) -> Rc<[Move]> {
         if let Some(moves) = self.moves.get(&(at, mail)) {
             return Rc::clone(moves);
@@ -224,9 +226,9 @@ impl Space {
         moves
     }
 
-    /// Drops messages that can have no further effect, and collects the messages that the member
-    /// sends without changing state. `done` is the bit set of members that cannot learn anything
-    /// from a reply.
+    /// Simplifies the message set `mail` of one member. Returns the messages that can still have an
+    /// effect, and the messages that the member can send without changing state. `done` is the bit
+    /// set of members that no longer need replies.
     pub(crate) fn settle(
         &mut self,
         at: MemberId,
@@ -272,7 +274,8 @@ impl Space {
         self.after(at, Cause::Reconnect(peer))
     }
 
-    /// The member state with node IDs permuted, found by replaying its inputs with permuted IDs.
+    /// Returns the equivalent of a member state under a permutation of node IDs. Computes it by
+    /// replaying the member's inputs with the permuted IDs.
     pub(crate) fn renamed(&mut self, at: MemberId, permutation: usize) -> MemberId {
         if let Some(id) = self.renamed[at as usize][permutation] {
             return id;
@@ -297,9 +300,9 @@ impl Space {
     }
 }
 
-/// Whether a message can still have an effect, now or later. Terms only increase, and a node that
-/// has stepped down or lost in a term will not lead that term. A crash can lower a term, but it
-/// also closes the connections that the messages came on.
+/// Returns true if a message can still have an effect, now or later. Terms only increase, and a
+/// node that has stepped down or lost an election will not lead that term. A crash can lower a
+/// term, but it also closes the connections that carry the old messages.
 fn matters(message: &Message, to: &Facts, sender_is_done: bool) -> bool {
     let term = message.term().0;
     let is_news = term > to.term;
@@ -320,8 +323,9 @@ fn matters(message: &Message, to: &Facts, sender_is_done: bool) -> bool {
     }
 }
 
-/// Whether a message that has no effect on its receiver now can never have one, given that the term
-/// cannot rise and no more crashes occur. The search then needs to deliver the message only once.
+/// Returns true if a message that has no effect now can never have one later. The search then needs
+/// to deliver it only once. Assumes that the receiver's term cannot rise and that no more crashes
+/// occur.
 fn has_no_future(message: &Message, to: &Facts) -> bool {
     let is_known = |commit: LogIndex| commit.0 <= u64::from(to.committed.count());
     match message {

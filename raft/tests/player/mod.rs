@@ -210,8 +210,9 @@ impl Player {
         self.world.campaign(id);
     }
 
-    /// `elect 1 by=1,2` makes a node win and replicate its no-op to the given nodes; `win` stops
-    /// before the no-op is delivered. Other nodes never receive the election messages.
+    /// Executes `elect` or `win`. `elect 1 by=1,2` makes node 1 win and replicate its no-op to the
+    /// listed nodes. `win` stops before the no-op is delivered. Other nodes never receive the
+    /// election messages.
     fn elect(&mut self, command: &Command<'_>) {
         let ids = command.option("by").map_or(self.ids(), numbers);
         if command.verb == "win" {
@@ -225,8 +226,8 @@ impl Player {
 
 // The network.
 impl Player {
-    /// `deliver 1→2 append` delivers the matching messages in flight, or only one with `oldest` or
-    /// `newest`. `drop` discards them instead.
+    /// Executes `deliver` or `drop`. `deliver 1→2 append` delivers all matching messages in flight;
+    /// adding `oldest` or `newest` selects only one. `drop` discards the messages instead.
     fn deliver(&mut self, command: &Command<'_>) {
         let mut words = command.words.iter().copied().peekable();
         let way = words.next_if(|word| word.contains('→')).and_then(|word| word.split_once('→'));
@@ -258,7 +259,8 @@ impl Player {
         }
     }
 
-    /// The node pairs selected by `cut 1 3`, `cut 3` or `connect`.
+    /// Returns the node pairs that a `cut` or `connect` command selects. Two IDs select one pair,
+    /// one ID selects all pairs with that node, and no ID selects every pair.
     fn pairs(&self, command: &Command<'_>) -> Vec<(u64, u64)> {
         let ids = self.ids();
         let named: Vec<u64> = command.words.iter().map(|word| number(word)).collect();
@@ -306,9 +308,9 @@ impl Player {
         format!("{id}: durable {} upto {index}", trace::hard_state(promise))
     }
 
-    /// `crash 2 keep=3 steps=1` crashes node 2, keeping the writes up to number 3 and the first
-    /// step of the next one. `keep` must not be below the last durable write. By default only
-    /// durable writes survive.
+    /// Executes `crash`. `crash 2 keep=3 steps=1` crashes node 2; its writes up to number 3
+    /// survive, and so does the first part of the next write. `keep` must not be below the last
+    /// durable write. By default only durable writes survive.
     fn crash(&mut self, command: &Command<'_>) {
         let id = command.node();
         let writes = &self.world.node(id).disk.unacknowledged;

@@ -13,7 +13,7 @@ use crate::common::world::Recorded;
 /// The verbosity of a trace. Each level includes the ones before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Detail {
-    /// Only the results of reads, membership changes and failures.
+    /// Shows only key outcomes: read results, membership changes and failures.
     Facts,
     /// Everything but heartbeats.
     News,
@@ -112,7 +112,8 @@ impl Trace<'_> {
             Event::Truncated { from } => {
                 (Detail::News, format!("truncates its log from {from} on"))
             }
-            Event::MembershipChanged => return, // Printed by `output`, with the membership.
+            // `output` prints this event, together with the new membership.
+            Event::MembershipChanged => return,
             Event::TransferFailed { target } => {
                 (Detail::Facts, format!("transfer to {target} failed"))
             }

@@ -15,7 +15,8 @@ const BATCH_OVERHEAD_BYTES: u64 = 128;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Cached {
     batch: Batch,
-    /// The running total of bytes ever cached, including overhead, up to and including this batch.
+    /// The number of bytes ever added to the cache, up to and including this batch. Includes the
+    /// per-batch overhead.
     total: u64,
 }
 
@@ -23,9 +24,11 @@ struct Cached {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Cache {
     batches: VecDeque<Cached>,
-    /// The running total of bytes ever cached before the first batch that is still in the cache.
+    /// The number of bytes that have left the front of the cache. Subtracting it from the newest
+    /// running total gives the cache's current size.
     base: u64,
-    /// The running total of bytes ever cached, up to the commit index.
+    /// The number of bytes ever added to the cache, up to the commit index. Used to compute the
+    /// size of the uncommitted entries.
     committed: u64,
 }
 
@@ -62,8 +65,8 @@ impl Cache {
         while self.bytes() > bytes_max && self.pop_front(upto) {}
     }
 
-    /// Records that the entries up to `index` are committed. Entries that are not cached are not
-    /// counted.
+    /// Updates the count of uncommitted bytes after the commit index has advanced to `index`.
+    /// Entries that are not cached are not counted.
     pub(in crate::core) fn commit(&mut self, index: LogIndex) {
         let after = self.batches.partition_point(|cached| cached.batch.first() <= index);
         let Some(cached) = after.checked_sub(1).map(|at| &self.batches[at]) else { return };

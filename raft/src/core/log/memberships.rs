@@ -1,5 +1,5 @@
-//! The memberships in a log: the one at its snapshot or start, and one for each later membership
-//! entry. The log is the only record of the voters.
+//! Tracks the memberships in a log: the membership at the snapshot or log start, and one for each
+//! later membership entry. The log is the only record of the voters.
 
 use crate::{Batch, Kind, LogIndex, Membership};
 
@@ -31,8 +31,8 @@ impl Memberships {
         self.newest().1
     }
 
-    /// The membership in force after the entry at `index`; `None` before the first known
-    /// membership.
+    /// Returns the membership in force after the entry at `index`. Returns `None` if `index` is
+    /// before the first known membership.
     pub(crate) fn at(&self, index: LogIndex) -> Option<&Membership> {
         let known = self.known.iter().rev().find(|known| known.0 <= index);
         known.map(|(_, membership)| membership)
@@ -67,7 +67,8 @@ impl Memberships {
         *self = Memberships::new(snapshot, log.into_iter().filter(|_| keeps_log));
     }
 
-    /// Removes the memberships that were superseded at or before the log's new `start`.
+    /// Drops the memberships that are no longer needed after the log is purged up to `start`. Keeps
+    /// the membership in force at `start`, and all later ones.
     pub(super) fn purge(&mut self, start: LogIndex) {
         let after = self.known.partition_point(|known| known.0 <= start);
         self.known.drain(..after.saturating_sub(1));

@@ -78,8 +78,9 @@ impl TermRuns {
         self.start = start;
     }
 
-    /// The first index in `first..=last` at which this log, including its start, has a term other
-    /// than `term`.
+    /// Returns the first index in `first..=last` whose entry has a term other than `term`. The
+    /// entry just before the log's first entry is compared too. Other indices outside the log are
+    /// ignored.
     pub(super) fn conflict(&self, term: Term, first: LogIndex, last: LogIndex) -> Option<LogIndex> {
         let (mut next, last) = (first.max(self.start.index), last.min(self.last));
         while next <= last && self.term(next) == Some(term) {
@@ -88,7 +89,9 @@ impl TermRuns {
         (next <= last).then_some(next)
     }
 
-    /// The last entry, `start` included, whose index and term are both at most those of `bound`.
+    /// Finds the last entry at which this log may still agree with a log that contains `bound`.
+    /// That entry's index is at most `bound.index`, and its term is at most `bound.term`. The
+    /// result may be `start`, the entry just before the log's first entry.
     pub(crate) fn last_at_most(&self, bound: LogId) -> Option<LogId> {
         if self.start.index > bound.index || self.start.term > bound.term {
             return None;
@@ -100,8 +103,8 @@ impl TermRuns {
         Some(LogId { term, index })
     }
 
-    /// The last index of the run of equal-term entries that contains `index`. The log's `start`
-    /// counts as a run of its own.
+    /// Returns the last index that has the same term as the entry at `index`. Exception: for the
+    /// entry just before the log's first entry (`start`), returns `index` itself.
     pub(super) fn run_last(&self, index: LogIndex) -> LogIndex {
         self.runs.get(self.runs_upto(index)).map_or(self.last, |next| next.1.prev())
     }
@@ -139,7 +142,7 @@ mod tests {
         runs
     }
 
-    /// Lists the IDs of `start` and of one entry per element of `terms`.
+    /// Returns `start`, followed by the IDs of consecutive entries that have the given `terms`.
     fn listed(start: LogId, terms: &[u64]) -> Vec<LogId> {
         let entries = (start.index.0 + 1..).zip(terms).map(|(index, &term)| id(term, index));
         std::iter::once(start).chain(entries).collect()

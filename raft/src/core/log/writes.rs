@@ -1,17 +1,17 @@
 //! The ordered stream of writes, and the in-memory mirror of the durable state.
 //!
-//! Every change to persistent state joins the pending write. Sealing numbers that write and queues
-//! its effect as in flight. The caller's acknowledgement then moves the effect into [`Durable`]. No
-//! action is stored to wait for a write: anything that depends on durability is recomputed from
-//! [`Durable`] when it advances.
+//! Every change to persistent state joins the pending write. Sealing a write gives it a number and
+//! hands it to the caller; it is then in flight. When the caller acknowledges the write, its effect
+//! moves into [`Durable`]. No callback waits for a write: anything that depends on durability is
+//! recomputed from [`Durable`] when it advances.
 //!
-//! Truncating the log at `from` clamps the durable index, and the last index of every write in
-//! flight, to `from - 1`. This is the only thing that stops a completed write of an old leader's
-//! entries from marking their replacements as durable.
+//! Truncating the log at `from` lowers the durable index to at most `from - 1`, and does the same
+//! to the last index of every write in flight. Without this step, a late write of an old leader's
+//! entries would mark their replacements as durable.
 //!
 //! Unreadable entries count as durable in `Durable.index`, because they must not be mistaken for
-//! absent. But nothing from the first of them on is acknowledged ([`WriteStream::intact_index`])
-//! until its repair is durable.
+//! absent entries. But acknowledgements stop before the first unreadable entry
+//! ([`WriteStream::intact_index`]) until its repair is durable.
 
 use std::collections::VecDeque;
 
@@ -30,7 +30,8 @@ pub(crate) struct Durable {
 struct InFlight {
     number: WriteNumber,
     hard_state: HardState,
-    /// The log's last index after this write, clamped by later truncations.
+    /// The log's last index after this write. A later truncation lowers it, so that this write
+    /// cannot mark replacement entries as durable.
     last: LogIndex,
     /// The tick at which the write was handed to the caller.
     issued: u64,
@@ -49,10 +50,11 @@ pub(crate) struct WriteStream {
     faulty: Faulty,
     /// The unreadable entries for which no repair has been queued.
     unrepaired: Faulty,
-    /// The hard state on disk once all writes already handed to the caller (sealed) complete.
+    /// The hard state of the newest write handed to the caller. It is on disk once that write
+    /// completes.
     sealed_hard_state: HardState,
-    /// The last index on disk once all writes already handed to the caller (sealed), and any
-    /// pending truncation, complete.
+    /// The log's last index as of the newest write handed to the caller. A pending truncation or
+    /// reset updates it immediately.
     sealed_last: LogIndex,
     newest: WriteNumber,
 }
@@ -112,8 +114,8 @@ impl WriteStream {
         self.pending.repairs.push(batch);
     }
 
-    /// Removes the entries from `from` on. Queues a truncation if any of them were in a write
-    /// already handed to the caller.
+    /// Removes the entries from index `from` on. If any of them were already handed to the caller
+    /// for writing, also queues a truncation on disk.
     pub(super) fn truncate(&mut self, from: LogIndex) {
         for batches in [&mut self.pending.batches, &mut self.pending.repairs] {
             batches.retain(|batch| batch.first() < from);
@@ -129,8 +131,8 @@ impl WriteStream {
         }
     }
 
-    /// Lowers the durable index to at most `index`, and ensures that no write already in flight
-    /// marks a higher entry as durable.
+    /// Lowers the durable index to at most `index`. Applies the same limit to the writes in flight,
+    /// so that their completion cannot mark a higher entry as durable.
     pub(super) fn clamp(&mut self, index: LogIndex) {
         self.durable.index = self.durable.index.min(index);
         for write in &mut self.in_flight {
@@ -350,8 +352,8 @@ mod tests {
         }
     }
 
-    /// A reference disk: the list of all writes, of which the first `acknowledged` are durable, and
-    /// the newest snapshot, which is always durable.
+    /// A reference disk for tests. It records all writes; the first `acknowledged` of them are
+    /// durable. It also holds the newest snapshot, which is always durable.
     #[derive(Default)]
     struct Disk {
         writes: Vec<Write>,
@@ -380,8 +382,8 @@ mod tests {
             count: u64,
         },
         Commit(prop::sample::Index),
-        /// Installs a snapshot that is not in the log and ends this many entries after the commit
-        /// index.
+        /// Installs a snapshot that replaces the log. The value is the distance from the commit
+        /// index to the snapshot's last entry.
         Reset(u64),
         /// Installs a snapshot that ends at an uncommitted entry of the log.
         Cover(prop::sample::Index),
