@@ -21,12 +21,12 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
 /// `io_uring_setup`, `_enter` and `_register` have these numbers on every architecture.
 const IO_URING_CALLS: [i64; 3] = [425, 426, 427];
-/// Environment variable that tells the child process which errno its seccomp filter returns for
-/// io_uring calls.
+/// Environment variable for the child process. It holds the errno that the seccomp filter returns
+/// for io_uring calls.
 const ERRNO_VARIABLE: &str = "HOLDFAST_TEST_IO_URING_REFUSAL";
 
-/// The errnos that common seccomp profiles return for io_uring calls, each with the text that the
-/// engine's explanation must contain.
+/// The errnos that common seccomp profiles return for io_uring calls. Each is paired with a phrase
+/// that the engine's error message must contain.
 const ERRNOS: [(Errno, &str); 2] =
     [(Errno::PERM, "a seccomp profile forbids it"), (Errno::NOSYS, "a seccomp profile hides it")];
 
@@ -58,8 +58,8 @@ fn run_forbidden(test: &'static str) {
     }
 }
 
-/// The text that the engine must give as the reason why io_uring is unavailable, or `None` if this
-/// process was not started under the seccomp filter.
+/// Returns the phrase that the engine must use to explain why io_uring is unavailable. Returns
+/// `None` if this process was not started under the seccomp filter.
 fn expected() -> Option<&'static str> {
     let errno: i32 = std::env::var(ERRNO_VARIABLE).ok()?.parse().unwrap();
     Some(ERRNOS.iter().find(|(refusal, _)| refusal.raw_os_error() == errno).unwrap().1)

@@ -61,8 +61,8 @@ pub enum ErrorCode {
     SessionUnknown,
     /// The session ended while the request was waiting.
     SessionExpired,
-    /// The request's sequence number is below the lowest unanswered sequence number that its
-    /// session has reported.
+    /// The request's sequence number is stale. The session has already reported that it will not
+    /// retry requests with this number.
     SequenceStale,
     /// The request's sequence number is too far ahead of the session's oldest unanswered request.
     SequenceTooFar,
@@ -70,8 +70,8 @@ pub enum ErrorCode {
     NotHolder,
     /// The session has already used the sequence number for a different request.
     SequenceReused,
-    /// The fencing register, a key that stores the highest fencing token seen, holds a higher
-    /// token. The lock has since had another holder.
+    /// The request's fencing token is stale: the key that records the highest token seen holds a
+    /// higher one. The lock has since had another holder.
     TokenPassed,
     /// The lock's current holders or waiters use a different number of semaphore permits.
     LimitDiffers,
@@ -81,7 +81,8 @@ pub enum ErrorCode {
     FutureRevision,
     /// A required condition of a transaction is false.
     ConditionFailed,
-    /// The key's value is not a decimal integer to which the amount can be added.
+    /// The key's value cannot be used as a counter: it is not a 64-bit decimal integer, or the
+    /// addition would overflow.
     NotACounter,
     /// The request requires a store without keys or locks.
     NotEmpty,

@@ -320,7 +320,8 @@ fn checksum(checked: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Validates the magic and the frame version, as far as those four bytes have arrived.
+/// Validates the magic and the frame version at the start of `buf`. If fewer than four bytes have
+/// arrived, checks only those.
 fn check_start(buf: &[u8]) -> Result<(), FrameError> {
     let arrived = buf.get(..CHECKSUM_OFFSET.min(buf.len())).unwrap_or_default();
     if START.starts_with(arrived) {

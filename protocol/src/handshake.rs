@@ -130,8 +130,8 @@ impl Welcome {
         });
     }
 
-    /// Decodes the server's handshake response from the body of a frame of type `kind`: a welcome,
-    /// or the error with which the server rejected the connection.
+    /// Decodes the server's handshake response from the body of a frame of type `kind`. The inner
+    /// result is an error if the server rejected the connection.
     pub fn decode(kind: u8, body: Bytes) -> Result<Result<Welcome, Error>, DecodeError> {
         match kind {
             kind::WELCOME => Welcome::decode_body(body).map(Ok),

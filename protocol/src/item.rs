@@ -1,4 +1,4 @@
-//! A key's value and metadata, as responses and watch events carry them.
+//! A key's value and metadata, used in responses and watch events.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -50,7 +50,8 @@ pub const READERS: u8 = 0x27;
 pub const WATCH_OPEN: u8 = 0x28;
 /// Cancels a watch stream.
 pub const WATCH_CANCEL: u8 = 0x29;
-/// Requests a revision up to which the connection's watch streams have sent all events.
+/// Requests a progress report for the connection's watch streams: a revision up to which they have
+/// sent all events.
 pub const WATCH_PROGRESS: u8 = 0x2a;
 /// Opens a session.
 pub const SESSION_OPEN: u8 = 0x30;

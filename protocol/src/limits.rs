@@ -15,8 +15,8 @@ pub const LABEL_BYTES_MAX: usize = 255;
 /// The maximum size of a frame body during the handshake, in either direction, in bytes.
 pub const HANDSHAKE_BODY_BYTES_MAX: u32 = 4 * 1024;
 
-/// The largest oversized request body that a server skips and rejects individually, in bytes. A
-/// larger body closes the connection.
+/// The maximum size of a request body that a server skips, in bytes. If a request is too large but
+/// within this size, the server rejects only that request. A larger body closes the connection.
 pub const PASSED_BODY_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
 /// The space allowed in a frame body in addition to its key and value, in bytes.
@@ -26,15 +26,15 @@ pub const FRAME_SLACK_BYTES: usize = 4 * 1024;
 /// be larger.
 pub const RANGE_PAGE_BYTES_MAX: usize = 1024 * 1024;
 
-/// How far a session's requests may run ahead of its oldest unanswered request. A sequence number
-/// must be less than the lowest unanswered sequence number plus this value.
+/// Limits how far a session's requests may run ahead of its oldest unanswered request. Their
+/// sequence numbers must differ by less than this value.
 pub const SESSION_WINDOW: u64 = 1024;
 
 /// The maximum number of `If` operations in a transaction, including nested ones.
 pub const TRANSACTION_BRANCHES_MAX: u32 = 64;
 
-/// The maximum total number of keys that a transaction's deletes and range conditions may visit. It
-/// bounds the time for which one transaction blocks a node.
+/// The maximum number of keys that one transaction may visit in its deletes and range conditions.
+/// The limit bounds how long a transaction blocks a node.
 pub const TRANSACTION_KEYS_MAX: u64 = 30_000;
 
 /// The maximum number of operations in a transaction, including nested ones.
@@ -44,11 +44,11 @@ pub const TRANSACTION_OPERATIONS_MAX: usize = 30_000;
 /// loads the full stored value.
 pub const TRANSACTION_ORDERED_MAX: usize = 16;
 
-/// The maximum total number of keys in the ranges whose values a transaction compares, counted
-/// before the transaction changes anything. Every member must load these values.
+/// The maximum number of values that one transaction may compare in its range conditions. Keys are
+/// counted before the transaction changes anything. Every member must load these values.
 pub const TRANSACTION_RANGE_VALUES_MAX: usize = 1_000;
 
-/// The maximum total size of the values that a transaction's range conditions compare, in bytes.
+/// The maximum total size of the values compared in one transaction's range conditions, in bytes.
 pub const TRANSACTION_RANGE_VALUES_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum size of the value of a [sequential key](crate::Operation::PutSequential), in bytes.

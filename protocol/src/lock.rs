@@ -37,8 +37,9 @@ pub enum LockMode {
 pub struct LockStatus {
     /// The lock's name.
     pub name: Bytes,
-    /// The end of the lock delay after a holder's session expired, in milliseconds since the Unix
-    /// epoch. The lock is not granted before this time. 0 if no delay is active.
+    /// The time before which the lock is not granted, in milliseconds since the Unix epoch; 0 if
+    /// there is none. It marks the end of the lock delay, which starts when a holder's session
+    /// expires.
     pub closed_until_ms: u64,
     /// The number of current holders of the lock.
     pub holders: u32,
@@ -130,8 +131,8 @@ impl LockMode {
         }
     }
 
-    /// Returns whether both modes can be used on one lock: either neither is a semaphore, or both
-    /// have the same number of permits.
+    /// Returns true if both modes can be used on the same lock. Exclusive and shared modes can be
+    /// mixed. A semaphore is compatible only with a semaphore that has the same number of permits.
     pub fn agrees_with(self, other: LockMode) -> bool {
         let limit = |mode| if let LockMode::Limited(holders) = mode { holders } else { 0 };
         limit(self) == limit(other)

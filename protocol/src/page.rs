@@ -28,8 +28,8 @@ struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    /// Starts the list. `out` already holds the preceding fields of the frame that begins at
-    /// `frame_start`.
+    /// Starts the item list of a paginated response. The response's frame begins at offset
+    /// `frame_start` in `out`, and its earlier fields are already written.
     fn begin(frame_start: usize, out: &'a mut BytesMut) -> Page<'a> {
         out.put_u8(0); // Placeholder for the `more` flag.
         out.put_u32_le(0); // Placeholder for the item count.
@@ -100,8 +100,8 @@ impl<'a> RangeReply<'a> {
         RANGE_ITEM_BYTES_MIN + key.len() + value_bytes
     }
 
-    /// Returns whether an item of `item_bytes` fits in a page that has `count` items of
-    /// `page_bytes` in total.
+    /// Returns true if another item of `item_bytes` fits in a page. The page already has `count`
+    /// items, which take `page_bytes` in total.
     pub fn has_room(count: usize, page_bytes: usize, item_bytes: usize) -> bool {
         has_room(count, page_bytes, item_bytes)
     }
@@ -231,8 +231,8 @@ impl<'a> EventsReply<'a> {
         })
     }
 
-    /// Returns the encoded size of an event, in bytes, given its key, its user and the sizes of its
-    /// current and previous values. Pass the result to [`RangeReply::has_room`].
+    /// Returns the encoded size of an event, in bytes. `value_bytes` holds the sizes of the current
+    /// and the previous value. Pass the result to [`RangeReply::has_room`].
     pub fn event_bytes((key, user): (&[u8], &str), value_bytes: [Option<usize>; 2]) -> usize {
         let items = value_bytes.into_iter().flatten().map(|bytes| ITEM_BYTES_MIN + bytes);
         EVENT_BYTES_MIN + key.len() + user.len() + items.sum::<usize>()

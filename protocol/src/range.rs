@@ -79,8 +79,8 @@ impl KeyRange {
     }
 }
 
-/// Returns the smallest key above all keys that start with `prefix`: the prefix up to its last byte
-/// below 255, with that byte incremented. Returns `None` if there is no such byte.
+/// Returns the exclusive upper bound of the keys that start with `prefix`. Drops trailing `0xff`
+/// bytes from the prefix and increments the last remaining byte. Returns `None` if no byte remains.
 fn successor_of_prefix(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     let mut end = BytesMut::from(prefix.get(..=last)?);

@@ -28,7 +28,7 @@ pub struct Origin {
     /// The write's sequence number in its session, starting at 1; 0 without a session.
     pub sequence: u64,
     /// The lowest sequence number that the client may still retry. The server discards its cached
-    /// responses below it. At most `sequence`; 0 without a session.
+    /// responses for lower sequence numbers. At most `sequence`; 0 without a session.
     pub lowest_unanswered: u64,
 }
 
@@ -140,7 +140,7 @@ pub enum Request {
     /// Advances the counters of a store without keys or locks, so that all future revisions,
     /// fencing tokens and session IDs are greater than `number`. Idempotent.
     JumpAhead {
-        /// The bound to pass: all future revisions, fencing tokens and session IDs are greater than
+        /// After the request, all new revisions, fencing tokens and session IDs are greater than
         /// this number.
         number: u64,
     },
@@ -178,16 +178,17 @@ pub enum Request {
     },
     /// Reads the changes to a key range, optionally waiting for one (long polling).
     Watch(Watch),
-    /// Stores a named reader's cursor, the revision up to which it has processed changes, so that
-    /// the reader can resume on any machine. The cursor delays the compaction of unread changes.
+    /// Stores a named reader's cursor: the revision up to which it has processed changes. The
+    /// reader can then resume on any machine. The cursor delays the compaction of unread changes.
     /// Idempotent.
     KeepPlace {
         /// The reader's name, 1 to 255 bytes.
         reader: Bytes,
-        /// The last revision that the reader has processed; 0 deletes the cursor.
+        /// The last revision that the reader has processed; 0 deletes the reader's stored position.
         revision: u64,
     },
-    /// Lists the named readers and their cursors, as stored with [`Request::KeepPlace`].
+    /// Lists the named readers of the change feed, each with the last revision that it has
+    /// processed. [`Request::KeepPlace`] stores these revisions.
     Readers {
         /// The consistency level of the read.
         consistency: Consistency,
@@ -314,8 +315,9 @@ impl Request {
         self.encode_for(IfNotLeader::Refuse, request_id, out);
     }
 
-    /// Appends this request to `out` as a complete frame, specifying how a node that is not the
-    /// leader handles it. Relaying requires protocol version 3.
+    /// Appends this request to `out` as a complete frame. `if_not_leader` tells a node that is not
+    /// the leader whether to reject the request or forward it. Forwarding requires protocol version
+    /// 3.
     pub fn encode_for(&self, if_not_leader: IfNotLeader, request_id: u64, out: &mut BytesMut) {
         let write_body = |out: &mut BytesMut| self.encode_body(out);
         frame::encode_request(self.kind(), if_not_leader, request_id, out, write_body);
@@ -462,7 +464,8 @@ impl Request {
         Some((names.first()?, *wait))
     }
 
-    /// Returns a mutable reference to the wait of an acquire request, or `None` for other requests.
+    /// Returns a mutable reference to how long a lock acquisition may wait. Returns `None` for
+    /// other requests.
     pub fn wait_mut(&mut self) -> Option<&mut Wait> {
         let (Request::LockAcquire { wait, .. } | Request::LockClaim { wait, .. }) = self else {
             return None;
@@ -843,8 +846,9 @@ impl Expect {
 }
 
 impl Wait {
-    /// The wait that cancels a pending lock acquisition: the client resends the request with this
-    /// wait of 1 ms. With [`Wait::Try`], the server would treat the resend as a different request.
+    /// A wait of 1 ms, used to cancel a pending lock acquisition. The client resends the request
+    /// with this wait. With [`Wait::Try`], the server would treat the resend as a different
+    /// request.
     pub const NO_LONGER: Wait = Wait::Millis(1);
 
     /// Converts the wait to milliseconds: 0 means no wait, and `u64::MAX` means no limit.

@@ -42,7 +42,7 @@ pub struct LockHolder {
     pub token: u64,
 }
 
-/// A named reader's cursor in the change feed.
+/// The stored position of a named reader in the change feed, from which the reader resumes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ConsumerOffset {
     /// The reader's name.
@@ -51,8 +51,8 @@ pub struct ConsumerOffset {
     pub revision: u64,
 }
 
-/// A server response. A `revision` field is the store revision that the write created or the read
-/// saw.
+/// A server response. In each variant, `revision` is the store revision that a write created or
+/// that a read observed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {
     /// The node is alive.
@@ -146,8 +146,8 @@ pub enum Response {
     },
     /// Changes to the watched keys.
     Events {
-        /// The position up to which all matching events have been delivered. The next watch request
-        /// resumes after it.
+        /// A position in the change history. All matching events up to this position have been
+        /// delivered, and the next watch request resumes after it.
         upto: ChangePosition,
         /// The events, in revision order.
         events: Vec<Event>,
@@ -160,7 +160,7 @@ pub enum Response {
     Readers {
         /// The store revision at which the read was served.
         revision: u64,
-        /// All cursors, sorted by reader name.
+        /// The stored position of every named reader, sorted by reader name.
         readers: Vec<ConsumerOffset>,
     },
     /// A session was opened.

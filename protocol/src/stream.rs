@@ -25,8 +25,9 @@ pub enum StreamRequest {
         /// The ID of the request that opened the stream.
         stream: u64,
     },
-    /// Requests a revision up to which all watch streams already open on this connection have sent
-    /// their events. Answered with [`StreamResponse::Progress`].
+    /// Requests a progress report for the watch streams that are already open on this connection.
+    /// The response, [`StreamResponse::Progress`], gives a revision up to which they have all sent
+    /// their events.
     Progress,
 }
 
@@ -36,8 +37,8 @@ pub enum StreamRequest {
 pub enum StreamResponse {
     /// The watch stream is canceled. No frame of that stream follows this response.
     Canceled,
-    /// The connection's watch streams have sent all their events up to `revision` before this
-    /// response.
+    /// A progress report. Before this response, the connection's watch streams have sent all their
+    /// events up to `revision`.
     Progress {
         /// The revision that the streams have reached. It is as current as a linearizable read.
         revision: u64,

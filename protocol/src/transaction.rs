@@ -16,8 +16,8 @@ use crate::range::KeyRange;
 use crate::scan::Scan;
 use crate::validate::{check_key, check_length, check_range, check_read_range, require};
 
-/// The fixed size that each operation counts towards the transaction size limit, in addition to its
-/// keys and values, in bytes.
+/// The fixed overhead of one operation, in bytes. It counts towards the transaction size limit, in
+/// addition to the operation's keys and values.
 const OPERATION_BYTES: usize = 48;
 
 const TOO_DEEP: DecodeError = DecodeError::TooDeep { max: TRANSACTION_BRANCHES_MAX };
@@ -68,8 +68,8 @@ pub enum Operation {
         /// The key's lifetime, starting from this write.
         life: Lifetime,
     },
-    /// Advances a fencing register to `token`, or aborts the transaction if the register holds a
-    /// higher token. The register is a key that stores a number as decimal text.
+    /// Stores the fencing token `token` in `key`, as decimal text. Aborts the transaction if the
+    /// key already holds a higher token.
     Advance {
         /// The key that stores the highest fencing token seen.
         key: Bytes,
@@ -534,7 +534,7 @@ impl Operation {
         }
     }
 
-    /// Reads a list of operations that is nested in `depth` `If` operations.
+    /// Reads a list of operations. `depth` is the number of enclosing `If` operations.
     pub(crate) fn read_list(
         reader: &mut Reader,
         depth: u32,
@@ -697,7 +697,7 @@ impl OperationResult {
         }
     }
 
-    /// Reads a list of results that is nested in `depth` `If` results.
+    /// Reads a list of results. `depth` is the number of enclosing `If` results.
     pub(crate) fn read_list(
         reader: &mut Reader,
         depth: u32,

@@ -14,9 +14,10 @@ pub(crate) const EVENT_BYTES_MIN: usize = 2 * 8 + 2 * 4 + 2;
 /// A position in the change history: after a revision, and possibly partway through the next one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct ChangePosition {
-    /// The last revision that is completely before this position.
+    /// The last complete revision: all its changes are before this position.
     pub revision: u64,
-    /// The number of changes of the next revision that are also before this position.
+    /// How many changes of revision `revision + 1` are before this position. 0 means that the
+    /// position is between two revisions.
     pub changes: u64,
 }
 
@@ -174,8 +175,8 @@ impl Event {
 /// consumer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EventBatch {
-    /// The position in the change history up to which all matching events have been sent, including
-    /// this batch.
+    /// A position in the change history. With this batch, all matching events up to this position
+    /// have been sent.
     pub upto: ChangePosition,
     /// Whether more events are already available.
     pub more: bool,
@@ -207,7 +208,8 @@ impl EventBatch {
     /// Appends the events to `events`. Their keys and values share the batch's buffer. After an
     /// error, `events` may contain some of them.
     pub fn decode_events(self, events: &mut Vec<Event>) -> Result<(), DecodeError> {
-        // The count is untrusted, so the allocation is limited to the events that can be present.
+        // The count is untrusted, so reserve space only for as many events as the encoded bytes can
+        // hold.
         events.reserve((self.count as usize).min(self.events.len() / EVENT_BYTES_MIN));
         let mut reader = Reader::new(self.events);
         for _ in 0..self.count {

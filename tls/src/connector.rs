@@ -26,8 +26,8 @@ impl Connector {
         Credentials::from_sources(sources).map(Connector)
     }
 
-    /// Creates a connector that shares `credentials`, including their reloads from disk, with a
-    /// listening port.
+    /// Creates a connector from shared `credentials`, such as those of a listening port. When their
+    /// files are reloaded, the connector uses the new certificates too.
     pub fn with_credentials(credentials: &Credentials) -> Connector {
         Connector(credentials.clone())
     }

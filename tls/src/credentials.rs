@@ -1,6 +1,6 @@
 //! Credentials that are reloaded when their files change.
 //!
-//! A reload is rejected if the new files have an error that the files in use did not have.
+//! A reload is rejected if it would introduce a new error. The previous files then remain in use.
 
 use std::fmt;
 use std::fs;
@@ -33,14 +33,15 @@ struct State {
     /// The metadata of the certificate, key and CA files when `material` was loaded. A difference
     /// triggers a reload.
     loaded: Vec<Option<Stamp>>,
-    /// The metadata of the certificate, key and CA files at the last rejected reload, so that each
-    /// rejection is logged only once.
+    /// The metadata of the certificate, key and CA files when a reload was last rejected. Used to
+    /// log each rejection only once.
     rejected: Vec<Option<Stamp>>,
     polled: Instant,
 }
 
-/// A file's device, inode, modification time (seconds and nanoseconds) and size. It changes when
-/// the file is written or replaced, or when a symlink in its path is retargeted.
+/// File metadata used to detect changes: device, inode, modification time (seconds and nanoseconds)
+/// and size. It changes when the file is written or replaced, or when a symlink in its path is
+/// retargeted.
 type Stamp = (u64, u64, i64, i64, u64);
 
 impl Credentials {

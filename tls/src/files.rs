@@ -66,7 +66,7 @@ pub struct IdentityFiles {
 }
 
 impl IdentityFiles {
-    /// Converts rustls's rejection of this certificate and key into an error that names the faulty
+    /// Converts a rustls error about this certificate and key into an error that names the faulty
     /// file.
     pub(crate) fn to_file_error(&self, error: &rustls::Error) -> FileError {
         if let rustls::Error::InconsistentKeys(_) = error {
@@ -94,8 +94,8 @@ impl IdentityFiles {
 pub struct Bundle {
     /// The certificates, in file order. [`Bundle::read`] returns at least one.
     pub certificates: Vec<CertificateDer<'static>>,
-    /// The parts of the file that were skipped, although the operator probably expects them to take
-    /// effect.
+    /// Problems with parts of the file that were skipped, such as a revocation list. They are
+    /// reported because the operator probably expects those parts to take effect.
     pub ignored: Vec<Problem>,
 }
 

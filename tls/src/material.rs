@@ -27,8 +27,8 @@ pub enum ClientAuth {
     Optional,
     /// Every client must present a valid certificate.
     Required,
-    /// Every client must present a valid certificate, which may be one that is only valid for
-    /// servers. For connections from peers.
+    /// Every client must present a valid certificate. A certificate that is marked for server use
+    /// only is also accepted. Used for connections from peers.
     Peer,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Sources {
 pub(crate) struct Material {
     identity: Option<Arc<CertifiedKey>>,
     roots: Arc<RootCertStore>,
-    /// The certificate and the intermediate certificates that its verification needs.
+    /// The leaf certificate, followed by the intermediate certificates needed to verify it.
     pub(crate) path: Vec<CertificateDer<'static>>,
     pub(crate) problems: Vec<Problem>,
     client: OnceLock<Arc<ClientConfig>>,

@@ -12,8 +12,9 @@ use crate::material::{ClientAuth, Sources};
 use crate::stream::Stream;
 use crate::verify::Role;
 
-/// The first bytes of a TLS handshake record. No plaintext holdfast connection starts with these
-/// bytes: as the length prefix of a peer's first message, they would exceed the size limit.
+/// The first bytes of a TLS handshake record. No plaintext holdfast connection starts with them. A
+/// plaintext peer starts with a length prefix, and these bytes would be a length above the size
+/// limit.
 const HANDSHAKE: [u8; 3] = [0x16, 3, 3];
 
 /// A port's client certificate policy.
@@ -65,7 +66,8 @@ impl Port {
         Ok(Port::with_credentials(&Credentials::from_sources(sources)?, auth, allows_plaintext))
     }
 
-    /// Creates a TLS port that shares `credentials`, including their reloads, with other ports.
+    /// Creates a TLS port from `credentials` that other ports may share. When their files are
+    /// reloaded, all these ports use the new certificates.
     pub fn with_credentials(
         credentials: &Credentials,
         auth: ClientAuth,
@@ -95,8 +97,8 @@ impl Port {
     }
 }
 
-/// Returns whether `first` is consistent with the start of a TLS handshake. It may hold fewer than
-/// three bytes.
+/// Returns true if `first`, the first bytes of a connection, could be the start of a TLS handshake.
+/// `first` may hold fewer than three bytes.
 fn is_tls(first: &[u8]) -> bool {
     let [record, major, minor] = HANDSHAKE;
     match first {

@@ -1,8 +1,8 @@
-//! Verifies a local certificate with the verifier that the remote side runs in a handshake.
+//! Verifies a local certificate with the same verifier that the remote side runs in a handshake.
 //!
 //! The remote trust store is unknown. Peers are assumed to use the same CA file as this node.
-//! Clients may trust any CA, so only defects that are independent of the CA count as errors for
-//! them.
+//! Clients may trust any CA, so for them a defect counts as an error only if it does not depend on
+//! the CA.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,18 +25,19 @@ type Certificate = CertificateDer<'static>;
 pub enum Role {
     /// A client certificate, presented to nodes.
     Client,
-    /// A node's certificate for clients, which may trust a CA that the node does not know.
+    /// The certificate that a node presents to clients. The clients may trust a CA that the node
+    /// does not know.
     Server {
-        /// The host that the node advertises. A mismatch is a warning: clients may use another
-        /// name.
+        /// The host that the node advertises to clients. If the certificate is not valid for it,
+        /// that is only a warning, because clients may use another name.
         host: Option<String>,
     },
     /// A node's certificate for its peers.
     Peer {
         /// The host at which peers reach the node, if it is known.
         host: Option<String>,
-        /// Whether the node has peers. Only a node with peers needs a certificate that its own CA
-        /// file verifies.
+        /// Whether the node has peers. If so, its certificate must be signed by a CA in its own CA
+        /// file.
         has_peers: bool,
     },
 }
@@ -48,8 +49,8 @@ pub(crate) struct Chain<'a> {
     roots: &'a RootCertStore,
     /// The leaf certificate and its issuers, in order and without root certificates.
     path: Vec<Certificate>,
-    /// Whether the CA file has a certificate whose subject is the issuer of the last certificate in
-    /// `path`.
+    /// True if the CA file appears to contain the issuer of the last certificate in `path`. Only
+    /// names are compared, not signatures.
     is_anchored: bool,
 }
 
@@ -71,7 +72,7 @@ impl<'a> Chain<'a> {
         self.path
     }
 
-    /// Returns the problems for which the remote side of a handshake would reject this chain.
+    /// Returns the reasons why the remote side of a handshake would or might reject this chain.
     pub(crate) fn problems(&self, role: &Role, file: &Path, ca: Option<&Path>) -> Vec<Problem> {
         let problems = [self.trust_problem(role, ca), self.name_problem(role)];
         let problems = problems.into_iter().flatten();
@@ -157,7 +158,8 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// Verifies a new server certificate as a client that trusts `ca` would, for each of `hosts`.
+/// Verifies a newly issued server certificate for each of `hosts`. Runs the same checks as a client
+/// that trusts `ca`.
 ///
 /// The error is a phrase that follows "the certificate".
 pub fn verify_issued_server(
@@ -178,7 +180,7 @@ pub fn verify_issued_server(
     Err(format!("would never match `{host}`: {why}"))
 }
 
-/// Verifies a new client certificate as a node that trusts `ca` would.
+/// Verifies a newly issued client certificate. Runs the same checks as a node that trusts `ca`.
 ///
 /// The error is a phrase that follows "the certificate".
 pub fn verify_issued_client(certificate: &Certificate, ca: &Certificate) -> Result<(), String> {
@@ -195,7 +197,8 @@ fn root_store(ca: &Certificate) -> Result<RootCertStore, String> {
     Ok(roots)
 }
 
-/// Verifies a leaf certificate, which is followed by intermediate certificates, for server usage.
+/// Verifies a certificate for use by a server. `chain` holds the leaf certificate, followed by any
+/// intermediate certificates.
 fn verify(chain: &[Certificate], roots: &RootCertStore) -> Result<(), Error> {
     let leaf = ParsedCertificate::try_from(&chain[0])?;
     let algorithms = provider().signature_verification_algorithms.all;
@@ -208,8 +211,9 @@ fn verify(chain: &[Certificate], roots: &RootCertStore) -> Result<(), Error> {
     )
 }
 
-/// Returns the chain's verification error if it does not depend on the trust store. The verifier
-/// reports such errors first.
+/// Returns a defect that makes the chain invalid whichever CAs are trusted, such as expiry.
+/// Verifies against an empty trust store, which works because the verifier reports such defects
+/// before an unknown issuer.
 fn defect(chain: &[Certificate]) -> Option<Error> {
     verify(chain, &RootCertStore::empty()).err().filter(|error| !is_untrusted(error))
 }
@@ -223,8 +227,8 @@ fn has_supported_signature(certificate: &Certificate) -> bool {
     })
 }
 
-/// Returns a certificate's host names and IP addresses, by provoking a name mismatch error that
-/// lists them.
+/// Returns a certificate's host names and IP addresses. Obtains them by provoking a name mismatch
+/// error, which lists them.
 fn host_names(certificate: &Certificate) -> Vec<String> {
     let parsed = ParsedCertificate::try_from(certificate);
     let unmatched = ServerName::try_from("unmatched").expect("the server name is valid");

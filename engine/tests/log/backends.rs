@@ -18,8 +18,8 @@ const ROUNDS: u64 = 7;
 const ROUND_ENTRIES: u64 = 21;
 const ORIGIN: CheckpointOrigin = CheckpointOrigin::Local;
 
-/// Options that allow only one log write in flight, so that the durability watermarks stored in the
-/// log do not depend on the device's timing.
+/// Options that allow only one log write in flight. Each write records which earlier writes were
+/// durable, so with more in flight the file contents would depend on the device's timing.
 fn options(open: u64) -> Options {
     Options { seed: [77, open], inflight_frames_max: 1, ..engine::fuzzing::small_options() }
 }
@@ -70,8 +70,8 @@ impl<D: Disk> Node<D> {
         self.turn_until(|node| node.take(is_match).is_some());
     }
 
-    /// Advances the clock and runs the engine until it is idle, which includes writing a NOTE
-    /// frame: a record that all earlier writes are durable.
+    /// Advances the clock and runs the engine until it is idle. Before it goes idle, the engine
+    /// writes a NOTE frame, which records that all earlier writes are durable.
     fn rest(&mut self) {
         self.now_us += 10_000;
         self.wait_for_slots();
@@ -161,8 +161,8 @@ fn files_of(dir: &Path) -> Files {
     files
 }
 
-/// Checks that the workload left NOTE (watermark-only) frames, reused log files, checkpoints and
-/// the spare file that reserves space for the next checkpoint.
+/// Checks that the workload exercised every part of the on-disk format. `files` must include NOTE
+/// frames (writes without entries), reused log files, checkpoints and a spare checkpoint file.
 fn check_coverage(files: &Files) {
     let slots = || files.iter().filter(|(path, _)| path.starts_with("seg/")).map(|(_, file)| file);
     let number = |slot: &Vec<u8>| u64::from_le_bytes(slot[40..48].try_into().unwrap());

@@ -230,7 +230,8 @@ fn checkpoint_without_space_fails_cleanly_and_can_be_retried() {
     world.checkpoint(at, LOCAL, 200_000).unwrap();
 }
 
-/// The number of events that ended a checkpoint, and whether the last one reported success.
+/// Returns how many checkpoints have succeeded or been aborted, and whether the last of them
+/// succeeded.
 fn ends(world: &World) -> (usize, bool) {
     let ends = world.events.iter().filter_map(|event| match event {
         Event::CheckpointDurable { .. } => Some(true),
@@ -293,7 +294,7 @@ fn aborted_checkpoint_leaves_no_file() {
     }
 }
 
-/// Regression: aborting a checkpoint had no effect once the rename of its file had been submitted.
+/// Regression: aborting a checkpoint had no effect once the engine had begun to rename its file.
 /// The aborted checkpoint became durable, and checkpoints at lower indices were then rejected.
 #[test]
 fn checkpoint_aborted_after_rename_can_be_retried() {
@@ -438,9 +439,9 @@ fn pinned_checkpoint_is_retained_until_unpinned() {
     world.turn_until("removal", |world| !world.disk.files().contains(&path_of(older)));
 }
 
-/// Regression: the log was purged up to the second-newest checkpoint, although an older checkpoint
-/// was pinned for transfer to a peer. The peer needs the log after the checkpoint that it receives,
-/// so a slow peer needed one snapshot after another.
+/// Regression: the engine purged the log up to the second-newest checkpoint, although an older
+/// checkpoint was pinned for transfer to a peer. The peer then lacked the entries after that
+/// checkpoint, so a slow peer needed one snapshot after another.
 #[test]
 fn log_after_pinned_checkpoint_is_retained_until_unpinned() {
     let (mut world, older, newer) = with_two_checkpoints();

@@ -249,9 +249,9 @@ fn cold_values_do_not_each_retain_a_slot() {
     assert!(with <= 12 && without >= 30, "{with} with the cleaner, {without} without");
 }
 
-/// A corrupt entry is repaired by appending a good copy to the log. The garbage collector must move
-/// the values of that copy, and also the live values after the corrupt original, so that both log
-/// files can be freed.
+/// A corrupt entry is repaired by appending a good copy to the log. The garbage collector must free
+/// both the copy's log file and the original's. It must therefore move the values of the copy, and
+/// the live values that follow the corrupt original.
 #[test]
 fn values_of_repaired_entries_are_moved() {
     let (mut world, mut store) = (eager(), Store::default());
@@ -291,8 +291,8 @@ fn values_of_repaired_entries_are_moved() {
 }
 
 /// Regression: a node with a full disk took checkpoints endlessly while its oldest checkpoint was
-/// pinned for transfer to a peer. Values that garbage collection had moved since that checkpoint
-/// wrongly counted as freeable space.
+/// pinned for transfer to a peer. Garbage collection had moved some values since that checkpoint,
+/// and their space wrongly counted as freeable.
 #[test]
 fn slots_retained_by_pinned_checkpoint_are_not_counted_as_freeable() {
     let (mut world, mut store) = (eager(), Store::default());
@@ -460,9 +460,9 @@ fn zero_base_rate_copies_only_during_writes() {
     assert!(world.engine().status().values_moved > moved, "writes earn copy credit");
 }
 
-/// Regression: the values of an incoming snapshot and the garbage collector's copies shared one
-/// write queue. On a full disk, the snapshot waited for a free log file, which only the copies
-/// queued behind it could provide.
+/// Regression: an incoming snapshot and the garbage collector shared one write queue. On a full
+/// disk, the snapshot waited for a free log file. Only the garbage collector could free one, but
+/// its writes were queued behind the snapshot's.
 #[test]
 fn snapshot_does_not_block_cleaner() {
     let (mut world, mut store) = (eager(), Store::default());

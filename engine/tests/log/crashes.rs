@@ -30,9 +30,9 @@ fn image_after(work: impl FnOnce(&mut World)) -> (World, SimImage, Oracle) {
     (world, image, oracle)
 }
 
-/// Restores `image` and cuts the power; `choose` decides what becomes of each unsynced change. Then
-/// opens the log twice. Both opens must satisfy the oracle and agree. Returns the last log
-/// position.
+/// Simulates a power loss on the disk state `image`; `choose` decides the outcome of each unsynced
+/// change. Then opens the log twice. Both opens must agree with each other and with `oracle`, the
+/// model of what recovery may find. Returns the last log position.
 fn crash_with(
     world: &mut World,
     image: &SimImage,
@@ -288,7 +288,8 @@ fn recovered_state_survives_next_power_loss() {
             world.append_entries(1, 1, 9_000);
             world.turn_now().unwrap();
         }
-        // The process dies with frames in flight, which may reach the device unacknowledged.
+        // Kill the process with writes in flight. They may still reach the device, although they
+        // were never acknowledged.
         world.disk.kill();
         let found = world.open_and_check("after the kill");
         world.disk.crash_drop_all();

@@ -1,6 +1,9 @@
-//! Exhaustively truncates and flips the bits of a small log. Each open must recover the original
-//! state, reject the directory with the location of the corruption, or report and truncate the last
-//! write (frame) if no later record proves that it was durable.
+//! Truncates a small log at every offset and flips every bit. Each open must then do one of the
+//! following:
+//!
+//! - Recover the original state.
+//! - Reject the directory and report the location of the corruption.
+//! - Truncate and report the last write (frame), if no later record proves that it was durable.
 
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -70,7 +73,8 @@ impl IntactLog {
         self.world.try_open()
     }
 
-    /// The expected content if the last segment keeps only the frames that end at or before `upto`.
+    /// Returns the expected log content if the last segment is cut at byte offset `upto`. Only
+    /// writes (frames) that end at or before that offset survive.
     fn content_upto(&self, upto: u64) -> Content {
         let frames = &self.last().frames;
         let kept = frames.iter().take_while(|frame| frame.offset + frame.bytes as u64 <= upto);
@@ -115,7 +119,7 @@ fn segments(image: &SimImage) -> Vec<Segment> {
 /// The kind of the newest frame (one durable write) in a test log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Last {
-    /// A frame with entries. No later frame proves that it was durable.
+    /// The newest write holds entries. No later write proves that it was durable.
     Data,
     /// A NOTE frame, which has no entries and only records that all earlier frames are durable.
     Note,
@@ -289,8 +293,9 @@ fn zeroed_frames_covered_by_watermark_fail_open() {
     }
 }
 
-/// Whether `error` identifies the corruption at `byte` of `segment`: by the frame that contains it
-/// or, for a corrupt header, by the segment or slot.
+/// Returns true if `error` locates the corruption at offset `byte` of `segment`. The error must
+/// name the write (frame) that contains the byte. If the byte is in the segment header, the error
+/// must name the segment or its file (slot).
 fn identifies(error: &OpenError, segment: &Segment, byte: u64) -> bool {
     if let OpenError::SegmentMissing { number, .. } = error {
         return byte < BLOCK && *number == segment.number;
@@ -342,9 +347,9 @@ fn flip_segment(intact: &mut IntactLog, at: usize, bytes: Range<u64>) -> (u32, u
     (refused, cut)
 }
 
-/// Number of bits in segment `at` whose corruption must be detected: the header, record table and
-/// payloads of each frame. Excludes padding, and NOTE frames, which hold only a durability
-/// watermark.
+/// Counts the bits of segment `at` in which recovery must detect a flip. These are the header,
+/// record table and payloads of each write (frame). Padding does not count, nor do NOTE frames,
+/// which hold no data.
 fn content_bits(intact: &IntactLog, at: usize) -> u32 {
     intact.world.disk.restore(&intact.image);
     let file = intact.world.disk.read_file(&intact.segments[at].path()).unwrap();

@@ -99,8 +99,8 @@ fn work_until_halted(world: &mut World) -> Option<Content> {
     None
 }
 
-/// Opens and checks the directory, retrying if the open hits an injected fault that the workload
-/// did not reach.
+/// Opens and checks the directory. An injected fault may still be pending after the workload, so an
+/// open that fails with an I/O error is retried.
 fn open_with_retries(world: &mut World) {
     for _ in 0..3 {
         match world.try_open() {

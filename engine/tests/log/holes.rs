@@ -30,7 +30,8 @@ struct DiskFrame {
     replaces: bool,
 }
 
-/// A log under test, with its intact image, its content and its frames.
+/// A log under test, with its uncorrupted disk image, its entries and the locations of its writes
+/// (frames).
 struct TestLog {
     world: World,
     intact: SimImage,
@@ -39,11 +40,12 @@ struct TestLog {
     frames: Vec<DiskFrame>,
     /// For each entry index in the log, the sequence number of the frame that stores the entry.
     owners: BTreeMap<u64, u64>,
-    /// Indices of the live entries corrupted since the last restore.
+    /// Indices of the log entries that the test has corrupted since it last restored the intact
+    /// disk image. Replaced entries are excluded.
     lost: RefCell<BTreeSet<u64>>,
 }
 
-/// All readable frames, in sequence order.
+/// Returns all readable log writes (frames) on the simulated disk, in sequence order.
 fn frames_of(world: &World) -> Vec<DiskFrame> {
     let copy = SimDisk::new(1, SimFaults::none());
     copy.restore(&world.disk.snapshot());
@@ -154,7 +156,8 @@ impl TestLog {
         self.world.disk.restore(&self.intact);
     }
 
-    /// Indices of the live entries in the frames `seqs`.
+    /// Returns the indices of the entries stored in the log writes (frames) with the sequence
+    /// numbers `seqs`. Replaced entries are excluded.
     fn entries_of(&self, seqs: &[u64]) -> Vec<u64> {
         let of_these = self.owners.iter().filter(|(_, seq)| seqs.contains(seq));
         of_these.map(|(index, _)| *index).collect()
@@ -242,7 +245,8 @@ fn append_only_log() -> TestLog {
     TestLog::new(world)
 }
 
-/// One byte offset in each region of a frame: each header field, the record table and the payloads.
+/// Returns byte offsets at which to corrupt a log write (frame). They cover each header field, the
+/// record table and the payloads.
 fn regions(frame: &DiskFrame) -> Vec<u64> {
     let header =
         [0, 4, 9, 17, 25, 33, 37, 41, 45, 49, 52, 54, 55, 57, 65, 73, 81, 89, 97, 105, 113];
@@ -310,9 +314,9 @@ fn consecutive_corrupt_frames_form_one_hole_per_segment() {
     for count in 2..=6 {
         for row in all.windows(count) {
             if row.contains(all.last().unwrap()) {
-                // Skip ranges that include the final NOTE frame. Without it, nothing proves that
-                // the last data frame was durable, so recovery would truncate that frame as a torn
-                // tail.
+                // Skip ranges that include the final NOTE frame, which is the only proof that the
+                // last entries were durable. Without that proof, recovery would truncate those
+                // entries as a torn tail.
                 continue;
             }
             for lose in [false, true] {
@@ -463,8 +467,8 @@ fn corruption_without_later_description_fails_open() {
     log.intact = image;
     log.restore();
     let [seq] = data_seqs(&log)[..] else { panic!("one frame") };
-    // Only the checkpoint's durability watermark covers the corrupt frame. That watermark could
-    // also refer to a frame with the same sequence number in a lost segment, so the open must fail.
+    // Only the checkpoint proves that a frame with this sequence number was durable. But that could
+    // have been a different frame, in a segment that is now lost, so the open must fail.
     for byte in [4, 20, 130, 200] {
         log.restore();
         log.flip(seq, byte);
@@ -477,9 +481,9 @@ fn corruption_without_later_description_fails_open() {
     assert!(log.world.try_open().is_err());
 }
 
-/// Of three consecutive log writes (frames), the first was durable and is now corrupt, the second
-/// is torn, and the third is intact. The third proves only that the first was durable, so recovery
-/// cannot treat the first two as one repairable gap (a hole).
+/// The log has three consecutive writes (frames). The first was durable and is now corrupt, the
+/// second is torn, and the third is intact. The third proves that the first was durable, but not
+/// the second. Recovery therefore cannot treat the first two as one repairable gap (a hole).
 #[test]
 fn partly_covered_hole_fails_open() {
     let mut world = World::opened(86);
@@ -516,10 +520,10 @@ fn partly_covered_hole_fails_open() {
     assert_eq!(recovered.report.torn.map(|torn| torn.seq), Some(2));
 }
 
-/// Recovery truncated a torn write (frame) and the intact frame after it. Then the device lost the
-/// first frame of the next segment, which reused the torn frame's sequence number. A durability
-/// watermark for that number must not make recovery treat the torn frame as repairable corruption
-/// (a hole), which would resurrect the truncated frames.
+/// Recovery truncates a torn write (frame) and the intact frame after it. The first frame of the
+/// next segment reuses the torn frame's sequence number, and the device loses that new frame. Later
+/// records prove that a frame with this number was durable. Recovery must not apply that proof to
+/// the old torn frame, or it would resurrect the truncated frames.
 #[test]
 fn watermark_of_other_segment_does_not_turn_torn_tail_into_hole() {
     for (votes, checkpoint) in [(false, false), (true, false), (false, true), (true, true)] {
@@ -608,7 +612,8 @@ fn corrupt_payload_affects_only_its_entry() {
     }
 }
 
-/// An opened log with corrupt frames in all three segments, and the indices of its faulty entries.
+/// Opens a log that has corrupt writes (frames) in all three segments. Returns the log and the
+/// indices of the lost (faulty) entries.
 fn damaged() -> (TestLog, Vec<u64>) {
     let mut log = append_only_log();
     let all = data_seqs(&log);
@@ -1073,8 +1078,8 @@ fn corruption_before_torn_tail_does_not_change_log_end() {
                     }
                     opened += 1;
                 }
-                // Recovery truncated the corrupt frame as a torn tail. The later frame that would
-                // have proved it durable was still in flight at the power loss.
+                // Recovery truncated the corrupt frame as a torn tail. Only a later frame could
+                // have proved it durable, and that frame was still in flight at the power loss.
                 Ok(found) => {
                     assert!(found.last.index < frame.entries[0].index, "seed {seed}");
                     assert!(frames.iter().all(|other| other.durable_seq < frame.seq));

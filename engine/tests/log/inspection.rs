@@ -102,8 +102,8 @@ fn verify_reports_corrupt_older_checkpoint() {
     assert_eq!(found.checkpoints.len(), 2);
 }
 
-/// A log file that is kept only for values that a checkpoint references is not scanned on open,
-/// beyond its first two blocks. Only `verify` finds corruption further in.
+/// Some log files are kept only because a checkpoint references values in them. An open reads just
+/// the first two blocks of such a file, so only `verify` finds corruption further in.
 #[test]
 fn verify_reports_corruption_in_checkpoint_only_slot() {
     let mut world = World::opened(73);

@@ -16,7 +16,8 @@ fn append(world: &mut World, after: u64, term: u64, entries: &[(u8, &'static str
     world.append(None, None, entries.collect());
 }
 
-/// The index, term and payload of each entry of kind `MARKED_KIND` that recovery returned.
+/// Returns the index, term and payload of each marked entry. Marked entries have the kind
+/// `MARKED_KIND`, and recovery returns them in full.
 fn marked(recovered: &Recovered) -> Vec<(u64, u64, &str)> {
     assert!(recovered.marked.iter().all(|entry| entry.kind == MARKED_KIND));
     let shown = recovered.marked.iter().map(|entry| {
@@ -71,8 +72,8 @@ fn marked_entries_replaced_by_snapshot_are_not_returned() {
     let at = Position { index: 3, term: 7 };
     for is_told in [false, true] {
         let mut world = every_second();
-        // Install a snapshot that conflicts with the log's term at its index. Test with and without
-        // the reset record that discards the old log, because a power loss may prevent that record.
+        // Install a snapshot whose term conflicts with the log. A reset record normally follows and
+        // discards the old log. A power loss may prevent that record, so test with and without it.
         world.checkpoint(at, CheckpointOrigin::Installed, 100).unwrap();
         if is_told {
             world.append(None, Some(at), Vec::new());

@@ -7,8 +7,8 @@ use std::process::{Command, Output};
 
 use engine::Mutant;
 
-/// The test that catches `mutant`. Returns `None` for a mutant that shows only with two processes;
-/// the cluster simulator covers that case.
+/// Returns the name of the test that must fail when the deliberate bug `mutant` is enabled. Returns
+/// `None` if the bug shows only with two processes; the cluster simulator covers that case.
 fn catching_test(mutant: Mutant) -> Option<&'static str> {
     Some(match mutant {
         Mutant::LockEndsWithProcess => return None,
@@ -96,8 +96,8 @@ fn run(test: &str, mutant: Mutant) -> Output {
     command.output().unwrap()
 }
 
-/// Runs each mutant's catching test with the mutant enabled and expects it to fail. The catching
-/// tests are in this binary, so the same run shows that they pass without a mutant.
+/// Enables each deliberate bug (mutant) in turn, and checks that the test assigned to it fails.
+/// Those tests are in this binary, so the same run shows that they pass without the bug.
 
 #[test]
 fn all_mutants_are_caught() {

@@ -12,9 +12,9 @@ fn lead_term(world: &mut World, term: u64) {
     world.settle();
 }
 
-/// If each open began a new log file, that file would hold an entry and be needed for two more
-/// checkpoints. A small disk would fill up after a few restarts, and the node could never lead
-/// again.
+/// A restart must continue in the current log file. If each open began a new file, every such file
+/// would be retained for two more checkpoints. A small disk would fill up after a few restarts, and
+/// the node could never lead again.
 #[test]
 fn restarts_do_not_grow_directory() {
     for is_killed in [false, true] {

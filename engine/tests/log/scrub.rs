@@ -40,8 +40,8 @@ fn slot_path(slot: u32) -> String {
     format!("seg/{slot:08x}.seg")
 }
 
-/// A simulated engine with several sealed log segments, two checkpoints, and one log file that is
-/// kept only for values that the checkpoints reference. Nothing has been scrubbed yet.
+/// Returns a simulated engine with several sealed log segments and two checkpoints. One log file is
+/// kept only because the checkpoints reference values in it. Nothing has been scrubbed yet.
 fn aged(seed: u64, bytes_per_second: u64) -> World {
     let mut world = scrubbed(seed, 0);
     world.append_entries(1, 4, 50_000);
@@ -137,7 +137,8 @@ fn bit_flip_in_sealed_segment_is_found_in_one_pass() {
     assert!(found_in.len() > 2, "{found_in:?}");
 }
 
-/// Whether the log file `slot` is sealed, that is, the newest entry is in another file.
+/// Returns true if the log file `slot` no longer receives appends, because the newest entry is in
+/// another file.
 fn sealed(world: &mut World, slot: u32) -> bool {
     let last = world.engine().status().last.index;
     world.engine().location(last).is_some_and(|at| at.slot() != slot)
@@ -283,7 +284,8 @@ fn log_slot_reused_for_values_is_scrubbed_as_value_segment() {
 fn only_the_unreadable_block_is_reported() {
     let mut world = aged(99, u64::MAX);
     let image = world.disk.snapshot();
-    // Fail the read of a whole chunk, then the retry of one block that is inside a frame.
+    // Make two reads fail: the scrubber's read of a whole chunk, and one of its block-by-block
+    // retries.
     let mut places = std::collections::BTreeSet::new();
     for block in 1..40 {
         let found = reopened(&mut world, &image, |world| {
@@ -322,8 +324,7 @@ fn unreadable_checkpoint_block_is_reported() {
     assert_eq!(found, [expected]);
 }
 
-/// The number of disk reads that a scrubber pass issues before it reads the first checkpoint's
-/// header.
+/// Counts the disk reads of a scrubber pass up to, but excluding, the first checkpoint header.
 fn reads_until_checkpoint(world: &mut World, image: &SimImage) -> u64 {
     world.engine = None;
     world.disk.restore(image);
@@ -336,8 +337,9 @@ fn reads_until_checkpoint(world: &mut World, image: &SimImage) -> u64 {
     world.disk.counters().reads - before - 1
 }
 
-/// No later write proves that the last write (frame) of a value segment was durable. The process
-/// that sealed the segment knows where it ends, so its scrubber can still check that frame.
+/// A value segment is a log file that holds only values. Nothing on disk proves that its last write
+/// (frame) was durable. The process that sealed the segment knows where it ends, so its scrubber
+/// can still check that frame.
 #[test]
 fn last_frame_of_value_segment_sealed_since_open_is_scrubbed() {
     let mut world = scrubbed(105, 1 << 40);

@@ -137,13 +137,13 @@ fn lost_or_misdirected_write_is_always_detected() {
         } else {
             world.disk.misdirect_next_write();
         }
-        // Each write is durable before the next starts, so the last frame's watermark covers the
-        // lost write.
+        // Each write is durable before the next starts, so the second write proves that the lost
+        // first write was durable.
         put(&mut world, &value(1_000));
         put(&mut world, &value(1_001));
         let intact = world.oracle.certain();
         match world.try_open() {
-            // The open may succeed if the fault hit a write that preallocated a log file, not a
+            // The open may succeed if the fault hit the preallocation of a log file instead of a
             // write of entries.
             Ok(recovered) => {
                 let content = world.read_content(&recovered);
@@ -169,8 +169,8 @@ fn one_bad_read_during_open_loses_nothing() {
     let (mut same, mut refused) = (0, 0);
     for seed in 0..24 {
         let mut world = small_slots(9_800 + seed);
-        // Disable NOTE frames, so that nothing proves that the newest frame was durable. That frame
-        // may be the only one in its segment.
+        // Disable NOTE frames, which record that earlier writes are durable. Nothing then proves
+        // that the newest write was durable. That write may be the only one in its segment.
         world.options.note_after_us = 1 << 50;
         world.open_and_check("without notes");
         for number in 0..seed % 12 {
@@ -212,9 +212,9 @@ fn one_bad_read_during_open_loses_nothing() {
     assert!(same > 1_000 && refused < same, "{same} are identical, {refused} were rejected");
 }
 
-/// Regression: a directory was rejected for a corrupt segment header. On a later start, one read
-/// was misdirected while recovery searched that segment's file for proof of durable writes, and the
-/// log opened without the segment.
+/// Regression: recovery correctly rejected a directory with a corrupt segment header. On a later
+/// start, recovery searched that segment's file for proof of durable writes. One of those reads was
+/// misdirected, and the log opened without the segment.
 #[test]
 fn one_bad_read_does_not_hide_segment_with_corrupt_header() {
     let mut world = small_slots(9_900);
@@ -241,10 +241,10 @@ fn one_bad_read_does_not_hide_segment_with_corrupt_header() {
     }
 }
 
-/// Regression: the device lost the first write to a reused log file, which therefore still began
-/// with its old segment. Recovery detected the loss unless the older checkpoint, which determines
-/// the log start, was also corrupt. The log then reached back into the old segment and silently
-/// ended before the lost one.
+/// Regression: the device lost the first write to a reused log file, so the file still began with
+/// its old segment. Recovery normally detected the loss. But if the older checkpoint was also
+/// corrupt, the log start moved back into the old segment. The log then silently ended before the
+/// lost segment.
 #[test]
 fn lost_first_write_is_detected_despite_other_corruption() {
     let mut world = small_slots(9_901);
@@ -301,8 +301,8 @@ fn open_without_first_write(world: &mut World, (path, old): (&str, &[u8])) -> u6
     noticed
 }
 
-/// Writes a value and returns once it is durable, but before a later log write records that fact in
-/// its durability watermark.
+/// Writes a value and returns as soon as it is durable. No later log write has recorded that
+/// durability yet.
 fn put_durable(world: &mut World, value: &Bytes) {
     let index = world.engine().status().last.index + 1;
     let payload = [KEY, value].concat().into();

@@ -134,9 +134,11 @@ fn open_reads_little_of_slots_outside_log() {
     world.turn_until("quiet", |world| world.disk.in_flight() == 0);
     let report = world.open_and_check("with slots that hold values").report;
     assert!(report.slots > 16 && report.segments == 1, "{report}");
-    // Expected reads: the first two blocks of every slot; for unneeded slots, up to where a second
-    // frame could start; all of the log's slot and of the unused slot; and one reread at the log's
-    // end.
+    // The open is expected to read:
+    // - the first two blocks of every log file (slot);
+    // - each unneeded file, up to where its second write (frame) could start;
+    // - all of the log's current file and of the unused file;
+    // - one block at the end of the log, a second time.
     let (slot, start) = (1 << 20, 2 * 4096);
     let unneeded = report.slots as u64 - u64::from(HELD) - 2;
     let expected = report.slots as u64 * start + unneeded * (slot / 4 + start) + 2 * slot + 4096;

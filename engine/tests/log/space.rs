@@ -15,14 +15,14 @@ const SLOT_BYTES: u64 = 1 << 20;
 /// Size of the `META` file, which is not preallocated and does not count toward `space_bytes_max`.
 const META_BYTES: u64 = 2 * 4096;
 
-/// Options that hold back as many empty log files for a full disk as production does, and
-/// preallocate one more for normal writes.
+/// Options with the same full-disk reserve of empty log files as in production. One more file is
+/// preallocated for normal writes.
 fn options() -> Options {
     Options { slots_to_free: 2, slots_to_keep: 2, ..small_options() }
 }
 
-/// A simulated engine whose log has grown enough that its whole reserve of empty log files is
-/// preallocated.
+/// Returns a simulated engine with a complete full-disk reserve of empty log files. The reserve is
+/// built gradually, so this function first grows the log.
 fn with_reserve(seed: u64) -> World {
     let mut world = World::new(seed, options(), SimFaults::none());
     world.open_and_check("first open");
@@ -192,8 +192,8 @@ fn two_checkpoints_free_unneeded_slots_on_full_disk() {
     world.open_and_check("with free space again");
 }
 
-/// The bytes that checkpoints at index `at` would free if only the log files (slots) in `live` held
-/// live values.
+/// Returns how many bytes checkpointing at index `at` would free. Assumes that only the log files
+/// (slots) in `live` hold live values.
 fn freeable_bytes(world: &mut World, at: u64, live: &[u32]) -> u64 {
     let live_bytes = |slot| if live.contains(&slot) { SLOT_BYTES } else { 0 };
     world.engine().freeable_bytes(at, &live_bytes)
@@ -235,8 +235,8 @@ fn checkpoint_succeeds_on_full_disk_after_restart() {
         world.settle();
         checkpoint(&mut world).unwrap();
         if round < 2 {
-            // No older checkpoint has been deleted yet, so the spare file that reserves space for
-            // the next checkpoint needs new disk space.
+            // A spare file reserves space for the next checkpoint. No older checkpoint has been
+            // deleted yet, so the spare file needs new disk space.
             world.disk.set_capacity(None);
         }
         world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);
@@ -378,8 +378,8 @@ fn slot_creation_is_retried_after_full_disk_at_any_step() {
 
 #[test]
 fn full_disk_at_any_checkpoint_step_fails_only_that_checkpoint() {
-    // Test a checkpoint that creates a new file, and one that reuses a preallocated spare file that
-    // is too short for it.
+    // Test two cases: the checkpoint creates a new file, or it reuses a preallocated spare file
+    // that is too short.
     for with_spare in [false, true] {
         for (kind, count) in STEPS {
             let mut failed = 0;

@@ -368,9 +368,9 @@ fn snapshot_values_are_retained_for_two_more_checkpoints() {
     fill_segment_of_values(&mut world);
     churn(&mut world);
     assert_eq!(world.read_values(vec![wanted.clone()]).remove(0).unwrap(), pair().slice(16..));
-    // The installed checkpoint references none of the snapshot values written above, but its state
-    // was captured before they were committed. Two more checkpoints are therefore needed to free
-    // them.
+    // The installed checkpoint references none of the snapshot values written above. However, its
+    // state was captured before those values were committed, so freeing them takes two more
+    // checkpoints.
     world.slots.clear();
     let last = world.engine().status().last;
     world.install(Position { index: last.index + 100, ..last }, 500);
@@ -435,9 +435,9 @@ fn values_dropped_while_queued_retain_no_slot() {
     assert_eq!(world.engine().status().slots, slots);
 }
 
-/// Regression: the values of an aborted snapshot transfer were retained for two checkpoints, which
-/// a node that needs a snapshot may be unable to take. Every failed transfer leaked the log files
-/// that it had filled.
+/// Regression: the values of an aborted snapshot transfer were retained for two checkpoints. A node
+/// that needs a snapshot may be unable to take checkpoints, so every failed transfer leaked log
+/// files.
 #[test]
 fn dropped_values_free_their_slots_immediately() {
     let mut world = World::opened(74);

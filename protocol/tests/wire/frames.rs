@@ -103,8 +103,8 @@ fn any_bit_flip_is_detected_in_every_message() {
             let mut wire = whole.clone();
             wire[bit / 8] ^= 1 << (bit % 8);
             let decoded = frame::decode(&mut wire, CAP);
-            // A flip that increases the length makes the decoder wait for more bytes, or exceeds
-            // the size limit.
+            // A flip can increase the length field. The decoder then either waits for more bytes or
+            // rejects the frame as too large.
             let waits = (64..96).contains(&bit) && decoded == Ok(None);
             assert!(waits || decoded.is_err(), "{name}: bit {bit} gave {decoded:?}");
         }

@@ -38,7 +38,7 @@ impl Message {
         out
     }
 
-    /// Decodes a body with the decoder for `self`'s message category.
+    /// Decodes `body` as the same category of message as `self`, such as a request or a response.
     pub(crate) fn decode_like(
         &self,
         kind: u8,
@@ -168,7 +168,8 @@ fn on_values() -> Vec<Operation> {
     vec![Operation::Require(all_done)]
 }
 
-/// Returns one operation and one condition of every type that `on_values` does not cover.
+/// Returns sample operations for a transaction. Together with `on_values`, they cover every type of
+/// operation and condition.
 fn operations() -> Vec<Operation> {
     let jobs = || KeyRange::prefix("jobs/");
     let every = |property, relation, number| Condition::every(jobs(), property, relation, number);
