@@ -1,6 +1,6 @@
 //! Fuzzes a peer connection with arbitrary bytes. Decoded messages must re-encode to the same
-//! bytes, handshakes are tried in every bootstrap state, and a connected node must survive any peer
-//! message.
+//! bytes, and a connected node must survive any peer message. Each handshake is tried at every
+//! stage of cluster bootstrap.
 //!
 //! `server/replica/src/fuzzing.rs` replays the committed corpus.
 

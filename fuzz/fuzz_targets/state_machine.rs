@@ -1,5 +1,6 @@
-//! Fuzzes the state machine. The input is either a raw entry or client operations applied to a
-//! node, a replica and a naive model, whose outcomes, hashes and snapshots must agree.
+//! Fuzzes the state machine. The input is either a raw log entry or a series of client operations.
+//! The operations are applied to a node, a replica and a naive model, whose outcomes, hashes and
+//! snapshots must agree.
 //!
 //! `server/state/tests/state_machine/corpus.rs` replays the committed corpus.
 

@@ -19,8 +19,9 @@ pub enum Verdict {
         /// A description of the violation, with the operations involved.
         explanation: String,
     },
-    /// The check was inconclusive: too few operations, no read after a key's last write, or the
-    /// search exceeded its budget. This verdict does not count as a pass (pitfall P55).
+    /// The check was inconclusive. Either the history has too few operations, or a key was not read
+    /// after its last write, or the search exceeded its budget. This verdict does not count as a
+    /// pass (pitfall P55).
     Unknown {
         /// Why the check was inconclusive.
         reason: String,

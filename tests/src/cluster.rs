@@ -221,7 +221,8 @@ impl Cluster {
         node.child = Some(child.expect("the node's binary can be started"));
     }
 
-    /// Whether a node was started and has not since been killed or observed to exit.
+    /// Whether a node is believed to be running: it was started, and has not been killed or seen to
+    /// exit since.
     pub fn is_running(&self, id: u64) -> bool {
         self.pid(id).is_some()
     }

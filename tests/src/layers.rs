@@ -77,7 +77,8 @@ fn assert_no_violations(violations: &[String]) {
     assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
 }
 
-/// Ensures that the structure checks cannot pass merely because no package or module was found.
+/// Checks that package and module discovery works. If it found nothing, the other structure checks
+/// would pass trivially.
 #[test]
 fn packages_and_their_modules_are_discovered() {
     let packages = packages();

@@ -21,8 +21,8 @@ pub struct Workload {
     pub name: String,
     /// Number of virtual clients, each with one request in flight.
     pub clients: u64,
-    /// Number of clients that only read. They can detect stale reads from a deposed leader, whereas
-    /// a client that writes soon gets an error and moves to another node.
+    /// Number of clients that only read. They stay connected to a deposed leader, so they can
+    /// detect its stale reads. A writing client would soon get an error and move to another node.
     pub readers: u64,
     /// Number of keys that the clients share.
     pub keys: u64,
@@ -88,8 +88,8 @@ impl Workload {
     }
 
     /// Like [`Workload::start`], but after a failed request a client reconnects to a random one of
-    /// `endpoints`. The clients' timeouts also vary, down to an eighth of the configured timeout,
-    /// so that some clients write to a new leader while others still read from the old one.
+    /// `endpoints`. The clients' timeouts also vary, down to an eighth of the configured timeout.
+    /// Some clients then write to a new leader while others still read from the old one.
     #[expect(clippy::disallowed_methods, reason = "a history of real processes is in real time")]
     pub fn start_at(self, client: &Client, endpoints: &[String]) -> Running {
         let shared = Arc::new(Shared {
@@ -172,7 +172,8 @@ impl Finished {
     }
 }
 
-/// The history's client id for the reads of every key after the workload has stopped.
+/// The client id under which the history records the final reads, which check every key after the
+/// workload has stopped.
 const READER: u64 = u64::MAX;
 /// Backoff after a failed request, so that clients do not flood a cluster without a leader.
 const RETRY_BACKOFF: Duration = Duration::from_millis(10);

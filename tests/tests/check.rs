@@ -507,9 +507,9 @@ mod locks {
 mod naive {
     use super::*;
 
-    /// Whether operations of unknown outcome may change the key between two responses with the same
-    /// revision. The production checker allows this in some cases, when all the responses are
-    /// failed comparisons.
+    /// Selects whether an operation of unknown outcome may change the key between two responses
+    /// that have the same revision. The checker under test sometimes allows this if both responses
+    /// are failed comparisons.
     #[derive(Clone, Copy, PartialEq, Eq)]
     pub(super) enum WithinRevision {
         NoChange,
@@ -523,8 +523,8 @@ mod naive {
         /// Revision of the last response in the order being tried.
         last_revision: Option<u64>,
         within: WithinRevision,
-        /// Whether an operation of unknown outcome has changed the register since the last response
-        /// in the order being tried.
+        /// Whether an operation of unknown outcome has changed the register since the last
+        /// completed operation in the order being tried.
         is_changed: bool,
     }
 
@@ -549,8 +549,8 @@ mod naive {
                 .any(|&at| open.iter().all(|&other| self.may_precede(at, other)) && self.take(at))
         }
 
-        /// Whether real time and the revisions, if both have one, allow `first` to precede
-        /// `second`.
+        /// Whether `first` may be ordered before `second`. Real time must allow it, and so must the
+        /// revisions if both operations have one.
         fn may_precede(&self, first: usize, second: usize) -> bool {
             let (first, second) = (self.records[first], self.records[second]);
             let returned_before = second.return_ns().is_some_and(|ret| ret < first.call_ns);
@@ -657,8 +657,12 @@ mod generated {
     }
 
     /// Runs the planned operations sequentially on a register, ten time units apart, and records
-    /// them with their planned call and return times. An operation with `fate` 0 takes effect and
-    /// has an unknown outcome, 1 has no effect and an unknown outcome, and 2 fails.
+    /// them with their planned call and return times. An operation's `fate` selects its outcome:
+    ///
+    /// - 0: unknown outcome, takes effect;
+    /// - 1: unknown outcome, has no effect;
+    /// - 2: fails;
+    /// - any other value: succeeds.
     pub(super) fn run(plans: &[Plan], is_revisioned: bool) -> Vec<Record> {
         let mut state: Option<String> = None;
         let mut revision = 1;
@@ -799,8 +803,8 @@ mod large {
     /// order.
     const BARE: Shape = Shape { is_revisioned: false, has_deletes: false, ..REVISIONED };
 
-    /// Generates `(instant, client, call, return)` for each operation, sorted by the random instant
-    /// within its span at which it takes effect.
+    /// Generates `(instant, client, call, return)` for each operation, sorted by `instant`. The
+    /// instant is a random time between call and return at which the operation takes effect.
     fn spans(shape: &Shape, draw: &mut Draw) -> Vec<(u64, u64, u64, u64)> {
         let mut clients: BTreeSet<(u64, u64)> =
             (0..shape.clients).map(|client| (0, client)).collect();

@@ -35,9 +35,9 @@ fn seed_of(failure: &str) -> u64 {
     seed.unwrap_or_else(|| panic!("no seed in the failure message: {failure}"))
 }
 
-/// Multiplier of each mutant's seed budget. Every code change reshuffles the schedules, so a mutant
-/// may need more seeds than when it was listed. The margin is cheap because a search stops at its
-/// first failure.
+/// Safety margin on the number of seeds allowed for catching each mutant (deliberate bug). Every
+/// code change reshuffles the schedules, so a mutant may need more seeds than when it was listed.
+/// The margin is cheap because a search stops at its first failure.
 const SEED_BUDGET_FACTOR: u64 = 4;
 
 /// Whether the mutant is caught. Panics if the failing seed also fails without the mutant.
@@ -58,9 +58,9 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")))
 }
 
-/// Testing every mutant takes an hour. `HOLDFAST_HUNT_SECONDS` stops starting new mutants after
-/// that many seconds, and `HOLDFAST_HUNT_FIRST` sets the starting position in the list, so that
-/// repeated short runs cover all mutants.
+/// Testing every mutant takes an hour, so two variables allow partial runs. `HOLDFAST_HUNT_SECONDS`
+/// stops the test from starting new mutants after that many seconds. `HOLDFAST_HUNT_FIRST` sets the
+/// starting position in the list, so that repeated short runs cover all mutants.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 #[expect(clippy::disallowed_methods, reason = "the time limit is in real time")]

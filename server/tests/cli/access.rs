@@ -50,7 +50,8 @@ impl AuthCluster {
         self.node.run(&[&login[..], arguments].concat())
     }
 
-    /// A bash script that runs in the directory of the secrets and has the binary in `$H`.
+    /// Builds a command that runs a bash script in the directory of the password files. `$H` holds
+    /// the path of the `holdfast` binary.
     fn shell(&self, script: &str) -> Command {
         self.wrapped("bash", &["-c", script])
     }
@@ -149,8 +150,8 @@ fn denied_request_is_audited_with_its_user() {
     assert!(log.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{log}");
 }
 
-/// Regression test: adding the first user enabled authentication, so no application could get its
-/// credentials in advance, and all applications were disconnected.
+/// Regression test: adding the first user enabled authentication and disconnected all applications.
+/// There was no way to give them credentials in advance.
 #[test]
 fn users_can_log_in_before_authentication_is_enabled() {
     let cluster = AuthCluster { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
@@ -249,7 +250,8 @@ fn token_authenticates_until_it_is_revoked_or_its_user_is_removed() {
     secured.node.run(&get).expect(1, &["the token is unknown, expired or revoked"]);
 }
 
-/// A watch request waits for up to 30 s, and the permission can be revoked during that time.
+/// A watch is a long poll of up to 30 s, and the user's permission can be revoked while the request
+/// waits.
 #[test]
 fn watch_ends_when_its_permission_is_revoked() {
     let secured = AuthCluster::start();
@@ -426,8 +428,8 @@ fn range_without_from_starts_at_the_first_key() {
     node.run(&["role", "grant", "r", "backup", "--to", "m"]).expect(2, &["without --name"]);
 }
 
-/// Regression test: the note printed after a restore listed only the backup's administrators,
-/// although the cluster's own administrators remain.
+/// Regression test: after a restore, the output listed only the administrators from the backup. It
+/// omitted the cluster's existing administrators, who remain.
 #[test]
 fn restore_reports_the_administrators_of_the_merged_users() {
     let secured = AuthCluster::start();

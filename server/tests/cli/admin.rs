@@ -98,8 +98,8 @@ fn certificate_renewal_time_scales_with_the_lifetime() {
 #[test]
 fn http_status_matches_the_status_command() {
     let (node, admin, _) = start_with_http();
-    // A new cluster starts retaining history shortly after it becomes ready. Wait for that, so that
-    // both outputs have the history fields.
+    // A new cluster starts retaining key history shortly after it becomes ready. Wait until it
+    // does, so that `/status` and `holdfast status` both include the history fields.
     while !get(&admin, "/status").1.contains("history_revision") {}
     let (status, text) = get(&admin, "/status");
     assert_eq!(status, 200);

@@ -8,7 +8,8 @@ use support::clock::Clock;
 
 use crate::support::{Process, Run, free_ports, holdfast, run};
 
-/// A base port for three nodes, with room for the peer ports (+10) and admin ports (+20).
+/// Returns a free `--base-port` for three nodes. The peer ports (base + 10) and admin ports (base +
+/// 20) are free too.
 fn base_port() -> u16 {
     free_ports(23)
 }

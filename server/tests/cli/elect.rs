@@ -32,8 +32,8 @@ fn candidates_are_elected_in_order_and_observed() {
     node.run(&["get", "elections/main"]).expect(3, &[]);
 }
 
-/// Regression test: `elect --observe` reported that an election had lost its leader only on stderr,
-/// where scripts did not see it.
+/// Regression test: when an election lost its leader, `elect --observe` reported the loss only on
+/// stderr, where scripts did not see it.
 #[test]
 fn observer_prints_the_leader_or_null_as_json() {
     let node = Node::start();
@@ -47,8 +47,8 @@ fn observer_prints_the_leader_or_null_as_json() {
     assert_eq!(observer.read_until(|_| true), "null");
 }
 
-/// Regression test: when the cluster rejected the value that a new election leader published, the
-/// election's lock stayed held until the session expired.
+/// Regression test: the winner of an election publishes a value. If the cluster rejected that
+/// value, the election's lock stayed held until the winner's session expired.
 #[test]
 fn leadership_is_released_if_its_value_is_rejected() {
     let node = Node::start_with(&["--value-bytes-max", "1KiB"]);

@@ -94,8 +94,9 @@ fn without_a_command_a_lost_lock_is_reported() {
     assert!(stderr.contains("error: the lock `job` was lost\nhint: "), "{stderr}");
 }
 
-/// Regression test: `holdfast lock job | { read token; … }` never exited. After the script had
-/// died, `holdfast lock` kept renewing its lock forever, or still acquired it later.
+/// Regression test: `holdfast lock job | { read token; … }` never exited. After the reading script
+/// had died, `holdfast lock` kept renewing the lock forever. If it was still waiting, it went on to
+/// acquire the lock.
 #[test]
 fn without_a_command_the_lock_is_released_when_stdout_is_closed() {
     let node = Node::start();
@@ -138,8 +139,8 @@ fn missing_double_dash_is_pointed_out() {
     assert!(stderr.contains("no command was given after `--`"), "{stderr}");
 }
 
-/// Regression test: `pkill -9 holdfast` also killed the supervisor that should stop the command,
-/// and nothing was reported.
+/// Regression test: a supervisor process stops the child command if `holdfast lock` dies.
+/// `pkill -9 holdfast` also killed the supervisor, and nothing was reported.
 #[test]
 fn killed_supervisor_is_reported_and_stops_the_command() {
     let node = Node::start();
@@ -213,8 +214,8 @@ fn signal_while_waiting_leaves_the_queue() {
     let mut holder = hold(&node, &[], &LONG_RUNNING);
     holder.read_until(|line| line.starts_with("runs"));
     let mut waiter = hold(&node, &[], &LONG_RUNNING);
-    // Wait for the waiter's session to exist, which means that the waiter is queued or is about to
-    // be.
+    // Poll until the waiting process has opened its session. It is then in the lock's queue, or
+    // about to join it.
     while node.run(&["status", "-o", "json"]).json()[0]["sessions"] != 2 {}
     waiter.signal(Signal::INT);
     assert_eq!(waiter.wait().code(), Some(130));
@@ -240,8 +241,8 @@ fn wait_for_eof(mut file: impl Read) {
     std::io::copy(&mut file, &mut std::io::sink()).unwrap();
 }
 
-/// Regression test: only the command's shell died, and its descendants ran concurrently with the
-/// next holder.
+/// Regression test: when `holdfast lock` was killed, only the shell of its command died. The
+/// shell's descendants kept running alongside the next lock holder.
 #[test]
 fn killing_lock_kills_all_descendants_and_releases_the_lock() {
     let node = Node::start();
@@ -256,8 +257,9 @@ fn killing_lock_kills_all_descendants_and_releases_the_lock() {
     node.run(&["lock", "job", "--wait", "60s", "--", "true"]).expect(0, &[]);
 }
 
-/// Regression test: when the Unix session leader was outside the container, as after `docker exec`,
-/// the supervisor failed instead of stopping the command.
+/// Regression test: the supervisor process of `holdfast lock` failed to stop the command in a
+/// container. This happened when the Unix session leader was outside the container, as after
+/// `docker exec`.
 #[test]
 fn killing_lock_kills_the_command_in_a_pid_namespace() {
     let node = Node::start();
@@ -288,7 +290,8 @@ fn killing_lock_kills_the_command_in_a_pid_namespace() {
     ));
 }
 
-/// Regression test: at a terminal, only the command's shell was stopped, and not its descendants.
+/// Regression test: when `holdfast lock` ran at a terminal and lost its lock, it stopped only the
+/// shell of its command. The shell's descendants kept running.
 #[test]
 fn lost_lock_stops_all_descendants_at_a_terminal() {
     let node = Node::start();
@@ -343,7 +346,8 @@ fn command_in_a_pipeline_leaves_the_terminal_to_its_neighbour_until_it_reads_fro
     let node = Node::start();
     let job = "echo runs >&2; read line < /dev/tty; echo \"first $line\"";
     let mut terminal = Terminal::start(&node, job);
-    // The empty quotes keep the terminal's echo of this line from matching its output.
+    // The empty quotes in `a""sks` keep the word `asks` out of the typed line. Otherwise the test
+    // would match the terminal's echo instead of the output.
     let neighbour = "read line; echo a\"\"sks; read key < /dev/tty; echo \"$line then $key\"";
     terminal.type_keys(&format!("$H lock job -- sh -c \"$JOB\" | sh -c '{neighbour}'\n"));
     terminal.until("runs");
@@ -370,8 +374,8 @@ fn signals_that_were_ignored_at_the_start_stay_ignored() {
     assert_eq!(holder.wait().code(), Some(0));
 }
 
-/// Regression test: a disconnected holder noticed only when its session had expired, and then ran
-/// concurrently with the next holder for 5 s.
+/// Regression test: a lock holder that lost its connection noticed only after its session had
+/// expired. Its command then ran alongside the next holder for 5 s.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 #[expect(clippy::disallowed_methods, reason = "sessions expire in real time")]
@@ -393,7 +397,8 @@ fn command_is_signaled_and_killed_before_the_session_expires() {
     }
 }
 
-/// Regression test: a waiter gave up once the cluster had been down for one session TTL.
+/// Regression test: a process that waited for a lock gave up once the cluster had been down for one
+/// session TTL.
 #[test]
 fn waiter_rejoins_the_queue_after_an_outage() {
     let mut node = Node::start();

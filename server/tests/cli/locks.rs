@@ -53,8 +53,8 @@ fn holders_waiters_and_blocking_locks_are_shown() {
     let why = node.run(&["locks", "why", "a", "-o", "json"]).expect(0, &[]).json();
     assert_eq!(why["waiters"][0]["also_waits_for"][0]["lock"], "b");
 
-    // After this release, lock `a` has no holder, but the process that waits for both `a` and `b`
-    // still blocks it.
+    // After this release, lock `a` has no holder. It still cannot be acquired, because another
+    // process is queued for both `a` and `b`.
     node.run(&["locks", "release", "a", "--token", &token_a]).expect(0, &[]);
     let free = node.run(&["locks", "list", "--prefix", "a"]).expect(0, &[]);
     assert!(free.text().contains("not held"), "{free:?}");
@@ -93,8 +93,8 @@ fn lock_delay_is_shown_with_its_end_time() {
     node.run(&["locks", "release", "disk", "--token", "1"]).expect(4, &[closed, "hint: "]);
 }
 
-/// Regression test: the supervisor process closed the session of a killed `holdfast lock`, which
-/// released the lock immediately despite `--delay`.
+/// Regression test: when `holdfast lock` was killed, its supervisor process closed the session.
+/// That released the lock immediately, despite `--delay`.
 #[test]
 fn lock_delay_applies_after_a_kill_but_not_after_a_clean_exit() {
     let node = Node::start();

@@ -43,8 +43,8 @@ fn tree(path: &Path) -> Vec<PathBuf> {
     entries.flat_map(|entry| tree(&entry.unwrap().path())).chain([path.to_owned()]).collect()
 }
 
-/// A stopped node whose files belong to [`OWNER`]. `None` unless the tests run as a root user that
-/// can change owners.
+/// Returns a stopped node whose files belong to [`OWNER`]. Returns `None` if the tests do not run
+/// as root or cannot change file owners.
 fn node_of_another_user() -> Option<Node> {
     let mut node = geteuid().is_root().then(Node::start)?;
     node.process.signal(Signal::TERM);
@@ -87,12 +87,13 @@ fn offline_commands_run_as_root_leave_every_file_to_the_owner() {
     assert_eq!(meta_owner(&["--as-current-user"]), 0);
 }
 
-/// Regression test: a user with write access to another user's directory replaced `META` with a
-/// private file.
+/// Regression test: a user ran an offline `member` command on another user's writable data
+/// directory. The command replaced `META` with a file that the owner could not read.
 #[test]
 fn offline_commands_reject_a_user_that_is_neither_the_owner_nor_root() {
     let Some(node) = node_of_another_user() else { return };
-    // The build directory may be closed to other users, so the binary is run through a descriptor.
+    // Other users may have no access to the build directory, so run the binary through an open file
+    // descriptor.
     let binary = fs::File::open(env!("CARGO_BIN_EXE_holdfast")).unwrap();
     for path in tree(node.directory()) {
         fs::set_permissions(path, Permissions::from_mode(0o777)).unwrap();

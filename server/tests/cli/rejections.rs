@@ -57,8 +57,11 @@ fn nested(ifs: u32) -> Vec<Operation> {
     })
 }
 
-/// A test case: the arguments, stdin and exit code of a command; the equivalent raw request and its
-/// error code; and text that both errors contain.
+/// A test case for a rejected request. The fields are:
+///
+/// 1. the arguments, stdin and exit code of a command;
+/// 2. the equivalent raw request and its error code;
+/// 3. text that both errors must contain.
 type Row<'a> = (&'a [&'a str], &'a str, i32, Request, ErrorCode, &'a str);
 
 #[test]

@@ -13,8 +13,8 @@ fn raw_values_round_trip() {
     }
 }
 
-/// Regression test: the value `-` on the first line made `put` consume the remaining lines as its
-/// value.
+/// Regression test: in a shell loop over lines of stdin, `put -- KEY -` treated `-` as "read stdin"
+/// and consumed the remaining lines.
 #[test]
 fn loop_over_lines_can_put_any_word() {
     let node = Node::start();
@@ -112,8 +112,8 @@ fn control_sequences_are_escaped_on_a_terminal_only() {
     assert_eq!(node.run(&["range", "--limit", "1"]).text(), format!("k\t{value}\n"));
 }
 
-/// Regression test: `add` rejected a value from `echo`, which looks like a number, without naming
-/// the reason.
+/// Regression test: a value stored with `echo` looks like a number but ends with a newline. The
+/// `add` operation rejected the value without mentioning the newline.
 #[test]
 fn add_to_a_value_with_a_trailing_newline_names_the_newline() {
     let node = Node::start();

@@ -31,8 +31,8 @@ fn session_without_a_command_lives_until_a_signal() {
     session.signal(Signal::TERM);
     assert_eq!(session.wait().code(), Some(0));
     node.run(&["get", "up"]).expect(3, &[]);
-    // A put in an ended session exits with 3. A script that loops on `--if-absent` would take 4 to
-    // mean that the key exists.
+    // A put with an ended session exits with code 3, not 4. A script that loops on `--if-absent`
+    // would take code 4 to mean that the key exists.
     node.run(&put).expect(3, &["is closed, expired or unknown"]);
     node.run(&[&put[..], &["--if-absent"]].concat()).expect(3, &["is closed, expired or unknown"]);
 }

@@ -38,7 +38,8 @@ fn silent_endpoint() -> String {
 }
 
 /// Installs handlers for signals that this process inherited as ignored, as under `nohup` or `&`.
-/// Child processes inherit an ignored signal, but get the default action for a handled one.
+/// Without a handler, child processes would ignore those signals too. With one, they get the
+/// default action.
 fn unignore_signals() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -93,8 +93,8 @@ fn missing_arguments_are_bad_usage() {
     run(&mut holdfast(&["lock"])).expect(2, &["<NAME>"]);
     run(&mut holdfast(&["locks", "release", "name"])).expect(2, &["--token"]);
     run(&mut holdfast(&["elect", "name"])).expect(2, &["<VALUE>"]);
-    // An unset command variable leaves a bare `--`. Holding the lock until ctrl-C is not what the
-    // user meant.
+    // `holdfast lock name -- $UNSET` leaves a bare `--`. The user meant to run a command, not to
+    // hold the lock until ctrl-C.
     run(&mut holdfast(&["lock", "name", "--"])).expect(2, &["no command after `--`", "hint: "]);
 }
 
@@ -266,8 +266,8 @@ fn unsupported_protocol_version_fails_immediately() {
     let endpoint = listener.local_addr().unwrap().to_string();
     let node = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
-        // Read the client's handshake before replying, and the rest of it before closing: closing a
-        // socket with unread data resets the connection and discards the reply.
+        // Read the start of the client's handshake before replying, and the rest before closing.
+        // Closing a socket with unread data resets the connection and discards the reply.
         stream.read_exact(&mut [0; 24]).unwrap();
         let mut output = BytesMut::new();
         let message = "the client speaks protocol versions 1 to 1, this server 9";

@@ -98,7 +98,7 @@ fn tail_resumes_at_the_saved_position() {
     assert_eq!(tail.wait().code(), Some(143));
     assert_eq!(revisions(&node, &["--as", "index", "--no-wait"]), [0; 0]);
 
-    // The position is also saved if `--from` is given and there are no new changes.
+    // With `--from`, `tail` saves the reader's position even if there are no new changes.
     assert_eq!(revisions(&node, &["--from", "7", "--as", "late", "--no-wait"]), [0; 0]);
     node.run(&["put", "city", "Oslo"]).expect(0, &[]);
     assert_eq!(revisions(&node, &["--as", "late", "--no-wait"]), [7]);
@@ -117,8 +117,8 @@ fn tail_prints_the_same_lines_with_json_output() {
     assert_eq!(revisions(&node, &["--from", "1", "--no-wait", "-o", "json"]), [2, 3, 4, 5]);
 }
 
-/// Regression test: `tail` saved its position according to the output it had written, so a consumer
-/// that crashed never saw the lines that were still in the pipe.
+/// Regression test: `tail` advanced its saved position as soon as it wrote a line. If the consumer
+/// crashed, the lines still in the pipe were never delivered.
 #[test]
 fn tail_repeats_lines_left_unread_in_the_pipe() {
     let node = node_with_history();
@@ -162,8 +162,8 @@ fn tail_saves_its_position_and_handles_signals_while_its_pipe_is_full() {
     assert_eq!(revisions(&node, &["--as", "slow", "--no-wait"]), [6]);
 }
 
-/// Regression test: with `--no-wait` or `--limit`, all written output counted as read, even if the
-/// consumer then failed.
+/// Regression test: with `--no-wait` or `--limit`, `tail` saved its position after the last line
+/// that it wrote, even if the consumer exited without reading that line.
 #[test]
 fn bounded_tail_does_not_commit_unread_lines() {
     let node = node_with_history();
@@ -177,8 +177,8 @@ fn bounded_tail_does_not_commit_unread_lines() {
     }
 }
 
-/// Regression test: a restored cluster has no saved `tail` positions, and `tail --as` with a
-/// previously used name silently restarted at the current revision.
+/// Regression test: a restored cluster has no saved `tail` positions. `tail --as NAME` therefore
+/// restarted at the current revision, and did not tell the user.
 #[test]
 fn tail_reports_the_start_revision_of_a_new_reader() {
     let node = node_with_history();
@@ -189,15 +189,16 @@ fn tail_reports_the_start_revision_of_a_new_reader() {
 }
 
 /// Regression test: when the first run of `watch --now -- COMMAND` failed, the hint suggested
-/// restarting at the revision of the newest key, which delivered only that key.
+/// restarting at the revision of the newest key. Such a restart delivered only that key instead of
+/// all keys.
 #[test]
 fn failed_initial_run_suggests_restarting_with_now() {
     let node = node_with_history();
     node.run(&["watch", "--now", "--", "sh", "-c", "exit 3"]).expect(3, &["hint: `--now`"]);
 }
 
-/// Regression test: after the last key was deleted, `watch --now` did not run its command, so the
-/// state that the command derives from the keys stayed stale.
+/// Regression test: `watch --now` did not run its command if the range had no keys. The command
+/// thus missed the deletion of the last key, and kept stale state.
 #[test]
 fn command_runs_for_an_empty_initial_state() {
     let node = node_with_history();
@@ -220,8 +221,9 @@ fn watch_forwards_a_signal_and_waits_for_the_command() {
     assert_eq!(watch.wait().code(), Some(143));
 }
 
-/// Regression test: with `watch --now`, the command got the newest revision among the remaining
-/// keys. At that revision, a key that was deleted later still existed.
+/// Regression test: `watch --now` passed its command the revision of the newest existing key
+/// instead of the revision of the read. Keys that had since been deleted still existed at that
+/// older revision.
 #[test]
 fn command_for_the_initial_state_gets_the_revision_of_the_read() {
     let node = node_with_history();
@@ -258,8 +260,8 @@ fn rest_of_stdout(process: &mut Process) -> String {
     std::io::read_to_string(process.0.stdout.take().unwrap()).unwrap()
 }
 
-/// Regression test: `--no-wait` ended only on an empty reply, so writers could keep it running
-/// forever.
+/// Regression test: `tail --no-wait` exited only on an empty reply, so a steady stream of writes
+/// could keep it running forever.
 #[test]
 fn tail_without_waiting_ends_at_the_revision_that_was_newest_at_its_start() {
     let node = node_with_history();

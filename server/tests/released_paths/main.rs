@@ -1,6 +1,6 @@
-//! Names every public path of the libraries `server`, `engine`, `raft` and `tls` in release
-//! 0.1.1 (commit 9c3d1a1), which include those that it kept from 0.1.0. `CHANGELOG.md` lists the
-//! exceptions. Nothing here runs.
+//! Checks at compile time that the public paths of release 0.1.1 (commit 9c3d1a1) still resolve. It
+//! covers the libraries `server`, `engine`, `raft` and `tls`, including the paths kept from 0.1.0.
+//! `CHANGELOG.md` lists the exceptions. Nothing here runs.
 //!
 //! The lists come from rustdoc's JSON output for 9c3d1a1. If a rename breaks this test, keep the
 //! list as it is and add an alias to the crate's `compat` module.
@@ -17,22 +17,23 @@
     reason = "the lists only have to resolve"
 )]
 
-/// Names the public fields of a struct.
+/// Checks at compile time that a struct has the listed public fields.
 macro_rules! fields {
     ($type:ty: $($field:tt)*) => {
         let _ = |value: &$type| { $(let _ = &value.$field;)* };
     };
 }
 
-/// Names the variants of an enum, each with its fields in parentheses.
+/// Checks at compile time that an enum has the listed variants. Each variant's fields follow it in
+/// parentheses.
 macro_rules! variants {
     ($type:ident: $($variant:ident $(($($field:tt)*))?)*) => {
         $(let _ = |value: &$type| matches!(value, $type::$variant { $($($field: _,)*)? .. });)*
     };
 }
 
-/// Names methods and associated constants. A generic method must be called instead, so that its
-/// type parameters can be inferred.
+/// Checks at compile time that a type has the listed methods and associated constants. For a
+/// generic method, write a call instead, so that its type parameters can be inferred.
 macro_rules! associated {
     ($type:ty: $($name:ident)*) => {
         $(let _ = <$type>::$name;)*

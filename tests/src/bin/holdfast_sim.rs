@@ -104,8 +104,8 @@ fn main() -> ExitCode {
         "took       {seconds:.1} s, {rate:.1} seeds/s on {} threads",
         args.threads
     ));
-    // Check coverage only if every seed passed, without a mutant (a deliberate bug) or a limit on
-    // faults.
+    // Check coverage only after a complete run: every seed passed, no mutant (deliberate bug) was
+    // active, and the number of faults was not limited.
     let is_complete = is_ok && mutant.is_none() && args.faults.is_none();
     let missed = if is_complete { coverage::missed(&summary, args.profile) } else { Vec::new() };
     for mark in &missed {
@@ -115,8 +115,8 @@ fn main() -> ExitCode {
     if is_ok && is_covered { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Finds the fewest faults that still fail the seed. Each attempt runs in a child process, because
-/// a failed assertion exits the process.
+/// Finds the smallest number of faults with which the seed still fails. Each attempt runs in a
+/// child process, because a failed assertion exits the process.
 fn shrink(args: &Args) -> ExitCode {
     let fails = |faults: u64| {
         let mut command = Command::new(std::env::current_exe()?);

@@ -30,7 +30,8 @@ const DISK_BYTES: u64 = 192 << 20;
 
 /// The fault injection facilities of the hosts, limited to the tools installed on this machine.
 pub struct Hosts {
-    /// The temporary directory of the file from which `libfaketime` reads the wall clock offset.
+    /// The temporary directory for the file that holds the wall clock offset. `libfaketime` reads
+    /// that file.
     _dir: TempDir,
     /// The small disk that the full-disk fault fills, if it could be mounted.
     pub disk: Option<SmallDisk>,

@@ -20,15 +20,15 @@ use crate::cluster::{Cluster, POLL, WAIT_TIMEOUT};
 use crate::sim::random::Random;
 
 const FAULTS_PER_EPISODE_MAX: u64 = 3;
-/// How long a fault stays active before the next step, in milliseconds. The range extends well
-/// below and above the election timeout of 250 to 500 ms.
+/// The delay after injecting a fault, before the next fault or the healing, in milliseconds. The
+/// range extends well below and above the election timeout of 250 to 500 ms.
 const HOLD_MS: std::ops::RangeInclusive<u64> = 10..=4_000;
 /// Timeout for finding the current leader.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout of a leadership transfer request.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(300);
-/// Maximum number of writes and syncs that a node may have in flight when the first one fails. A
-/// node that attempts more has ignored the error.
+/// Maximum number of failed writes and syncs before a node exits. Several may be in flight when the
+/// first one fails, but a node that exceeds this limit has ignored the error.
 const WRITES_IN_FLIGHT_MAX: usize = 16;
 /// Exit code of a node that reports a fatal error.
 const EXIT_FATAL: i32 = 1;
@@ -44,7 +44,7 @@ pub struct Nemesis {
     random: Random,
     journal: Arc<Journal>,
     paused: BTreeSet<u64>,
-    /// The nodes that have `strace` attached, and the disk fault that it injects into each.
+    /// The nodes that have `strace` attached, each with its injected disk fault.
     traced: BTreeMap<u64, (Tracer, Injection)>,
     counts: BTreeMap<Fault, u64>,
 }
@@ -185,7 +185,8 @@ impl Nemesis {
         self.traced.insert(node, (tracer, injection));
     }
 
-    /// Asserts that no node has exited, unless its disk is failing and it reported a fatal error.
+    /// Asserts that no node has exited unexpectedly. A node may exit only with a fatal error, and
+    /// only while disk errors are injected into it.
     fn check_exits(&mut self) {
         for node in self.cluster.ids() {
             let Some(status) = self.cluster.try_exit_status(node) else { continue };
@@ -241,11 +242,11 @@ impl Nemesis {
         self.journal.note("all faults healed");
     }
 
-    /// Waits until the node whose disk writes fail, if there is one, has exited.
+    /// If write errors are being injected into a node, waits until that node has exited.
     ///
     /// Requires: all other faults are healed. While partitioned, the node may have had nothing to
-    /// write. Now it either follows a leader that receives writes or votes in an election, and its
-    /// first write must make it exit.
+    /// write. Now it must write either new entries or a vote, and its first write must make it
+    /// exit.
     async fn wait_for_failing_node(&mut self) {
         let mut traced = self.traced.iter();
         let fails = traced.find(|(_, (_, injection))| *injection == Injection::FailingWrites);

@@ -28,8 +28,8 @@ const FLAGS: [&str; 6] =
     ["--slot-bytes", "1MiB", "--value-bytes-max", "64KiB", "--checkpoint-interval-bytes", "4MiB"];
 const KEY_CLIENTS: u64 = 6;
 const LOCK_CLIENTS: u64 = 3;
-/// Number of episodes, each of one to three overlapping faults, in a round. After a round its
-/// history is checked, and the next round uses new keys.
+/// Number of fault episodes in a round. An episode injects one to three overlapping faults and
+/// heals them. Each round uses new keys, and its history is checked when it ends.
 const EPISODES_PER_ROUND: u64 = 5;
 const KEY_READERS: u64 = 2;
 /// Request timeout, short enough that a client leaves an unresponsive node while a fault is still
@@ -39,8 +39,9 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// the cluster makes progress.
 const PROGRESS: u64 = 50;
 
-/// A run reports a coverage gap if its average rates fall below these minimums. The rates depend on
-/// the seed and on the machine's load, so a low rate never fails a run.
+/// Minimum average rate of successful operations. A run below this rate, or below the lock and
+/// fault rates that follow, reports a coverage gap. A low rate never fails a run, because rates
+/// depend on the seed and on the machine's load.
 const OPS_PER_SECOND_MIN: f64 = 50.0;
 const GRANTS_PER_SECOND_MIN: f64 = 1.0;
 const FAULTS_PER_SECOND_MIN: f64 = 0.2;
@@ -108,8 +109,8 @@ pub async fn run(options: Options, journal: Arc<Journal>) -> Result<Report, Stri
         report.check_locks(&locks.history().lock());
         nemesis.cluster.converged().await;
     }
-    // Reread the keys of every round. Since the round's own check, only a request with an unknown
-    // outcome may have changed them.
+    // Reread the keys of every round. After a round has ended, only its requests with an unknown
+    // outcome may still change its keys.
     for mut load in rounds {
         journal.register_history("keys", load.history());
         report.check_keys(&load.read().await);
@@ -192,8 +193,8 @@ impl Report {
         self.faults.values().sum()
     }
 
-    /// Lists the activities that the run exercised too little and the histories that it could not
-    /// check.
+    /// Lists the run's coverage gaps: inconclusive history checks, and too low a rate of
+    /// operations, lock grants or faults.
     #[expect(clippy::cast_precision_loss, reason = "rates")]
     fn coverage_gaps(&self) -> Vec<String> {
         let mut gaps: Vec<String> = self.undecided.iter().cloned().collect();

@@ -17,8 +17,8 @@ use super::revision::{self, Claim, Position};
 use super::wgl::{self, ABSENT, Action, Found, NEVER, Operation, Value};
 use crate::history::{Op, Outcome, Record, Reply};
 
-/// How many preceding operations, and how many concurrent ones, the description of a violation
-/// lists.
+/// Limits the context in the description of a violation. It lists this many preceding operations,
+/// and at most as many concurrent ones.
 const WINDOW_OPERATIONS: usize = 16;
 
 /// Minimum requirements for a conclusive check, and the search budget.
@@ -29,8 +29,8 @@ pub struct Options {
     /// Whether every written key must be read after its last acknowledged write. Without such a
     /// read, losing the last write goes undetected (pitfall P55).
     pub final_reads: bool,
-    /// Limit on the linearization search for one key, counted in operations placed in a candidate
-    /// order.
+    /// The budget of the linearization search for one key. Placing one operation in a candidate
+    /// order costs one step.
     pub steps_max: u64,
 }
 
@@ -67,8 +67,8 @@ struct Step<'a> {
     position: Option<Position>,
 }
 
-/// The operations on one key that may have changed or observed it, and the number of distinct
-/// values.
+/// The history of one key: the operations that may have changed or observed the key, and the number
+/// of distinct values that they use.
 struct Register<'a> {
     key: &'a str,
     steps: Vec<Step<'a>>,
@@ -155,8 +155,8 @@ impl<'a> Interner<'a> {
     }
 }
 
-/// Checks that the order of the responses' revisions agrees with real time. `None` if there is no
-/// contradiction.
+/// Checks that the revisions in the responses are ordered consistently with real time. Returns the
+/// violation, or `None` if there is none.
 fn check_claims(keys: &[Register<'_>]) -> Option<Verdict> {
     let steps = keys.iter().flat_map(|register| &register.steps);
     let claims: Vec<Claim<'_>> = steps.filter_map(claim).collect();
@@ -246,8 +246,8 @@ fn order(position: Position, operation: &Operation) -> (Position, bool, u64) {
     (position, matches!(operation.action, Action::ReadOther(_)), operation.call)
 }
 
-/// Maps the operations to a synthetic time scale on which completed operations run sequentially in
-/// revision order, so that the search only has to place operations of unknown outcome. `None` if a
+/// Rewrites the operations' times so that completed operations run one after another in revision
+/// order. The search then only has to place the operations of unknown outcome. Returns `None` if a
 /// response has no revision.
 ///
 /// The `i`th completed operation spans `4 i + 1 ..= 4 i + 2`. An operation of unknown outcome
@@ -274,8 +274,8 @@ fn in_revision_order(steps: &[Step<'_>]) -> Option<Vec<Operation>> {
     Some(answered.chain(pending).collect())
 }
 
-/// For each return time in ascending order, the highest index in `ordered` of any operation that
-/// has returned by then.
+/// Returns pairs `(time, index)`, one per operation, sorted by return time. `index` is the highest
+/// position in `ordered` among the operations that have returned by `time`.
 fn latest_by_return(ordered: &[(Position, Operation)]) -> Vec<(u64, u64)> {
     let mut latest: Vec<(u64, u64)> =
         ordered.iter().zip(0u64..).map(|((_, operation), at)| (operation.ret, at)).collect();
@@ -358,8 +358,8 @@ fn undecided<'a>(step: &Step<'a>) -> Option<Step<'a>> {
     Some(Step { operation, position: None, ..*step })
 }
 
-/// The operations that help explain why `culprit` cannot be linearized: the last ones in `before`,
-/// the writers of the value that `culprit` observed, and concurrent writes.
+/// Selects the operations that help explain why `culprit` cannot be linearized. These are the last
+/// operations in `before`, the writes of the value that `culprit` observed, and concurrent writes.
 fn window<'a>(
     register: &Register<'a>,
     culprit: &Step<'a>,

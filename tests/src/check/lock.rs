@@ -1,10 +1,12 @@
 //! Checks mutual exclusion of locks and monotonicity of fencing tokens.
 //!
 //! Tokens count grants across the whole store, so they are unique (locks acquired atomically by one
-//! call share a token). If one grant returned before another was requested, it has the lower token,
-//! whatever the lock names. A client certainly held a lock between the acquire response and the
-//! call of a *successful* release, because a release names the token and a lost token cannot be
-//! released. No conflicting grant of the same lock may fall within that interval.
+//! call share a token). If one grant returned before another was requested, the earlier grant has
+//! the lower token, whatever the lock names.
+//!
+//! A release succeeds only if its token is still valid. So a client certainly held the lock from
+//! the acquire response until it called a *successful* release. No conflicting grant of the same
+//! lock may fall within that interval.
 //!
 //! For a grant without a successful release only the token is checked, because its session may have
 //! expired at any time.
@@ -23,8 +25,8 @@ struct Grant<'a> {
     token: u64,
     call: u64,
     ret: u64,
-    /// The last acquire that returned this grant. A holder that acquires again gets its existing
-    /// token.
+    /// The last acquire request that returned this grant. There can be several, because a holder
+    /// that acquires its lock again gets the same token.
     confirmed: &'a Record,
     /// The successful release of this grant, if any.
     released: Option<&'a Record>,
@@ -78,8 +80,8 @@ fn grants(history: &[Record]) -> Result<Vec<Grant<'_>>, Verdict> {
     Ok(grants.into_values().collect())
 }
 
-/// Records the release of the grant with fencing token `token`. The token must have been granted to
-/// the releasing client, not released before, and not granted again afterwards.
+/// Records the release of the grant with fencing token `token`. Fails if the releasing client was
+/// not granted the token, if the token was already released, or if it is granted again later.
 fn release<'a>(
     grants: &mut Grants<'a>,
     token: u64,
@@ -128,8 +130,8 @@ fn is_release_of(record: &Record, grant: &Grant<'_>) -> bool {
         && grant.ret <= record.call_ns
 }
 
-/// Checks that no grant returned before a grant with a lower token was requested. `grants` is
-/// sorted by token.
+/// Checks that fencing tokens increase in real time: an acquire that starts after another has
+/// returned must not get a lower token. `grants` is sorted by token.
 fn tokens_against_real_time(grants: &[Grant<'_>]) -> Option<Verdict> {
     let mut latest: Option<&Grant<'_>> = None;
     for grant in grants {
@@ -145,7 +147,8 @@ fn tokens_against_real_time(grants: &[Grant<'_>]) -> Option<Verdict> {
     None
 }
 
-/// The successful releases of one lock that have the latest call times.
+/// The most recently called successful releases of one lock. Later grants are checked against them
+/// for overlap.
 #[derive(Default)]
 struct Releases<'a> {
     /// The latest release by an exclusive holder.
@@ -155,7 +158,8 @@ struct Releases<'a> {
 }
 
 impl<'a> Releases<'a> {
-    /// The release that must have been called before the lock could be granted in `mode`.
+    /// Returns the release that a grant in `mode` had to wait for. `None` if the grant conflicts
+    /// with no recorded holder.
     fn needed(&self, mode: LockMode) -> Option<&'a Record> {
         let shared = match mode {
             LockMode::Exclusive => self.shared.first(),
@@ -181,8 +185,8 @@ impl<'a> Releases<'a> {
     }
 }
 
-/// Checks for each lock that no grant returned before an earlier, conflicting holder called its
-/// release. `grants` is sorted by token.
+/// Checks mutual exclusion for each lock: a grant must not return until the earlier, conflicting
+/// holders have called release. `grants` is sorted by token.
 fn overlap(grants: &[Grant<'_>]) -> Option<Verdict> {
     let mut releases: BTreeMap<&str, Releases<'_>> = BTreeMap::new();
     for grant in grants {

@@ -57,14 +57,14 @@ fn two_writes_at_one_revision<'a>(claims: &[Claim<'a>]) -> Option<Contradiction<
     })
 }
 
-/// Whether two writes belong to one multi-key request: they have the same call time, and are not
-/// writes of the same key by different clients.
+/// Whether two writes belong to one multi-key request. Such writes have the same call time. If they
+/// write the same key, they must also come from the same client.
 fn is_one_request(a: &Claim<'_>, b: &Claim<'_>) -> bool {
     a.call == b.call && (a.record.key != b.record.key || a.record.client == b.record.client)
 }
 
-/// Checks that no operation is ordered before one that returned before its call. Scans calls in
-/// time order and tracks the highest position returned so far.
+/// Checks the revision order against real time: if A returned before B was called, B must not be
+/// ordered before A. Scans calls in time order and tracks the highest position returned so far.
 fn order_against_real_time<'a>(claims: &[Claim<'a>]) -> Option<Contradiction<'a>> {
     let mut by_call: Vec<&Claim<'a>> = claims.iter().collect();
     let mut by_return = by_call.clone();

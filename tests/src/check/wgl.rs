@@ -1,10 +1,10 @@
 //! Searches for a linearization of one register: Wing and Gong's depth-first search, with Lowe's
 //! cache of dead-end (linearized set, state) pairs.
 //!
-//! Four pruning rules keep the search nearly linear on real histories. Each rule skips only orders
-//! that are subsumed by an order that is tried:
-//! - An eligible *observer* (an operation that never changes the state) that matches the state is
-//!   linearized immediately.
+//! Four pruning rules keep the search nearly linear on real histories. A rule skips an order only
+//! if another order that is tried works at least as well:
+//! - An *observer* is an operation that never changes the state. An observer that may come next and
+//!   matches the state is linearized immediately.
 //! - The search does not leave a state that a remaining operation must observe, unless another
 //!   remaining operation can restore it.
 //! - An operation of unknown outcome is placed only directly before an operation that depends on
@@ -25,11 +25,12 @@ pub(super) const NEVER: u64 = u64::MAX;
 /// What an operation observed in the register and wrote to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Observed this value (or [`ABSENT`]) and changed nothing.
+    /// The operation observed this value (or [`ABSENT`]) and changed nothing.
     Read(Value),
-    /// A failed comparison: observed any value except this one and changed nothing.
+    /// A failed comparison: the operation observed some value other than this one, and changed
+    /// nothing.
     ReadOther(Value),
-    /// Set the value (or [`ABSENT`]) unconditionally.
+    /// The operation set this value (or [`ABSENT`]) unconditionally.
     Write(Value),
     /// A successful compare-and-swap.
     Swap {
@@ -38,7 +39,7 @@ pub(super) enum Action {
         /// The written value.
         value: Value,
     },
-    /// Observed that a value was present and removed it.
+    /// A delete that found a value in the register and removed it.
     Remove,
 }
 
@@ -132,8 +133,8 @@ struct Event {
 
 /// One level of the depth-first search. The level's untried choices are `Search::moves[next..]`.
 struct Frame {
-    /// The operation that was appended to the candidate order to reach this search level; `None` at
-    /// the root.
+    /// The operation that the search appended to its candidate linearization to reach this level.
+    /// `None` at the root.
     placed: Option<u32>,
     /// The register state before this level's operation was placed, restored on backtracking.
     state_before: Value,
@@ -146,32 +147,35 @@ struct Frame {
     next: usize,
 }
 
-/// The state of the depth-first search for a linearization.
+/// The state of the depth-first search for a linearization. The search builds a *candidate order*
+/// by appending ("placing") one operation at a time.
 struct Search<'a> {
     operations: &'a [Operation],
-    /// Linked list, in time order, of the calls and returns of completed operations not yet placed.
-    /// Index 0 is the head.
+    /// The calls and returns of the completed operations that the search has yet to linearize, as a
+    /// linked list in time order. Index 0 is the head.
     events: Vec<Event>,
     /// Indexes in `events` of each completed operation's call and return.
     places: Vec<(u32, u32)>,
     /// The operations of unknown outcome, in order of their calls.
     unknown: Vec<u32>,
     unknown_placed: Vec<bool>,
-    /// For each register value, the number of operations not yet in the candidate order that must
-    /// observe the value. `writers` counts those that could write it.
+    /// For each register value, the number of operations that must observe the value and are not
+    /// linearized yet. `writers` likewise counts the operations that could write the value.
     observers: Vec<u32>,
     writers: Vec<u32>,
     /// For each register value, bounds on the time at which the value is written.
     spans: Vec<Span>,
-    /// Number of completed operations that are not yet in the candidate order.
+    /// Number of completed operations that the search has yet to linearize.
     remaining: usize,
-    /// Zobrist hash of the set of operations in the candidate order. Two sets collide with
-    /// probability 2^-128.
+    /// Zobrist hash of the set of operations linearized so far. Two sets collide with probability
+    /// 2^-128.
     placed_set: u128,
     state: Value,
-    /// If the last operation in the candidate order has an unknown outcome, the register state
-    /// before that operation. The next operation must be impossible in that state; otherwise the
-    /// unknown operation would be unnecessary.
+    /// The register state before the last linearized operation. Set only if that operation has an
+    /// unknown outcome.
+    ///
+    /// The search linearizes such an operation only when the next one needs it. The next operation
+    /// must therefore be impossible in this earlier state.
     prior: Option<Value>,
     frames: Vec<Frame>,
     moves: Vec<u32>,
@@ -224,8 +228,8 @@ impl<'a> Search<'a> {
         if self.remaining == 0 { Found::Order } else { Found::GaveUp }
     }
 
-    /// Places the next untried operation of the current search level. Returns false if none is
-    /// left.
+    /// Linearizes the next untried operation at the current search depth. Returns false if all have
+    /// been tried.
     fn descend(&mut self) -> bool {
         let frame = self.frames.last_mut().expect("the root stays until the search ends");
         let Some(&op) = self.moves.get(frame.next) else {
@@ -248,7 +252,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Appends `op` to the candidate order, and lists the operations that may follow it.
+    /// Appends `op` to the candidate linearization, and lists the operations that may follow it.
     fn enter(&mut self, op: Option<u32>) {
         let frame = Frame {
             placed: op,
@@ -298,7 +302,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds `by` to the counts of remaining observers and writers that `op` contributes to.
+    /// Adds `by` to the number of remaining writers of the value that `op` writes. If `op` has
+    /// returned, does the same for the observers of the value that it observes.
     fn count(&mut self, op: u32, by: i32) {
         let Operation { action, ret, .. } = self.operation(op);
         if let Some(value) = action.written_value() {
@@ -330,8 +335,7 @@ impl<'a> Search<'a> {
         self.events[next as usize].prev = event;
     }
 
-    /// Lists the operations that may come next in the candidate order, in the order in which the
-    /// search tries them.
+    /// Lists the operations that may be linearized next, sorted in the order in which to try them.
     fn list_moves(&mut self) {
         let start = self.moves.len();
         let mut needed = NeededStates::default();
@@ -365,8 +369,9 @@ impl<'a> Search<'a> {
         self.drop_if_seen(start);
     }
 
-    /// Lists the operations of unknown outcome, called by `deadline`, that produce a state needed
-    /// by a blocked operation or by another operation of unknown outcome.
+    /// Adds operations of unknown outcome to the search's choices. An operation qualifies if it was
+    /// called by `deadline` and writes a needed value. A value is needed if it enables a currently
+    /// impossible operation or another operation of unknown outcome.
     fn list_unknown(&mut self, needed: &mut NeededStates, deadline: u64) {
         let called = self.unknown.partition_point(|&op| self.operation(op).call <= deadline);
         let open: Vec<u32> =
@@ -390,14 +395,16 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whether `action` is possible only because of the operation of unknown outcome that ends the
-    /// candidate order. True if the order does not end in such an operation.
+    /// Pruning rule: an operation of unknown outcome may be followed only by an action that depends
+    /// on it. Returns false if the last linearized operation has an unknown outcome and `action`
+    /// was already possible before it.
     fn depends_on_prior(&self, action: Action) -> bool {
         self.prior.is_none_or(|prior| action.step(prior).is_none())
     }
 
-    /// Whether the operation may overwrite the current state: either no other operation still has
-    /// to observe that state, or a remaining operation can restore it.
+    /// Pruning rule: returns false if the operation would overwrite a value that is still needed. A
+    /// value is still needed if another operation must observe it and no remaining operation can
+    /// write it again.
     fn may_leave(&self, Operation { action, ret, .. }: Operation) -> bool {
         if action.step(self.state) == Some(self.state) {
             return true;
@@ -407,7 +414,8 @@ impl<'a> Search<'a> {
         self.observers[state] <= itself || self.writers[state] > 0
     }
 
-    /// Whether the value written by `op` can survive until its last observer is called. Every
+    /// Pruning rule: whether `op` can be linearized now without losing its value too early. A value
+    /// with a single writer must stay in the register until its last reader is called. Every
     /// operation that returns before then must leave the value unchanged.
     fn fits(&self, op: u32) -> bool {
         let Some(value) = self.operation(op).action.written_value() else {
@@ -431,8 +439,8 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Drops the candidate operations in `moves[start..]` if the search has already visited the
-    /// current combination of placed operations and register state.
+    /// Prunes a search state that was already visited, by dropping its choices in `moves[start..]`.
+    /// A state consists of the set of linearized operations and the register's value.
     fn drop_if_seen(&mut self, start: usize) {
         let choices = self.moves.len() - start;
         if choices > 1 && !self.seen.insert((self.placed_set, self.state, self.prior)) {
@@ -453,7 +461,8 @@ struct Span {
 }
 
 impl Span {
-    /// For a value with a single writer, the time until which it must stay in the register.
+    /// The time until which the value must stay in the register, which is the call of its last
+    /// reader. `None` unless the value has a reader and exactly one writer.
     fn until(self) -> Option<u64> {
         self.last_call.filter(|_| self.writers == 1)
     }
@@ -479,10 +488,12 @@ fn spans(operations: &[Operation], values: usize) -> Vec<Span> {
     spans
 }
 
-/// Detects two violations without searching: an observed value is never written, or a value with a
-/// single writer is observed after another operation must have overwritten it. The second case
-/// holds if the other operation was called after a writer or observer of the value returned, and
-/// itself returned before the last observer was called.
+/// Detects two violations without searching:
+///
+/// - A value is observed but never written.
+/// - A value with a single writer is observed after another operation must have overwritten it.
+///   That operation was called after the value was known to be in the register, and returned before
+///   the last read of the value was called.
 ///
 /// The search would also find these violations, but only after trying every order of the earlier
 /// operations.
@@ -499,16 +510,17 @@ fn has_conflict(operations: &[Operation], spans: &[Span]) -> bool {
     })
 }
 
-/// A cheap upper bound on the time at which `operation` takes effect, used to order the choices.
+/// Returns a cheap upper bound on the time at which `operation` takes effect. The search tries
+/// operations with earlier bounds first.
 fn due(operation: Operation, spans: &[Span]) -> u64 {
     let span = operation.action.written_value().map(|value| spans[value as usize]);
     let sees = span.filter(|span| span.writers == 1).map_or(NEVER, |span| span.first_return);
     operation.ret.min(sees)
 }
 
-/// The register states that would make a currently impossible operation possible. If there are
-/// none, placing an operation of unknown outcome is useless, because the eligible operations reach
-/// the same state without it.
+/// The register values that would enable a currently impossible operation. The search considers
+/// operations of unknown outcome only if there are such values. Otherwise the completed operations
+/// can proceed without them.
 #[derive(Default)]
 struct NeededStates {
     values: Vec<Value>,
@@ -533,8 +545,8 @@ impl NeededStates {
     }
 }
 
-/// Builds the linked list of calls and returns of the `known` operations. At equal times calls
-/// precede returns, so such operations count as concurrent.
+/// Builds the linked list of calls and returns of the completed operations in `known`. A call sorts
+/// before a return with the same time, so the two operations count as concurrent.
 fn link(operations: &[Operation], known: &[u32]) -> (Vec<Event>, Vec<(u32, u32)>) {
     let mut order: Vec<(u64, bool, u32)> = Vec::with_capacity(known.len() * 2);
     for &op in known {

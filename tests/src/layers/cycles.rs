@@ -1,15 +1,17 @@
-//! Checks that sibling modules form no import cycle, at any level of any crate, so that every
-//! directory can be read from its lowest module up.
+//! Checks that sibling modules form no import cycle, at any level of any crate. A reader can then
+//! study the modules of a directory in dependency order.
 //!
 //! A module's imports include those of its descendants. A child may use the items that its parent
-//! defines, but a name that the parent only re-exports counts as an import of its source.
+//! defines. If the parent only re-exports an item, using it counts as an import of the defining
+//! module.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::modules::{Crate, Segments, is_exempt};
 use super::{Package, assert_no_violations, packages};
 
-/// For each module, the siblings that it imports, each with an example for the failure message.
+/// The import graph between sibling modules. Maps each module to the siblings that it imports, and
+/// gives one example import for the failure message.
 type Imports = BTreeMap<Segments, BTreeMap<Segments, String>>;
 
 fn imports(parsed: &Crate) -> Imports {
@@ -17,8 +19,9 @@ fn imports(parsed: &Crate) -> Imports {
     for (id, module) in parsed.modules.iter().filter(|(id, _)| !is_exempt(id)) {
         for path in &module.paths {
             let visited = parsed.resolve(id, path).visited;
-            // The import's target is the first visited module that is not an ancestor of `id`. That
-            // module is a sibling of `id` or of an ancestor, or else a child of `id`.
+            // Find the imported module: the first module on the path that is neither `id` nor one
+            // of its ancestors. It is a child of `id`, a sibling of `id`, or a sibling of an
+            // ancestor.
             let Some(target) = visited.into_iter().find(|other| !id.starts_with(other)) else {
                 continue;
             };

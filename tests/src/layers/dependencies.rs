@@ -5,12 +5,12 @@ use std::path::Path;
 
 use super::{Package, assert_no_violations, packages};
 
-/// Each package's directory, and the packages that it may depend on. A row names only packages of
-/// earlier rows, which rules out cycles.
+/// The allowed dependencies of each package, keyed by the package's directory. A row names only
+/// packages of earlier rows, which rules out cycles.
 ///
-/// `server/ctl` and `server/backup` are clients of a cluster: no part of a node depends on them,
-/// and only the binary combines the two sides. A front end for another client protocol may depend
-/// on `server/service`, `protocol` and `tls` only.
+/// `server/ctl` and `server/backup` are clients of a cluster. The node's crates must not depend on
+/// them; only the `server` binary depends on both client and node crates. A front end for another
+/// client protocol may depend on `server/service`, `protocol` and `tls` only.
 #[rustfmt::skip]
 const ALLOWED: &[(&str, &[&str])] = &[
     ("engine", &[]),

@@ -39,8 +39,9 @@ pub(super) struct Module {
     globs: Vec<Segments>,
 }
 
-/// Returns whether a module is exempt from the structure checks. The `fuzzing` modules and the
-/// `compat` modules, which alias renamed items, need to import from their whole crate.
+/// Returns whether a module is exempt from the structure checks. Modules named `fuzzing` or
+/// `compat` are exempt, because fuzz targets and aliases of renamed items import from their whole
+/// crate.
 pub(super) fn is_exempt(module: &[String]) -> bool {
     module.iter().any(|name| name == "fuzzing" || name == "compat")
 }
@@ -71,7 +72,7 @@ impl Crate {
 
 /// The result of resolving a path.
 pub(super) struct Resolution {
-    /// The modules that the path leads through, in order.
+    /// The modules visited while resolving the path, in order.
     pub(super) visited: Vec<Segments>,
     /// The absolute path of the item or module, if this crate defines it.
     pub(super) item: Option<Segments>,
@@ -80,8 +81,8 @@ pub(super) struct Resolution {
 struct Resolver<'a> {
     parsed: &'a Crate,
     visited: Vec<Segments>,
-    /// The name lookups in progress, kept to stop infinite recursion on `use x::x` or on two glob
-    /// imports of each other.
+    /// The name lookups in progress. They stop infinite recursion on `use x::x`, or on two modules
+    /// that glob-import each other.
     active: Vec<Segments>,
 }
 
@@ -224,7 +225,8 @@ impl Module {
     }
 }
 
-/// Returns whether an attribute takes its item out of the crate's production code.
+/// Returns whether an attribute is `#[cfg(test)]` or `#[path]`. The structure checks skip items
+/// with these attributes.
 fn excludes_item(attribute: &Token<'_>) -> bool {
     match &attribute.inner[..] {
         [name, condition] if name.text == "cfg" => text_at(&condition.inner, 0) == "test",

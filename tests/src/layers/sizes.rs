@@ -13,8 +13,8 @@ const CRATE_LINES_MAX: usize = 15_000;
 /// Maximum lines in one file. A longer file usually has several jobs.
 const FILE_LINES_MAX: usize = 800;
 
-/// Maximum number of files with `impl` blocks for one type, which bounds the files that a reader
-/// must search for the code that changes the type's fields.
+/// Maximum number of files with `impl` blocks for one type. The limit keeps the code that can
+/// change a type's fields easy to find.
 const IMPL_FILES_MAX: usize = 8;
 
 fn violations(parsed: &Crate) -> Vec<String> {

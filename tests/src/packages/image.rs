@@ -66,9 +66,9 @@ fn included_by(source: &Path) -> Vec<PathBuf> {
     names.map(|rest| source.with_file_name(rest.split('"').next().unwrap())).collect()
 }
 
-/// Returns the files that the image build reads. Cargo loads the manifest and finds the targets of
-/// every workspace member, build scripts included. Cargo compiles only the server and its
-/// dependencies, which are all published.
+/// Returns the files that the container image build reads. Cargo needs the manifest and the target
+/// root files of every workspace member, build scripts included. It needs all sources only for the
+/// server and its dependencies, which are the published crates.
 fn build_inputs() -> Vec<PathBuf> {
     let mut inputs = Vec::new();
     for package in packages() {

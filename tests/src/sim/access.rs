@@ -51,8 +51,8 @@ struct Tenant {
 #[derive(Debug)]
 pub struct Access {
     random: Random,
-    /// Number of the administrator's transactions that were acknowledged. Each grants a new key
-    /// prefix, and every second one rotates the credentials.
+    /// Number of the administrator's acknowledged transactions. Each transaction grants access to a
+    /// new key prefix, and every second one also replaces the tenants' password and token.
     steps: u64,
     administrator: Activity,
     tenants: [Tenant; CLIENTS - 1],
@@ -100,9 +100,9 @@ impl Access {
 }
 
 impl Tenant {
-    /// Processes the tenant's response and sends its next write. `step` is the number of the
-    /// administrator's last acknowledged transaction, which determines the key prefix and the
-    /// newest credentials.
+    /// Processes the tenant's last response, and sends its next write when due. `step` is the
+    /// number of the administrator's last acknowledged transaction. It determines which key prefix
+    /// the tenant writes to and which credentials are newest.
     fn tick(&mut self, client: &mut Client, step: u64, random: &mut Random, ctx: &mut Context) {
         if let Some(result) = client.take_result() {
             note_result(&result, ctx);
@@ -214,8 +214,8 @@ fn step(number: u64) -> Vec<Operation> {
 /// Checks that no write used a revoked credential and that no token expired early. The check covers
 /// all applied changes, including writes whose responses were lost.
 pub fn check(watch_checker: &WatchChecker) -> Result<(), String> {
-    // The number of the current password and token, the revision that created them, and the token's
-    // deadline while the token exists.
+    // Track the current credentials: their number, the revision that created them, and the token's
+    // expiry time (`None` once the token has expired).
     let (mut generation, mut began, mut token_deadline_ms) = (0, 0, None);
     for (revision, time_ms, key) in watch_checker.keys() {
         let text = String::from_utf8_lossy(key);

@@ -1,8 +1,8 @@
 //! The mutants (deliberate bugs) that the simulator must catch, and the number of seeds allowed for
 //! each.
 //!
-//! An unlisted mutant has no effect in a simulated cluster, has no externally visible effect, or
-//! triggers too rarely. The tests of that mutant's own crate catch it.
+//! Some mutants are not listed, because the simulator cannot observe their effect or triggers them
+//! too rarely. The tests of their own crates catch those.
 
 use super::profile::Profile;
 
@@ -11,14 +11,13 @@ use super::profile::Profile;
 pub struct Catch {
     /// The mutant's name, as accepted by [`super::Mutant::by_name`].
     pub mutant: &'static str,
-    /// The fault profile under which the simulator catches the mutant.
+    /// The fault profile under which the simulator catches this mutant (deliberate bug).
     pub profile: Profile,
-    /// The simulator must catch the mutant within seeds `1..=seeds`, as it did when the mutant was
-    /// listed.
+    /// The simulator must catch this mutant (deliberate bug) with one of the seeds `1..=seeds`.
     pub seeds: u64,
 }
 
-/// All mutants that must be caught, grouped by profile.
+/// All mutants (deliberate bugs) that the simulator must catch, grouped by fault profile.
 pub const ALL: &[Catch] = &[
     within(20, Profile::Chaos, "AckWithoutDurableEntries"),
     within(20, Profile::Chaos, "AnswerForgotten"),
@@ -107,7 +106,8 @@ const fn within(seeds: u64, profile: Profile, mutant: &'static str) -> Catch {
     Catch { mutant, profile, seeds }
 }
 
-/// Looks up a mutant's entry by name.
+/// Looks up a mutant (a deliberate bug) by name. `None` if the simulator is not required to catch
+/// it.
 pub fn of(mutant: &str) -> Option<&'static Catch> {
     ALL.iter().find(|catch| catch.mutant == mutant)
 }

@@ -1,5 +1,5 @@
-//! A simulated client process: the production client core over simulated connections, and workers
-//! that each send one request at a time and record the results.
+//! A simulated client process. It runs the production client core over simulated connections. Each
+//! of its workers sends one request at a time and records the results.
 
 use std::collections::BTreeMap;
 
@@ -27,11 +27,11 @@ use names::{BALLAST_KEYS, ballast, key_of};
 use watcher::Watcher;
 use worker::{RequestKind, Session, Worker, outcome_of};
 
-/// Divisor of a worker's pause between requests while the run is behind its target number of
-/// successful requests.
+/// Speeds up the workload: a worker's pause between requests is divided by this while the run has
+/// fewer successful requests than planned.
 const THINK_TIME_DIVISOR: u64 = 8;
-/// Multiplier of a worker's pause between requests while the run meets its target number of
-/// successful requests.
+/// Slows down the workload: a worker's pause between requests is multiplied by this once the run
+/// has as many successful requests as planned.
 const THINK_TIME_MULTIPLIER: u64 = 2;
 
 /// The phase of a client's workers.
@@ -61,7 +61,8 @@ pub struct Client {
     wake_us: Option<u64>,
     phase: ClientPhase,
     to_audit: Vec<String>,
-    /// The ticket of the in-flight request that was passed to [`Client::send_request`].
+    /// The client core's handle for the request passed to [`Client::send_request`], while that
+    /// request is in flight.
     external_ticket: Option<Ticket>,
     external_result: Option<Result<Response, Error>>,
     plan: Plan,
@@ -198,8 +199,9 @@ impl Client {
     /// Moves the workers to another phase.
     pub fn set_phase(&mut self, phase: ClientPhase, ctx: &mut Context) {
         self.phase = phase;
-        // Only node 1 is certain to be reachable in the final phases of a run (see
-        // `World::keep_partition`), so lift a firewall that restricts the client to another node.
+        // A simulated firewall may restrict the client to one node. Lift the restriction in the
+        // final phases of a run, unless that node is node 1. Only node 1 is then certain to be
+        // reachable (see `World::keep_partition`).
         self.pin = self.pin.filter(|pin| phase == ClientPhase::Working || pin.node == NodeId(1));
         if phase == ClientPhase::Auditing {
             let is_large = self.plan.ops.iter().any(|(kind, _)| *kind == OpKind::Ballast);
@@ -479,10 +481,11 @@ fn new_core(plan: &Plan, pin: Option<NodePin>, random: &mut Random) -> Core {
         endpoints.sort_by_key(|endpoint| *endpoint != address_of(pin.node));
     }
     let known = random.index(plan.nodes) + 1;
-    // A firewalled client may never learn of other nodes, and the one node that it reaches may stay
-    // down at the end of the run. Give the client a second endpoint.
+    // A firewall may restrict the client to one node, which may stay down at the end of the run.
+    // Give such a client a second endpoint, because it may never learn of other nodes.
     let known = if pin.is_some_and(|pin| pin.node != NodeId(1)) { known.max(2) } else { known };
-    // With membership changes, the client needs all endpoints so that some of them remain members.
+    // If the membership changes during the run, give the client all endpoints. It then always knows
+    // at least one current member.
     let known = if plan.operator_plan.is_some() { plan.machines() } else { known };
     let endpoints = endpoints.get(..known).expect("the count is within bounds");
     let (mut hello, seed) = (Hello::new("sim"), random.number());

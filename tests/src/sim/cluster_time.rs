@@ -1,10 +1,11 @@
-//! Checks that the cluster time, which is the timestamp of the last applied log entry, never runs
-//! ahead, so that no TTL, token or lock delay ends early.
+//! Checks that the cluster time never advances too fast. The cluster time is the timestamp of the
+//! last applied log entry.
 //!
-//! All three expire when an entry's timestamp reaches their deadline. Between any two entries, the
-//! timestamp may therefore advance only as fast as the fastest monotonic clock, whatever restarts,
-//! state reloads, snapshot installs and elections lie between them. The one exception is
-//! documented: an entry may carry the wall clock of the leader that proposed it.
+//! TTLs, tokens and lock delays expire when the cluster time reaches their deadline, so a jump
+//! would end them early. Between any two entries, the timestamp may advance only as fast as the
+//! fastest monotonic clock. This must hold across restarts, state reloads, snapshot installs and
+//! elections. The one exception is documented: an entry may carry the wall clock of the leader that
+//! proposed it.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,12 +13,12 @@ use std::ops::RangeInclusive;
 /// Tolerance for rounding errors, because entry timestamps are whole milliseconds.
 const ROUNDING_MS: i64 = 2;
 
-/// The proposals for one log index. Several leaders may have used the index.
+/// Timing of the entries proposed at one log index. There can be several, from different leaders.
 #[derive(Clone, Copy, Debug)]
 struct Proposed {
     first_us: u64,
-    /// The furthest that a proposing leader's wall clock was ahead of the fastest possible
-    /// monotonic clock.
+    /// The largest wall clock offset among the leaders that proposed at this index. An offset is
+    /// the lead over the fastest possible monotonic clock.
     wall_offset_ms: i64,
 }
 
@@ -30,8 +31,8 @@ pub struct ClusterTime {
     proposed: BTreeMap<u64, Proposed>,
     applied_index: u64,
     time_ms: u64,
-    /// The furthest that a timestamp may be ahead of the fastest possible monotonic clock, given
-    /// the entries applied so far.
+    /// The largest offset allowed for the next entry's timestamp, given the entries applied so far.
+    /// An offset is the lead over the fastest possible monotonic clock.
     offset_ms_max: i64,
 }
 
@@ -57,8 +58,8 @@ impl ClusterTime {
         }
     }
 
-    /// Checks `time_ms`, the timestamp of the last entry on a node that has applied the log up to
-    /// `index`.
+    /// Checks that the cluster time has not advanced too fast. `time_ms` is a node's cluster time
+    /// after it has applied the log up to `index`.
     pub fn applied(&mut self, index: u64, time_ms: u64, now_us: u64) -> Result<(), String> {
         if index <= self.applied_index {
             return Ok(());
@@ -75,8 +76,8 @@ impl ClusterTime {
                 self.time_ms
             ));
         }
-        // A TTL that the newly applied entries start counts from the time of their proposal, which
-        // limits how far later timestamps may be ahead.
+        // The newly applied entries may have started TTLs, which count from the time of their
+        // proposal. Tighten the limit on later timestamps, so that those TTLs cannot expire early.
         let first_us = entries.values().map(|entry| entry.first_us).min();
         if let Some(first_us) = first_us.filter(|_| time_ms > self.time_ms) {
             self.offset_ms_max = self.offset_ms_max.min(self.offset_ms(time_ms, first_us));
@@ -94,8 +95,8 @@ impl ClusterTime {
 mod tests {
     use super::*;
 
-    /// Returns a checker that has seen entry 1, proposed at second 1 by a leader whose wall clock
-    /// showed second 50.
+    /// Returns a checker that has seen entry 1. The entry was proposed at simulated time 1 s, when
+    /// the leader's wall clock showed 50 s.
     fn started() -> ClusterTime {
         let mut time = ClusterTime::new(0);
         time.proposed(1..=1, 50_000, 1_000_000);

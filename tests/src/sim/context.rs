@@ -34,16 +34,16 @@ pub enum Event {
     Turn {
         /// The node to run.
         node: NodeId,
-        /// The number of the node's process start that scheduled the event. A later process ignores
-        /// the event.
+        /// Identifies the process that scheduled the event, by the node's start count. After a
+        /// restart, the event is ignored.
         start: u64,
     },
     /// A client connection sends its queued replies.
     Replies {
         /// The node that owns the connection.
         node: NodeId,
-        /// The number of the node's process start that scheduled the event. A later process ignores
-        /// the event.
+        /// Identifies the process that scheduled the event, by the node's start count. After a
+        /// restart, the event is ignored.
         start: u64,
         /// The connection to wake.
         conn: ConnId,
@@ -52,8 +52,8 @@ pub enum Event {
     Links {
         /// The node that owns the links.
         node: NodeId,
-        /// The number of the node's process start that scheduled the event. A later process ignores
-        /// the event.
+        /// Identifies the process that scheduled the event, by the node's start count. After a
+        /// restart, the event is ignored.
         start: u64,
         /// The timer that fired.
         event: LinkEvent,
@@ -73,8 +73,8 @@ pub enum Event {
     Resume {
         /// The paused node.
         node: NodeId,
-        /// The number of the node's process start that was paused. A later process ignores the
-        /// event.
+        /// Identifies the paused process, by the node's start count. After a restart, the event is
+        /// ignored.
         start: u64,
     },
     /// A network partition ends.
@@ -106,13 +106,13 @@ pub struct Counters {
     pub turns_under_lease: u64,
     /// Snapshots that were offered to a peer.
     pub snapshots_offered: u64,
-    /// Snapshot chunks sent.
+    /// Number of snapshot chunks that nodes sent to their peers.
     pub snapshot_chunks: u64,
     /// Append requests that a follower rejected.
     pub appends_rejected: u64,
     /// Processes that exited after an injected disk error.
     pub failures: u64,
-    /// Process starts.
+    /// Number of times that a node process started.
     pub starts: u64,
     /// Starts that were interrupted by a power failure.
     pub crashed_starts: u64,
@@ -120,7 +120,8 @@ pub struct Counters {
     pub refusals: u64,
     /// Nodes that were rebuilt from their peers.
     pub rebuilds: u64,
-    /// How often a node reloaded its in-memory state after finding that state corrupt.
+    /// Number of times that a node found its in-memory state machine corrupt and reloaded it from
+    /// disk.
     pub state_reloads: u64,
     /// Corrupt log entries that nodes found at startup.
     pub entries_damaged: u64,
@@ -136,7 +137,7 @@ pub struct Counters {
     pub sessions_lost: u64,
     /// Watch events delivered to clients.
     pub watch_events: u64,
-    /// Progress requests of watchers that got a reply.
+    /// Number of replies that watchers received to their progress requests.
     pub watch_progress_replies: u64,
     /// Watches that had to restart because their next revision was compacted.
     pub watches_compacted: u64,
@@ -225,7 +226,7 @@ pub struct Context {
     pub counters: Counters,
     /// Whether fault injection has stopped.
     pub faults_stopped: bool,
-    /// Whether no injected fault can destroy durable data, so that missing data is a bug. See
+    /// True if the run's faults leave durable data intact, so that any missing data is a bug. See
     /// [`Plan::preserves_durable_data`].
     preserves_durable_data: bool,
 }
@@ -259,8 +260,8 @@ impl Context {
         self.trace.note(self.schedule.now_us(), numbers, text);
     }
 
-    /// Reports that a node is missing durable data. This fails the run unless the profile corrupts
-    /// disks, because repair from peers would otherwise hide a bug.
+    /// Reports that a node is missing durable data. The run fails unless its profile corrupts
+    /// disks. Without this check, repair from peers would hide the loss.
     pub fn report_missing_data(&mut self, node: NodeId, what: &str) {
         if self.preserves_durable_data {
             self.oracle.fail(|| {
@@ -291,7 +292,8 @@ impl Context {
         self.counters.count_message(message);
     }
 
-    /// Checks that a reply to a client does not indicate unexpected data loss.
+    /// Checks a reply to a client for signs of lost data: an unreadable value, or a `Corrupt` or
+    /// `Internal` error.
     pub fn check_reply(&mut self, node: NodeId, answer: &Answer) {
         let is_missed = match answer {
             Answer::Values(values) => values.iter().any(Result::is_err),

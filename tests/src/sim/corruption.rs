@@ -1,13 +1,15 @@
 //! Injects disk and memory corruption.
 //!
 //! Persistent corruption hits only the nodes that the
-//! [`FaultBudget`](super::fault_budget::FaultBudget) admits. It hits only frames (durable writes)
-//! that a later frame's durability watermark covers, because recovery treats any other bad frame as
-//! a torn write. A bad read leaves the disk unchanged, so it may hit any node, but only one read at
-//! a time: a device that returns the same wrong bytes twice cannot be detected.
+//! [`FaultBudget`](super::fault_budget::FaultBudget) admits. It hits a frame (one log write) only
+//! if a later frame records it as durable. Recovery would treat any other bad frame as a torn
+//! write.
 //!
-//! Memory bit flips may hit any node. They affect only data that clients cannot observe before the
-//! node can detect the flip, and they persist until then.
+//! A bad read leaves the disk unchanged, so it may hit any node. Only one bad read is pending at a
+//! time, because a device that returns the same wrong bytes twice cannot be detected.
+//!
+//! Memory bit flips may hit any node. They affect only data that the node can verify before a
+//! client observes it, and they persist until the node detects them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,8 +29,8 @@ use super::profile::corruption::Corruption;
 use super::random::Random;
 use super::trace::digest;
 
-/// Probability, in parts per million, of rebuilding a node whose disk is still corrupt, so that the
-/// fault budget allows corrupting another node.
+/// Probability of rebuilding a still-corrupt node from its peers, in parts per million. Only a few
+/// nodes may be corrupt at once, so a rebuild makes room to corrupt another.
 const REBUILT_PPM: u32 = 200_000;
 
 /// Probability of restarting a node after corrupting its disk, in parts per million.
@@ -91,8 +93,9 @@ impl Corrupter {
         })
     }
 
-    /// Tries to let the fault budget admit another corrupt node: releases a node whose disk is
-    /// intact again, or sometimes rebuilds a corrupt node.
+    /// Tries to make room in the fault budget, which limits how many nodes may be corrupt at once.
+    /// Picks a corrupt node and releases it if its disk is intact again. Otherwise sometimes
+    /// requests its rebuild.
     fn free_budget(&mut self, nodes: &[Node], ctx: &mut Context) -> Option<FaultAction> {
         let victims = nodes.iter().filter(|node| ctx.fault_budget.is_victim(node.id()));
         let victims: Vec<&Node> = victims.collect();
@@ -121,9 +124,9 @@ impl Corrupter {
         let end = frames.len() + 1 - usize::try_from(from_newest).expect("the index fits in usize");
         let start = end.saturating_sub(usize::try_from(count).expect("the number is small"));
         for frame in frames.get(start..end).unwrap_or_default() {
-            // Once the log no longer needs a frame, only a later frame in the same log file can
-            // reveal its corruption. Without one, assume that the corruption remains until a
-            // rebuild.
+            // This frame (log write) may become obsolete, and then only a later frame in the same
+            // file can reveal its corruption. There is no such frame, so assume that the corruption
+            // remains until a rebuild.
             if frame.is_last {
                 ctx.fault_budget.mark_persistent(node.id());
             }
@@ -142,8 +145,8 @@ impl Corrupter {
         let CoveredFrame { slot, offset, bytes, .. } = *self.random.pick(&frames);
         let block = self.random.below(bytes / BLOCK_BYTES as u64);
         node.disk().make_page_unreadable(&slot_path(slot), offset + block * BLOCK_BYTES as u64);
-        // The check for a healed disk inspects a copy, in which an unreadable block does not show.
-        // Assume that the corruption remains until a rebuild.
+        // The simulator decides whether a disk has healed by inspecting a copy, and the copy has no
+        // unreadable blocks. So assume that this corruption remains until a rebuild.
         ctx.fault_budget.mark_persistent(node.id());
         true
     }
@@ -225,14 +228,14 @@ fn inject_bad_write(corruption: Corruption, node: &Node, ctx: &mut Context) -> b
     true
 }
 
-/// A frame (one durable write) that a later frame's watermark declares durable, so that recovery
-/// can tell corruption from a torn write.
+/// The location of a frame (one log write) that is safe to corrupt. A later frame records it as
+/// durable, so recovery can tell the corruption from a torn write.
 #[derive(Clone, Copy, Debug)]
 struct CoveredFrame {
     slot: u32,
     offset: u64,
     bytes: u64,
-    /// Whether only frames in other log files declare this frame durable.
+    /// True if this frame (log write) is recorded as durable only by frames in other log files.
     is_last: bool,
 }
 
@@ -275,8 +278,8 @@ impl Contents {
         shown.map_or_else(|_| Contents::default(), |()| contents)
     }
 
-    /// The frames that a later frame's watermark declares durable, in write order. Frames of log
-    /// segments come after those of other segments.
+    /// Returns the frames (log writes) that a later frame records as durable, in write order.
+    /// Frames of log segments come after those of value segments.
     fn covered_frames(&self) -> Vec<CoveredFrame> {
         let by_slot = self.watermarks_by_slot();
         let of_log = self.frames.iter().filter(|(_, kind, _)| *kind == SegmentKind::Log);
@@ -294,8 +297,8 @@ impl Contents {
         found.into_iter().map(|(_, frame)| frame).collect()
     }
 
-    /// The slots (log files) whose frames prove that the segment was durable, so that recovery can
-    /// detect the loss of the segment header.
+    /// Returns the slots (log file numbers) whose segment header is safe to corrupt. A frame in
+    /// each of these files proves that the header was durable, so recovery can detect its loss.
     fn covered_segments(&self) -> Vec<u32> {
         let by_slot = self.watermarks_by_slot();
         let segments = self.segments.iter();
@@ -305,8 +308,8 @@ impl Contents {
         covered.map(|(slot, ..)| *slot).collect()
     }
 
-    /// For each slot (log file), the highest frame sequence number that a frame in that slot
-    /// declares durable.
+    /// Maps each slot (log file number) to its durability watermark. The watermark is the highest
+    /// sequence number that any write in the file records as durable.
     fn watermarks_by_slot(&self) -> BTreeMap<u32, u64> {
         let mut watermarks = BTreeMap::new();
         for (slot, _, frame) in &self.frames {

@@ -6,14 +6,15 @@
 use super::profile::Profile;
 use super::report::Summary;
 
-/// The percentage of seeds that may complete fewer than their minimum number of requests. In the
-/// `ruin` profile, corruption is unlimited, so some clusters become unavailable early.
+/// The maximum percentage of seeds that may complete too few requests. The `ruin` profile allows
+/// more, because its unlimited corruption makes some clusters unavailable early.
 fn below_minimum_percent_max(profile: Profile) -> u64 {
     if profile == Profile::Ruin { 40 } else { 10 }
 }
 
-/// Minimum count per 100 seeds of each event, by profile and by the event's name in the summary.
-/// Each minimum is about a third of the count measured when it was added.
+/// The coverage requirements: for each profile, the minimum count of each event per 100 seeds.
+/// Events are named as in the run's summary. Each minimum is about a third of the count measured
+/// when it was added.
 const MARKS: &[(Profile, &[(&str, u64)])] = &[
     (
         Profile::Crash,
@@ -118,12 +119,13 @@ const MARKS: &[(Profile, &[(&str, u64)])] = &[
 /// Minimum number of seeds in a run for which the per-100-seed counts in [`MARKS`] are enforced.
 const SEEDS_FOR_RATES: u64 = 100;
 
-/// A run with fewer than [`SEEDS_FOR_RATES`] seeds must only produce each frequent event in
-/// [`MARKS`] once. An event is frequent if its rate predicts at least this many occurrences.
+/// The threshold for a "frequent" event in [`MARKS`]: its rate must predict at least this many
+/// occurrences in the run. A run with fewer than [`SEEDS_FOR_RATES`] seeds only has to produce each
+/// frequent event once.
 const FREQUENT_HITS: u64 = 25;
 
-/// The event in [`MARKS`] that short runs need not produce. It occurs only in seeds with leader
-/// leases enabled, which a short run may not contain.
+/// The one event in [`MARKS`] that short runs need not produce. It requires leader leases, and a
+/// short run may have no seed that enables them.
 const OPTIONAL: &str = "turns under a lease";
 
 /// Describes each expected fault or code path that a run of `profile` exercised too rarely.

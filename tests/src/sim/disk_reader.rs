@@ -54,13 +54,14 @@ impl<'a> Bytes<'a> {
     }
 }
 
-/// A log segment: the contents of a reusable log file (slot) during one use.
+/// A log segment. Log files (slots) are recycled, and a segment is what one file holds during one
+/// use.
 struct Segment {
     number: u64,
     slot: u64,
     salt: u64,
-    /// The previous segment's number, and the sequence number of the last valid frame in that
-    /// segment.
+    /// The link to the previous segment: its number, and the sequence number of its last valid
+    /// frame (log write).
     before: (u64, u64),
     content: Vec<u8>,
 }
@@ -84,8 +85,9 @@ pub fn read(disk: &SimDisk, durable_seq: u64) -> Result<Found, String> {
             found.checkpoint = found.checkpoint.max(index);
         }
     }
-    // Each segment's header names the previous segment and that segment's last valid frame.
-    // Segments outside this chain are obsolete, and frames after the named one were truncated.
+    // Each segment's header names the previous segment and the last valid frame (log write) in it.
+    // Follow this chain back from the newest segment. Segments outside the chain are obsolete, and
+    // frames after the last valid one were truncated.
     let newest = segments.iter().map(|segment| segment.number).max().unwrap_or(0);
     let mut chain = Vec::new();
     let mut wanted = (newest, durable_seq);

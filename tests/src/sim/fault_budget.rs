@@ -1,24 +1,26 @@
 //! Limits which disks may be corrupted, so that acknowledged data survives.
 //!
 //! A cluster keeps its acknowledged data as long as one voter has an intact copy of every committed
-//! record. A *victim* is a node whose disk may be corrupt. There are always fewer victims than
-//! members of a commit quorum, and a node stops being a victim only when it has a readable copy of
-//! everything committed. These two rules suffice: with a commit quorum of q and v victims, at least
-//! q − v non-victims hold each committed record. This is true at commit time; a new victim lowers
-//! both sides by at most one, and a healed victim raises both by one.
+//! record. A *victim* is a node whose disk may be corrupt. Two rules apply:
+//!
+//! - There are always fewer victims than members of a commit quorum.
+//! - A node stops being a victim only when it has a readable copy of everything committed.
+//!
+//! These rules suffice: with a commit quorum of q and v victims, at least q − v non-victims hold
+//! each committed record. This is true at commit time; a new victim lowers both sides by at most
+//! one, and a healed victim raises both by one.
 //!
 //! Some corruption is indistinguishable from an incomplete write (`docs/internals/durability.md`,
-//! "What cannot be decided"): the disk acknowledges but loses its newest writes, and the process
-//! exits before a later frame's durability watermark covers them. The product does not claim to
-//! detect this, so such a node is rebuilt before it restarts, or stays down in profiles without
-//! rebuilds.
+//! "What cannot be decided"). The disk acknowledges but loses its newest writes, and the process
+//! exits before a later write records them as durable. The product does not claim to detect this.
+//! Such a node is rebuilt before it restarts, or stays down in profiles without rebuilds.
 
 use std::collections::BTreeMap;
 
 use raft::NodeId;
 
-/// The maximum number of log writes (frames) in flight, plus one. A frame this far after a write is
-/// certain to record that the write was durable.
+/// The maximum number of log writes (frames) in flight, plus one. Frame `n + FRAMES_UNCOVERED_MAX`
+/// therefore always records that frame `n` is durable.
 const FRAMES_UNCOVERED_MAX: u64 = 5;
 
 /// The guarantee that must hold under a profile's disk corruption.
@@ -30,7 +32,7 @@ pub enum Guarantee {
     NoWrongAnswer,
 }
 
-/// The operator's action before a node starts.
+/// What the simulated operator must do about possible disk corruption before a node starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StartAction {
     /// The node starts normally.
@@ -46,8 +48,8 @@ pub enum StartAction {
 struct Victim {
     /// Whether only a rebuild is certain to remove the corruption.
     is_persistent: bool,
-    /// Set after the disk has silently lost a write. Recovery cannot detect the loss until the log
-    /// frame with this sequence number is durable.
+    /// Set after the disk has silently lost a write. Holds the sequence number of a later log write
+    /// (frame). Recovery is certain to detect the loss only once that frame is durable.
     uncovered_upto: Option<u64>,
     /// Number of consecutive processes that failed to start or hit a fatal error.
     failures: u32,
@@ -108,14 +110,15 @@ impl FaultBudget {
         self.victims.get(&node).is_some_and(|victim| victim.is_persistent)
     }
 
-    /// Records that only a rebuild is certain to remove `node`'s corruption, because inspecting the
-    /// data directory may not reveal it.
+    /// Records that `node` counts as corrupt until it is rebuilt. Used for corruption that an
+    /// inspection of the data directory may miss.
     pub fn mark_persistent(&mut self, node: NodeId) {
         self.change(node, |victim| victim.is_persistent = true);
     }
 
-    /// Records that `node`'s disk will lose or misdirect its next write, which is the log frame
-    /// with sequence number `seq` or an earlier write. The affected bytes may not be verifiable.
+    /// Records that `node`'s disk will lose or misdirect its next write. `seq` is the highest
+    /// sequence number that the affected log write (frame) can have. The node counts as corrupt
+    /// until it is rebuilt, because the loss may not show in an inspection.
     pub fn record_lost_write(&mut self, node: NodeId, seq: u64) {
         self.mark_persistent(node);
         self.change(node, |victim| victim.uncovered_upto = Some(seq + FRAMES_UNCOVERED_MAX));
@@ -142,8 +145,8 @@ impl FaultBudget {
         self.change(node, |victim| victim.is_to_be_rebuilt = true);
     }
 
-    /// The action to take before `node` starts. A rebuild removes all corruption, but the node
-    /// still counts against the budget until it has caught up.
+    /// Returns the action to take before `node` starts. A rebuild removes all corruption, but the
+    /// node counts as corrupt until it has caught up with its peers.
     pub fn start_action(&mut self, node: NodeId) -> StartAction {
         let Some(victim) = self.victims.get_mut(&node) else { return StartAction::None };
         let is_undecidable = victim.uncovered_upto.is_some();

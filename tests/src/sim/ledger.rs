@@ -1,9 +1,10 @@
 //! The workload and the model of the `state` profile. No other workload uses its keys or its lock.
 //!
-//! Only one kind of transaction, an *update*, changes the ledger's four keys. It increments the
-//! count, decrements the debt, and either sets both twin keys to one value or deletes both,
-//! depending on its comparisons. The count therefore identifies the state of all four keys, and all
-//! responses about any revision must be consistent with each other.
+//! The *ledger* consists of four keys: a count, a debt, and two twin keys. Only one kind of
+//! transaction, an *update*, changes them. An update increments the count and decrements the debt.
+//! Depending on its comparisons, it either sets both twins to one value or deletes both. The count
+//! therefore identifies the state of all four keys, and all responses about any revision must be
+//! consistent with each other.
 //!
 //! Errors carry no information, except that `NotHolder` proves that a token is not held. A request
 //! without a response may have taken effect.
@@ -30,8 +31,8 @@ const LOCK: &str = "state";
 /// A key that is written only while holding [`LOCK`].
 const GUARDED: &str = "state";
 
-/// An in-flight request of the ledger workload, with the lowest update count and fencing token that
-/// its response may show.
+/// An in-flight request of the ledger workload. It records the lowest update count and the lowest
+/// fencing token that a valid response may contain.
 #[derive(Debug)]
 pub struct LedgerRequest {
     kind: Kind,
@@ -67,20 +68,22 @@ struct Balance {
 pub struct Ledger {
     /// Number of requests generated.
     requested: u64,
-    /// Number of update transactions that were requested and have not certainly failed, which is an
-    /// upper bound on the value of the count key.
+    /// An upper bound on the value of the count key: the number of update transactions sent, minus
+    /// those known to have failed.
     count_max: i64,
     balances: BTreeMap<u64, Balance>,
     /// The fencing tokens that were granted.
     tokens: BTreeSet<u64>,
-    /// The lowest fencing token with which the workload's lock can still be held.
+    /// A lower bound on the fencing token of the lock's current holder. All lower tokens are known
+    /// to be stale.
     token_min: u64,
-    /// The fencing token of each write that was conditional on holding the lock, by revision.
+    /// The writes that required holding the lock, as a map from revision to fencing token.
     guarded: BTreeMap<u64, u64>,
-    /// The revision committed as each consumer's offset. A consumer never gets a second offset,
-    /// because a retried request may be applied late.
+    /// The offset (a revision) requested for each `tail` consumer. Each consumer gets only one
+    /// offset, because a retried request may be applied late.
     offsets: BTreeMap<Bytes, u64>,
-    /// Consumers whose offset was committed and whose removal has not been requested.
+    /// The `tail` consumers that are known to exist: their offset was committed, and no removal has
+    /// been requested.
     kept: BTreeSet<Bytes>,
 }
 
@@ -161,8 +164,8 @@ impl Ledger {
             (9 | 10, Some(token)) => Kind::Guarded { token },
             (11, Some(token)) => Kind::Revoke { token },
             (12, _) => Kind::Locks,
-            // Once an update has succeeded, the count key exists for good. The store is then
-            // non-empty, and must reject a jump of its revision counter.
+            // After the first successful update, the count key always exists. The store is then
+            // non-empty, so it must reject a request to advance its revision counter.
             (13, _) if count_min > 0 => Kind::JumpAhead,
             (_, _) => self.next_update(random),
         };
@@ -306,8 +309,9 @@ impl Ledger {
         fits
     }
 
-    /// Whether the change history of the first twin key agrees with the keys' known contents at
-    /// every revision from the oldest change up to `upto`.
+    /// Checks a history response for the first twin key against the model. `changes` must be newest
+    /// first, end at or before `upto`, and match the key's known value at every revision that they
+    /// cover.
     fn is_history(&self, changes: &[KeyChange], upto: u64) -> bool {
         let agrees = |(revision, balance): (&u64, &Balance)| {
             let last = changes.iter().find(|change| change.revision <= *revision);
@@ -318,8 +322,8 @@ impl Ledger {
             && self.balances.range(..=upto).all(agrees)
     }
 
-    /// Whether the consumers are sorted, have their committed offsets, and include every consumer
-    /// that existed throughout the request.
+    /// Checks a listing of `tail` consumers. It must be sorted by name and show the committed
+    /// offsets. It must also include every consumer that existed throughout the request.
     fn are_readers(&self, readers: &[ConsumerOffset], kept: &BTreeSet<Bytes>) -> bool {
         readers.is_sorted_by(|a, b| a.name < b.name)
             && readers.iter().all(|it| self.offsets.get(&it.name) == Some(&it.revision))
@@ -328,8 +332,8 @@ impl Ledger {
 }
 
 impl Balance {
-    /// Parses a scan of the ledger's keys. `None` if no sequence of update transactions can produce
-    /// these items in this order.
+    /// Parses a scan of the ledger's keys. Returns `None` if the items are out of order, or are not
+    /// a state that update transactions can produce.
     fn of(items: &[RangeItem]) -> Option<Balance> {
         // Each update writes the count once, so the key's version equals the count.
         let count = i64::try_from(items.first().map_or(0, |first| first.item.version)).ok()?;
@@ -351,8 +355,8 @@ impl Balance {
         items
     }
 
-    /// The contents of the ledger's keys after the transaction from [`update_operations`], and the
-    /// expected results of the operations that follow the transaction's read.
+    /// Applies the transaction from [`update_operations`] to this model state. Returns the new
+    /// state, and the expected results of all operations after the transaction's initial read.
     fn after_update(
         &self,
         outer: &(Relation, Bytes),
@@ -378,8 +382,11 @@ impl Balance {
     }
 }
 
-/// The update transaction: reads the ledger's keys, deletes both twin keys if both comparisons hold
-/// and sets them to `value` otherwise, increments the count and decrements the debt.
+/// Builds the update transaction, which:
+///
+/// 1. reads the ledger's keys;
+/// 2. deletes both twin keys if both comparisons hold, and otherwise sets them to `value`;
+/// 3. increments the count and decrements the debt.
 fn update_operations(
     outer: &(Relation, Bytes),
     inner: &(Relation, Bytes),
@@ -400,7 +407,8 @@ fn update_operations(
     ]
 }
 
-/// Whether the locks are sorted and [`LOCK`] has at most one holder, whose token is not stale.
+/// Checks a listing of locks. It must be sorted by name, and [`LOCK`] must have at most one holder,
+/// with a token of at least `token_min`.
 fn are_locks(locks: &[LockStatus], token_min: u64) -> bool {
     let own = locks.iter().find(|lock| lock.name == LOCK.as_bytes());
     locks.is_sorted_by(|a, b| a.name < b.name)

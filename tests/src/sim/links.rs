@@ -21,11 +21,12 @@ use replica::peer_message::{Hello, PeerMessage, encode};
 use super::network::{ConnId, Host, Network, Port};
 use super::random::Random;
 
-/// Link options that report progress on every partly received message, and retry a first dial
-/// sooner than a real node does. Changing these values changes the schedule of every seed.
+/// The simulator's peer link options. Unlike a real node, the simulator reports progress on every
+/// partly received message, and retries a failed first dial sooner. Changing these values changes
+/// the schedule of every seed.
 const OPTIONS: LinkOptions = LinkOptions { progress_interval_us: 0, first_backoff_factor: 1 };
-/// Maximum time for which a peer link stays open after a newer link to the same peer has replaced
-/// it, in microseconds.
+/// How long a replaced peer link may stay open, in microseconds. A link is replaced when a newer
+/// link to the same peer is established.
 const LINGER_US_MAX: u64 = 2_000;
 
 /// A timer of the peer links.
@@ -49,7 +50,7 @@ struct Conn {
     /// The random id of the peer's data directory, which changes when the peer loses its data.
     /// Known after the handshake.
     incarnation: u128,
-    /// When to close this connection, which a newer link has replaced.
+    /// When to close this connection. Set once a newer link to the same peer has replaced it.
     replaced_us: Option<u64>,
 }
 
@@ -124,8 +125,8 @@ impl Links {
         self.schedule_dials();
     }
 
-    /// Updates the committed and the latest membership, and schedules connection attempts to new
-    /// peers. See [`MembershipGate::members`].
+    /// Updates the committed membership and the latest (possibly uncommitted) one, and schedules
+    /// connection attempts to new peers. See [`MembershipGate::members`].
     pub fn members(&mut self, index: LogIndex, committed: &MemberTable, latest: MemberTable) {
         self.gate.members(index, committed, latest);
         self.schedule_dials();

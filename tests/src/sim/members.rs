@@ -11,7 +11,8 @@ use replica::membership::{Member, MemberTable};
 /// Counts of membership events, by name.
 pub type Changes = BTreeMap<&'static str, u64>;
 
-/// The newest membership in a node's log, and the previous one if it has just changed.
+/// The newest membership in a node's log. If it changed in the last event-loop iteration, the
+/// previous membership is kept too.
 #[derive(Clone, Debug)]
 struct NodeMembership {
     index: LogIndex,
@@ -48,8 +49,8 @@ impl Members {
         self.committed.as_ref()
     }
 
-    /// Whether the committed membership contains `member`, with the same node id and the same
-    /// incarnation (data directory id). True before the first membership is committed.
+    /// Whether `member` is in the committed membership. Both the node id and the incarnation (data
+    /// directory id) must match. Always true before the first membership is committed.
     pub fn contains(&self, member: Member) -> bool {
         let Some(membership) = self.committed() else { return true };
         let roster = MemberTable::from_membership(membership).unwrap_or_default();
@@ -57,8 +58,8 @@ impl Members {
             && roster.get(member.id).is_some_and(|card| card.member == member)
     }
 
-    /// Whether no membership change is in progress: the committed membership is not joint, and no
-    /// member's log holds a newer one.
+    /// Returns true if the membership is stable. The committed membership must not be joint, and no
+    /// member's log may hold a newer one.
     pub fn is_settled(&self) -> bool {
         let Some(committed) = &self.committed else { return false };
         let is_old = |(id, of): (&NodeId, &NodeMembership)| {
@@ -114,8 +115,9 @@ impl Members {
         }
     }
 
-    /// Whether the nodes selected by `holds` form a commit quorum under the current membership of
-    /// `node`, or the one that it just replaced. `None` if the node has not been observed.
+    /// Whether the nodes for which `holds` is true form a commit quorum, according to `node`'s
+    /// membership. If that membership has just changed, a quorum of the previous one also counts.
+    /// `None` if `node` has not been observed.
     pub fn commits(&self, node: NodeId, holds: impl Fn(NodeId) -> bool) -> Option<bool> {
         let in_force = self.in_force.get(&node)?;
         let agrees = |membership: &Membership| {
@@ -125,8 +127,8 @@ impl Members {
         Some(agrees(&in_force.now) || in_force.before.as_ref().is_some_and(agrees))
     }
 
-    /// Checks the membership changes in `from..=upto`. `from` is the previous commit index, and
-    /// `raft` is the first node to commit up to `upto`.
+    /// Checks the membership changes that are committed when the cluster's commit index advances
+    /// from `from` to `upto`. `raft` is the first node whose commit index reached `upto`.
     pub fn committing(&mut self, raft: &Raft, from: u64, upto: u64) -> Result<(), String> {
         for index in (from..=upto).map(LogIndex) {
             let Some(next) = raft.membership_at(index) else { continue };

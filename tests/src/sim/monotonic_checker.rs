@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A sequential key's number or a fencing token that a response accepted or rejected, with the
-/// request's call and return times.
+/// One response about a number that must be monotonic: a sequential key's number or a fencing
+/// token. Includes the request's call and return times.
 #[derive(Clone, Copy, Debug)]
 struct Observation {
     number: u64,
@@ -12,8 +12,8 @@ struct Observation {
     return_ns: u64,
 }
 
-/// The requested, accepted and rejected tokens of one fencing register, which is a key that rejects
-/// a token lower than the one that it holds.
+/// The observations of one fencing register: the tokens that were requested, accepted and rejected.
+/// A fencing register is a key that rejects tokens lower than the one it holds.
 #[derive(Debug, Default)]
 struct Register {
     requested: Vec<(u64, u64)>,
@@ -87,8 +87,8 @@ impl MonotonicChecker {
     }
 }
 
-/// Checks that no request in `later` got a lower number than a request in `earlier` that returned
-/// before its call.
+/// Checks that numbers never decrease in real time. If a request in `earlier` returned before a
+/// request in `later` was called, the later request must not have a lower number.
 fn check_order(earlier: &[Observation], later: &[Observation]) -> Result<(), String> {
     let (mut by_return, mut by_call) = (earlier.to_vec(), later.to_vec());
     by_call.sort_by_key(|observation| observation.call_ns);

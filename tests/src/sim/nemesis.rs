@@ -37,7 +37,7 @@ impl Nemesis {
         Nemesis { random, plan: plan.clone(), cuts: Vec::new(), corrupter, script }
     }
 
-    /// The delay from the fault that is due now to the next one. `None` if no more faults follow.
+    /// Returns the delay until the next fault, in microseconds. `None` if no more faults follow.
     pub fn pause_us(&mut self) -> Option<u64> {
         if self.plan.faults.is_empty() {
             return None;
@@ -219,8 +219,8 @@ impl Nemesis {
         }
     }
 
-    /// Forgets all partitions after the whole network has been healed, so that their scheduled heal
-    /// events do not end newer partitions.
+    /// Forgets all partitions, after the whole network has been healed. Their heal events are still
+    /// scheduled, and would otherwise end newer partitions.
     pub fn healed(&mut self) {
         self.cuts.iter_mut().for_each(Vec::clear);
     }

@@ -161,7 +161,7 @@ enum Packet {
 struct Channel {
     queue: VecDeque<(u64, Packet)>,
     last_due_us: u64,
-    /// Whether a delivery event for this direction's next packet is already scheduled.
+    /// Whether a delivery event is already scheduled for the next packet in `queue`.
     is_scheduled: bool,
 }
 
@@ -213,8 +213,8 @@ pub struct Network {
     blocked: BTreeMap<(Host, Host), u32>,
     /// For each congested direction, when the congestion ends and the extra delay, in microseconds.
     clogged: BTreeMap<(Host, Host), (u64, u64)>,
-    /// For each bandwidth-limited `(from, to)` direction, the time at which it finishes sending its
-    /// queued bytes.
+    /// For each bandwidth-limited `(from, to)` direction, the time at which all queued bytes will
+    /// have been sent.
     busy_us: BTreeMap<(Host, Host), u64>,
     counters: NetCounters,
     now_us: u64,
@@ -434,7 +434,8 @@ impl Network {
         }
         self.conns.get_mut(&id).expect("the connection was just looked up").is_made = true;
         out.push(NetOutput::Connected { conn: id, to });
-        // Bytes that the acceptor has already sent were held until the connection was established.
+        // The accepting end may already have sent bytes. They were held back until the connection
+        // was established, so deliver them now.
         self.schedule_delivery(id, Side::Acceptor);
     }
 
@@ -518,8 +519,8 @@ impl Network {
         self.schedule_delivery(id, side);
     }
 
-    /// Schedules delivery of the next packet from `side`, unless there is none or a partition or a
-    /// paused receiver holds it back.
+    /// Schedules delivery of the next queued packet from `side`. Does nothing while a partition
+    /// blocks the direction or the receiver is paused.
     fn schedule_delivery(&mut self, id: ConnId, side: Side) {
         let Some(conn) = self.conns.get(&id) else { return };
         let held = self.is_held(conn.host(side), conn.host(side.other()));
@@ -540,8 +541,8 @@ impl Network {
         self.scheduled.push((due_us, NetEvent::Arrival(id, side)));
     }
 
-    /// Schedules the packets that were held back by a partition or a process pause that has now
-    /// ended, after a retransmission delay.
+    /// Resumes delivery after a partition or a process pause has ended. Packets that were held back
+    /// arrive after a retransmission delay.
     fn release(&mut self) {
         let ids: Vec<ConnId> = self.conns.keys().copied().collect();
         for id in ids {

@@ -43,18 +43,19 @@ use super::random::Random;
 mod memory;
 mod repair;
 
-/// A run fails if more inputs than this wait in a replica's inbox. The bound allows for several
-/// seconds of heartbeats, as after a pause; all other senders stop when they get no response.
+/// Maximum number of inputs in a replica's inbox. A longer queue fails the run. The limit allows
+/// for several seconds of heartbeats, as after a pause. Other traffic cannot pile up, because its
+/// senders wait for responses.
 const INPUTS_MAX: usize = 2_000;
 /// Maximum duration of an event-loop iteration that applies part of a large log entry, in
 /// microseconds.
 const PARTIAL_APPLY_US_MAX: u64 = 10_000;
-/// Maximum injected delay before a connection's request to read a value from the log reaches the
-/// replica, in microseconds.
+/// Maximum injected delay of a value read, in microseconds. A value read is a client connection's
+/// request that the replica load a value from the log.
 const LATE_US_MAX: u64 = 1_000_000;
 
-/// Matching watches against new changes is skipped after one in this many event-loop iterations. In
-/// production the matching runs on another thread, which can fall behind.
+/// The simulator skips watch matching after one in this many event-loop iterations. In production,
+/// watches are matched against new changes on another thread, which can fall behind.
 const TURNS_PER_MISSED_PASS: u64 = 3;
 
 /// The replica's outbox: the output queued during one event-loop iteration.
@@ -67,8 +68,8 @@ pub struct SimOutbox {
     is_leader_changed: bool,
     members: Option<(LogIndex, MemberTable, MemberTable)>,
     closed: Vec<(NodeId, Link)>,
-    /// The client connections' queues, which receive the replica's notices immediately, as in
-    /// production.
+    /// The queues of the client connections. As in production, the replica's notifications go to
+    /// these queues immediately instead of waiting in the outbox.
     clients: Arc<Clients>,
 }
 
@@ -160,8 +161,9 @@ struct Process {
     inbox: Vec<Input>,
     /// Buffer for requests just taken from the client connections.
     new_requests: Vec<Input>,
-    /// Delayed requests to read values from the log, with their delivery times. They model a
-    /// connection thread that still holds a value's location while the replica moves on.
+    /// Requests to read values from the log, held back until the given time. The delay models a
+    /// slow connection thread, which uses a value's location after the replica may have moved the
+    /// value.
     late: Vec<(u64, Input)>,
     /// When the next event-loop iteration is scheduled.
     turn_us: Option<u64>,
@@ -173,9 +175,9 @@ struct Process {
 }
 
 impl Process {
-    /// Moves client requests to the inbox, and adds the peers known to the links to each request
-    /// for the member list. `late_us` returns the time until which to delay a value read, if at
-    /// all.
+    /// Moves new client requests to the replica's inbox. Member list requests are filled in with
+    /// the peers that this node knows. For a request to read a value from the log, `late_us` may
+    /// return a time until which to delay it.
     fn take_requests(&mut self, mut late_us: impl FnMut() -> Option<u64>) {
         let Phase::Serving { serving, .. } = &self.phase else { return };
         serving.inbox().take(&mut self.new_requests);
@@ -201,8 +203,8 @@ pub enum Exit {
     Stopped,
     /// The process learned that its node is no longer a member.
     Left(String),
-    /// The process found its in-memory state corrupt, and the next replica must reload the state
-    /// from disk.
+    /// The replica found its in-memory state machine corrupt and stopped. The node must reload the
+    /// state machine from disk.
     Reloaded(Finding),
     /// The process hit a fatal error.
     Failed(String),
@@ -237,10 +239,11 @@ pub struct Node {
     plan: Plan,
     /// The disk's count of injected errors when the current process started.
     errors_before: u64,
-    /// The values moved by the garbage collector and the bytes read by the scrubber, summed over
-    /// this node's earlier processes.
+    /// Totals over this node's earlier processes: values moved by the garbage collector, and bytes
+    /// read by the scrubber.
     background_work: (u64, u64),
-    /// Whether a sync failure was injected, after which readable data may never become durable.
+    /// Whether a sync failure was injected. After such a failure, data may be readable but not
+    /// durable, so the machine must be power-cycled when the process fails.
     must_cycle: bool,
     mutant: Option<Mutant>,
     /// The disk image at process start. The deliberate bug [`Mutant::DiskForgetsAtCrash`] restores
@@ -251,7 +254,8 @@ pub struct Node {
     meta: Option<Vec<u8>>,
     /// Memory limits of the current process.
     bounds: Bounds,
-    /// The record of earlier reloads of a corrupt in-memory state, handed to the next replica.
+    /// A record of how often this node has reloaded a corrupt state machine from disk. It is passed
+    /// on when the replica restarts.
     renewals: StateReloads,
 }
 
@@ -317,13 +321,14 @@ impl Node {
     }
 
     /// Records that a disk sync will fail. From then on, the machine is power-cycled whenever its
-    /// process exits after a disk error. Otherwise the next process could read data that is not
-    /// durable, which no software can detect.
+    /// process exits after a disk error. Otherwise the next process could read data that was never
+    /// synced, and no software can detect that.
     pub fn must_cycle(&mut self) {
         self.must_cycle = true;
     }
 
-    /// Whether a disk error was injected into the current process, which allows it to exit.
+    /// Whether the current process is allowed to fail, which is true once a disk error has been
+    /// injected into it.
     pub fn may_fail(&self) -> bool {
         self.errors() > self.errors_before
     }
@@ -344,9 +349,9 @@ impl Node {
         })
     }
 
-    /// Removes the node's process, and simulates the power failure (`is_power`) or the kill on the
-    /// disk. `disk_knows` means that the disk has already simulated it. Returns whether the machine
-    /// lost power.
+    /// Ends the node's process with a power failure (`is_power`) or a kill, and applies the effects
+    /// to the disk. `disk_knows` means that the disk has already applied them. Returns whether the
+    /// machine lost power.
     pub fn end_process(&mut self, is_power: bool, disk_knows: bool) -> bool {
         self.background_work = self.background_work();
         self.process = None;
@@ -505,8 +510,8 @@ impl Node {
             .map_err(|error| format!("open: {error}"))
     }
 
-    /// Whether this node knows of any node in `members`, from which it could learn the current
-    /// membership.
+    /// Whether this node knows at least one node in `members`. If so, it can learn the current
+    /// membership from that peer.
     pub fn has_heard_of(&self, members: &Membership) -> bool {
         let heard = self.process.iter().flat_map(|process| process.links.known_peers());
         heard.into_iter().any(|id| members.contains(id))
@@ -578,8 +583,8 @@ impl Node {
             inbox: Arc::default(),
             clients: Arc::clone(&replica.outbox().clients),
             budget: Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)),
-            // This copy of the membership is never updated. `take_requests` adds the links' current
-            // knowledge to each request for the member list instead.
+            // This copy of the membership is never updated. Instead, `take_requests` fills in each
+            // member list request with the currently known peers.
             gate: Arc::new(Mutex::new(process.links.gate().clone())),
             inline_slots: InlineSlots::default(),
             limits: Limits::default(),
@@ -674,8 +679,8 @@ impl Node {
             ctx.schedule.at(at_us, Event::Links { node: id, start, event });
         }
         for input in &process.links.inputs {
-            // The replica ignores messages on a link that a newer one has replaced, so the
-            // invariant checker must not count them as contact.
+            // The replica ignores messages that arrive on a replaced link. The invariant checker
+            // must therefore not count them as contact with the peer.
             if let Input::Peer { from, link, message } = input
                 && process.links.is_current(*from, *link)
             {
@@ -798,8 +803,8 @@ impl Node {
         Ok(())
     }
 
-    /// Closes the peer links that the replica asked to close. Fails the run if such a link leads to
-    /// a current member, because no simulated fault makes a member violate the protocol.
+    /// Closes peer links at the replica's request. Closing a link to a current member fails the
+    /// run: it means that the member broke the protocol, and no simulated fault causes that.
     fn close_links(&mut self, ctx: &mut Context) -> Result<(), Exit> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let Phase::Serving { replica, .. } = &mut process.phase else { return Ok(()) };
@@ -887,8 +892,8 @@ impl Node {
                 Phase::Serving { serving, .. } => serving.state().read().applied_index(),
                 Phase::Founding { .. } | Phase::Ended => 0,
             };
-            // A follower may relay its leader's response about a session that the follower has not
-            // applied yet, so use at least the cluster's commit index.
+            // A follower may relay the leader's response before it has applied the session's entry
+            // itself. So use the cluster's commit index if that is higher.
             let applied_index = applied_index.max(ctx.oracle.committed());
             if let Err(reason) = ctx.ttl_checker.record(event, applied_index, now_us) {
                 ctx.oracle.fail(|| format!("node {node}: {reason}"));
@@ -949,7 +954,9 @@ impl Node {
     }
 }
 
-/// Passes the state of a node with intact memory to the checkers.
+/// Passes a node's state machine to the cluster time checker and the watch checker.
+///
+/// Requires: no bit flip was injected into the node's memory.
 fn check_state(state: &State, ctx: &mut Context) -> Result<(), String> {
     // A partly applied entry has already set the state's timestamp, so count that entry as applied.
     let index = state.applied_index() + u64::from(state.is_within_entry());

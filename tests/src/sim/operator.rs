@@ -24,16 +24,16 @@ use super::node::Node;
 use super::profile::operator::{Kind, OperatorPlan};
 use super::random::Random;
 
-/// Interval at which the operator polls the member list to see whether a membership change has
-/// completed, in microseconds.
+/// How often the operator polls the member list while it waits for a membership change, in
+/// microseconds.
 const POLL_US: u64 = 50_000;
 /// Timeout of one operator request, in microseconds.
 const DEADLINE_US: u64 = 2_000_000;
-/// Interval after which the operator repeats the request for a membership change that has not
-/// completed, in microseconds.
+/// How long the operator waits for a membership change before it repeats the request, in
+/// microseconds.
 const RETRY_US: u64 = 2_000_000;
-/// The operator reinstalls a joining node that has not contacted the leader for this many
-/// microseconds, because the node's configured peers may be gone.
+/// How long the operator waits for a joining node to contact the leader, in microseconds. After
+/// that, the operator reinstalls the node, because its configured peers may be gone.
 const SILENCE_US: u64 = 6_000_000;
 
 /// A step of an operator's membership job, expressed as the condition that completes the step.
@@ -83,7 +83,8 @@ pub struct Operator {
     job: Option<Job>,
     has_request: bool,
     next_us: u64,
-    /// Whether the operator has seen, after the last fault, that no membership change is pending.
+    /// Whether the operator is done: fault injection has stopped, and a later member list showed no
+    /// pending change.
     is_finished: bool,
 }
 
@@ -192,8 +193,8 @@ impl Operator {
         if members.changing {
             return Vec::new();
         }
-        // Find a node that was added to the cluster, but whose disk was wiped before it learned of
-        // that. Such a node must be removed and added again.
+        // Look for a node whose disk was wiped after it was added to the cluster, but before it
+        // learned that it was a member. Such a node must be removed and added again.
         let is_reinstalled = |id: &NodeId| {
             members.waiting.contains(&id.0)
                 && member(members, *id).is_some()
@@ -227,8 +228,8 @@ impl Operator {
         actions
     }
 
-    /// Plans a job: its steps, and the machine actions before them. `None` if no suitable node
-    /// exists.
+    /// Plans a membership job. Returns its steps, and the machine actions to carry out first.
+    /// `None` if no suitable node exists.
     fn plan(
         &mut self,
         kind: Kind,
@@ -298,8 +299,8 @@ impl Step {
             Step::Removed(id) => role(id).is_none() && !members.changing,
             Step::Leader(id) => members.leader == id.0,
             Step::ElectionQuorum(0) => !members.changing,
-            // An abandoned membership change may still have been applied and made this quorum size
-            // invalid for the current voters. The step then counts as done.
+            // An abandoned membership change may have been applied after all. If the requested
+            // quorum size is invalid for the resulting voters, the step counts as done.
             Step::ElectionQuorum(election) => {
                 let is_so = members.election_quorum == election || !may_elect(election, members);
                 is_so && !members.changing

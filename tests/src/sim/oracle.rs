@@ -1,15 +1,15 @@
 //! Checks safety invariants from the outside, using only the nodes' messages and observable state.
 //!
 //! - Election safety: at most one leader per term, judged by role and by messages sent.
-//! - A node votes at most once per term, across restarts, and never votes or acknowledges in a term
-//!   below one in which it has already done so.
+//! - A node votes at most once per term, even across restarts.
+//! - After a node has voted or acknowledged in a term, it never does so in a lower term.
 //! - Log matching: all messages carry the same payload for a given (term, index).
 //! - State machine safety: nodes at the same applied index have the same state, unless their memory
 //!   was corrupted.
 //! - Acknowledged entries survive a restart.
 //! - Committed entries are durable on a quorum, which need not include the committing node.
-//! - A leader steps down if it loses contact with a quorum or its disk hangs. A node that has
-//!   recently heard from a leader does not vote.
+//! - A leader steps down if it loses contact with a quorum or its disk hangs.
+//! - A node that has recently heard from a leader does not vote.
 //! - Commit and applied indexes never decrease within a process, and a restart reproduces the same
 //!   state hash.
 //! - Queues stay within their bounds.
@@ -36,7 +36,7 @@ const STICKY_US_MIN: u64 = 150_000;
 pub struct NodeView {
     /// The node's id.
     pub node: NodeId,
-    /// The number of the node's process start, which identifies the process.
+    /// Identifies the process, by the number of times that the node has started.
     pub start: u64,
     /// The current term.
     pub term: u64,
@@ -52,7 +52,7 @@ pub struct NodeView {
     pub durable_index: u64,
     /// The term of the entry at `durable_index`.
     pub durable_term: u64,
-    /// The state hash, or `None` while an entry is partly applied.
+    /// The hash of the state machine, or `None` while an entry is partly applied.
     pub state_hash: Option<u128>,
     /// The store's revision.
     pub revision: u64,
@@ -61,24 +61,27 @@ pub struct NodeView {
 /// The invariant checker, with everything that it has observed so far.
 #[derive(Debug, Default)]
 pub struct Oracle {
-    /// The leader of each term: its node id, and the number of disks that the node had lost by
-    /// then, which distinguishes a node from its replacement under the same id.
+    /// The leader of each term, as its node id and its number of lost disks at that time. The disk
+    /// count distinguishes a node from its replacement with the same id.
     leaders: BTreeMap<u64, (NodeId, u64)>,
     /// How many disks each node has lost.
     lost: BTreeMap<NodeId, u64>,
-    /// The durable index of each node's most recently lost disk; see [`Oracle::record_lost_disk`].
+    /// For each node that has lost a disk, the last index that was durable on that disk. See
+    /// [`Oracle::record_lost_disk`].
     lost_durable: BTreeMap<NodeId, u64>,
     votes: BTreeMap<(NodeId, u64), NodeId>,
     /// The highest term in which a node has voted or acknowledged.
     term_min: BTreeMap<NodeId, u64>,
     /// The term and index of each node's latest acknowledgement.
     acknowledged: BTreeMap<NodeId, (u64, u64)>,
-    /// For each node, the start number of its last process that had a memory bit flip injected.
+    /// For each node, the last process that had a memory bit flip injected. A process is identified
+    /// by the node's start count.
     flipped: BTreeMap<NodeId, u64>,
     /// The highest committed index that each node is known to have stored.
     kept: BTreeMap<NodeId, u64>,
     payloads: BTreeMap<(u64, u64), u64>,
-    /// Term and payload digest of each committed entry, from the first disk inspected.
+    /// The term and payload digest of each committed entry, as found on the first disk that was
+    /// inspected. All other disks must agree.
     held: BTreeMap<u64, Option<(u64, u64)>>,
     states: BTreeMap<u64, (u128, u64, NodeId)>,
     /// The highest commit index reported by any node.
@@ -88,7 +91,7 @@ pub struct Oracle {
     voters: usize,
     members: Members,
     views: BTreeMap<NodeId, NodeView>,
-    /// When each `(receiver, sender)` pair last exchanged a message.
+    /// For each `(receiver, sender)` pair, when the receiver last got a message from the sender.
     heard: BTreeMap<(NodeId, NodeId), u64>,
     begun: BTreeMap<NodeId, u64>,
     /// The newest term that each node has seen, and when it last heard from that term's leader.
@@ -96,8 +99,8 @@ pub struct Oracle {
     /// Vote requests that must be rejected, because the voter had just heard from a leader. Maps
     /// `(voter, candidate, term)` to the microseconds since that contact.
     sticky: BTreeMap<(NodeId, NodeId, u64), u64>,
-    /// For each leader with pending writes, its durable index and the time at which that index last
-    /// advanced.
+    /// Detects hung disks. For each leader with pending writes, holds its durable index and the
+    /// time at which that index last advanced.
     stalled: BTreeMap<NodeId, (u64, u64)>,
     now_us: u64,
     failure: Option<String>,
@@ -119,9 +122,9 @@ impl Oracle {
         self.committed
     }
 
-    /// Forgets the votes and acknowledgements of a node whose log was discarded to be rebuilt from
-    /// its peers. The node counts towards no quorum until its peers readmit it; `spec/README.md`
-    /// explains why the node may then vote again in the same term.
+    /// Forgets the votes and acknowledgements of a node that discarded its log for a rebuild. The
+    /// node counts towards no quorum until its peers readmit it. It may then vote again in the same
+    /// term; `spec/README.md` explains why that is safe.
     pub fn rebuilt(&mut self, node: NodeId) {
         self.term_min.remove(&node);
         self.acknowledged.remove(&node);
@@ -130,26 +133,27 @@ impl Oracle {
         self.record_lost_disk(node);
     }
 
-    /// Remembers the durable index of a lost disk, because the node's acknowledgements may still be
-    /// in flight.
+    /// Remembers how much of the log was durable on a node's lost disk. The node's acknowledgements
+    /// may still be in flight, and a leader may count them towards a commit.
     fn record_lost_disk(&mut self, node: NodeId) {
         if let Some(view) = self.views.remove(&node) {
             self.lost_durable.insert(node, view.durable_index);
         }
     }
 
-    /// Records a memory bit flip: the state of this process is corrupt until it exits.
+    /// Records a memory bit flip in a node's process. The process's state machine counts as corrupt
+    /// until the process exits.
     pub fn flipped(&mut self, node: NodeId, start: u64) {
         self.flipped.insert(node, start);
     }
 
-    /// Whether a process's state may be corrupt because of an injected bit flip.
+    /// Whether a process's state machine may be corrupt because of an injected bit flip.
     pub fn is_flipped(&self, node: NodeId, start: u64) -> bool {
         self.flipped.get(&node) == Some(&start)
     }
 
-    /// Checks that a process that exits to reload its in-memory state from disk really had a
-    /// corrupt state.
+    /// Checks a process's report that its in-memory state machine is corrupt and must be reloaded
+    /// from disk. A false report fails the run.
     pub fn check_reload(&mut self, node: NodeId, start: u64, finding: Finding) {
         // If no majority agrees on one state hash, the nodes cannot tell which state is corrupt, so
         // an intact node may reload too.
@@ -165,7 +169,7 @@ impl Oracle {
         self.leaders.len() as u64
     }
 
-    /// Number of applied indexes at which a state was observed.
+    /// Number of distinct applied indexes at which a state machine hash was recorded.
     pub fn states_seen(&self) -> u64 {
         self.states.len() as u64
     }
@@ -203,8 +207,8 @@ impl Oracle {
     /// [`Oracle::observe`].
     pub fn check_members(&mut self, raft: &Raft) {
         if self.members.observe(raft) {
-            // Postpone the check that a leader hears from a quorum, because the leader has had no
-            // chance to hear from new members yet.
+            // The membership has changed, and a leader has had no chance to hear from the new
+            // members yet. Restart the timer of the check that a leader hears from a quorum.
             self.exempt(raft.id(), self.now_us);
         }
         let (from, upto) = (self.committed, raft.commit_index().0);
@@ -325,8 +329,9 @@ impl Oracle {
                 self.record_term(from, term);
                 let highest = self.acknowledged.entry(from).or_default();
                 *highest = (*highest).max((term, match_index.0));
-                // Every leader from term `committed_in` on has all committed entries, so the
-                // entries that the sender acknowledges in such a term are the committed ones.
+                // A leader of term `committed_in` or later has all committed entries. By
+                // acknowledging such a leader's entries, the sender shows that it stores the
+                // committed ones.
                 if term >= self.committed_in {
                     let kept = self.kept.entry(from).or_default();
                     *kept = (*kept).max(match_index.0.min(self.committed));
@@ -376,18 +381,18 @@ impl Oracle {
                 self.record_term_seen(to, term, Some(self.now_us));
             }
             Message::Vote { transfer: false, .. } => self.record_vote_request(to, from, term),
-            // A vote request for a leadership transfer may be granted despite recent contact with a
-            // leader, and so may later vote requests to this receiver.
+            // A vote request for a leadership transfer may be granted even right after contact with
+            // a leader. The receiver may then grant later vote requests too.
             Message::Vote { transfer: true, .. } => {
                 self.sticky.remove(&(to, from, term));
                 self.record_term_seen(to, term, None);
             }
-            // The receiver campaigns immediately, so messages from its old leader no longer forbid
-            // it to vote, even if they arrive later.
+            // On `TimeoutNow`, the receiver campaigns immediately. From then on it may vote, even
+            // if more messages from its old leader arrive.
             Message::TimeoutNow { .. } => self.record_term_seen(to, term + 1, None),
             Message::PreVote { .. } | Message::PreVoteReply { granted: true, .. } => {}
-            // Once a node sees a higher term in any other message, recent contact with the previous
-            // leader no longer forbids it to vote.
+            // Any other message with a higher term ends the previous leader's term for the
+            // receiver. The receiver may then vote despite recent contact with that leader.
             Message::AppendReply { .. }
             | Message::HeartbeatReply { .. }
             | Message::PreVoteReply { granted: false, .. }
@@ -409,8 +414,8 @@ impl Oracle {
     }
 
     /// Records that `node` has seen `term`. `led_us` is the current time if the message came from
-    /// that term's leader. Contact with leaders of earlier terms no longer forbids the node to
-    /// vote.
+    /// that term's leader, and `None` otherwise. A higher term clears the record of contact with
+    /// earlier leaders, so the node may vote again.
     fn record_term_seen(&mut self, node: NodeId, term: u64, led_us: Option<u64>) {
         let newest = self.led.entry(node).or_default();
         if newest.0 < term || (newest.0 == term && led_us.is_some()) {
@@ -425,8 +430,8 @@ impl Oracle {
         self.stalled.remove(&node);
     }
 
-    /// Exempts `node` until `until_us` from the checks that a leader steps down. An existing
-    /// exemption that ends later, as for a frozen clock, is kept.
+    /// Suspends the checks that a leader must step down, for `node` until `until_us`. Never
+    /// shortens an existing exemption, such as one for a frozen clock.
     fn exempt(&mut self, node: NodeId, until_us: u64) {
         let begun_us = self.begun.entry(node).or_default();
         *begun_us = until_us.max(*begun_us);
@@ -650,8 +655,8 @@ mod tests {
         assert!(oracle.failure().is_some_and(|reason| reason.contains("only 1 nodes")));
     }
 
-    /// A leader with a frozen clock cannot notice that its peers are silent, so it need not step
-    /// down. A second, shorter exemption must not end that exemption early.
+    /// A leader with a frozen clock cannot notice that its peers are silent, so it is exempt from
+    /// the step-down check. A second, shorter exemption must not end the first one early.
     #[test]
     fn leader_with_a_frozen_clock_is_exempt_until_it_resumes() {
         let mut oracle = Oracle::new(3);
@@ -737,8 +742,8 @@ mod tests {
         assert!(reason.contains("vote for 0 in term 4"), "{reason}");
     }
 
-    /// Covers a committed entry that is missing from a disk, one that differs between disks, and
-    /// one whose payload differs from what the leader sent.
+    /// Covers three cases. A committed entry is missing from a disk, differs between two disks, or
+    /// has a different payload than the leader sent.
     #[test]
     fn missing_or_wrong_committed_entry_on_disk_is_detected() {
         let reason = failure(|oracle| oracle.holds(NodeId(1), 5, None));

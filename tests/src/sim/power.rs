@@ -54,8 +54,8 @@ impl Fuse {
     }
 }
 
-/// A process's handle to the simulated disk, which cuts the power when its countdown of disk
-/// operations ends.
+/// A process's handle to the simulated disk. The handle simulates a power failure after a set
+/// number of disk operations.
 pub struct Power {
     disk: SimDisk,
     handle: SimHandle,

@@ -1,5 +1,6 @@
 //! Simulation parameters. A profile defines which faults may happen. The seed enables a subset of
-//! them and draws the other parameters, so that seeds differ widely (swarm testing, pitfall P54).
+//! them and determines the other parameters, so that runs differ widely (swarm testing, pitfall
+//! P54).
 
 use std::ops::RangeInclusive;
 
@@ -126,7 +127,7 @@ pub enum Cut {
     Clog,
 }
 
-/// The part of a fault that the fault injector leaves to the simulator's main loop.
+/// An action that the simulator's main loop must carry out to complete an injected fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FaultAction {
     /// A node's process is killed, optionally by a power failure.
@@ -323,8 +324,8 @@ pub enum OpKind {
     Compact,
     /// Acquire or release a lock.
     Lock,
-    /// Create a sequential key, and advance a fencing register (a key that rejects lower tokens) to
-    /// a lock's token.
+    /// Create a sequential key, and write a lock's token to a fencing register (a key that rejects
+    /// lower tokens).
     Number,
     /// Query a lock's state.
     LockQuery,
@@ -404,9 +405,8 @@ pub struct Plan {
     pub profile: Profile,
     /// Number of initial members.
     pub nodes: usize,
-    /// Duration of the phase in which faults are injected, in simulated microseconds. The phase is
-    /// extended to at most twice this if too few requests have succeeded or too few faults were
-    /// injected.
+    /// Duration of the fault injection phase, in simulated microseconds. The phase may run up to
+    /// twice as long if it has had too few successful requests or too few faults.
     pub duration_us: u64,
     /// Number of client processes.
     pub clients: usize,
@@ -468,8 +468,8 @@ pub struct Plan {
     /// Whether lease reads are requested. They also need a small clock drift; see
     /// [`Plan::has_leases`].
     pub leases: bool,
-    /// Fraction of a connection's requests to read values from the log that reach the replica late,
-    /// in parts per million.
+    /// Fraction of value reads that are delayed, in parts per million. A value read is a client
+    /// connection's request that the replica load a value from the log.
     pub late_read_ppm: u32,
     /// Maximum number of keys that a node deletes in one event-loop iteration.
     pub turn_keys: u64,
@@ -534,9 +534,9 @@ impl Plan {
         }
     }
 
-    /// Adds the [ledger](super::ledger) workload and disables memory bit flips. That workload's
-    /// counter increments preserve a key's expiry time, so clients could observe a flipped expiry
-    /// time before the node detects the flip.
+    /// Adds the [ledger](super::ledger) workload and disables memory bit flips. The workload
+    /// increments counters, and an increment preserves the key's expiry time. Clients could
+    /// therefore observe a flipped expiry time before the node detects the flip.
     fn with_ledger(mut self) -> Plan {
         let others: u32 = self.ops.iter().map(|(_, weight)| *weight).sum();
         self.ops.push((OpKind::Ledger, others));
@@ -549,8 +549,8 @@ impl Plan {
         self.leases && self.drift_ppm <= LEASE_DRIFT_PPM_MAX
     }
 
-    /// Whether disks preserve durable data. If so, missing data fails the run, because repair from
-    /// peers would hide a bug.
+    /// Whether the run's faults leave durable data intact. If so, any missing data fails the run,
+    /// even if the node could repair it from its peers.
     pub fn preserves_durable_data(&self) -> bool {
         !matches!(self.profile, Profile::Rot | Profile::Ruin)
     }
@@ -568,8 +568,9 @@ const LEASE_DRIFT_PPM_MAX: u64 = 20_000;
 /// minimum of 1,000, because the last requests may hit a fault.
 const REQUESTS: RangeInclusive<u64> = 1_050..=1_600;
 
-/// The think-time range at which `workers` send about `requests` requests in `duration_us`. Think
-/// times are log-uniform, which makes requests bursty; their mean is a ninth of the maximum.
+/// Returns the range of pauses between requests that makes `workers` workers send about `requests`
+/// requests in `duration_us`. Pauses are log-uniform, which makes requests bursty. Their mean is
+/// about a ninth of the maximum.
 fn think_us(workers: usize, duration_us: u64, requests: u64) -> RangeInclusive<u64> {
     100..=9 * duration_us * workers as u64 / requests
 }
@@ -606,8 +607,8 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
     }
 }
 
-/// Picks the fraction of clients restricted to one node. It is zero with membership changes,
-/// because that node may be removed.
+/// Picks the fraction of clients that can reach only one node, in parts per million. It is zero in
+/// runs with membership changes, because that node might be removed.
 fn pinned_ppm(profile: Profile, random: &mut Random) -> u32 {
     let drawn = *random.pick(&[0, 300_000, 700_000]);
     if profile == Profile::Churn { 0 } else { drawn }

@@ -90,7 +90,8 @@ impl Recorder {
         self.records.push(Record { outcome, revision, ..pending.record });
     }
 
-    /// Creates a history record for another key of the multi-key request that `first` belongs to.
+    /// Starts a history record for one more key of a multi-key request. `first` is the record of
+    /// the request's first key.
     pub fn begin_part(&self, first: &PendingOp, client: u64, key: String, op: Op) -> PendingOp {
         PendingOp { record: Record { client, key, op, ..first.record.clone() }, kind: first.kind }
     }
@@ -116,8 +117,8 @@ impl Recorder {
         self.records.push(Record { error: Some(reason.to_owned()), ..pending.record });
     }
 
-    /// Records a page of a range read as concurrent reads, one per covered key, each by its own
-    /// client.
+    /// Records a page of a range read as concurrent single-key reads. Each covered key gets its own
+    /// synthetic client id.
     pub fn range(
         &mut self,
         client: u64,
@@ -201,8 +202,8 @@ impl Recorder {
                 (Some((revision, value)), None) => writes
                     .get(&(key, revision))
                     .is_some_and(|record| value_of(&record.op) != Some(value)),
-                // The key was absent, so the last acknowledged write must be a delete, unless a
-                // delete of unknown outcome may have followed it.
+                // The read found no key, so the last acknowledged write must be a delete. The
+                // exception is a key with a delete of unknown outcome, which may have taken effect.
                 (None, Some((_, record))) => {
                     value_of(&record.op).is_some() && !self.has_unknown_delete(key)
                 }

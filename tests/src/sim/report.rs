@@ -140,7 +140,8 @@ impl Summary {
         tables.into_iter().find_map(|table| table.get(name)).copied().unwrap_or(0)
     }
 
-    /// How many requests of a kind had this outcome, by the names that the summary prints.
+    /// Returns the number of requests with this kind and outcome. Both are named as in the printed
+    /// summary.
     pub fn requests(&self, kind: &'static str, outcome: &'static str) -> u64 {
         self.ops.get(&(kind, outcome)).copied().unwrap_or(0)
     }

@@ -1,5 +1,6 @@
-//! Checks the session guarantee (pitfall P42): once a node confirms a session, the session lives
-//! for its TTL, counted from the request, unless it is closed.
+//! Checks that sessions do not expire early (pitfall P42). Once a node confirms an open or a
+//! keep-alive, the session must live for its TTL unless it is closed. The TTL counts from the
+//! request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,8 @@ pub enum SessionEvent {
     },
 }
 
-/// Until when a session must live, and the applied index from which a state must contain it.
+/// The guaranteed lifetime of a confirmed session. Until `until_us`, the session must exist on any
+/// node that has applied the log up to `applied_index`.
 #[derive(Clone, Copy, Debug)]
 struct Guarantee {
     until_us: u64,
@@ -43,8 +45,8 @@ pub struct TtlChecker {
     closed: BTreeSet<u64>,
 }
 
-/// The part of a TTL for which a session certainly lives, in microseconds. The margin allows for a
-/// leader whose clock runs 20% fast and that counts time in ticks.
+/// Returns how long a session with this TTL is certain to live, in microseconds. The result is
+/// shorter than the TTL, because the leader's clock may run 20% fast and counts time in ticks.
 fn certain_us(ttl_ms: u64) -> u64 {
     (ttl_ms * 750).saturating_sub(100_000)
 }
@@ -78,8 +80,8 @@ impl TtlChecker {
         Ok(())
     }
 
-    /// Checks that `state` contains every session whose TTL has certainly not elapsed, if `state`
-    /// has applied the log up to the session's confirmation.
+    /// Checks that no session has expired early in `state`. A session is required if it is still
+    /// within its guaranteed lifetime and `state` has applied the log up to its confirmation.
     pub fn check(&mut self, state: &State, now_us: u64) -> Result<(), String> {
         self.lives.retain(|_, guarantee| guarantee.until_us > now_us);
         let knows = |guarantee: &Guarantee| guarantee.applied_index <= state.applied_index();

@@ -1,8 +1,8 @@
-//! Records every key change from the first node that applies it, and checks that watchers receive
-//! exactly those changes.
+//! Checks that watchers receive exactly the key changes that the cluster applied.
 //!
-//! The [oracle](super::oracle) checks that nodes have the same state at the same applied index, so
-//! it does not matter which node is first.
+//! Each change is recorded from the first node that applies it. It does not matter which node that
+//! is, because the [oracle](super::oracle) checks that nodes have the same state at the same
+//! applied index.
 
 use std::fmt;
 
@@ -66,7 +66,8 @@ impl Change {
         }
     }
 
-    /// This change as `watch` must report it, or `None` if the watch filters it out.
+    /// Returns this change in the form in which `watch` must report it. `None` if the watch filters
+    /// it out.
     fn wanted_by(&self, watch: &Watch) -> Option<Change> {
         let is_visible = *self.key < *RESERVED_KEYS && watch.range.contains(&self.key);
         let is_wanted = is_visible && watch.kind.includes(self.after.is_some());
@@ -84,9 +85,10 @@ impl Change {
 pub struct WatchResponse {
     /// The watch request.
     pub watch: Watch,
-    /// The position in the change history after which the response's events start.
+    /// The watch position before this response. The response's events all come after it.
     pub after: ChangePosition,
-    /// The position in the change history up to which the response contains every matching event.
+    /// The watch position after this response. The response contains every matching event up to
+    /// this position.
     pub upto: ChangePosition,
     /// The events in the response.
     pub events: Vec<Event>,
@@ -95,8 +97,8 @@ pub struct WatchResponse {
 /// All key changes in order, against which watch responses are checked.
 #[derive(Debug, Default)]
 pub struct WatchChecker {
-    /// Each key change, with the history position right after it. Changes from before the cluster
-    /// began to keep history are missing.
+    /// All recorded key changes, each with the watch position right after it. Changes made before
+    /// the cluster began to keep history are not included.
     changes: Vec<(ChangePosition, Change)>,
     newest: u64,
     /// The newest revision applied by a node with corrupt memory. Changes from such nodes are not
@@ -143,8 +145,8 @@ impl WatchChecker {
         known.iter().try_for_each(|response: &WatchResponse| self.check(response))
     }
 
-    /// Records that a node with possibly corrupt state has applied `revision`. That revision is
-    /// exempt from checks, because it is possible that no intact node ever applies it.
+    /// Records that a node with a possibly corrupt state machine has applied `revision`. The
+    /// revision is exempt from checks until an intact node applies it, which may never happen.
     pub fn record_untrusted(&mut self, revision: u64) {
         self.untrusted_revision = self.untrusted_revision.max(revision);
     }
@@ -165,8 +167,9 @@ impl WatchChecker {
         self.newest > 0
     }
 
-    /// The oldest revision that a linearizable read may return if it starts now. Returns 0 once a
-    /// node's state may be corrupt, because that node's revisions are not reliable.
+    /// Returns the oldest revision that a linearizable read may return if it starts now. Returns 0
+    /// once any node's state machine may be corrupt, because such a node's revisions are not
+    /// reliable.
     pub fn linearizable_revision_min(&self) -> u64 {
         if self.untrusted_revision == 0 { self.newest } else { 0 }
     }

@@ -36,8 +36,8 @@ const OPERATOR_US: u64 = 20_000;
 const ACCESS_US: u64 = 5_000;
 /// Number of failures tolerated on a node with a corrupt disk before it is rebuilt.
 const FAILURES_MAX: u32 = 1;
-/// Restart delay in microseconds under unlimited corruption, where a node may fail to start
-/// forever. Without the delay, the run would do nothing but restart that node.
+/// Restart delay for a corrupt node in the `ruin` profile, in microseconds. There a node may fail
+/// to start forever. Without the delay, the run would do nothing but restart that node.
 const REFUSED_US: u64 = 2_000_000;
 /// More event-loop iterations than this in one simulated second indicate a busy loop.
 const TURNS_PER_SECOND_MAX: u64 = 40_000;
@@ -91,8 +91,8 @@ struct World {
     /// The workload clients, followed by the operator's client if there is one.
     clients: Vec<Client>,
     operator: Option<Operator>,
-    /// The credential rotation workload of the `access` profile, which uses the last elements of
-    /// `clients`. Such a run has no operator.
+    /// The credential rotation workload of the `access` profile. Its clients are the last elements
+    /// of `clients`. A run with this workload has no operator.
     access: Option<Access>,
     nemesis: Nemesis,
     random: Random,
@@ -103,8 +103,8 @@ struct World {
     faults_left: u64,
     /// End of the current fault-free period.
     quiet_ends_us: u64,
-    /// Whether the nodes whose disks were still corrupt after the fault phase have been rebuilt,
-    /// which happens once per run.
+    /// Whether the run's one final rebuild has happened. That rebuild covers the nodes whose disks
+    /// were still corrupt after fault injection stopped.
     has_rebuilt_unhealed: bool,
 }
 
@@ -313,7 +313,8 @@ impl World {
         self.nodes.get_mut(at).expect("the index is within bounds")
     }
 
-    /// Runs `action` on a process if it still exists, and handles the exit if `action` ends it.
+    /// Runs `action` on a node's process, unless the process identified by `start` is gone. If
+    /// `action` makes the process exit, handles the exit.
     fn with_process(
         &mut self,
         id: NodeId,
@@ -547,12 +548,13 @@ impl World {
         self.keep_partition();
     }
 
-    /// In half of the eligible seeds, keeps a partition in place until the final reads are done, so
-    /// that a majority must make progress alone.
+    /// Sometimes partitions the network from the end of fault injection until the final reads are
+    /// done. This checks that a majority makes progress on its own. It applies to half of the
+    /// eligible seeds.
     fn keep_partition(&mut self) {
         let minority = (self.plan.nodes as u64 - 1) / 2;
-        // Keep no partition before the cluster has bootstrapped, because bootstrapping requires all
-        // initial members.
+        // Do not partition a cluster that has not bootstrapped yet, because bootstrapping requires
+        // all initial members.
         let is_founded = self.ctx.oracle.members().committed().is_some();
         let needs_all =
             !self.plan.preserves_durable_data() || self.operator.is_some() || !is_founded;
@@ -632,8 +634,8 @@ impl World {
         Ok(())
     }
 
-    /// Rebuilds from their peers the nodes whose disks may still be corrupt. Runs once per run,
-    /// when a phase is taking too long.
+    /// Rebuilds the nodes whose disks may still be corrupt, using their peers' data. Runs once per
+    /// run, when a phase is taking too long.
     fn rebuild_unhealed(&mut self) {
         let is_first = !std::mem::replace(&mut self.has_rebuilt_unhealed, true);
         for id in self.ctx.fault_budget.victims().into_iter().filter(|_| is_first) {
@@ -723,9 +725,11 @@ impl World {
         }
     }
 
-    /// Whether there is one leader, all members have the same state, and no membership change is in
-    /// progress. A removed node may still be running only if it knows none of the current members,
-    /// because then it cannot learn of its removal.
+    /// Whether the cluster has converged: there is one leader, all members have the same state, and
+    /// no membership change is in progress.
+    ///
+    /// Removed nodes must have exited. The exception is a node that knows none of the current
+    /// members, because it cannot learn of its removal.
     fn has_converged(&self) -> bool {
         let mut views = Vec::new();
         let mut leaders = 0;
@@ -798,8 +802,9 @@ impl World {
         if self.plan.preserves_durable_data() { self.check_disks() } else { Ok(()) }
     }
 
-    /// Checks that every member's disk holds its votes and acknowledged entries and, after its
-    /// newest checkpoint, every committed entry as it was sent.
+    /// Checks every member's disk with the independent reader. The disk must hold the member's
+    /// votes and acknowledged entries. Each committed entry after the newest checkpoint must match
+    /// what the leader sent.
     fn check_disks(&mut self) -> Result<(), String> {
         let oracle = &mut self.ctx.oracle;
         let members = oracle.members().committed().cloned();

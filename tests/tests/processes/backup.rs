@@ -30,8 +30,8 @@ async fn all_keys(client: &Client, revision: u64) -> BTreeMap<Bytes, Bytes> {
     keys
 }
 
-/// Waits until the backup in progress has made the leader retain revision history for three times
-/// the configured limit.
+/// Waits until the leader retains 3 s of revision history, three times the configured limit. That
+/// happens only because a backup in progress holds back compaction.
 async fn wait_for_extended_history(client: &Client, endpoint: &str) {
     let outlasted = async {
         while client.figures(endpoint).await.expect("the leader responds")["history_ms"] < 3_000 {
@@ -47,8 +47,8 @@ fn expect_done(output: &Output) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// The test reads the backup so slowly that the backup's revision would have been compacted if the
-/// leader did not retain it.
+/// The test reads the backup slowly, for longer than the history limit. The leader must therefore
+/// protect the backup's revision from compaction.
 #[test]
 fn backup_under_load_restores_the_keys_at_its_revision() {
     run(async {

@@ -70,8 +70,8 @@ fn candidates_lead_in_order_and_observers_see_every_change() {
     });
 }
 
-/// A client that has won an election and then pauses for longer than its session's TTL still
-/// believes that it is the leader when it resumes.
+/// A client wins an election and then pauses for longer than its session's TTL. When it resumes, it
+/// still believes that it is the leader.
 #[test]
 fn paused_leader_is_replaced_and_fenced() {
     run(async {
@@ -141,8 +141,8 @@ fn leadership_survives_failovers_and_is_released_on_drop() {
     });
 }
 
-/// Regression test: after an election leader's lock was revoked, the value that it had published
-/// stayed until its session expired.
+/// Regression test: when an election leader's lock was revoked, its published value stayed visible
+/// until its session expired.
 #[test]
 fn revoked_leader_removes_only_its_own_value() {
     run(async {

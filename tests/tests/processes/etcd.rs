@@ -65,8 +65,8 @@ async fn compare(seed: u64) {
     let mut changes = Vec::new();
     let mut watch = None;
     for number in 1..=REQUESTS {
-        // Before comparing a watch, set and then delete the first key of its range, so that the
-        // watch's last event is known for every event filter.
+        // Before comparing a watch, set and then delete the first key of its range. Every event
+        // filter matches one of these writes, so the test knows which event comes last.
         let request = match &watch {
             None => generator.request(),
             Some((watch, left)) => last_change(watch, *left),
@@ -108,8 +108,8 @@ async fn compare(seed: u64) {
     }
 }
 
-/// Returns one of the two writes that mark the end of a watch's events: a put of the first key in
-/// its range if `left` is 2, otherwise the delete of that key.
+/// Returns a marker write, which tells the test where a watch's events end. If `left` is 2, the
+/// marker puts the first key in the watch's range. Otherwise it deletes that key.
 fn last_change(watch: &Watch, left: u32) -> Request {
     let (origin, key) = (Origin::NONE, first_of(&watch.range));
     match left {
@@ -133,8 +133,8 @@ async fn collect_events(
     Ok(events.into_iter().map(|event| Event { time_ms: 0, ..event }).collect())
 }
 
-/// Generates random requests based on the newest and the compacted revision, which etcd and
-/// holdfast share.
+/// Generates random requests. It tracks the newest and the compacted revision, which are the same
+/// in etcd and holdfast.
 struct Generator {
     random: Random,
     newest: u64,

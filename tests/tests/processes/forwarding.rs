@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use super::{PROGRAM, check_history, formed, run};
 
-/// How the address that the nodes advertise to clients treats connections.
+/// How the nodes' advertised client address behaves when a client connects to it.
 #[derive(Clone, Copy)]
 enum Firewall {
     /// Closes every connection immediately.
@@ -46,8 +46,8 @@ fn client_of(cluster: &Cluster, id: u64) -> Client {
     client.expect("the endpoint is well-formed")
 }
 
-/// Returns the leader, after transferring leadership away from node `own`, the only node that the
-/// client can reach, if necessary.
+/// Returns a leader other than node `own`, which is the only node that the client can reach. If
+/// `own` is the leader, transfers leadership first.
 async fn leader_other_than(cluster: &Cluster, own: u64) -> u64 {
     let client = client_of(cluster, own).with_timeout(Duration::from_secs(1));
     loop {

@@ -15,9 +15,9 @@ const FLAGS: [&str; 6] = ["--slot-bytes", "1MiB", "--value-bytes-max", "192KiB",
 const FIRST_BYTES: [usize; 5] = [LARGE_BYTES, LARGE_BYTES, LARGE_BYTES, LARGE_BYTES, 60_000];
 const LARGE_BYTES: usize = 190_000;
 
-/// Regression test: the first write to a new log file was still queued at the device when its node
-/// was killed. The next process reused that file and acknowledged writes to it, and then the old
-/// write arrived and overwrote them.
+/// Regression test: a node was killed while its first write to a new log file was still queued at
+/// the device. The next process reused that file and acknowledged writes to it. The old write then
+/// arrived and overwrote them.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn late_write_of_a_killed_node_never_overwrites_acknowledged_data() {
@@ -70,8 +70,8 @@ fn late_write_of_a_killed_node_never_overwrites_acknowledged_data() {
     });
 }
 
-/// Regression test: a stopping node that had abandoned its final checkpoint waited for the disk
-/// with its port open, so new clients hung.
+/// Regression test: a stopping node gave up on its final checkpoint but still waited for the disk.
+/// Its client port stayed open meanwhile, so new clients hung.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn stopped_node_that_waits_for_its_disk_takes_no_connections() {

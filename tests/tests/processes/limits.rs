@@ -87,9 +87,8 @@ fn slow_reader_gets_all_responses_and_delays_no_other_client() {
     });
 }
 
-/// The server handles a connection with little load on the replica thread, and moves it to an I/O
-/// thread when the client sends large requests. A put would fail if the move dropped the
-/// connection.
+/// The server runs a lightly loaded connection on the replica thread, and moves it to an I/O thread
+/// when large requests arrive. If a move dropped the connection, a put would fail.
 #[test]
 fn client_alternating_small_and_large_requests_gets_every_response() {
     run(async {

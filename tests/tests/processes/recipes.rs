@@ -114,8 +114,8 @@ fn members_pass_a_barrier_only_together() {
     });
 }
 
-/// Regression test: a member whose session had ended passed the barrier together with its
-/// replacements.
+/// Regression test: a barrier participant whose session had ended still passed the barrier,
+/// together with the participants that replaced it.
 #[test]
 fn member_whose_session_has_ended_does_not_pass_the_barrier() {
     run(async {
@@ -230,8 +230,8 @@ fn partitions_are_balanced_over_live_members_and_never_have_two_owners() {
         let leader = cluster.leader().await;
         cluster.kill(leader);
         first.close().await.unwrap();
-        // The member's task may end with an error, if its worker notices the lost partition lock
-        // first.
+        // The member's task may end with an error. That happens if its worker is the first to
+        // notice that the partition's lock is lost.
         if let Err(error) = its_work.await.unwrap() {
             assert_eq!(error.code(), ErrorCode::NotHolder);
         }
@@ -244,8 +244,8 @@ fn partitions_are_balanced_over_live_members_and_never_have_two_owners() {
     });
 }
 
-/// Regression test: a failed member kept its partitions, unprocessed, for as long as its session
-/// lived.
+/// Regression test: a group member whose work had failed kept its partitions until its session
+/// ended. No other member could process them.
 #[test]
 fn member_whose_work_has_failed_leaves_its_share_to_the_others() {
     run(async {
@@ -398,8 +398,8 @@ fn queue_worker_continues_after_its_watch_is_compacted() {
     });
 }
 
-/// Regression test: a client that waited for the lock hung until its session ended, although its
-/// key in the lock's queue had been deleted.
+/// Regression test: a waiting client's key was deleted from the lock's queue. Instead of failing,
+/// the client hung until its session ended.
 #[test]
 fn zookeeper_style_lock_fails_if_its_queue_key_is_deleted() {
     run(async {

@@ -44,8 +44,8 @@ fn programs_of_6152b35_run_on_the_data_of_6152b35() {
     });
 }
 
-/// Replays requests in protocol version 1 that were recorded with the release at commit 6152b35,
-/// and expects the same responses.
+/// Replays requests recorded with the release at commit 6152b35, in protocol version 1. The
+/// responses must match the recorded ones.
 #[test]
 fn recorded_exchange_with_6152b35_gets_the_same_responses() {
     run(async {
@@ -71,7 +71,8 @@ fn recorded_exchange_with_6152b35_gets_the_same_responses() {
 }
 
 /// Upgrading from the release at commit 6152b35 requires stopping all nodes. A peer that still runs
-/// that release is rejected in its own protocol version, so that it can log the reason.
+/// that release is rejected. The rejection uses the old peer's protocol version, so that the peer
+/// can log the reason.
 #[test]
 fn peer_of_6152b35_is_rejected_with_a_reason() {
     run(async {

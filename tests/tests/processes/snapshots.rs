@@ -7,8 +7,8 @@ use tests::workload::Workload;
 
 use super::{PROGRAM, check_history, formed, run};
 
-/// Flags for 1 MiB log files and a checkpoint every 2 MiB, so that the log that an absent follower
-/// needs is soon recycled.
+/// Flags for 1 MiB log files and a checkpoint every 2 MiB. The log is then recycled quickly, so an
+/// absent follower soon needs a snapshot.
 const SMALL: [&str; 6] =
     ["--slot-bytes", "1MiB", "--value-bytes-max", "128KiB", "--checkpoint-interval-bytes", "2MiB"];
 
@@ -21,8 +21,8 @@ fn follower_behind_the_recycled_log_installs_a_snapshot_under_load() {
         let follower = leader % 3 + 1;
         cluster.kill(follower);
         let client = cluster.client().with_timeout(Duration::from_secs(10));
-        // Write about 20 MB in 100 KiB values, far more than two checkpoint intervals, so that the
-        // log that the follower needs is recycled.
+        // Write about 20 MB in 100 KiB values, far more than two checkpoint intervals. The entries
+        // that the follower is missing are then gone from the log.
         for round in 0..200_u8 {
             let value = vec![round; 100 << 10];
             client.put(format!("large-{}", round % 7), value).await.expect("a majority is running");

@@ -128,8 +128,9 @@ fn writes_resume_on_a_full_file_system_after_deletes() {
     run(fill_and_resume(cluster, 64 << 20));
 }
 
-/// Regression test: the data of old revisions counted as live, and completely full nodes granted no
-/// space for the compaction that would free it. In half of the runs, deletes hung forever.
+/// Regression test: on completely full nodes, deletes hung forever in half of the runs. Old
+/// revisions counted as live data, and the nodes had no space for the compaction that would free
+/// them.
 #[test]
 #[ignore = "long: scripts/soak runs it"]
 fn writes_resume_at_the_space_limit_after_deletes() {

@@ -1,6 +1,6 @@
-//! Seeds that once failed, each with a description of the bug. A seed reproduces the bug only as
-//! long as the simulator draws the same random numbers, so the lasting regression test is the one
-//! that the description names.
+//! Seeds that once failed, each with a description of the bug. A seed reproduces its bug only as
+//! long as the simulator draws the same random numbers. Where a description names a dedicated test,
+//! that test is the lasting protection.
 
 /// A simulator seed that once failed.
 #[derive(Clone, Copy, Debug)]

@@ -21,13 +21,13 @@ fn removing_the_last_user_needs_a_flag_and_warns() {
     secured.node.run(&["get", "app/a"]).expect(0, &[]);
 }
 
-/// Regression test: the last-administrator check counted only users with the role `admin`, and
-/// `role revoke` and `role remove` did not run the check.
+/// Regression test: the check that protects the last administrator counted only users with the role
+/// `admin`. Also, `role revoke` and `role remove` skipped the check.
 #[test]
 fn every_way_to_remove_the_last_administrator_needs_the_flag() {
     let secured = AuthCluster { node: Node::start(), secrets: tempfile::tempdir().unwrap() };
     let anonymous = |arguments: &[&str]| secured.node.run(arguments).expect(0, &[]);
-    // There is nothing to protect while authentication is disabled.
+    // While authentication is disabled, removing the only user needs no override flag.
     anonymous(&["user", "add", "app", "--no-password"]);
     assert_eq!(anonymous(&["user", "remove", "app"]).stderr, "");
 

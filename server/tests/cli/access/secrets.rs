@@ -11,15 +11,16 @@ use crate::support::{Process, run};
 
 const PASSWORD: &str = "correct horse";
 
-/// Regression test: `lock`'s supervisor process and each further connection read the password or
-/// token again, from a pipe that was already empty.
+/// Regression test: a password or token from a pipe was read more than once, and the later reads
+/// found the pipe empty. Each new connection read it again, as did the supervisor process of
+/// `holdfast lock`.
 #[test]
 fn secret_from_a_pipe_is_read_once() {
     let secured = AuthCluster::start();
     let output = |script: &str| run(&mut secured.shell(script)).expect(0, &[]).text().to_owned();
     output("$H user token root --user root --password-file root >token");
     for hold in ["lock job", "elect job me", "session"] {
-        // The input after the token's line must reach the child command.
+        // The token is the first line of stdin. The rest of stdin must reach the child command.
         let script = format!("(cat token; echo rest) | $H {hold} --token-file - -- cat");
         assert_eq!(output(&script), "rest\n");
     }
@@ -75,8 +76,8 @@ fn password_is_prompted_for_once_at_the_terminal() {
     }
 }
 
-/// Regression test: a space after a token made it invalid, and UTF-16 was rejected or stored with
-/// its zero bytes.
+/// Regression test: a trailing space in a token file made the token invalid. Secret files in UTF-16
+/// were rejected, or stored with their zero bytes.
 #[test]
 fn secret_files_may_be_utf16_and_tokens_are_trimmed() {
     let secured = AuthCluster::start();

@@ -1,8 +1,8 @@
-//! Dashboards, probes and scripts that were written for release 0.1.1 keep working.
+//! Tests that dashboards, probes and scripts written for release 0.1.1 keep working.
 //!
 //! `server/tests/cli/admin/interface-0.1.1.txt` lists the names that the release exposed over HTTP
-//! and in its alert rules. The test collects the same kinds of names from running nodes, and
-//! compares the two.
+//! and in its alert rules. The test collects the current names from running nodes, and checks that
+//! no listed name is missing.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -95,8 +95,8 @@ fn tls_metrics() -> String {
     get(&metrics, "/metrics").1
 }
 
-/// Prints the names of release 0.1.1 that are still missing when it is dropped, so that a timed-out
-/// test shows them.
+/// A guard that, when dropped, prints the HTTP and alert names of release 0.1.1 that the test has
+/// not found. It shows why the test timed out.
 struct Report<'a>(&'a RefCell<Names>);
 
 impl Drop for Report<'_> {

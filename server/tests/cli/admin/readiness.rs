@@ -69,7 +69,8 @@ impl Probed {
     }
 }
 
-/// Regression test: the test write of `status --ready` needed read and write permission on a key.
+/// Regression test: `status --ready` checks the cluster with a write, and that write needed read
+/// and write permission on a key.
 #[test]
 fn cluster_is_ready_for_a_user_without_permissions() {
     let node = Node::start();
@@ -88,8 +89,8 @@ fn cluster_is_ready_for_a_user_without_permissions() {
     node.run(&["status", "--ready"]).expect(1, &["unauthenticated"]);
 }
 
-/// Regression test: a probe with the node's certificate failed with "there is no user" once an
-/// administrator existed.
+/// Regression test: once the cluster had an administrator, a readiness probe that used the node's
+/// own certificate failed with "there is no user".
 #[test]
 fn node_certificate_can_probe_the_cluster_and_do_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
@@ -148,8 +149,8 @@ fn full_disk_leaves_the_node_ready_and_is_named_by_status_ready() {
     });
 }
 
-/// Regression test: a follower in contact with its leader was ready regardless of its lag, so a
-/// rolling upgrade continued too early.
+/// Regression test: a follower reported ready as soon as it had contact with its leader, however
+/// far it lagged. A rolling upgrade therefore moved to the next node too early.
 #[test]
 fn lagging_follower_is_not_ready() {
     let peers = format!("1={},2={},3={}", address(), address(), address());

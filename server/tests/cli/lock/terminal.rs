@@ -16,8 +16,9 @@ pub(crate) struct Terminal {
 }
 
 impl Terminal {
-    /// Starts an interactive shell with the binary in `$H` and `job` in `$JOB`. The job is passed
-    /// in a variable, because the echo of typed text could be mistaken for its output.
+    /// Starts an interactive shell with the `holdfast` binary in `$H` and the script `job` in
+    /// `$JOB`. The script is not typed, because the terminal's echo could be mistaken for the
+    /// script's output.
     pub(crate) fn start(node: &Node, job: &str) -> Terminal {
         let mut script = Command::new("script");
         let shell = "PS1='$ ' exec bash --norc --noprofile -i";

@@ -1,4 +1,4 @@
-//! Rules for log lines and errors that are checked against the source code.
+//! Tests that scan the source code and check its log lines and error messages for style rules.
 
 use std::fs;
 use std::path::{Path, PathBuf};

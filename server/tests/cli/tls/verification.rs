@@ -110,7 +110,8 @@ impl Site {
         run(self.command(&["config", "check"]).args(flags))
     }
 
-    /// Starts the node. Returns it with its log up to the opening of its data directory.
+    /// Starts the node and waits until it has opened its data directory. Returns the process and
+    /// its log output so far.
     fn serve(&self, flags: &[&str]) -> (Process, String) {
         let mut node = Process::spawn(self.command(&["serve"]).args(flags).stderr(Stdio::piped()));
         let log = log_until(&mut node, "log opened");
@@ -228,8 +229,8 @@ fn expired_certificate_that_the_chain_does_not_need_is_ignored() {
     }
 }
 
-/// A self-signed CA:TRUE certificate works with OpenSSL clients, so an upgrade must not stop its
-/// node.
+/// OpenSSL clients accept a self-signed CA:TRUE certificate, although holdfast considers it
+/// invalid. An existing node with such a certificate must still start after an upgrade.
 #[test]
 fn node_with_data_starts_despite_an_invalid_certificate() {
     let site = Site::new();
@@ -241,8 +242,8 @@ fn node_with_data_starts_despite_an_invalid_certificate() {
     site.check(&["--tls-allow-invalid", "--id", "2"]).expect(2, &["belongs to node 1"]);
 }
 
-/// Regression test: after the node rejected a renewed certificate, the expiry metric described the
-/// new file instead of the certificate in use, which silenced the alert.
+/// Regression test: the node rejected a renewed certificate, but the expiry metric switched to it
+/// anyway. That silenced the alert for the old certificate, which was still in use.
 #[test]
 fn expiry_metric_follows_the_certificates_in_use() {
     let site = Site::new();
@@ -286,8 +287,11 @@ fn every_certificate_of_a_bundle_is_used_or_reported_with_its_line() {
     }
 }
 
-/// Regression test: `cert node` dropped repeated attributes of the CA's name, always signed in the
-/// name of the first certificate of a bundle, and rejected a key from `openssl ecparam -genkey`.
+/// Regression test for three bugs in `cert node`:
+///
+/// - It dropped repeated attributes from the CA's name.
+/// - It always used the first certificate of a CA bundle as the issuer.
+/// - It rejected a CA key from `openssl ecparam -genkey`.
 #[test]
 fn cert_issues_valid_certificates_with_any_usable_ca() {
     let site = Site::new();

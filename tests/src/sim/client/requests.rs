@@ -27,14 +27,14 @@ const ANYWHERE_PPM: u32 = 300_000;
 /// Fraction of transactions that write expiring keys, in parts per million.
 const EXPIRING_PPM: u32 = 50_000;
 const TTL_MS: RangeInclusive<u64> = 1_000..=4_000;
-/// A lock request whose sequence number is a multiple of this may acquire two locks atomically.
+/// One in this many of a worker's requests is eligible to acquire two locks atomically.
 const SET_EVERY: u64 = 4;
-/// The history models a key's expiry as a delete by a synthetic client, whose id is the writer's
-/// client id plus this offset.
+/// Offset for synthetic client ids. The history records a key's expiry as a delete by a synthetic
+/// client. That client's id is the writer's id plus this offset.
 const EXPIRY_CLIENT_OFFSET: u64 = 500;
 
-/// Size range, in bytes, of the padding in the values of ballast keys, which exist to make the
-/// state large.
+/// Size range of the padding in ballast values, in bytes. Ballast keys exist to make the state
+/// machine large.
 const BALLAST_BYTES: RangeInclusive<u64> = 4_096..=16_383;
 
 impl Client {
@@ -164,7 +164,8 @@ impl Client {
         self.pin.map_or(any, |pin| pin.node)
     }
 
-    /// A random revision at most 500 before the newest one that a worker has seen.
+    /// Picks a random past revision. It is at most 500 below the newest revision that worker `at`
+    /// has seen.
     fn old_revision(&mut self, at: usize) -> u64 {
         let seen = self.workers.get(at).into_iter().flat_map(|worker| worker.seen.values());
         let newest = seen.flatten().map(|(_, revision)| *revision).max().unwrap_or(1);
@@ -285,9 +286,10 @@ impl Client {
         self.submit(at, call, RequestKind::Transaction(pending), ctx);
     }
 
-    /// Creates the next sequential key. If the worker has been granted a lock, the same transaction
-    /// advances a fencing register (a key that rejects tokens lower than its own) to the grant's
-    /// token, which may be stale.
+    /// Sends a transaction that creates the next sequential key. If the worker has ever been
+    /// granted a lock, the transaction also writes that lock's token, which may be stale, to a
+    /// fencing register. A fencing register is a key that rejects tokens lower than the one it
+    /// holds.
     fn send_sequential(
         &mut self,
         at: usize,
@@ -333,8 +335,9 @@ impl Client {
         self.submit(at, call, RequestKind::Ledger(Box::new(ledger_request)), ctx);
     }
 
-    /// Sends a range delete that covers the regular keys and some of the large ballast keys. The
-    /// history has one delete per key, each with its own client id.
+    /// Sends a range delete that covers the regular keys and some of the ballast keys, which exist
+    /// to make the state large. The history records one delete per key, each with its own client
+    /// id.
     fn drop_ballast(
         &mut self,
         at: usize,

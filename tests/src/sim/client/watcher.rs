@@ -18,11 +18,12 @@ use crate::sim::profile::Plan;
 use crate::sim::random::Random;
 use crate::sim::watch_checker::{WatchChecker, WatchResponse};
 
-/// A deadline longer than a node's maximum long-poll wait. If a node forgets a watch, the watcher
-/// then stalls visibly instead of hiding the bug with a retry.
+/// A watch deadline that is longer than a node's maximum long-poll wait, in microseconds. With it,
+/// a node that forgets a watch stalls the watcher visibly. A shorter deadline would hide the bug
+/// with a retry.
 const LONG_DEADLINE_US: u64 = 40_000_000;
 
-/// The range of the delay between a watch's progress reply and its next progress request, in
+/// How long a watcher waits after a progress reply before it requests progress again, as a range in
 /// microseconds.
 const PROGRESS_INTERVAL_US: RangeInclusive<u64> = 1_000..=2_000_000;
 
@@ -32,8 +33,8 @@ pub(super) struct Watcher {
     random: Random,
     /// The watch request, including the position up to which all events were received.
     watch: Watch,
-    /// Whether the watcher lets the client core run its watch once it has a start position.
-    /// Otherwise the watcher sends its own long polls.
+    /// Whether the watcher uses the client core's watch API, which it can do once it has a start
+    /// position. If false, the watcher sends its own long polls.
     subscribes: bool,
     activity: Activity,
 }
@@ -52,18 +53,20 @@ enum Activity {
     Subscribed(Subscription),
 }
 
-/// A watch that the client core runs for this watcher. A time of `u64::MAX` means never.
+/// The timers and buffer accounting of a watch that is open in the client core. A time of
+/// `u64::MAX` means never.
 #[derive(Debug)]
 struct Subscription {
     /// When the watcher closes the watch and opens a new one.
     close_us: u64,
-    /// The size of the received event batches that the client core still counts as buffered.
+    /// Bytes of event batches that the watcher has received but not yet reported to the client core
+    /// as consumed.
     unconsumed_bytes: usize,
     /// When the watcher tells the client core that it has consumed the buffered event batches.
     consume_us: u64,
     /// When the watcher next sends a progress request for its watch.
     progress_us: u64,
-    /// The oldest revision that the outstanding progress request may return, if there is one.
+    /// If a progress request is outstanding, the lowest revision that its reply may report.
     progress_revision_min: Option<u64>,
 }
 
@@ -107,8 +110,8 @@ impl Watcher {
         }
     }
 
-    /// Whether the watcher has received all its events. Trivially true if the cluster has no
-    /// history, for example because one node never connected.
+    /// Whether the watcher has received every event that matches its watch. Always true if the
+    /// cluster has not started to retain key history, for example because one node never connected.
     pub(super) fn is_caught_up(&self, watch_checker: &WatchChecker) -> bool {
         !watch_checker.has_begun()
             || self.watch.after.is_some_and(|after| !watch_checker.has_more(&self.watch, after))
@@ -152,8 +155,8 @@ impl Watcher {
                 spec.buffer_bytes_max = 300 + self.random.index(10_000);
             }
             core.open_watch(Micros(now_us), self.id, spec);
-            // A watch with a long deadline is also never reopened, so that the watcher stalls
-            // visibly if the node forgets the stream.
+            // Never reopen a watch that has a long deadline. If the node forgets the stream, the
+            // watcher then stalls visibly.
             let lifetime_us =
                 if has_long_deadline { u64::MAX } else { self.random.skewed(&(100..=5_000_000)) };
             return Activity::Subscribed(Subscription {
@@ -213,8 +216,8 @@ impl Watcher {
                         .fail(|| format!("progress to {upto:?} is older than {revision_min:?}"));
                 }
                 subscription.progress_us = now_us + self.random.skewed(&PROGRESS_INTERVAL_US);
-                // A progress reply is checked as a batch without events, so the check fails if the
-                // reply has overtaken an event.
+                // Check the progress reply as if it were an empty event batch. The check fails if
+                // the reply arrived before an event that it covers.
                 self.receive(upto, Vec::new(), ctx);
             }
             WatchOutput::Failed(error) => self.handle_error(&error, ctx),

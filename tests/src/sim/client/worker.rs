@@ -62,8 +62,8 @@ pub(super) enum RequestKind {
     Transaction(Vec<PendingOp>),
     /// An acquire or release, with one history record per lock.
     Locks(Vec<PendingOp>),
-    /// Creates a sequential key, and optionally advances a fencing register (a key that rejects
-    /// lower tokens) to a token.
+    /// A transaction that creates a sequential key. It may also write a lock's token to a fencing
+    /// register, which is a key that rejects lower tokens.
     Number { call_ns: u64, register: Option<(String, u64)> },
     /// A range read of the keys that the single-key operations use.
     Range { call_ns: u64 },
@@ -77,8 +77,8 @@ pub(super) enum RequestKind {
 }
 
 impl RequestKind {
-    /// The history records of this request, which must go into the history whatever the request's
-    /// outcome.
+    /// Returns the request's incomplete history records. The caller must add them to the history,
+    /// whatever the request's outcome.
     pub(super) fn into_pending(self) -> Vec<PendingOp> {
         match self {
             RequestKind::Recorded(pending) => vec![pending],
@@ -104,7 +104,8 @@ pub(super) struct Worker {
     pub(super) session: Session,
     pub(super) in_flight: Option<InFlight>,
     pub(super) next_us: u64,
-    /// The locks that the worker believes it holds: the names of each acquisition, with its token.
+    /// The locks that the worker believes it holds. Each element is one acquisition: its lock names
+    /// and its fencing token.
     pub(super) held: Vec<(Vec<String>, u64)>,
     /// The worker's most recent grant: lock name and token. The token may be stale.
     pub(super) granted: Option<(String, u64)>,
@@ -272,7 +273,8 @@ impl Worker {
         Ok(Some((reply, revision)))
     }
 
-    /// Checks that a live session keeps its locks until it releases them.
+    /// Fails the run if a release was rejected with `NotHolder` while the worker's session is open.
+    /// A live session must keep its locks until it releases them.
     fn check_refused_release(&self, pending: &PendingOp, error: &Error, ctx: &mut Context) {
         let lives = matches!(self.session, Session::Open(..));
         let is_release = matches!(pending.record.op, Op::Unlock { .. });
@@ -283,8 +285,8 @@ impl Worker {
         }
     }
 
-    /// Records a range response as reads at one revision of every key that the page covers, present
-    /// or absent.
+    /// Records a range response in the history as one read per key, all at the same revision. Keys
+    /// that the page covers but does not contain are recorded as absent.
     pub(super) fn handle_range(
         &mut self,
         call_ns: u64,
@@ -464,7 +466,8 @@ impl Worker {
     }
 }
 
-/// Validates an item read at `revision` and returns the name of its value.
+/// Validates an item that was read at `revision`. Returns the short name by which the history
+/// identifies the item's value.
 fn value_of(item: Option<&Item>, revision: u64) -> Result<Option<String>, String> {
     let Some(item) = item else { return Ok(None) };
     let (created, modified) = (item.create_revision, item.mod_revision);

@@ -1,5 +1,4 @@
-//! Checks that the memory that a process uses for its log stays bounded, regardless of uptime and
-//! stalls.
+//! Checks that a process's memory use for its log stays bounded, regardless of uptime and stalls.
 
 use engine::Options;
 
@@ -47,8 +46,8 @@ impl Node {
         let is_due = ctx.counters.turns.is_multiple_of(TURNS);
         let Some(replica) = self.replica().filter(|_| is_due) else { return };
         let (status, raft, bounds) = (replica.engine().status(), replica.raft(), &self.bounds);
-        // Count the in-flight limit twice, because the replica does not yet know that the writes
-        // that the disk has just completed are durable.
+        // Count the in-flight limit twice. The disk may just have completed one batch of writes,
+        // and the replica does not yet know that they are durable.
         let undurable = status.queued_bytes as u64 + 2 * bounds.in_flight;
         let config = raft.config();
         let entries = config.cache_bytes_max + config.uncommitted_bytes_max + undurable;

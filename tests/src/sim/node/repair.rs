@@ -21,8 +21,8 @@ impl Node {
         self.meta.is_some()
     }
 
-    /// Whether the node has a readable copy of all entries up to `committed`, may vote again after
-    /// any data loss, and passes `wal verify`.
+    /// Whether the node has fully recovered from disk corruption. It must have a readable copy of
+    /// all entries up to `committed`, be allowed to vote, and pass `wal verify`.
     pub fn is_healed(&self, committed: u64) -> bool {
         let Some(replica) = self.replica() else { return false };
         let status = replica.engine().status();
@@ -43,9 +43,9 @@ impl Node {
         })
     }
 
-    /// Does what `member rebuild` does: resets the directory to an empty log of the same member,
-    /// marked as recovering so that the node cannot vote. The identity file `META` is restored from
-    /// a backup, since it may be corrupt too.
+    /// Simulates `member rebuild`. The data directory is reset to an empty log for the same member,
+    /// and the node is marked as recovering so that it cannot vote. The identity file `META` is
+    /// restored from a backup, since it may be corrupt too.
     ///
     /// Requires: the node has been a member and has no process.
     pub fn rebuild(&mut self) {

@@ -16,8 +16,12 @@ use tests::cluster::{Cluster, POLL, WAIT_TIMEOUT, clusters_dir};
 use super::golden;
 use crate::{PROGRAM, run};
 
-/// An expected key: its name in hexadecimal, the first 16 digits of its value's SHA-256, its create
-/// revision, mod revision and version, and its expiry in seconds since 1970.
+/// An expected key. The fields are:
+///
+/// 1. the name, in hexadecimal;
+/// 2. the first 16 hexadecimal digits of the value's SHA-256;
+/// 3. the create revision, the mod revision and the version;
+/// 4. the expiry time, in seconds since 1970.
 type Key = (String, String, u64, u64, u64, Option<f64>);
 
 /// An expected lock: its name in hexadecimal, the numbers of holders and waiters, and the holders'
