@@ -28,14 +28,16 @@ pub enum Check {
     Address,
     /// The frame's sequence number is not the next one in the log.
     Sequence,
-    /// A header's description of the preceding frame or segment does not match that predecessor.
+    /// A header describes the preceding frame or segment, and that description does not match what
+    /// is on disk.
     Chain,
-    /// A frame's durability watermark (the last frame known to be durable when it was written) is
-    /// lower than an earlier one, or covers the frame itself.
+    /// A log frame has an invalid durability watermark. The watermark names the last frame known to
+    /// be durable at the time of the write. It must not decrease, and must be below the frame's own
+    /// sequence number.
     Promise,
     /// A length is invalid.
     Length,
-    /// The checksum of a frame's table of record descriptors does not match.
+    /// A log frame's record table, which describes each record in the frame, fails its checksum.
     TableChecksum,
     /// The checksum of a record's payload does not match.
     RecordChecksum,
@@ -76,18 +78,20 @@ impl fmt::Display for Check {
     }
 }
 
-/// The evidence that an invalid frame had been durable, and so is corrupt rather than torn.
+/// The evidence that an invalid log frame had once been durable. Such a frame is corrupt, not a
+/// torn write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Proof {
-    /// The next segment's header records that this segment's valid data extends past the frame.
+    /// The next segment's header records where the damaged segment's data ends, and the invalid
+    /// frame lies before that point.
     Successor,
     /// A later frame in the same segment records that the invalid frame was already durable.
     LaterFrame {
         /// The last frame that was durable when the later frame was written.
         durable_seq: u64,
     },
-    /// A frame in another slot file, whose segment header is lost or stale, records that the
-    /// invalid frame was already durable.
+    /// A frame in another log file records that the invalid frame was already durable. That other
+    /// file has a lost or stale segment header.
     OtherSlot {
         /// The slot file that contains the evidence.
         slot: u32,
@@ -137,8 +141,9 @@ pub struct Damage {
     pub offset: u64,
     /// The frame's sequence number.
     pub seq: u64,
-    /// The first and last index of the lost entries, if known. If only payloads are corrupt, the
-    /// range spans just those entries. `(0, 0)` denotes a frame without entries.
+    /// The first and last index of the lost entries, if known. If only some payloads are corrupt,
+    /// the range spans just the affected entries. `(0, 0)` means that the corrupt frame had no
+    /// entries.
     pub indices: Option<(u64, u64)>,
     /// The integrity check that the corrupt frame failed.
     pub check: Check,
@@ -172,8 +177,8 @@ impl fmt::Display for Damage {
 /// A run of consecutive log frames that had been durable and are now corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hole {
-    /// The position, failed check and durability evidence of the first corrupt frame, with the
-    /// entry range of all the corrupt frames.
+    /// Describes the first corrupt frame: its position, the failed check and the evidence that it
+    /// had been durable. The entry range in it covers all frames of the corrupt run.
     pub damage: Damage,
     /// The byte offset in the slot file just past the last corrupt frame.
     pub end: u64,
@@ -195,9 +200,11 @@ impl fmt::Display for Hole {
 /// What recovery concluded about the entries in a hole, a run of corrupt log frames.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum HoleFate {
-    /// The corrupt frames contained needed entries that have no readable copy.
+    /// Some entries in the corrupt frames are still needed, and no readable copy of them exists in
+    /// this log.
     Faulty,
-    /// Later REPAIR records contain a copy of every needed entry of the corrupt frames.
+    /// The entries in the corrupt frames were repaired: later REPAIR records contain a copy of each
+    /// one that is still needed.
     Repaired,
     /// No needed entry was lost: the corrupt frames had no entries, or their entries were replaced
     /// or checkpointed.
@@ -222,8 +229,9 @@ pub struct FaultyRange {
     pub first: u64,
     /// The index of the last unreadable entry.
     pub last: u64,
-    /// The `(term, first index)` of each run of equal terms in the range. The term is
-    /// [`crate::format::TERM_UNKNOWN`] where no intact metadata records it.
+    /// The terms of the unreadable entries: one `(term, first index)` pair per run of entries with
+    /// the same term. The term is [`crate::format::TERM_UNKNOWN`] where no intact metadata records
+    /// it.
     pub terms: Vec<(u64, u64)>,
     /// The nearest entry before `first` whose term is known.
     pub before: Position,
@@ -250,8 +258,8 @@ pub struct TornTail {
 /// Corruption that the scrubber found in durable data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Corruption {
-    /// A corrupt frame in a sealed (no longer written) segment or, at offset 0, a corrupt segment
-    /// header.
+    /// A corrupt frame in a log segment that is sealed (no longer written). An offset of 0 means
+    /// that the segment header is corrupt.
     Segment(Damage),
     /// A corrupt block in a retained checkpoint.
     Checkpoint {

@@ -178,7 +178,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// Returns the most bytes that this operation has in flight at the device at any time.
+    /// Returns how many bytes this operation can have in flight at the device at one time.
     fn device_bytes(&self) -> usize {
         match self {
             Op::Write { buf, .. } => buf.as_slice().len(),
@@ -203,8 +203,8 @@ impl Op {
     }
 }
 
-/// The largest read request that the real backends issue. Longer reads are split, so that the I/O
-/// queued ahead of a commit does not grow with the size of a value.
+/// The maximum size of one read request in the io_uring and system call backends. Longer reads are
+/// split, so that a large value does not put more I/O ahead of a log write.
 const READ_BYTES_MAX: usize = 256 << 10;
 
 /// The result of a successful operation.
@@ -276,8 +276,8 @@ pub trait Disk {
     /// Whether reads and writes bypass the page cache.
     fn is_direct(&self) -> bool;
 
-    /// Returns the file system's free space in bytes if it is copy-on-write, where even overwrites
-    /// consume space.
+    /// Returns the free space in bytes on a copy-on-write file system, where even overwrites
+    /// consume space. Returns `None` on other file systems.
     fn free_bytes(&self) -> Option<u64> {
         None
     }

@@ -54,8 +54,8 @@ pub struct Engine<D: Disk> {
     slots: SlotTable,
     retained: Retained,
     values: ValueLog,
-    /// How often the caller has captured its state for a checkpoint ([`Engine::value_slots`]) since
-    /// the engine was opened.
+    /// The number of times that the caller has captured its state for a checkpoint since the engine
+    /// was opened; see [`Engine::value_slots`].
     capture_seq: u64,
     cleaning: Cleaning,
     spare: Spare,
@@ -69,17 +69,18 @@ pub struct Engine<D: Disk> {
     /// The checkpoints being written, indexed by [`CheckpointOrigin`]: a local checkpoint, a peer's
     /// snapshot, and one part of a peer's snapshot.
     writers: [Option<CheckpointWriter>; 3],
-    /// ID of the last value batch that belongs to the peer snapshot that is being installed.
+    /// The ID of the last value batch of the snapshot being installed from a peer.
     installed_upto: u64,
-    /// A deferred `drop_snapshot_values`: the batches up to this ID are dropped once no file of an
-    /// incoming snapshot is being written.
+    /// Set if a `drop_snapshot_values` call was deferred because a file of an incoming snapshot was
+    /// still being written. When no such write remains, the value batches up to this ID are
+    /// dropped.
     drop_after: Option<u64>,
     attempts: u64,
     checkpoint_bytes: u64,
     /// Baseline for [`Engine::log_bytes_since_checkpoint`].
     log_bytes_at_checkpoint: LogBytes,
-    /// Log bytes written since the engine was opened, sampled when each checkpoint in progress
-    /// began. Indexed like `writers`.
+    /// For each checkpoint in progress, the log bytes that had been written when it began. Counted
+    /// since the engine was opened, and indexed like `writers`.
     log_bytes_at_begin: [u64; 3],
     completions: Vec<Completion>,
     /// Events produced between two calls to `turn`, which the next call delivers.
@@ -101,7 +102,8 @@ pub(crate) struct Parts {
 
 #[derive(Clone, Copy, Debug)]
 struct LogBytes {
-    /// Log bytes after the newest checkpoint at startup; 0 once a newer checkpoint is durable.
+    /// Bytes of log that already followed the newest checkpoint at startup. Reset to 0 once a newer
+    /// checkpoint is durable.
     before: u64,
     /// Log bytes written between opening the engine and the start of the newest checkpoint.
     consumed: u64,
@@ -206,8 +208,8 @@ impl<D: Disk> Engine<D> {
         self.log.append(append);
     }
 
-    /// The corrupt entries that have no repair yet, in order. [`Event::Repaired`] reports when a
-    /// repair is durable.
+    /// Returns the ranges of corrupt entries that have no repair yet, in log order.
+    /// [`Event::Repaired`] reports when a repair is durable.
     pub fn faulty(&self) -> Vec<FaultyRange> {
         self.log.index().faulty()
     }
@@ -223,8 +225,8 @@ impl<D: Disk> Engine<D> {
         events.append(&mut self.pending_events);
         self.disk.poll(&mut self.completions);
         if let Err(fault) = self.handle_completions(now_us, events) {
-            // Discard this call's events, so that no write that completed together with the I/O
-            // failure is acknowledged.
+            // An I/O operation failed. Discard the events of this call, so that writes that
+            // completed in the same batch are not acknowledged.
             events.truncate(before);
             return Err(self.halt(fault.into()));
         }
@@ -291,8 +293,8 @@ impl<D: Disk> Engine<D> {
         dues.into_iter().flatten().min()
     }
 
-    /// Whether every write is durable and a later frame on disk records that fact, so that the
-    /// engine can shut down cleanly.
+    /// Returns true if the engine can shut down cleanly: every write is durable, and the log has
+    /// recorded that fact on disk (or has no space to record it).
     pub fn is_idle(&self) -> bool {
         self.log.is_settled(self.slots.ready_for(Purpose::Entries).is_some())
     }
@@ -330,9 +332,9 @@ impl<D: Disk> Engine<D> {
         self.reads.begin_entries(id, first, last, bytes_max);
     }
 
-    /// The location of an entry's payload. `None` until the entry's frame is submitted to the disk,
-    /// and after `forget_locations_upto`. Every entry after the newest checkpoint has a location by
-    /// the time it is first read back.
+    /// Returns the disk location of an entry's payload. Returns `None` before the entry is
+    /// submitted to the disk, and after `forget_locations_upto` has covered it. For an entry after
+    /// the newest checkpoint, the location is known by the time the entry is first read back.
     pub fn location(&self, index: u64) -> Option<Location> {
         self.log.location(index)
     }
@@ -342,7 +344,8 @@ impl<D: Disk> Engine<D> {
         self.log.forget_locations_upto(index);
     }
 
-    /// The position of the last durable entry and the sequence number of the last durable frame.
+    /// Returns the position of the last durable entry, and the sequence number of the last durable
+    /// log write (frame).
     pub fn durable(&self) -> (Position, u64) {
         (self.log.durable(), self.log.durable_seq())
     }
@@ -504,8 +507,8 @@ impl<D: Disk> Engine<D> {
         has_sent
     }
 
-    /// Borrows the pending reads together with the engine state that they need. The current or next
-    /// call to `turn` delivers their results.
+    /// Splits the engine into its pending reads and the state that those reads need, so that both
+    /// can be borrowed at once. The current or next call to `turn` delivers the read results.
     fn reads_with_context(&mut self) -> (&mut Reads, reads::Context<'_>) {
         let Engine { log, reader, slots, retained, disk, pending_events: events, reads, .. } = self;
         (reads, reads::Context { log, reader, slots, retained, disk, events })

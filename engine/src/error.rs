@@ -98,8 +98,8 @@ pub enum OpenError {
         /// The configured log file size, in bytes.
         expected: u64,
     },
-    /// A slot file is missing, although `META`, a higher-numbered slot or a checkpoint shows that
-    /// it existed.
+    /// A log file (slot) is missing. `META`, a higher-numbered log file or a checkpoint shows that
+    /// the file once existed.
     #[error("{dir}/seg/{slot:08x}.seg is missing; restore it or rebuild this node from its peers")]
     SlotMissing {
         /// Path of the data directory.
@@ -162,8 +162,8 @@ pub enum OpenError {
         /// The first byte that cannot be read.
         offset: u64,
     },
-    /// Repeated reads of a log file return different bytes, none of which verify, so the content is
-    /// unknown. Nothing was truncated, and a retry may succeed.
+    /// A log file returns different bytes each time it is read, and no version passes verification.
+    /// Its content is therefore unknown. Nothing was truncated, and a retry may succeed.
     #[error(
         "seg/{slot:08x}.seg in {dir} returns different data on repeated reads at byte {offset}, \
          so its contents are unknown; try again, or rebuild this node from its peers on another \
@@ -256,8 +256,9 @@ pub enum OpenError {
     },
 }
 
-/// Recovery advice for an unreadable file. A rebuild needs the node's identity from `META`, so
-/// losing that file requires replacing the member.
+/// Returns the operator advice for the unreadable file at `path`. Rebuilding a node from its peers
+/// needs the identity stored in `META`. If `META` is the unreadable file, the member must be
+/// replaced instead.
 fn recovery_advice(path: &str) -> &'static str {
     if path == META_PATH {
         "start the node with --join and an empty directory and run `holdfast member replace ID`"
@@ -359,8 +360,8 @@ pub enum ReadError {
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum CheckpointError {
-    /// Caller error: only one checkpoint per [`crate::CheckpointOrigin`], and per index, can be in
-    /// progress.
+    /// Caller error: a checkpoint with the same [`crate::CheckpointOrigin`] or the same index is
+    /// already being written.
     #[error("a checkpoint with the same origin or index is already being written")]
     InProgress,
     /// Caller error: a local checkpoint must not be ahead of the durable log.
@@ -371,9 +372,9 @@ pub enum CheckpointError {
         /// The last durable entry.
         durable: Position,
     },
-    /// A checkpoint at or above this index already exists. When beginning a checkpoint, this is a
-    /// caller error. On completion, it means that a concurrent local checkpoint or snapshot install
-    /// finished first.
+    /// A checkpoint at or above the requested index already exists. If `checkpoint_begin` returns
+    /// this error, the caller made a mistake. If an event reports it, a concurrent local checkpoint
+    /// or snapshot install finished first.
     #[error("checkpoint {at} is not newer than the existing checkpoint {newest}")]
     NotNewer {
         /// The requested checkpoint position.

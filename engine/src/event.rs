@@ -40,8 +40,8 @@ pub enum Event {
     CheckpointBytes {
         /// The request ID that the caller passed.
         id: u64,
-        /// Verified body bytes; fewer than requested only at the end of the body or the 1 MiB
-        /// limit.
+        /// The verified bytes of the checkpoint's body. There are fewer than requested only if the
+        /// body ends or the 1 MiB limit is reached.
         result: Result<Bytes, ReadError>,
     },
     /// The result of `read_values`.
@@ -58,8 +58,8 @@ pub enum Event {
         /// The location of the batch's first byte.
         location: Location,
     },
-    /// The log start has advanced, because a log reset after a snapshot install is durable, or
-    /// every retained checkpoint contains the earlier entries.
+    /// The log start has advanced. Either a log reset after a snapshot install became durable, or
+    /// every retained checkpoint now covers the discarded entries.
     LogStart {
         /// The entry before the first retained one.
         log_start: Position,
@@ -92,7 +92,7 @@ pub struct Status {
     pub log_start: Position,
     /// The last entry that is queued or written.
     pub last: Position,
-    /// The last durable entry that no pending write replaces.
+    /// The last entry that is durable and is not being replaced by a pending write.
     pub durable: Position,
     /// Sequence number of the last durable log write (frame).
     pub durable_seq: u64,
@@ -126,10 +126,11 @@ pub struct Status {
     pub writes: Latencies,
     /// Bytes of zeros written to preallocate new log files since the engine was opened.
     pub prewrite_bytes: u64,
-    /// Number of log files without live entries that are retained for their values or for a reader.
+    /// Number of log files that the Raft log does not need but that cannot be reused yet, because
+    /// they store values or are being read.
     pub slots_held: usize,
-    /// Number of `slots_held` that the value log still owns, because not every retained checkpoint
-    /// reflects their values yet.
+    /// Number of log files that the value log still uses. It releases a file once every retained
+    /// checkpoint reflects the values written there. These files also count in `slots_held`.
     pub slots_values: usize,
     /// Number of log files that the garbage collector skips because a live value in them is
     /// unreadable.

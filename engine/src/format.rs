@@ -15,12 +15,13 @@ pub const ALIGN_SHIFT: u8 = 12;
 /// The value of the `checksum_kind` header field that denotes CRC-32/IEEE.
 pub const CHECKSUM_CRC32_IEEE: u8 = 1;
 
-/// The largest valid entry index, frame or segment number, or epoch. Larger values are treated as
-/// corruption, and the headroom keeps additions from overflowing.
+/// The largest valid value of an entry index, a frame number, a segment number or an epoch. Larger
+/// values are treated as corruption. The headroom below `u64::MAX` keeps additions from
+/// overflowing.
 pub const NUMBER_MAX: u64 = u64::MAX / 4;
 
-/// The placeholder term of a corrupt entry whose term is not recorded elsewhere. No real entry has
-/// this term.
+/// A placeholder for the term of a corrupt entry, used if no intact data records the real term. No
+/// real entry has this term.
 pub const TERM_UNKNOWN: u64 = u64::MAX;
 
 /// The magic number at the start of `META`.
@@ -37,8 +38,8 @@ pub const SEGMENT_HEADER_BYTES: usize = BLOCK_BYTES;
 /// The segment header's `kind` for a segment of the Raft log. The frames of all log segments form
 /// one checksum chain.
 pub const SEGMENT_KIND_LOG: u8 = 1;
-/// The segment header's `kind` for a segment that stores values outside log entries: values moved
-/// by garbage collection, and values from a peer's snapshot.
+/// The segment header's `kind` for a value segment. Such a segment stores values outside log
+/// entries: values moved by garbage collection, and values from a peer's snapshot.
 pub const SEGMENT_KIND_VALUES: u8 = 2;
 /// The minimum size of a slot (a preallocated log file). Every slot size is a multiple of this
 /// value. The minimum is smaller with the `simulated` feature, because tests open millions of
@@ -52,20 +53,22 @@ pub const SLOT_BYTES_MAX: u64 = 1 << 30;
 pub const FRAME_MAGIC: [u8; 4] = *b"HFRM";
 /// The size of a frame header, which the record table follows.
 pub const FRAME_HEADER_BYTES: usize = 128;
-/// The frame header's `kind` for a frame that changes the log or the hard state.
+/// The `kind` in the header of a DATA frame: a log write that changes entries or the hard state.
 pub const FRAME_KIND_DATA: u8 = 1;
-/// The frame header's `kind` for a frame without records, written only to record that the earlier
-/// frames are durable.
+/// The `kind` in the header of a NOTE frame. This log write has no records. It only states that the
+/// earlier frames are durable.
 pub const FRAME_KIND_NOTE: u8 = 2;
-/// The frame header's `kind` for a frame that stores values outside log entries. Value segments
-/// hold all such frames and no others.
+/// The `kind` in the header of a VALUES frame: a write that stores values outside log entries.
+/// These frames appear only in value segments, which contain no other kind.
 pub const FRAME_KIND_VALUES: u8 = 3;
-/// The frame header flag that marks a frame whose records replaced log entries or reset the log.
+/// A flag in the header of a log write (frame). It is set if the frame replaced log entries or
+/// reset the log.
 pub const FRAME_FLAG_REPLACES: u8 = 1;
 
-/// The size of one row of a frame's record table.
+/// The size of one row in the record table of a log write (frame). Each row describes one record.
 pub const RECORD_HEADER_BYTES: usize = 32;
-/// The alignment of payloads, relative to the start of their frame.
+/// The alignment of record payloads, relative to the start of the log write (frame) that contains
+/// them.
 pub const RECORD_ALIGN_BYTES: usize = 16;
 /// The maximum number of records in one durable write (frame).
 pub const RECORD_COUNT_MAX: usize = u16::MAX as usize;
@@ -100,8 +103,8 @@ pub const CHECKPOINT_BLOCK_BODY_BYTES: usize =
 /// The size of one entry in a checkpoint's slot table, which lists the log files that store the
 /// checkpoint's values.
 pub const CHECKPOINT_SLOT_BYTES: usize = 4;
-/// The list of log files at the start of a checkpoint (its slot table) is padded to a multiple of
-/// this size.
+/// A checkpoint starts with a slot table, which lists the log files that store its values. The
+/// table is padded to a multiple of this size.
 pub const CHECKPOINT_SLOTS_ALIGN_BYTES: usize = 16;
 /// The magic number at the start of a checkpoint block.
 pub const CHECKPOINT_BLOCK_MAGIC: [u8; 4] = *b"HFCB";

@@ -281,8 +281,8 @@ fn tables() -> Vec<Vec<Row>> {
     tables
 }
 
-/// Checks that `bytes` has the expected `fields`, in order, at the offsets that `table` documents,
-/// and that padding is zero.
+/// Checks `bytes` against a documented field `table`. Each of the expected `fields` must appear in
+/// order at its documented offset, and all padding must be zero.
 fn check_table(table: &[Row], bytes: &[u8], magic: &[u8], fields: &[(&str, u128)]) {
     let mut fields = fields.iter();
     let mut end = 0;

@@ -70,8 +70,8 @@ struct InFlight {
     seq: u64,
     submitted_us: u64,
     is_done: bool,
-    /// The number of the caller's last write ([`Append::write`]) that becomes durable with this
-    /// frame.
+    /// The number of the caller's last write ([`Append::write`]) in this frame. That write becomes
+    /// durable when the frame does.
     write: Option<u64>,
     /// Whether this disk write resets the log to a snapshot's position.
     resets: bool,
@@ -115,17 +115,17 @@ pub(crate) struct LogCounters {
     pub(crate) writes: Latencies,
 }
 
-/// Tracks queued entries and resets that replace earlier queued entries. An entry that is written
-/// while its replacement is already queued gets no payload location, because its index now refers
-/// to the replacement.
+/// Tracks which queued entries are replaced by later items in the queue (entries or resets). A
+/// replaced entry is still written, but its payload location is not recorded, because its index now
+/// refers to the replacement.
 #[derive(Debug, Default)]
 struct Replacements {
     /// `queued` counts the entries and resets ever queued, and `staged` those moved from the queue
     /// into a disk write.
     queued: u64,
     staged: u64,
-    /// For each queued entry or reset that replaces entries: its queue number, and the first index
-    /// that it replaces.
+    /// The queued entries and resets that replace earlier entries. Each element is the item's queue
+    /// number and the first index that it replaces.
     waiting: VecDeque<(u64, u64)>,
 }
 
@@ -150,8 +150,8 @@ impl Replacements {
         self.waiting.iter().any(|(number, from)| *number > self.staged && *from <= index)
     }
 
-    /// Records that the next queued entry or reset was moved into a disk write. Returns whether a
-    /// later queued one replaces the entry at `index`.
+    /// Records that the next queued entry or reset was moved into a disk write. Returns whether the
+    /// entry at `index` will be replaced by an item that is still queued.
     fn stage(&mut self, index: u64) -> Fate {
         self.staged += 1;
         while self.waiting.front().is_some_and(|(number, _)| *number <= self.staged) {
@@ -174,7 +174,8 @@ pub(crate) struct Log {
     queued_start: Position,
     queued_last: Position,
     queued_hard_state: HardState,
-    /// The records of the disk write being built. A field so that the allocation is reused.
+    /// The records for the next disk write, while it is being built. This is a field so that the
+    /// allocation is reused.
     staged: Vec<Staged>,
 
     index: LogIndex,
@@ -183,8 +184,8 @@ pub(crate) struct Log {
     replacements: Replacements,
     hard_state: HardState,
     durable_seq: u64,
-    /// The highest frame sequence number that a frame or segment header written so far records as
-    /// durable.
+    /// The highest durability watermark written so far. A watermark is a sequence number, stored in
+    /// a frame or segment header, up to which all frames are known to be durable.
     watermark_seq: u64,
     /// The sequence number of the newest frame that changed the log or the hard state.
     data_seq: u64,
@@ -193,8 +194,8 @@ pub(crate) struct Log {
 
     /// The finished (sealed) segments that contain records, oldest first.
     chain: VecDeque<Segment>,
-    /// The slot files of finished segments without records. They are released once the next segment
-    /// is durable.
+    /// The log files (slots) of finished segments that contain no records. These files are released
+    /// once the next segment is durable.
     retired: Vec<u32>,
     /// Segments that were closed to further writes since the last call to [`Log::take_sealed`].
     sealed: Vec<Segment>,
@@ -272,8 +273,8 @@ impl Log {
         Arc::clone(&self.tail)
     }
 
-    /// Returns the disk location of an entry's payload, from when the entry is submitted to the
-    /// disk until the caller reports it as applied.
+    /// Returns the disk location of an entry's payload. The location is known once the entry is
+    /// submitted to the disk, and is forgotten when the caller reports the entry as applied.
     pub(crate) fn location(&self, index: u64) -> Option<Location> {
         self.locations.find(index)
     }
@@ -343,7 +344,8 @@ impl Log {
         std::mem::take(&mut self.sealed)
     }
 
-    /// Returns the slot files of the finished segments that have no live entry after `index`.
+    /// Returns the log files (slots) of the finished segments whose live entries are all at or
+    /// before `index`.
     pub(crate) fn sealed_upto(&self, index: u64) -> impl Iterator<Item = u32> {
         let is_upto =
             move |segment: &&Segment| self.index.last_upto_frame(segment.last_seq).index <= index;
@@ -358,23 +360,24 @@ impl Log {
         sealed * self.options.slot_bytes + open.map_or(0, |open| open.end)
     }
 
-    /// Returns whether nothing is queued or in flight, and the log has recorded on disk that all
-    /// its data is durable, or has no space left to record it.
+    /// Returns true if the log has no work left. That requires two things:
+    /// - No write is queued or in flight.
+    /// - The log has recorded on disk that all its data is durable, or has no space left to do so.
     pub(crate) fn is_settled(&self, has_ready_slot: bool) -> bool {
         let waits_for_note = self.needs_note() && self.can_note(has_ready_slot);
         self.queue.is_empty() && self.in_flight.is_empty() && !waits_for_note
     }
 
-    /// Returns whether queued writes are blocked only because the next one needs a new segment, and
-    /// therefore a free slot file.
+    /// Returns true if the queued writes are waiting only for a free log file, because the next
+    /// write must start a new segment.
     pub(crate) fn waits_for_slot(&self) -> bool {
         let needed = self.first_frame_bytes() + BLOCK_BYTES;
         self.in_flight.is_empty() && !self.queue.is_empty() && !self.has_room(needed)
     }
 
-    /// Returns why the log needs its next slot file, which decides whether it may take a reserved
-    /// one. The queue is ordered, so entries queued ahead of a hard state or reset may use the
-    /// reserve too.
+    /// Returns what the log needs its next file for. This decides whether the log may take one of
+    /// the reserved files, which are kept for hard states and resets. The queue is written in
+    /// order, so entries queued ahead of such an item may use a reserved file too.
     pub(crate) fn purpose(&self) -> Purpose {
         if self.queued_essential > 0 { Purpose::Essential } else { Purpose::Entries }
     }
@@ -501,7 +504,7 @@ impl Log {
     // Frame building.
 
     /// Builds the next disk write (frame), if one should be written now. `ready_slot` is a free log
-    /// file for a new segment. An append that changes nothing needs no frame, and is reported in
+    /// file for a new segment. An append that changes nothing needs no frame. It is reported in
     /// `acknowledged` if all earlier frames are durable.
     pub(crate) fn next_frame(
         &mut self,
@@ -522,9 +525,9 @@ impl Log {
         None
     }
 
-    /// Returns when a timer next makes [`Log::next_frame`] produce a frame. There is no deadline
-    /// while the log waits for a free log file, or for in-flight frames before it opens a new
-    /// segment.
+    /// Returns the time at which a timer next makes [`Log::next_frame`] produce a disk write
+    /// (frame). There is no deadline while the log waits for a free log file. There is also none
+    /// while in-flight writes must finish before a new segment can be opened.
     pub(crate) fn next_due_us(&self, has_ready_slot: bool) -> Option<u64> {
         match self.in_flight.front() {
             Some(oldest) => {
@@ -543,8 +546,9 @@ impl Log {
         self.options.inflight_frames_max
     }
 
-    /// The group commit policy. A disk write starts immediately if none is in flight, and otherwise
-    /// only if enough bytes are queued or the oldest write is overdue.
+    /// Returns whether the group commit policy starts a disk write now. If no write is in flight,
+    /// one starts immediately. Otherwise, one starts only if enough bytes are queued or the oldest
+    /// write is overdue.
     fn should_start(&self, now_us: u64) -> bool {
         if self.queue.is_empty() || self.in_flight.len() >= self.frames_max() {
             return false;
@@ -568,8 +572,8 @@ impl Log {
         self.needs_note() && now_us >= self.note_due_us()
     }
 
-    /// Pops appends that change nothing from the front of the queue. They complete with the newest
-    /// in-flight disk write, or immediately if there is none.
+    /// Removes no-op appends from the front of the queue. They complete together with the newest
+    /// in-flight disk write, or immediately if none is in flight.
     fn skip_empty_writes(&mut self, acknowledged: &mut Acknowledged) {
         while let Some(Queued::End(write)) = self.queue.front() {
             match self.in_flight.back_mut() {
@@ -644,7 +648,7 @@ impl Log {
     }
 
     /// Moves as many queued items to `staged` as fit in one disk write. Returns the number of the
-    /// caller's last append that this write completes.
+    /// last append that is completed by this disk write, if any.
     fn stage(&mut self) -> Option<u64> {
         assert!(self.staged.is_empty());
         let limit = self.stage_limit();
@@ -681,9 +685,9 @@ impl Log {
         write
     }
 
-    /// Returns the size limit for the next disk write: the batch limit, or the segment's free space
-    /// minus its last block. That block is reserved for the NOTE frame that records the earlier
-    /// writes as durable.
+    /// Returns the size limit for the next disk write. This is the batch limit or the segment's
+    /// free space minus one block, whichever is smaller. The last block is reserved for a NOTE
+    /// frame, which records that the earlier writes are durable.
     fn stage_limit(&self) -> usize {
         let left = self.writer.bytes_left() - BLOCK_BYTES as u64;
         usize::try_from(left).expect("a slot is at most 1 GiB").min(self.options.batch_limit())
@@ -738,7 +742,8 @@ impl Log {
         built
     }
 
-    /// Returns the sequence number up to which a frame built now declares earlier frames durable.
+    /// Returns the durability watermark for a new frame. The new frame declares all frames up to
+    /// this sequence number durable.
     fn watermark(&self) -> u64 {
         let is_mutant = mutant::is(Mutant::PromiseInFlight);
         if is_mutant { self.writer.last_seq() } else { self.durable_seq }
@@ -771,8 +776,10 @@ impl Log {
         self.staged.clear();
     }
 
-    /// Asserts that no frame is recorded as durable before it is, that every in-flight frame is
-    /// tracked, and that the log start is not beyond the last entry.
+    /// Asserts the log's invariants:
+    /// - A frame is recorded as durable only after it has become durable.
+    /// - Every in-flight frame is tracked.
+    /// - The log start is at or before the last entry.
     pub(crate) fn assert_invariants(&self) {
         let built_seq = self.writer.last_seq();
         assert!(self.watermark_seq <= self.durable_seq);
@@ -799,7 +806,7 @@ impl Log {
     }
 }
 
-/// Returns whether a deliberate bug for mutation testing is enabled that acknowledges writes before
+/// Returns true if mutation testing has enabled a deliberate bug that acknowledges writes before
 /// they complete.
 fn acknowledges_early() -> bool {
     mutant::is(Mutant::AckInFlight) || mutant::is(Mutant::AckOutOfOrder)

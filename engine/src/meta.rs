@@ -42,7 +42,7 @@ pub(crate) struct Loaded {
     pub(crate) meta: Meta,
     /// Whether the `META` file holds two intact copies of the metadata.
     pub(crate) has_both_copies: bool,
-    /// The check that the file failed, if one copy is corrupt.
+    /// If one of the two copies in `META` is corrupt, the integrity check that failed.
     pub(crate) damage: Option<Check>,
 }
 
@@ -123,8 +123,8 @@ pub(crate) fn decode(file: &[u8]) -> Result<Loaded, MetaError> {
     if let Ok(meta) = decode_once(second) {
         return Ok(Loaded { meta, has_both_copies: false, damage });
     }
-    // The checksum at the start of `META` covers both copies, so verify the first copy by
-    // reconstructing the second from it.
+    // Try the first copy of the metadata on its own. The checksum at the start of `META` covers
+    // both copies, so rebuild the second copy from the first and verify the result.
     let mut reconstructed = first.repeat(2);
     if first.len() > META_HEADER_BYTES {
         let (_, copy) = reconstructed.split_at_mut(first.len());

@@ -15,15 +15,15 @@ use std::sync::OnceLock;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Mutant {
-    /// A log write is acknowledged together with its predecessor while it is still in flight
-    /// (pitfall P1).
+    /// When a log write is acknowledged, the next write is acknowledged too, although it is still
+    /// in flight (pitfall P1).
     AckInFlight,
     /// A completed log write acknowledges earlier writes that are still in flight (pitfall P1).
     AckOutOfOrder,
     /// A log write records earlier writes as durable while they are still in flight (pitfalls P1,
     /// P2).
     PromiseInFlight,
-    /// An idle log does not write the empty NOTE frame that records its last write as durable
+    /// An idle log does not write a NOTE frame, so its last write is never recorded as durable
     /// (pitfall P12).
     NoNote,
     /// A failed write is treated as successful (pitfall P4).
@@ -39,7 +39,7 @@ pub enum Mutant {
     HeaderPaddingCounts,
     /// A new log file is used before its name is durable (pitfall P9).
     SlotDirNotSynced,
-    /// A checkpoint is reported durable before its file name is (pitfall P9).
+    /// A checkpoint is reported as durable before its directory entry is durable (pitfall P9).
     CheckpointDirNotSynced,
     /// A checkpoint is renamed before its content is durable (pitfall P9).
     CheckpointNotSynced,
@@ -53,8 +53,8 @@ pub enum Mutant {
     OpenWithoutSync,
     /// Recovery treats any invalid frame as the end of the log (pitfall P12).
     BadFrameIsEnd,
-    /// Recovery ignores a checkpoint's record of which log writes were durable, and so takes
-    /// corruption for a torn write (pitfall P12).
+    /// Recovery ignores the checkpoint field that records which log writes were durable. It
+    /// therefore mistakes corruption for a torn write (pitfall P12).
     CheckpointProvesNothing,
     /// Recovery ignores evidence in other log files that an invalid write had been durable (pitfall
     /// P12).
@@ -83,10 +83,11 @@ pub enum Mutant {
     ValuesLeftToCheckpoints,
     /// The location of values is reported while their write is in flight (pitfall P1).
     ValuesAnnouncedInFlight,
-    /// The values of an aborted snapshot install are dropped while a power loss could restore the
-    /// snapshot's file (pitfall P16).
+    /// The values of an aborted snapshot install are dropped too early: a power loss could still
+    /// restore the snapshot's file (pitfall P16).
     DroppedBeforeItsFile,
-    /// The log file of dropped values is freed while a write to it is in flight (pitfall P14).
+    /// After snapshot values are dropped, their log file is freed while a write to that file is
+    /// still in flight (pitfall P14).
     DroppedInFlight,
     /// The garbage collector's writes wait behind queued snapshot values (pitfall P17).
     CleanerBehindSnapshot,
@@ -104,8 +105,8 @@ pub enum Mutant {
     ScrubUnpaced,
     /// Entries use the log files reserved for the hard state (pitfall P17).
     ReserveTaken,
-    /// On a full disk, entries that free space do not wait for checkpoints, and so exhaust the
-    /// reserved log files (pitfall P17).
+    /// On a full disk, space-freeing entries such as deletions are not throttled to the pace of
+    /// checkpoints. They therefore exhaust the reserved log files (pitfall P17).
     PaceIgnored,
     /// Log files are created although there is no space for the next checkpoint (pitfall P17).
     SlotsBeforeSpare,
@@ -113,11 +114,11 @@ pub enum Mutant {
     LimitIgnored,
     /// The entries of corrupt frames are treated as absent (pitfall P24).
     HoleSkipped,
-    /// A run of invalid frames is accepted as corrupt although only its first frame is proven to
-    /// have been durable (pitfall P12).
+    /// Recovery treats a whole run of invalid frames as once durable, although this is proven only
+    /// for the first frame (pitfall P12).
     HoleUnproven,
-    /// A run of invalid frames is accepted as repairable although only a checkpoint or another log
-    /// file proves that it had been durable (pitfall P12).
+    /// Recovery accepts a run of invalid frames as repairable on weak evidence: only a checkpoint
+    /// or another log file shows that the run had been durable (pitfall P12).
     HoleProvenElsewhere,
     /// Corrupt frames that replaced entries are treated as if they only appended (pitfall P24).
     ReplacementOverlooked,
@@ -200,7 +201,8 @@ impl Mutant {
     }
 }
 
-/// The process's mutant, set by [`Mutant::choose`] or by the first mutant check.
+/// The deliberate bug that is enabled in this process, if any. It is set by [`Mutant::choose`], or
+/// from the environment when the engine first checks for a mutant.
 #[cfg(feature = "mutants")]
 static CHOSEN: OnceLock<Option<Mutant>> = OnceLock::new();
 

@@ -58,7 +58,8 @@ pub struct Opened<D: Disk> {
 /// Receives the newest valid checkpoint while [`open_with`] verifies it, so that the file is read
 /// only once.
 pub trait CheckpointSink {
-    /// Starts the body of a checkpoint. Discard any earlier body, which turned out to be corrupt.
+    /// Starts the body of a checkpoint. If the sink has already received a body, it must discard
+    /// that body, because that checkpoint turned out to be corrupt.
     fn begin(&mut self, info: &CheckpointInfo);
 
     /// Receives the next bytes of the checkpoint's body. Each block is verified, but the body as a
@@ -174,8 +175,8 @@ struct Checkpoints {
     /// The valid checkpoints, newest first.
     good: Vec<CheckpointFile>,
     bad: Vec<(u64, Check)>,
-    /// Paths to delete: checkpoints older than the two retained ones, and unusable files of a
-    /// partially received snapshot.
+    /// The paths to delete. These are the checkpoints older than the two retained ones, and the
+    /// unusable files of a partially received snapshot.
     superseded: Vec<String>,
     /// The files received so far of an interrupted snapshot transfer, in order. That snapshot is
     /// newer than every checkpoint.
@@ -183,8 +184,9 @@ struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// The log files that cannot have been reused since the newest valid checkpoint became durable.
-    /// That checkpoint references them, and is retained until two newer ones are durable.
+    /// Returns log files that are known not to have been reused since the newest valid checkpoint
+    /// became durable. These are the files that store its values. They are safe because a
+    /// checkpoint is retained until two newer ones are durable.
     fn held(&self) -> &[u32] {
         match self.good.first() {
             Some(newest) if self.bad.len() < RETAINED_COUNT => newest.slots(),
@@ -239,8 +241,8 @@ impl Opening<'_> {
         Ok(meta)
     }
 
-    /// Rewrites `META` if only one of its two copies is intact. On a full disk, leaves that to the
-    /// next open.
+    /// Rewrites `META` if only one of its two copies is intact. If the disk is full, the repair is
+    /// left to the next startup.
     fn repair_meta(&mut self, meta: &Meta) -> Result<(), OpenError> {
         if !self.needs_meta_repair || meta::is_too_large_for_copy(meta) {
             return Ok(());
@@ -384,8 +386,9 @@ impl Opening<'_> {
         Ok(found)
     }
 
-    /// Finds the snapshot parts that a transfer can resume from: those of the newest snapshot, up
-    /// to the first missing or corrupt one. Parts only save time, so all others are deleted.
+    /// Finds the stored parts of an interrupted snapshot transfer, so that the transfer can resume.
+    /// Keeps the parts of the newest snapshot, up to the first missing or corrupt part. All other
+    /// parts are marked for deletion, which is safe because parts only save transfer time.
     fn parts(
         &mut self,
         meta: &Meta,
@@ -494,8 +497,8 @@ impl Opening<'_> {
         ))
     }
 
-    /// Checks that every log file referenced by a checkpoint exists. This detects a missing last
-    /// file, which leaves no gap in the numbering.
+    /// Checks that every log file referenced by a checkpoint exists. This also detects the loss of
+    /// the highest-numbered file, which leaves no gap in the numbering.
     fn check_referenced_slots(
         &self,
         files: &[FileId],
@@ -509,8 +512,8 @@ impl Opening<'_> {
         }
     }
 
-    /// Reads the list of log files that store a checkpoint's values, from the start of the
-    /// checkpoint.
+    /// Reads the slot table at the start of a checkpoint. The table lists the log files that store
+    /// the checkpoint's values.
     fn checkpoint_slots(
         &mut self,
         header: &CheckpointHeader,

@@ -6,8 +6,8 @@ use crate::format::{
     SLOT_BYTES_MIN,
 };
 
-/// Upper limit for `clean_below_percent`. Above this limit, copying a log file's live values costs
-/// more than it frees, and files of large values never get fuller.
+/// The upper limit for `clean_below_percent`. Above it, copying the live values out of a log file
+/// costs more than it frees. Also, files that hold large values never get fuller than this.
 const CLEAN_BELOW_PERCENT_MAX: u8 = 70;
 /// How recovery handles entries that had been durable but are now corrupt.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
@@ -15,9 +15,9 @@ pub enum OnDamage {
     /// Reject the directory with [`OpenError::Damaged`].
     #[default]
     Refuse,
-    /// If the affected entries are known exactly, report them as [`crate::FaultyRange`] and
-    /// continue. The entries count as present, reading them fails, and the caller repairs them.
-    /// Otherwise reject the directory.
+    /// Report the corrupt entries as [`crate::FaultyRange`] and continue, if it is known exactly
+    /// which entries are affected. They count as present, but reading them fails until the caller
+    /// repairs them. If the affected entries are not known exactly, reject the directory.
     HandUp,
 }
 
@@ -34,8 +34,8 @@ pub struct Options {
     /// Entries are batched into log writes of up to this size. A single larger entry may produce a
     /// write of up to a quarter of `slot_bytes`.
     pub frame_bytes_max: usize,
-    /// Another log write starts, however little is queued, once the oldest write has been in flight
-    /// for this long.
+    /// If the oldest log write has been in flight for this long, another write starts even if
+    /// little data is queued.
     pub overdue_us: u64,
     /// After the log has been idle for this long, it writes an empty NOTE frame that records the
     /// earlier writes as durable.
@@ -47,8 +47,9 @@ pub struct Options {
     /// Number of free, preallocated log files to keep ready, in addition to `slots_to_free` and
     /// `slots_to_keep`; at least 1.
     pub slots_ready: usize,
-    /// The garbage collector runs while the log files retained only for their values are less than
-    /// this percent live. At most 70; 0 disables garbage collection.
+    /// The garbage collection threshold. It applies to the log files that are retained only for
+    /// their values: the collector runs while less than this percentage of their bytes is live. At
+    /// most 70; 0 disables garbage collection.
     pub clean_below_percent: u8,
     /// The garbage collector's base copy rate. Foreground writes increase it.
     pub clean_bytes_per_second: u64,
@@ -65,11 +66,11 @@ pub struct Options {
     pub space_bytes_max: u64,
     /// How recovery handles corrupt entries.
     pub on_damage: OnDamage,
-    /// Recovery returns the entries of this kind in [`crate::Recovered::marked`], for a caller that
-    /// needs them before it replays the log.
+    /// An entry kind that the caller needs to see before it replays the log. Recovery returns the
+    /// entries of this kind in [`crate::Recovered::marked`].
     pub marked_kind: Option<u8>,
-    /// Seeds the random values (salts) that distinguish a segment's data from stale data in a
-    /// reused file. Must differ between any two opens of a directory.
+    /// The seed for salts. A salt is a random value that distinguishes a segment's data from stale
+    /// data in a reused file. The seed must be different each time the directory is opened.
     pub seed: [u64; 2],
 }
 
@@ -99,13 +100,14 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Maximum payload of one entry. The write of such an entry fills a quarter of a log file.
+    /// Returns the maximum payload size of one entry, in bytes. An entry of this size takes up a
+    /// quarter of a log file.
     pub fn entry_bytes_max(&self) -> usize {
         self.frame_limit() - FRAME_HEADER_BYTES - RECORD_HEADER_BYTES - RECORD_ALIGN_BYTES
     }
 
-    /// The smallest valid `space_bytes_max`: the log file being written, the ready and reserved log
-    /// files, and one file's worth for checkpoints.
+    /// Returns the smallest valid `space_bytes_max`. It covers the log file being written, the
+    /// ready and reserved log files, and the size of one more file for checkpoints.
     pub fn space_bytes_min(&self) -> u64 {
         let slots = self.slots_ready + self.slots_to_free + self.slots_to_keep + 2;
         self.slot_bytes.saturating_mul(slots as u64)

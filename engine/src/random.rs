@@ -1,5 +1,5 @@
-//! The random generator for salts, the values that distinguish the data of a segment or checkpoint
-//! from stale data in a reused file.
+//! The random generator for salts. A salt distinguishes the data of a segment or checkpoint from
+//! stale data in a reused file.
 
 /// A `SplitMix64` generator with a 128-bit seed.
 #[derive(Clone, Debug)]

@@ -33,12 +33,14 @@ use crate::segment::slots::SlotTable;
 use crate::types::{Entry, ValueRequest};
 use crate::values::read::{CachePolicy, Reader, Span, ValuesRead};
 
-/// Log writes (frames) that are adjacent on disk are fetched in one read, up to this size.
+/// The maximum size of one disk read of log entries. Log writes (frames) that are adjacent on disk
+/// are fetched together, up to this size.
 const SPAN_BYTES_MAX: usize = 1 << 20;
 /// Maximum checkpoint body bytes returned by one read.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// The parts of the engine that reads use.
+/// The engine components that a read needs: the log, the value caches, the log files, the
+/// checkpoints, the disk and the event queue.
 pub(crate) struct Context<'a> {
     pub(crate) log: &'a Log,
     pub(crate) reader: &'a Reader,
@@ -48,14 +50,16 @@ pub(crate) struct Context<'a> {
     pub(crate) events: &'a mut Vec<Event>,
 }
 
-/// The reads in progress.
+/// The read requests in progress, for entries, values and checkpoint bodies.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// Reads waiting for the disk, keyed by the number in their I/O tag.
+    /// Read requests that are waiting for the disk. The key is the number in the disk operation's
+    /// tag.
     waiting: BTreeMap<u64, Read>,
-    /// Entry reads that have not started, or whose entries are still queued for writing.
+    /// Requests for entries that have not started yet, or that are waiting because the entries are
+    /// still queued for writing.
     pending: Vec<EntryRead>,
-    /// Value requests with outstanding disk reads, by request number.
+    /// Requests for values that are waiting for the disk, by request number.
     values: BTreeMap<u64, ValuesRead>,
     values_read: u64,
     next: u64,
@@ -88,8 +92,8 @@ struct BodyRead {
     id: u64,
     index: u64,
     salt: u64,
-    /// Size of the checkpoint's content: the list of referenced log files, then the body. `offset`
-    /// also counts from the start of that list.
+    /// The size of the checkpoint's content, in bytes. The content is a list of referenced log
+    /// files, followed by the body. `offset` also counts from the start of that list.
     body_bytes: u64,
     offset: u64,
     bytes: usize,
@@ -159,8 +163,8 @@ impl Reads {
         context.events.push(Event::Values { id: read.id, results: read.finish() });
     }
 
-    /// Completes the pending entry reads that memory can serve, and submits disk reads for the
-    /// rest.
+    /// Advances the pending requests for entries. Completes those that can be served from memory,
+    /// and submits disk reads for the rest.
     pub(crate) fn advance(&mut self, context: &mut Context<'_>) {
         for mut read in std::mem::take(&mut self.pending) {
             read.restart(context.log);
@@ -413,7 +417,7 @@ impl EntryRead {
     }
 }
 
-/// The entry records of a frame that no later record of that frame replaces.
+/// Returns a frame's entry records, except those that a later record in the same frame replaces.
 fn live_records(records: &[Record]) -> Vec<&Record> {
     let mut live: Vec<&Record> = Vec::with_capacity(records.len());
     for record in records {
@@ -436,7 +440,8 @@ fn is_repair(record: &Record) -> bool {
     matches!(record.kind, RecordKind::Repair(_))
 }
 
-/// The frames, starting at `first`, that are contiguous on disk and can be fetched in one read.
+/// Returns the frames to fetch in one disk read: `first`, and the needed frames that directly
+/// follow it on disk.
 fn span_of(first: FrameRef, log: &Log, last: u64) -> Vec<FrameRef> {
     let mut span: Vec<FrameRef> = Vec::new();
     let mut bytes = 0;

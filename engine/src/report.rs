@@ -49,11 +49,11 @@ pub struct Report {
     pub holes: Vec<(Hole, HoleFate)>,
     /// Whether a peer's snapshot replaced the log.
     pub was_reset: bool,
-    /// The check that one of the two copies in `META` failed. Recovery used the other copy and
-    /// rewrote the file.
+    /// Set if one of the two copies in `META` was corrupt; names the check that failed. Recovery
+    /// used the other copy and rewrote the file.
     pub meta_damage: Option<Check>,
-    /// The new path and failed check of each corrupt checkpoint that recovery renamed and kept for
-    /// inspection.
+    /// The corrupt checkpoints that recovery renamed and kept for inspection. Each item is the new
+    /// path and the check that failed.
     pub quarantined: Vec<(String, Check)>,
     /// Unrecognized files, which recovery left untouched.
     pub unknown: Vec<String>,

@@ -41,7 +41,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// continuously.
 const PASS_US_MIN: u64 = 3_600_000_000;
 
-/// The parts of the engine that the scrubber uses.
+/// The engine components that the scrubber needs: the directory's metadata, the log files, the
+/// checkpoints and the disk.
 pub(crate) struct Context<'a> {
     pub(crate) meta: &'a Meta,
     pub(crate) slots: &'a SlotTable,
@@ -96,8 +97,8 @@ struct ChunkRead {
     is_in_flight: bool,
 }
 
-/// The bytes read, filled with [`UNREADABLE`] where a read failed, and the offsets of the
-/// unreadable blocks.
+/// The result of reading a chunk: its bytes and the offsets of unreadable blocks. Bytes that could
+/// not be read are set to [`UNREADABLE`].
 #[derive(Debug, Default)]
 struct ReadBytes {
     bytes: Vec<u8>,
@@ -221,8 +222,8 @@ impl Pass {
         self.target = self.target.take().filter(|target| target.still_exists(context));
     }
 
-    /// The next chunk to scrub, from the current segment or checkpoint or else the next one. `None`
-    /// at the end of the pass.
+    /// Returns the next chunk to scrub. Moves on to the next segment or checkpoint when the current
+    /// one is finished. Returns `None` at the end of the scrub pass.
     fn next_chunk(&mut self, context: &Context<'_>) -> Option<ChunkRead> {
         loop {
             if let Some((offset, bytes)) = self.target.as_ref().and_then(Target::next_chunk) {

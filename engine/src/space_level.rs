@@ -9,9 +9,10 @@
 //! ```
 //!
 //! An entry that frees space is itself written to the log, and its slot is freed only two
-//! checkpoints later. Such entries are therefore limited to half a slot, counted from when space
-//! became low or the newest durable checkpoint began. The log after the older checkpoint then stays
-//! about one slot long, so the reserve never runs out, however little the entries free.
+//! checkpoints later. Such entries therefore have a budget of half a slot. The budget starts when
+//! space becomes low, and restarts at the beginning of each checkpoint that becomes durable. The
+//! log after the older checkpoint then stays about one slot long. So the reserve never runs out,
+//! even if the entries free very little.
 
 use crate::mutant::{self, Mutant};
 use crate::types::SpaceLevel;
@@ -34,8 +35,8 @@ pub(crate) struct SpaceInputs {
 pub(crate) struct SpaceGauge {
     room: SpaceLevel,
     slot_bytes: u64,
-    /// Log bytes written when the current budget began. While space is low, the budget allows half
-    /// a log file of space-freeing entries.
+    /// The total of log bytes written when the current low-space budget began. While space is low,
+    /// this budget allows half a log file of entries that free space, such as deletions.
     budget_start: u64,
 }
 
@@ -48,8 +49,8 @@ impl SpaceGauge {
         self.room
     }
 
-    /// Bytes of space-freeing entries that may be written before the next checkpoint. Meaningful
-    /// only while space is low.
+    /// Returns the remaining budget, in bytes, for entries that free space, such as deletions. The
+    /// next checkpoint renews the budget. Meaningful only while space is low.
     pub(crate) fn budget_bytes_left(&self, consumed_bytes: u64) -> u64 {
         (self.slot_bytes / 2).saturating_sub(consumed_bytes - self.budget_start)
     }

@@ -146,8 +146,8 @@ pub struct CheckpointInfo {
     pub at: Position,
     /// Whether the checkpoint was received from a peer.
     pub installed: bool,
-    /// While the checkpoint is retained, so are the log entries after this position, which is not
-    /// beyond `at`.
+    /// The log entries after this position are retained as long as the checkpoint is. The position
+    /// is at or before `at`.
     pub keeps_after: Position,
     /// Size of the checkpoint's body.
     pub body_bytes: u64,
@@ -158,8 +158,8 @@ pub struct CheckpointInfo {
 }
 
 impl CheckpointInfo {
-    /// Size of the list of referenced log files that precedes the checkpoint's body, including
-    /// padding.
+    /// Returns the padded size of the slot table, in bytes. The table precedes the checkpoint's
+    /// body and lists the log files that store its values.
     pub(crate) fn table_bytes(&self) -> u64 {
         let bytes = u64::from(self.slots_count) * CHECKPOINT_SLOT_BYTES as u64;
         bytes.next_multiple_of(CHECKPOINT_SLOTS_ALIGN_BYTES as u64)
@@ -185,7 +185,8 @@ pub enum SpaceLevel {
     Full,
 }
 
-/// The component that wrote a batch of values outside the log, to a value segment.
+/// The producer of a batch of values. Such batches are written to value segments, outside the Raft
+/// log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ValuesOwner {
     /// The engine's caller wrote the batch while receiving a peer's snapshot.
@@ -196,9 +197,9 @@ pub(crate) enum ValuesOwner {
     Cleaner,
 }
 
-/// Identifies a state that the caller captured for a checkpoint, and lists the log files (slots)
-/// that stored its values at that time. Created by [`crate::Engine::value_slots`]; the default
-/// represents a state without values.
+/// A token for an application state that the caller captured for a checkpoint. It lists the log
+/// files (slots) that stored the state's values at that time. Created by
+/// [`crate::Engine::value_slots`]. The default represents a state without values.
 #[derive(Clone, Default, Debug)]
 pub struct ValueSlots {
     pub(crate) slots: Vec<u32>,
@@ -218,8 +219,8 @@ pub struct Meta {
     pub log_id: u128,
     /// The node ID.
     pub node: u64,
-    /// Random ID chosen when the directory is created, which distinguishes a wiped and recreated
-    /// directory from its predecessor.
+    /// A random ID chosen when the directory is created. If the directory is wiped and recreated,
+    /// the ID changes.
     pub incarnation: u128,
     /// The size of every log file, in bytes.
     pub slot_bytes: u64,

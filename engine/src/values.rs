@@ -1,5 +1,5 @@
-//! Values addressed by disk location: reading, caching, writing, and the garbage collection that
-//! compacts live values to free log files.
+//! Storage of values that are addressed by disk location. Covers reading, caching and writing
+//! values, and garbage collection, which compacts live values to free log files.
 
 pub(crate) mod batch;
 mod cache;

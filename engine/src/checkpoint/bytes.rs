@@ -153,8 +153,8 @@ impl CheckpointHeader {
     }
 }
 
-/// Encodes the slot table that precedes a checkpoint's body: the numbers of the slot files that
-/// store the checkpoint's values.
+/// Encodes the slot table, which precedes a checkpoint's body. The table lists the slot files
+/// (preallocated log files) that store the checkpoint's values.
 pub(crate) fn encode_slots(slots: &[u32]) -> Vec<u8> {
     let bytes = slots.len() * CHECKPOINT_SLOT_BYTES;
     let mut table = Vec::with_capacity(bytes.next_multiple_of(CHECKPOINT_SLOTS_ALIGN_BYTES));
@@ -259,8 +259,8 @@ pub(crate) struct Verifier {
     header_crc: u32,
     next: u64,
     blocks: crc32fast::Hasher,
-    /// Whether a corrupt block was skipped, which disables the check of the checksum over all
-    /// blocks.
+    /// Whether a corrupt block was skipped. If so, the combined checksum of all blocks cannot be
+    /// verified.
     has_gap: bool,
 }
 
@@ -269,8 +269,8 @@ impl Verifier {
         Verifier { header, header_crc, next: 0, blocks: crc32fast::Hasher::new(), has_gap: false }
     }
 
-    /// Skips the next block, which is corrupt, so that later blocks can be verified. Disables the
-    /// check of the checksum over all blocks.
+    /// Skips the next block, which is corrupt, so that later blocks can be verified. The combined
+    /// checksum of all blocks is then no longer verified.
     pub(crate) fn skip_block(&mut self) {
         assert!(!self.is_at_footer());
         self.next += 1;
@@ -287,8 +287,8 @@ impl Verifier {
         self.next == block_count(self.header.info.stored_bytes())
     }
 
-    /// Unverified bytes of the slot table, the list of slot files that precedes the checkpoint's
-    /// body.
+    /// Returns how many bytes of the slot table are still unverified. The table precedes the
+    /// checkpoint's body and lists the log files that store its values.
     fn table_left(&self) -> usize {
         let seen = self.next * CHECKPOINT_BLOCK_BODY_BYTES as u64;
         let left = self.header.info.table_bytes().saturating_sub(seen);

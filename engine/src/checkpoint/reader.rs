@@ -50,7 +50,8 @@ pub(crate) fn chunks(body_bytes: u64) -> impl Iterator<Item = (u64, usize)> {
     (0..count).map(move |number| chunk_from(number * CHUNK_BLOCKS, body_bytes))
 }
 
-/// The (offset, length) of the next file range that `verifier` must be given.
+/// Returns the (offset, length) of the next range of the checkpoint file to read and pass to
+/// `verifier`.
 pub(crate) fn next_chunk(verifier: &Verifier, body_bytes: u64) -> (u64, usize) {
     if verifier.is_at_footer() {
         return (footer_offset(body_bytes), CHECKPOINT_HEADER_BYTES);

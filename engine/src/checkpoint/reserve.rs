@@ -121,9 +121,9 @@ impl Spare {
         }
     }
 
-    /// Whether checkpoint space cannot be reserved: the last attempt to allocate the spare file
-    /// found the disk full, or a copy-on-write file system has too little free space for
-    /// overwrites.
+    /// Returns true if the disk is too full to reserve space for the next checkpoint. Either the
+    /// last allocation of the reserve file failed, or a copy-on-write file system is low on space
+    /// for overwrites.
     pub(crate) fn is_starved(&self) -> bool {
         self.is_low_for_overwrites || self.retry_at_us.is_some() && self.is_too_small()
     }
@@ -172,7 +172,7 @@ impl Spare {
         self.poll = if free_bytes.is_some() { next } else { FreeSpacePoll::Never };
     }
 
-    /// Extends the spare file to 25% more than the next checkpoint is expected to need.
+    /// Extends the reserve file to the expected size of the next checkpoint plus 25%.
     fn grow(&mut self, from: SpareFile, disk: &mut dyn Disk) {
         let bytes = self.needed_bytes.saturating_add(self.needed_bytes / 4);
         self.state = State::Growing { from, bytes };

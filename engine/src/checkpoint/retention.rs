@@ -33,8 +33,8 @@ pub(crate) struct CheckpointFile {
     file: FileId,
     /// The numbers of the slot files that store this checkpoint's values, ascending.
     slots: Vec<u32>,
-    /// Orders the checkpointed state relative to value writes (see [`ValueSlots`]); 0 if the
-    /// checkpoint was written before the engine was opened.
+    /// A number that tells which value writes came before this checkpoint's state was captured (see
+    /// [`ValueSlots`]). It is 0 if the checkpoint was written before the engine was opened.
     capture_seq: u64,
     pins: u32,
     readers: u32,
@@ -56,7 +56,8 @@ impl CheckpointFile {
         &self.slots
     }
 
-    /// The number that orders the checkpointed state relative to value writes; see [`ValueSlots`].
+    /// Returns a number that tells which value writes came before this checkpoint's state was
+    /// captured; see [`ValueSlots`].
     pub(crate) fn capture_seq(&self) -> u64 {
         self.capture_seq
     }
@@ -85,8 +86,8 @@ impl CheckpointFile {
 enum Removal {
     Remove(String),
     RemovePart(String),
-    /// Syncs the directory, which makes the unlinking of a partially received snapshot's files
-    /// durable.
+    /// Syncs the directory after the files of a partially received snapshot were unlinked. This
+    /// makes their deletion durable.
     SyncAfterParts,
     Shrink(FileId, u64),
     Close(FileId),
@@ -102,8 +103,8 @@ pub(crate) struct Retained {
     infos: Vec<CheckpointInfo>,
     /// The files (parts) received so far of one incoming snapshot, in order.
     parts: Vec<CheckpointFile>,
-    /// Slot files that must not be reused yet: a deleted part of an incoming snapshot references
-    /// them, and the deletion is not durable.
+    /// Log files (slots) that hold values of a discarded incoming snapshot. They must not be reused
+    /// until the deletion of the snapshot's files is durable.
     deleting_part_slots: BTreeSet<u32>,
     removals: VecDeque<Removal>,
     /// The deletion step in flight.
@@ -133,8 +134,8 @@ impl Retained {
         self.infos.first().copied()
     }
 
-    /// The position up to which the log can be purged: every retained checkpoint covers the entries
-    /// up to there, and none needs them kept in the log. `None` with fewer than two checkpoints.
+    /// Returns the position up to which the log can be purged. No retained checkpoint needs the
+    /// entries up to that position. Returns `None` if there are fewer than two checkpoints.
     pub(crate) fn purgeable_upto(&self) -> Option<Position> {
         if mutant::is(Mutant::SlotFreedEarly) {
             return self.newest().map(|info| info.keeps_after);
@@ -145,8 +146,9 @@ impl Retained {
             .map(|info| info.keeps_after)
     }
 
-    /// The lowest [`ValueSlots`] capture number among the retained checkpoints, which identifies
-    /// the oldest state that recovery may load. `None` with fewer than two checkpoints.
+    /// Identifies the oldest state that recovery may load: returns the lowest `capture_seq` (see
+    /// [`ValueSlots`]) of any retained checkpoint. Returns `None` if there are fewer than two
+    /// checkpoints.
     pub(crate) fn oldest_capture_seq(&self) -> Option<u64> {
         let oldest = self.kept.iter().map(|kept| kept.capture_seq).min();
         oldest.filter(|_| self.kept.len() >= RETAINED_COUNT)
@@ -338,8 +340,8 @@ impl Retained {
         let removal = self.removing.take().expect("a deletion step is in flight");
         let is_part = |removal: &Removal| matches!(removal, Removal::RemovePart(_));
         match (removal, result) {
-            // A snapshot part whose unlink failed would reappear after a restart, so the slot files
-            // that it references must not be reused yet.
+            // The unlink of a snapshot file failed, so the file would reappear after a restart. The
+            // log files that store its values must not be reused yet.
             (removal @ Removal::SyncAfterParts, Ok(_)) if self.failed.iter().any(is_part) => {
                 self.retry_later(now_us, removal);
             }
@@ -388,15 +390,15 @@ mod tests {
         CheckpointFile::new(info, 0, FileId(7), ValueSlots { slots, capture_seq: 0 })
     }
 
-    /// Starts the next deletion step, if one is due, and returns whether that step unlinks a file
-    /// of a partially received snapshot.
+    /// Starts the next deletion step, if one is due. Returns whether that step unlinks a file of an
+    /// incoming snapshot.
     fn step(retained: &mut Retained, now_us: u64) -> Option<bool> {
         retained.advance(now_us, &mut SimDisk::new(1, SimFaults::none()).handle());
         retained.removing.as_ref().map(|removal| matches!(removal, Removal::RemovePart(_)))
     }
 
-    /// Regression: unlinking a part of an incoming snapshot failed, but its slot files were reused,
-    /// so after a restart the part referenced overwritten data.
+    /// Regression: a file of an incoming snapshot could not be unlinked, but the log files with its
+    /// values were reused. After a restart, the snapshot file referenced overwritten data.
     #[test]
     fn part_slots_are_retained_until_unlink_succeeds_on_full_disk() {
         let mut retained = Retained::new(Vec::new(), vec![part(vec![4]), part(vec![])]);

@@ -36,8 +36,7 @@ const _: () = assert!(CHUNK_BYTES as u64 == CHUNK_BLOCKS * CHECKPOINT_BLOCK_BYTE
 const WRITES_MAX: usize = 1;
 /// Maximum full chunks queued for the disk before the writer applies backpressure.
 const WAITING_MAX: usize = 2;
-/// Bytes added to the file's allocation when the checkpoint outgrows the size that the caller
-/// announced.
+/// How many bytes the file grows by when the checkpoint exceeds its announced size.
 const GROWTH_BYTES: u64 = 64 << 20;
 
 /// The result of writing a checkpoint.
@@ -62,8 +61,8 @@ enum State {
     Failing,
     Closing,
     Removing,
-    /// Syncing the directory after deleting an aborted checkpoint that already had its final name.
-    /// The deletion must be durable before the slot files that the checkpoint references are freed.
+    /// Syncing the directory after deleting a checkpoint that was aborted after its rename. The
+    /// deletion must be durable before the log files with the checkpoint's values are freed.
     SyncingRemoval,
 }
 
@@ -85,14 +84,15 @@ pub(crate) struct CheckpointWriter {
     in_flight: usize,
     is_growing: bool,
     allocated: u64,
-    /// The original size of the preallocated file, while that file is being extended to the
-    /// checkpoint's announced size. The writer falls back to this size if the disk is full.
+    /// The original size of the preallocated checkpoint file. Set only while the file is being
+    /// extended to the announced size. If the disk is full, the writer falls back to the original
+    /// size.
     spare_bytes: Option<u64>,
 
     header: CheckpointHeader,
     slots: ValueSlots,
     blocks: crc32fast::Hasher,
-    /// The buffer in which the next write's checkpoint blocks are assembled.
+    /// The buffer that collects checkpoint blocks for the next disk write.
     fill: AlignedBuf,
     sealed_in_fill: u64,
     sealed: u64,
@@ -469,8 +469,8 @@ impl CheckpointWriter {
     }
 
     fn continue_filling(&mut self, disk: &mut dyn Disk) {
-        // Nothing is submitted after a file extension, so the extension is complete once no
-        // operation is in flight.
+        // No operation is submitted while the file is being extended. The extension is therefore
+        // complete once nothing is in flight.
         if self.is_growing && self.in_flight == 0 {
             self.is_growing = false;
             self.spare_bytes = None;

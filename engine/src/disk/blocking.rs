@@ -26,8 +26,8 @@ pub(crate) struct Blocking<'a> {
     /// The directory name used in error messages.
     dir: String,
     next: u64,
-    /// Completions that arrived during a blocking wait but belong to asynchronous operations of
-    /// other engine components.
+    /// Completions for the asynchronous operations of other engine components. They arrived during
+    /// a blocking wait, and are kept for their owners.
     other_completions: Vec<Completion>,
     completions: Vec<Completion>,
     /// Results not yet collected, by operation number.

@@ -137,9 +137,9 @@ pub(super) fn open_flags(mode: OpenMode, direct: bool) -> OFlags {
 
 /// Returns the flags for retrying an open after `O_DIRECT` was rejected.
 ///
-/// The kernel creates the directory entry before it checks `O_DIRECT`, so a rejected creation
-/// leaves an empty file and the retry omits `O_EXCL`. The file cannot have existed earlier, or the
-/// first attempt would have failed with EEXIST.
+/// The kernel creates the directory entry before it checks `O_DIRECT`. A rejected creation
+/// therefore leaves an empty file, so the retry omits `O_EXCL`. The file cannot have existed
+/// earlier, or the first attempt would have failed with EEXIST.
 pub(super) fn reopen_flags(mode: OpenMode) -> OFlags {
     match mode {
         OpenMode::Existing => OPEN_FLAGS,
@@ -158,8 +158,9 @@ fn bytes_of(stat: &fs::Stat) -> io::Result<u64> {
         .map_err(|_| io::Error::other(format!("the file reports a size of {bytes} bytes")))
 }
 
-/// Converts the errno of a failed open. Descriptor exhaustion names the limit to raise. For a new
-/// file it is reported as `QuotaExceeded`, so that the caller retries as on a full disk.
+/// Converts the errno of a failed open into an error. If file descriptors ran out, the message
+/// names the limit to raise. For a new file, that error has the kind `QuotaExceeded`, so that the
+/// caller retries as on a full disk.
 pub(super) fn open_error(errno: Errno, mode: OpenMode) -> io::Error {
     let why = match errno {
         Errno::MFILE => {
@@ -189,8 +190,8 @@ pub(super) fn short_write(written: usize, wanted: usize) -> io::Error {
     )
 }
 
-/// Converts a file name to a string. The engine's names are ASCII, so a name that is not UTF-8
-/// belongs to a foreign file, which is reported rather than skipped.
+/// Converts a file name to a string. The engine uses only ASCII names, so a name that is not UTF-8
+/// belongs to a foreign file. Such a name is an error and is not skipped.
 fn utf8_name(name: &[u8]) -> io::Result<String> {
     String::from_utf8(name.to_vec()).map_err(|_| {
         let shown = OsStr::from_bytes(name).display();

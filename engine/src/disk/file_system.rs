@@ -96,7 +96,7 @@ pub(super) fn disable_copy_on_write(dir: &OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns a warning for the log if the file system of `dir` can lose synced data on power loss.
+/// Returns a warning message if the file system of `dir` can lose synced data on power loss.
 pub(super) fn warning(dir: &File) -> io::Result<Option<String>> {
     if FileSystem::of(dir)?.is_memory() {
         return Ok(Some(

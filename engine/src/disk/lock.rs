@@ -50,8 +50,9 @@ impl DirLock {
         DirLock::acquire_with(dir, &mut |_| ControlFlow::Continue(()))
     }
 
-    /// Like [`DirLock::acquire`], but calls `on_wait` once a second while waiting for the I/O of an
-    /// exited process, which can take as long as the device does. `on_wait` can abort the wait.
+    /// Like [`DirLock::acquire`], but reports progress. An exited process holds the lock until the
+    /// device completes its I/O. During that wait, `on_wait` is called once a second and can abort
+    /// the wait.
     ///
     /// Errors: [`OpenError::Locked`] if the holder is still running after two seconds.
     /// [`OpenError::Io`] if the wait was aborted or exceeded ten minutes.
@@ -263,8 +264,9 @@ mod tests {
         }
     }
 
-    /// Regression: when a data directory was created, the parent of a relative path like `data` was
-    /// never synced, and of several new directories only the deepest was.
+    /// Regression: creating a data directory did not sync all parent directories. The parent of a
+    /// relative path like `data` was never synced. If several nested directories were created, only
+    /// the deepest one was synced.
     #[test]
     fn every_path_component_is_paired_with_its_parent() {
         let parents = |dir| names(Path::new(dir)).map(|(_, parent)| parent).collect::<Vec<_>>();

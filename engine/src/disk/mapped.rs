@@ -25,7 +25,7 @@ pub(super) struct OpenFile {
     pub(super) bytes: u64,
 }
 
-/// The one file range that is memory-mapped at a time. All files share this window.
+/// The file range that is currently memory-mapped. All files share this one window.
 #[derive(Default, Debug)]
 pub(super) struct Window {
     /// The file and byte offset at which the window starts.

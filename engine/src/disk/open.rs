@@ -63,9 +63,9 @@ pub enum AnyDisk {
 }
 
 impl AnyDisk {
-    /// Registers a completion signal, for a caller that also waits on sockets and so cannot use
-    /// [`Disk::wait`]. After a [`Disk::poll`] that returned nothing, `completed` is raised as soon
-    /// as another poll is due. The signal may also be raised spuriously.
+    /// Registers a signal for disk completions. This is for callers that also wait on sockets, and
+    /// so cannot use [`Disk::wait`]. After a [`Disk::poll`] that returned nothing, `completed` is
+    /// raised as soon as the caller should poll again. The signal may also be raised spuriously.
     ///
     /// Requires: no signal is registered yet, and no operation is in flight.
     pub fn signal(&mut self, completed: Signal) -> io::Result<()> {
@@ -77,13 +77,13 @@ impl AnyDisk {
 }
 
 /// Opens the data directory, which must exist. If [`Backend::Auto`] fell back to system calls, also
-/// returns the reason, for the log.
+/// returns the reason, for the caller to log.
 pub fn open_disk(dir: &Path, backend: Backend) -> Result<(AnyDisk, Option<String>), OpenDiskError> {
     open_with(dir, backend, |dir| UringDisk::open(dir, UringOptions::default()))
 }
 
-/// Returns a warning for the log if the file system of `dir` can lose synced data on power loss.
-/// Returns `None` if that cannot be determined.
+/// Returns a warning message if the file system of `dir` can lose synced data on power loss.
+/// Returns `None` if it cannot, or if that is unknown.
 pub fn durability_warning(dir: &Path) -> Option<String> {
     file_system::warning(&std::fs::File::open(dir).ok()?).ok()?
 }

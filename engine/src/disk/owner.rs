@@ -1,5 +1,6 @@
-//! Routes disk completions to the engine components that submitted the operations. An operation's
-//! tag has the component in its top byte, and a number chosen by the component in the rest.
+//! Routes each disk completion to the engine component that submitted the operation. The top byte
+//! of an operation's tag identifies the component. The other bytes hold a number that the component
+//! chooses.
 
 use crate::disk::Tag;
 use crate::types::CheckpointOrigin;
@@ -11,8 +12,8 @@ pub(crate) enum Owner {
     Frame(u64),
     /// A step of creating and zero-filling a new slot file.
     Slot,
-    /// A checkpoint writer, identified by the kind of checkpoint that it writes, and its step
-    /// number.
+    /// An operation of a checkpoint writer. The fields are the kind of checkpoint being written and
+    /// a step number.
     Checkpoint(CheckpointOrigin, u64),
     /// A read of entries or of a checkpoint.
     Read(u64),
@@ -24,7 +25,7 @@ pub(crate) enum Owner {
     Blocking(u64),
     /// The write of a VALUES frame, which stores values outside the Raft log.
     Values,
-    /// A garbage collector read from the slot file with this number.
+    /// A read by the garbage collector. The field is the number of the log file being read.
     Cleaner(u32),
     /// An operation on the spare file that reserves space for the next checkpoint.
     Spare,

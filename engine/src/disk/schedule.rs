@@ -34,8 +34,8 @@ const STRIDES: [u64; CLASSES] = [0, 1, 1, 2, 4, 4, 8, 16];
 /// The scheduling quantum. An operation is charged one stride per quantum, rounded up.
 const QUANTUM_BYTES: usize = 64 << 10;
 
-/// Log writes (commits) count as idle once the other I/O classes have transferred this many bytes
-/// since the last commit: about 10 ms of reading.
+/// How many bytes the other I/O classes must transfer after the last log write before log writes
+/// count as idle. This is about 10 ms of reading.
 const COMMIT_IDLE_BYTES: usize = 8 << 20;
 
 /// While log writes (commits) are active, the in-flight limits of all other I/O classes are divided
@@ -186,8 +186,9 @@ impl<T> Schedule<T> {
         };
         let class = match first(&OTHERS)? {
             class if !is_bulk(class) || self.has_bulk_capacity(class) => class,
-            // The next bulk operation does not fit the combined limit. Start only foreground reads,
-            // or smaller bulk operations could starve it.
+            // The next bulk operation does not fit the combined limit of the bulk classes. Start
+            // only foreground reads for now. Otherwise smaller bulk operations could starve the
+            // waiting one.
             _ => first(&[Class::Read])?,
         };
         self.start(class)

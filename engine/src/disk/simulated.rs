@@ -92,8 +92,8 @@ pub enum Unsynced {
 }
 
 /// What power loss does to an [`Unsynced`] change. A size change survives with [`Fate::New`] or
-/// [`Fate::Version`], and a directory entry only with [`Fate::New`]; any other fate undoes the
-/// change.
+/// [`Fate::Version`]. A directory entry change survives only with [`Fate::New`]. Any other fate
+/// undoes these two kinds of change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
     /// The newest unsynced state survives.
@@ -121,7 +121,8 @@ impl fmt::Debug for SimImage {
 /// The submission number of an operation, unique across all processes that use a disk.
 type OpNumber = u64;
 
-/// The operations that a sync covers: the earlier ones whose completions the process had polled.
+/// The operations that a sync makes durable. A sync covers an operation if the process polled its
+/// completion before submitting the sync.
 #[derive(Clone, Debug)]
 struct Covered {
     before: OpNumber,
@@ -246,8 +247,8 @@ impl SimDisk {
         SimImage(self.core.lock().volume.clone())
     }
 
-    /// Restores the disk to `image` and invalidates the current handle. A subsequent crash decides
-    /// the fate of the image's in-flight operations.
+    /// Restores the disk to `image` and invalidates the current handle. If a crash follows, it
+    /// decides which of the image's in-flight operations take effect.
     pub fn restore(&self, image: &SimImage) {
         let mut core = self.core.lock();
         core.forget_process();

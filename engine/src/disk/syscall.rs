@@ -29,11 +29,11 @@ use crate::buffer::AlignedBuf;
 /// Thread counts and I/O mode of the system call backend.
 #[derive(Clone, Copy, Debug)]
 pub struct SyscallOptions {
-    /// The number of threads dedicated to log writes, which limits how many run concurrently. At
-    /// least 1.
+    /// The number of threads dedicated to log writes; at least 1. This is also the maximum number
+    /// of concurrent log writes.
     pub commit_threads: usize,
-    /// The number of threads for all operations except log writes. At least 1; with 2, reads need
-    /// not wait for bulk I/O.
+    /// The number of threads for all operations except log writes; at least 1. With 2 or more
+    /// threads, reads need not wait for bulk I/O.
     pub other_threads: usize,
     /// Whether [`Disk::wait`] executes a log write on the calling thread, if no other log write is
     /// queued or running. This saves two thread switches if the caller waits soon after submitting.
@@ -110,8 +110,9 @@ impl Disk for SyscallDisk {
         op.assert_aligned();
         let mut state = self.shared.state.lock();
         state.schedule.push(class, op.device_bytes(), (tag, op));
-        // With inline commits, a lone log write is left for the caller's next `wait`. If a second
-        // one arrives, a worker takes the first, and the caller executes the second.
+        // With `inline_commits`, a single queued log write is left for the caller to execute in its
+        // next `wait`. If a second write arrives, a worker takes the first one, and the caller
+        // executes the second.
         let is_left_to_owner = self.inline_commits && state.schedule.is_lone_commit();
         drop(state);
         match class {
@@ -199,8 +200,9 @@ impl Drop for SyscallDisk {
     }
 }
 
-/// Derives the scheduler's limits from the thread counts. The commit limit is the number of commit
-/// threads. If there are several other threads, one is reserved for reads.
+/// Derives the I/O scheduler's limits from the thread counts. Each commit thread allows one
+/// concurrent log write. If there are at least two threads for other I/O, one of them is reserved
+/// for reads.
 fn limits(options: &SyscallOptions) -> Limits {
     let others = options.other_threads;
     let bulk = others.saturating_sub(1).max(1);
@@ -267,8 +269,8 @@ struct Shared {
 impl Wake for Shared {
     fn wake(&self) {
         if self.wake_flag.notify() {
-            // The thread in `wait` holds the lock from checking the flag until it sleeps, so taking
-            // the lock here prevents a lost wake-up.
+            // The thread in `wait` holds the state lock from the moment it checks the wake flag
+            // until it sleeps. Taking that lock here prevents a lost wake-up.
             drop(self.state.lock());
             self.owner.notify_one();
         }
@@ -304,8 +306,8 @@ impl Shared {
 
     /// Publishes a completion and wakes the thread that sleeps in `wait`, if any.
     ///
-    /// The calling worker picks up the operation that this completion unblocks, so no other worker
-    /// needs waking.
+    /// This completion may let a queued operation start. The calling worker runs that operation
+    /// itself, so no other worker needs waking.
     fn finish(&self, permit: Permit, completion: Completion) {
         let mut state = self.state.lock();
         state.schedule.finished(permit);

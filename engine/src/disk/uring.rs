@@ -73,16 +73,16 @@ const LIMITS: Limits = Limits {
 // Each operation uses one submission entry at a time, and the waker uses one more.
 const _: () = assert!(LIMITS.total() < SUBMISSION_ENTRIES as usize);
 
-/// Limits on the kernel's worker threads for blocking operations: for files, and for everything
-/// else.
+/// The maximum numbers of kernel worker threads that io_uring uses for blocking operations. The
+/// first limit is for file I/O, and the second for everything else.
 const KERNEL_WORKERS: [u32; 2] = [16, 2];
 
 /// The io_uring `user_data` of the poll request on the waker's eventfd.
 const WAKE: u64 = u64::MAX;
 
-/// The maximum number of `io_uring_enter` calls per poll. Allows a multi-step operation to finish
-/// if its steps complete inline, but bounds the loop if the kernel is short of memory and accepts
-/// nothing.
+/// The maximum number of `io_uring_enter` calls per poll. Several calls let a multi-step operation
+/// finish if its steps complete immediately. The limit ends the loop if the kernel is short of
+/// memory and accepts no requests.
 const ROUNDS_MAX: u32 = 4;
 
 /// How long a dropped disk waits for in-flight operations before it leaks them.
@@ -174,8 +174,8 @@ impl UringDisk {
         self.renew()
     }
 
-    /// Binds the ring to the calling thread. After a move to another thread, creates a new ring if
-    /// the disk is idle, and otherwise fails all operations.
+    /// Binds the ring to the calling thread. If the disk has moved from another thread and is idle,
+    /// creates a new ring. If it moved with operations in flight, fails all operations.
     fn attach(&mut self) {
         let here = thread::current().id();
         if self.owner == Some(here) || self.broken.is_some() {
@@ -258,11 +258,10 @@ impl UringDisk {
     }
 
     fn push(&mut self, entry: &Entry) {
-        // SAFETY: the entry is either the waker's poll, which points to no memory, or belongs to a
-        // `InFlightOp` in `self.table`. That value owns the memory that the entry points to, is not
-        // modified before its completion is reaped, and is not freed before then, not even by
-        // `Drop`. The entry's descriptors are owned by `self.dir`, `self.waker` or the same
-        // `InFlightOp`.
+        // SAFETY: the entry is either the waker's poll, which points to no memory, or belongs to an
+        // `InFlightOp` in `self.table`. That `InFlightOp` owns the memory that the entry points to.
+        // It is neither modified nor freed before its completion is reaped, not even by `Drop`. The
+        // entry's descriptors are owned by `self.dir`, `self.waker` or the same `InFlightOp`.
         let pushed = unsafe { self.ring.submission().push(entry) };
         pushed.expect("the submission queue fits all in-flight operations");
     }
@@ -288,7 +287,8 @@ impl UringDisk {
         Entered::Returned
     }
 
-    /// Returns whether entries await submission or the kernel may have completions to deliver.
+    /// Returns true if `io_uring_enter` should be called: entries await submission, or the kernel
+    /// may have completions to deliver.
     ///
     /// Do not loop on this condition. If a completion races with the task work that delivers it,
     /// the kernel can set the `taskrun` flag after that work has cleared it. The flag then stays
@@ -517,8 +517,8 @@ impl Wake for Waker {
     }
 }
 
-/// The operations that are submitted or about to be, at stable addresses. An operation's index is
-/// its `user_data`.
+/// Owns the operations that are submitted to the ring or about to be, and keeps them at stable
+/// addresses. An operation's index in this table is its io_uring `user_data`.
 struct Table {
     in_flight_ops: Vec<Option<InFlightOp>>,
     vacant: Vec<usize>,

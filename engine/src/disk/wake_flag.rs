@@ -1,4 +1,5 @@
-//! An atomic wake-up flag that lets wakers skip the system call unless the disk's owner is asleep.
+//! An atomic flag for waking the thread that owns the disk. It lets other threads skip the wake-up
+//! system call unless the owner is asleep.
 //!
 //! The flag is idle, waiting (the owner is asleep or about to sleep), or notified. A waker swaps in
 //! *notified* and learns from the old state whether the owner needs waking. The owner sleeps only

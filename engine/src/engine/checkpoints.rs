@@ -43,8 +43,9 @@ impl<D: Disk> Engine<D> {
         })
     }
 
-    /// Streams the bodies of the snapshot parts that an earlier process received, in order. Blocks,
-    /// so call it only before the event loop starts.
+    /// Streams the stored parts of a partially received snapshot to `sink`, in order. An earlier
+    /// process wrote these parts before the restart. Blocks, so call it only before the event loop
+    /// starts.
     ///
     /// Errors: a part is corrupt, which makes all parts unusable.
     pub fn load_parts(&mut self, sink: &mut dyn FnMut(&[u8])) -> Result<(), Check> {
@@ -80,12 +81,12 @@ impl<D: Disk> Engine<D> {
         })
     }
 
-    /// Begins a checkpoint of the state at `at`. `slots` hold the state's values and are retained
-    /// as long as the checkpoint. The file is preallocated for `bytes_announced` and grows if
-    /// needed.
+    /// Begins a checkpoint of the state at `at`. `slots` are the log files that store the state's
+    /// values. They are retained as long as the checkpoint. The checkpoint file is preallocated for
+    /// `bytes_announced` and grows if needed.
     ///
-    /// A [`CheckpointOrigin::Part`] is stored separately from checkpoints, after the existing
-    /// parts; see [`Engine::load_parts`].
+    /// A [`CheckpointOrigin::Part`] is one piece of an incoming snapshot. It is stored separately
+    /// from checkpoints, after the existing parts; see [`Engine::load_parts`].
     ///
     /// Requires: existing parts, including any found at startup, belong to the same snapshot or
     /// have been dropped.
@@ -116,8 +117,8 @@ impl<D: Disk> Engine<D> {
             && self.log.index().term_at(at.index).is_none_or(term_matches);
         let is_durable = match origin {
             CheckpointOrigin::Local => is_durable,
-            // A peer's snapshot needs no durability check: its entries need not be in this log, and
-            // its values were durable when their locations were reported.
+            // A peer's snapshot needs no durability check. Its entries need not be in this log, and
+            // its values were already durable when the engine reported their locations.
             CheckpointOrigin::Installed | CheckpointOrigin::Part => true,
         };
         if !is_durable && !mutant::is(Mutant::CheckpointAheadOfDurable) {
@@ -182,8 +183,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Number of bytes that `checkpoint_push` accepts now. 0 if the disk is behind or no checkpoint
-    /// of this origin is in progress.
+    /// Returns how many bytes `checkpoint_push` accepts now. Returns 0 while earlier bytes are
+    /// still waiting for the disk, or if no checkpoint with this `origin` is in progress.
     pub fn checkpoint_room(&self, origin: CheckpointOrigin) -> usize {
         self.writers[writer_of(origin)].as_ref().map_or(0, CheckpointWriter::capacity)
     }
@@ -233,8 +234,8 @@ impl<D: Disk> Engine<D> {
         self.retained.pin(index)
     }
 
-    /// Releases a pin. Later calls to `turn` free what only this pin retained, and
-    /// [`Event::LogStart`] reports the new log start.
+    /// Releases a pin taken with `pin_checkpoint`. Later calls to `turn` free the checkpoint and
+    /// log files that are no longer needed. [`Event::LogStart`] then reports the new log start.
     pub fn unpin_checkpoint(&mut self, index: u64) {
         self.retained.unpin(index);
     }
@@ -288,8 +289,8 @@ impl<D: Disk> Engine<D> {
     }
 
     /// After a checkpoint ends, keeps or drops the values received with a peer's snapshot. A
-    /// durably installed snapshot keeps its values even if a newer checkpoint finished first,
-    /// because the snapshot's file exists until its deletion is durable.
+    /// snapshot that became durable keeps its values, even if a newer checkpoint finished first.
+    /// The reason is that the snapshot's file exists until its deletion is durable.
     fn resolve_snapshot_values(&mut self, origin: CheckpointOrigin, outcome: &Outcome) {
         if origin == CheckpointOrigin::Installed && matches!(outcome, Outcome::Durable(_)) {
             self.values.commit(ValuesOwner::Snapshot, self.installed_upto, self.capture_seq);

@@ -13,21 +13,22 @@ use crate::types::SpaceLevel;
 use crate::values::writer::ValueLog;
 
 impl<D: Disk> Engine<D> {
-    /// How scarce disk space is, which determines the entries that may be appended.
+    /// Returns how scarce disk space is. This level determines which entries may be appended.
     pub fn space_level(&self) -> SpaceLevel {
         self.gauge.room()
     }
 
-    /// Payload bytes that may be appended now. Appending more could deadlock on a full file system:
-    /// the entries would wait for log files that only later entries can free.
+    /// Returns how many payload bytes may be appended now. Appending more could deadlock on a full
+    /// file system: the entries would wait for a free log file, but only later entries could free
+    /// one.
     pub fn appendable_bytes(&self) -> u64 {
         let slot_bytes = self.meta.slot_bytes;
         let bytes = match self.space_level() {
             SpaceLevel::Plenty => {
                 let slots = self.slots.ready_for_entries() as u64;
-                // A large entry can leave a quarter of a slot file unused. Half a file is always
-                // allowed, so that a new directory does not wait for its first files to be
-                // preallocated.
+                // Count only three quarters of each free log file, because a large entry can leave
+                // a quarter unused. Always allow at least half a file, so that a new directory does
+                // not wait for its first files to be preallocated.
                 let bytes = self.log.open_bytes_left() + slots * (slot_bytes / 4 * 3);
                 bytes.max(slot_bytes / 2)
             }
@@ -43,11 +44,12 @@ impl<D: Disk> Engine<D> {
         self.slots.is_starved() || self.slots.is_nearly_starved()
     }
 
-    /// Bytes that two more checkpoints would free, if the first is taken at entry `at`.
-    /// `live_bytes` returns the bytes of live values in a slot file.
+    /// Returns how many bytes two more checkpoints would free, if the first is taken at entry `at`.
+    /// `live_bytes` returns the bytes of live values in a log file.
     ///
-    /// Counts slots without live values, and the dead bytes of slots that become eligible for
-    /// garbage collection after those checkpoints. Excludes what a pinned checkpoint retains.
+    /// The result counts log files without live values. It also counts the dead bytes of files that
+    /// the garbage collector could compact after those checkpoints. It excludes files that a pinned
+    /// checkpoint retains.
     pub fn freeable_bytes(&self, at: u64, live_bytes: &dyn Fn(u32) -> u64) -> u64 {
         let pinned = self.retained.pinned();
         let upto = pinned.map_or(at, |kept| at.min(kept.info().keeps_after.index));
@@ -70,9 +72,9 @@ impl<D: Disk> Engine<D> {
         self.expected_bytes = body_bytes;
     }
 
-    /// Frees the slot files that are no longer needed. The log needs a slot while the slot holds a
-    /// live entry. A value writer needs a slot until every checkpoint reflects the values written
-    /// there. A checkpoint needs the slots that hold its values.
+    /// Frees the slots (preallocated log files) that are no longer needed. The log needs a slot
+    /// while the slot holds a live entry. The value log needs a slot until every checkpoint
+    /// reflects the values written there. A checkpoint needs the slots that hold its values.
     pub(super) fn free_slots(&mut self) {
         let sealed = self.log.take_sealed().into_iter().chain(self.values.take_sealed());
         sealed.for_each(|segment| self.slots.seal(segment));
@@ -101,9 +103,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Bytes to reserve for the next checkpoint: the size of the newest one or the caller's
-    /// estimate, whichever is larger. With fewer than two checkpoints, a new one deletes no old
-    /// one, so space for the missing ones is reserved too.
+    /// Returns how many bytes to reserve for the next checkpoint. This is the size of the newest
+    /// checkpoint or the caller's estimate, whichever is larger. Until two checkpoints exist,
+    /// writing a new one frees no space, so the missing checkpoints are reserved for as well.
     fn spare_bytes_needed(&self) -> u64 {
         let newest = self.retained.newest().map_or(0, |info| info.stored_bytes());
         let bytes = match newest.max(self.expected_bytes) {
@@ -127,8 +129,8 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// The slot files that the log, the value log and the checkpoints need. Readers are tracked
-/// separately.
+/// Returns the log files (slots) that are still needed by the log, the value log or a checkpoint.
+/// Files that are only being read are tracked separately.
 pub(super) fn needs(log: &Log, values: &ValueLog, retained: &Retained) -> Needs {
     let writers = log.slots_in_use().chain(values.slots_in_use()).collect();
     Needs { writers, checkpoints: retained.slots() }

@@ -17,16 +17,17 @@ use crate::values::read::{CachePolicy, Reader};
 use crate::values::writer::PlacedValues;
 
 impl<D: Disk> Engine<D> {
-    /// Returns a handle that other threads can use to look up values and to keep their log files
-    /// from being reused.
+    /// Returns a handle for other threads. With it, a thread can look up values, and can prevent
+    /// the log files that store them from being reused.
     pub fn reader(&self) -> Reader {
         self.reader.clone()
     }
 
     /// Requests values from memory or disk. [`Event::Values`] delivers the results with `id`.
     ///
-    /// Requires: the caller holds a [`crate::Pin`] taken before it looked up the locations. The pin
-    /// may be dropped after this call, because reads in flight retain their slots.
+    /// Requires: the caller took a [`crate::Pin`] before it looked up the locations, and still
+    /// holds it. The pin may be dropped after this call, because a log file is not reused while a
+    /// read of it is in flight.
     pub fn read_values(&mut self, id: u64, wanted: Vec<ValueRequest>, reading: CachePolicy) {
         let (reads, mut context) = self.reads_with_context();
         reads.begin_values(id, wanted, reading, &mut context);
@@ -35,8 +36,8 @@ impl<D: Disk> Engine<D> {
     /// Queues a batch of values from an incoming snapshot and returns the batch's ID.
     /// [`Event::ValuesPlaced`] reports the location once the batch is durable.
     ///
-    /// The values belong to the next installed checkpoint. They are retained until one is durable
-    /// or `drop_snapshot_values` is called.
+    /// The values belong to the next snapshot that is installed. They are retained until that
+    /// snapshot is durable or `drop_snapshot_values` is called.
     ///
     /// Requires: the batch is at most [`crate::Options::entry_bytes_max`] bytes.
     pub fn append_values(&mut self, mut batch: ValueBatch) -> u64 {
@@ -53,27 +54,29 @@ impl<D: Disk> Engine<D> {
         self.values.append(ValuesOwner::Repair, batch.take())
     }
 
-    /// Records that the caller's state now points to the repaired copies in batch `id` (from
-    /// [`Engine::append_repaired_values`]), for those values that are still live.
+    /// Records that the caller has switched to the repaired values in batch `id`, which
+    /// [`Engine::append_repaired_values`] returned. The caller's state must now point to the new
+    /// copy of each value that is still live.
     ///
     /// Requires: batches are passed in the order of their [`Event::ValuesPlaced`] events.
     pub fn commit_repaired_values(&mut self, id: u64) {
         self.values.commit(ValuesOwner::Repair, id, self.capture_seq);
     }
 
-    /// Records that the caller has captured its state for a checkpoint; `slots` are the slot files
-    /// that store that state's values. The captured state does not reflect values that the garbage
-    /// collector moves later.
+    /// Records that the caller has captured its state for a checkpoint. `slots` are the log files
+    /// that store the values of the captured state. If the garbage collector moves a value later,
+    /// the captured state still points to the old location.
     pub fn value_slots(&mut self, slots: Vec<u32>) -> ValueSlots {
         self.capture_seq += 1;
         ValueSlots { slots, capture_seq: self.capture_seq }
     }
 
-    /// Drops the values received so far with a peer's snapshot, except those of a durable
-    /// checkpoint, and frees their slot files immediately.
+    /// Drops the values received so far with a peer's snapshot, and frees their log files
+    /// immediately. Values that belong to a durable checkpoint are kept.
     ///
-    /// If the file of an aborted snapshot or snapshot part is still being deleted, the values are
-    /// retained until the deletion is durable, because a power loss could bring the file back.
+    /// The file of an aborted snapshot or snapshot part may still be awaiting deletion. In that
+    /// case the values are retained until the deletion is durable, because a power loss could bring
+    /// the file back.
     pub fn drop_snapshot_values(&mut self) {
         let upto = self.values.newest_id();
         if self.is_receiving() && !mutant::is(Mutant::DroppedBeforeItsFile) {
@@ -83,8 +86,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Whether the values of an incoming snapshot cannot be written until a slot file is freed or
-    /// created.
+    /// Returns true if the values of an incoming snapshot are waiting for disk space. They can be
+    /// written only after a log file is freed or created.
     pub fn snapshot_values_are_blocked(&self) -> bool {
         self.values.needs_slot(ValuesOwner::Snapshot) && self.slots.is_exhausted()
     }

@@ -15,8 +15,8 @@ use crate::format::{
 use super::points::Expected;
 use super::world::{IDENTITY, World, small_options};
 
-/// Size of the fuzz input that describes one patch to the checkpoint file: block, offset in the
-/// block (2 bytes), length, action.
+/// The size of a patch descriptor in the fuzz input. A descriptor selects a block of the checkpoint
+/// file, an offset in the block (2 bytes), a length and an action.
 const PATCH_HEAD_BYTES: usize = 5;
 const PATH: &str = "ckpt/0000000000000004.ckpt";
 
@@ -88,9 +88,10 @@ thread_local! {
     static BASE: RefCell<Base> = RefCell::new(base());
 }
 
-/// Opens the directory after patching its newest checkpoint. Unless checksums were recomputed, the
-/// open must return the original content, or set the corrupt checkpoint aside and use the older
-/// one. With recomputed checksums the open may also accept other content or reject the directory.
+/// Applies byte patches to the newest checkpoint, then opens the directory. If no checksum was
+/// recomputed, recovery must return the original content, or set the corrupt checkpoint aside and
+/// use the older one. If checksums were recomputed, recovery may also accept other content or
+/// reject the directory.
 fn open_patched(mode: u8, patches: &[u8]) {
     BASE.with_borrow_mut(|base| {
         let mut file = base.file.clone();

@@ -14,8 +14,8 @@ use super::world::{IDENTITY, MARKED_KIND, World, small_options};
 
 const SLOTS: usize = 3;
 const SLOT_BYTES: usize = 1 << 20;
-/// Size of the fuzz input that describes one patch to a log file: file number, block, offset in the
-/// block (2 bytes), length, action.
+/// The size of a patch descriptor in the fuzz input. A descriptor selects a log file, a block, an
+/// offset in the block (2 bytes), a length and an action.
 const PATCH_HEAD_BYTES: usize = 6;
 
 /// Runs recovery on log files patched as `data` describes. Recovery may fail but must not panic.

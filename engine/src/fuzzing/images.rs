@@ -35,15 +35,16 @@ use super::script::{cleaning_options, continue_run, run_steps};
 use super::slot_stats::SlotStats;
 use super::world::World;
 
-/// If a crash point has at most this many unsynced sectors, sizes and names, every subset of them
-/// is tried as the survivors of a power loss.
+/// The limit for exhaustive crash testing. If at most this many changes (sectors, file sizes and
+/// names) are unsynced, the test tries every combination of surviving changes.
 const EXHAUSTIVE_MAX: usize = 12;
-/// Random power-loss outcomes per crash point: `DRAWS` if the unsynced changes have too many
-/// subsets to enumerate, otherwise `DRAWS_IF_EXHAUSTIVE`.
+/// The number of random power-loss outcomes to try at each crash point. `DRAWS` applies if there
+/// are too many unsynced changes to try every combination. Otherwise `DRAWS_IF_EXHAUSTIVE` applies.
 const DRAWS: u64 = 256;
 const DRAWS_IF_EXHAUSTIVE: u64 = 24;
-/// The costly checks run on every nth crash image. These constants give n for a second power loss
-/// during recovery, for reading all values, and for appending more entries.
+/// Expensive checks run on only every nth crash image (disk state after a power loss). These three
+/// constants give n for each check: a second power loss during recovery, reading all values, and
+/// appending more entries.
 const CUT_IN_OPEN_EVERY: u64 = 16;
 const VALUES_EVERY: u64 = 8;
 const CONTINUE_EVERY: u64 = 64;
@@ -77,23 +78,25 @@ pub struct Counters {
     pub scenarios: u64,
     /// Number of moments at which a power loss was simulated.
     pub points: u64,
-    /// Crash points that fell within the opening of a directory.
+    /// Number of simulated power losses that occurred while the engine was opening its directory.
     pub points_in_open: u64,
-    /// Crash points at which every subset of the unsynced changes was tried.
+    /// Number of crash points (moments of power loss) at which every combination of surviving
+    /// unsynced changes was tried.
     pub points_exhausted: u64,
     /// Post-crash disk states that were recovered and checked.
     pub images: u64,
-    /// Crash images whose log ended with a complete write.
+    /// Number of post-crash disk states whose log ended with a complete write.
     pub whole: u64,
-    /// Crash images in which recovery truncated a torn write.
+    /// Number of post-crash disk states in which recovery truncated a torn write.
     pub torn: u64,
-    /// Crash images in which a peer's snapshot had replaced the log.
+    /// Number of post-crash disk states in which recovery reset the log to a peer's snapshot.
     pub replaced: u64,
-    /// Crash images that were recovered again after a second power loss during recovery.
+    /// Number of post-crash disk states that were also tested with a second power loss during
+    /// recovery.
     pub cut_in_open: u64,
-    /// Crash images whose stored values were all read back after recovery.
+    /// Number of post-crash disk states whose stored values were all read back after recovery.
     pub values_read: u64,
-    /// Crash images that were recovered, appended to, and recovered again.
+    /// Number of post-crash disk states that were recovered, appended to, and recovered again.
     pub gone_on: u64,
     /// Scenarios in which the garbage collector emptied at least one log file.
     pub scenarios_cleaned: u64,
@@ -118,9 +121,9 @@ pub struct ImageFailure {
     pub what: String,
 }
 
-/// Runs the workload that `scenario` seeds, and checks recovery from about `images_max` of the disk
-/// states that a power loss could leave, counting them in `counters`. Starts at a crash point
-/// derived from `scenario` and wraps around.
+/// Runs the workload seeded by `scenario`, then checks recovery after simulated power losses. Tries
+/// about `images_max` post-crash disk states, and counts them in `counters`. The first crash point
+/// is derived from `scenario`, and the later ones follow in order, wrapping around.
 pub fn crash_images(
     scenario: u64,
     images_max: u64,
@@ -197,9 +200,9 @@ fn options(scenario: u64) -> Options {
     }
 }
 
-/// Generates a random test script. In three of four scenarios, at least half of the steps are
-/// chosen to fill and free log files, to receive snapshots, or to garbage-collect and reuse log
-/// files.
+/// Generates a random test script. In three of four scenarios, the script is biased toward one
+/// activity: filling and freeing log files, receiving snapshots, or garbage collection. At least
+/// half of the steps then come from that activity.
 fn script_of(scenario: u64) -> Vec<u8> {
     let (steps, chosen_below, chosen): (_, _, &[u8]) = match scenario % 4 {
         0 => (30, 128, &[2, 12, 10, 8]),
@@ -282,8 +285,8 @@ impl Explorer {
         Ok(())
     }
 
-    /// Simulates one power loss, then recovers and checks the result. `count`, the serial number of
-    /// this attempt, selects which sampled checks also run.
+    /// Simulates one power loss, then recovers and checks the result. `count` is the serial number
+    /// of this attempt. It decides which of the expensive checks also run.
     fn try_image(
         &mut self,
         point: &CrashPoint,
@@ -421,8 +424,9 @@ impl Fates {
 fn drawn(style: u64, draw: u64, last: Fate) -> Fate {
     let survives = |is_kept| if is_kept { Fate::New } else { Fate::Old };
     match style {
-        // Adjacent sectors share an outcome, so log writes survive or vanish whole, and tear where
-        // the outcome changes.
+        // In these device styles, a sector usually gets the same outcome as the previous one. Log
+        // writes therefore tend to survive or vanish whole, and tear only where the outcome
+        // changes.
         3 | 4 if draw > 2 => last,
         // Device style 0 loses few unsynced sectors, styles 1 and 3 keep few, and style 2 keeps
         // half.

@@ -16,7 +16,7 @@ use crate::values::cleaner::ValueIndex;
 
 /// Length of the key at the start of each payload. The rest is the value.
 pub(super) const KEY_BYTES: usize = 16;
-/// One in this many entries overwrites one of the model's long-lived (cold) values.
+/// One in this many entries overwrites a long-lived (cold) value of the test model.
 const COLD_EVERY: u64 = 4;
 const COLD_CELLS: u64 = 7;
 const HOT_CELLS: u64 = 2;
@@ -53,13 +53,14 @@ pub(super) struct ModelState {
 }
 
 impl ModelState {
-    /// The state of a peer's snapshot at index `applied`, whose `values` have local locations.
+    /// Builds the model state of a peer's snapshot at index `applied`. The locations in `values`
+    /// refer to this node's log files.
     pub(super) fn of_snapshot(applied: u64, values: Vec<Value>) -> ModelState {
         ModelState { applied, cells: (HOT_CELLS..).zip(values).collect() }
     }
 
-    /// Applies the next entry, whose value overwrites the model cell that its index selects. An
-    /// empty value clears that cell.
+    /// Applies the next entry to the model. The entry's index selects a cell, and the entry's value
+    /// overwrites that cell. An empty value clears the cell.
     pub(super) fn apply(&mut self, location: Location, payload: &Bytes) {
         self.applied += 1;
         let cell = cell_of(self.applied);

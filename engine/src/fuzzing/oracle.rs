@@ -1,5 +1,5 @@
-//! Oracle for crash recovery: the recovered log must equal some prefix of the appended writes that
-//! includes every acknowledged write.
+//! The oracle that checks crash recovery. The recovered log must equal a prefix of the appended
+//! writes, and that prefix must include every acknowledged write.
 
 use std::collections::BTreeMap;
 
@@ -178,7 +178,8 @@ impl Oracle {
 
     /// Checks the recovered content `found` and makes it the new baseline.
     ///
-    /// Panics unless `found` equals a prefix of the steps that includes every acknowledged step.
+    /// Panics unless `found` results from a prefix of the appended writes. That prefix must include
+    /// every acknowledged write.
     pub fn recovered(&mut self, found: &Content, checkpoint: Option<CheckpointInfo>, what: &str) {
         let mut content = self.certain();
         let mut next = self.acknowledged;

@@ -1,5 +1,6 @@
-//! Records a script's crash points: the state of the device, including writes in flight, and what
-//! recovery must find after a power loss there.
+//! Records the crash points of a test script: the moments at which a power loss is simulated. Each
+//! point stores the device state, including writes in flight, and the state that recovery must
+//! find.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -53,8 +54,8 @@ impl Recorder {
         recording.in_open = in_open;
     }
 
-    /// While the engine opens its directory, records a crash point before `op` if `op` modifies the
-    /// disk.
+    /// Records a crash point just before `op`, if the engine is opening its directory and `op`
+    /// modifies the disk.
     pub(super) fn before(&self, device: &SimDisk, op: &Op) {
         let reads = matches!(op, Op::Read { .. } | Op::Close { .. });
         if !reads && self.0.borrow().in_open {

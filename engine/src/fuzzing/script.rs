@@ -16,18 +16,18 @@ use super::world::{World, small_options};
 
 /// Maximum steps per script. Further input is ignored.
 pub(super) const STEPS_MAX: usize = 48;
-/// If the argument byte of a script's checkpoint step exceeds this, the checkpoint's file is begun
-/// some time after the state is captured.
+/// The threshold for delayed checkpoints in test scripts. If the argument of a checkpoint step
+/// exceeds it, the script waits between capturing the state and starting the checkpoint file.
 const LATE_FROM: u64 = 200;
-/// If the argument byte of a script's snapshot step is at least this, the snapshot transfer is
-/// aborted.
+/// The threshold for aborted snapshots in test scripts. If the argument of a snapshot step is at
+/// least this value, the script aborts the transfer.
 const ABORTED_FROM: u8 = 192;
 /// The scrubber's rate in test scripts: scrubbing one chunk takes as long as about a dozen log
 /// writes.
 const SCRUB_BYTES_PER_SECOND: u64 = 256 << 20;
 
-/// A bit set in the IDs of partially received snapshots, so that they cannot collide with
-/// checkpoint indices in `World::checkpoint_models`.
+/// A tag bit for the IDs of partially received snapshots. It keeps those IDs distinct from
+/// checkpoint indices, because both are keys in `World::checkpoint_models`.
 const PART: u64 = 1 << 63;
 
 /// Runs a script, then crashes and reopens the directory.
@@ -81,7 +81,7 @@ pub(super) fn continue_run(world: &mut World, script: &[u8]) {
 #[derive(Default)]
 pub(super) struct Runner {
     term: u64,
-    /// Number of snapshots received, which gives each one unique payloads.
+    /// The number of snapshots received so far. It makes the payloads of each snapshot unique.
     snapshots: u64,
     /// The incoming snapshot whose values are being written, and how many entries it is ahead of
     /// the log.
@@ -127,7 +127,8 @@ impl Runner {
         }
     }
 
-    /// Replaces a suffix of the log in a new term, but no entry that is applied or checkpointed.
+    /// Replaces a suffix of the log with entries of a new term. Never replaces an entry that is
+    /// applied or checkpointed.
     fn replace(&mut self, world: &mut World, back: u64) {
         self.term += 1;
         let last = world.engine().status().last.index;
@@ -188,8 +189,9 @@ impl Runner {
         self.incoming.is_some() || self.pushing.is_some() || self.pending_reset.is_some()
     }
 
-    /// Begins a local checkpoint. If `amount` exceeds `LATE_FROM`, the excess is the number of
-    /// event-loop iterations between capturing the state and beginning the file.
+    /// Begins a local checkpoint. If `amount` exceeds `LATE_FROM`, the start is delayed: after the
+    /// state is captured, `amount - LATE_FROM` event-loop iterations run before the checkpoint file
+    /// is created.
     fn begin(&mut self, world: &mut World, amount: u64) {
         if self.is_checkpointing() {
             return;
@@ -306,8 +308,8 @@ impl Runner {
         }
     }
 
-    /// Cuts the power or kills only the process, then reopens. `chance` selects whether the
-    /// unsynced items all survive, are all lost or have random fates.
+    /// Cuts the power or kills only the process, then reopens the directory. `chance` selects
+    /// whether the unsynced changes all survive, are all lost, or have random outcomes.
     pub(super) fn crash(&mut self, world: &mut World, chance: u8, number: usize) {
         let mut state = u64::from(chance) << 8 | number as u64;
         if chance % 8 == 7 {
@@ -331,8 +333,9 @@ impl Runner {
     }
 }
 
-/// Stores a whole snapshot as one resumable part. The part's body is a unique ID, because another
-/// snapshot may arrive at the same index, and a crash may bring back the deleted part.
+/// Stores a whole snapshot as one resumable part. The part's body is a unique ID that identifies
+/// the snapshot. The index would not be enough: another snapshot may arrive at the same index, and
+/// a crash may bring back a deleted part.
 fn keep_part(world: &mut World, at: Position, model: &ModelState) {
     let (slots, origin) = (capture(world, model), CheckpointOrigin::Part);
     if world.engine().checkpoint_begin(at, origin, 1 << 12, slots).is_ok() {
@@ -349,8 +352,8 @@ fn capture(world: &mut World, model: &ModelState) -> ValueSlots {
     world.engine().value_slots(model.slots().into_iter().collect())
 }
 
-/// Picks an applied position near the end of the log. It need not be durable locally, because other
-/// nodes may have committed it.
+/// Picks a position near the end of the log for the model to apply up to. The entry need not be
+/// durable locally, because other nodes may have committed it.
 fn applied(world: &World, back: u64) -> Position {
     let newest = world.oracle.newest();
     let last = newest.last().index;

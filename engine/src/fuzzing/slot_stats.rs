@@ -37,8 +37,9 @@ impl SlotStats {
         self.slots_cleaned += (self.emptied.len() - before) as u64;
     }
 
-    /// Reads every slot's header to detect reuse. `live` are the slots with live values, which may
-    /// include emptied slots if a crash undid the moves.
+    /// Reads the header of every log file to detect reuse. `live` lists the files that hold live
+    /// values. A file that the garbage collector emptied can appear in `live` again, if a crash
+    /// undid the moves.
     pub(super) fn take(&mut self, disk: &SimDisk, slot_bytes: u64, live: &BTreeSet<u32>) {
         self.emptied.retain(|slot| !live.contains(slot));
         for slot in 0.. {

@@ -32,8 +32,8 @@ impl Snapshot {
     pub(super) fn queue(world: &mut World, name: Position, count: u64, bytes: usize) -> Snapshot {
         let bytes = bytes.min(world.engine().entry_bytes_max() / 2);
         let queue = |number: u64| {
-            // Seed the payload with `!number`, which no log write uses as its number, so that the
-            // key differs from every entry's key.
+            // Seed the payload with `!number`. No log write has that number, so the key differs
+            // from the key of every log entry.
             let payload = payload(!number, name, KEY_BYTES + bytes);
             let (key, value) = payload.split_at(KEY_BYTES);
             let mut batch = ValueBatch::default();

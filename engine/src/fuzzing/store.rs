@@ -113,8 +113,8 @@ fn verify_copy(world: &World) {
 fn flip_and_open(world: &mut World, runner: &mut Runner, amount: u8, number: usize) {
     world.settle();
     if world.engine().status().slots_ready == 0 {
-        // Without a free log file, the engine may be unable to record that its last write is
-        // durable, and a bit flip there would look like a torn write.
+        // Skip the test if no log file is free. The engine may then be unable to record that its
+        // last write is durable, and a bit flip in that write would look like a torn write.
         return;
     }
     world.disk.kill();
@@ -130,12 +130,12 @@ fn flip_and_open(world: &mut World, runner: &mut Runner, amount: u8, number: usi
     let bit = (u64::from(amount) * 0x9E37_79B9 + number as u64 * 4099) % (bytes * 8);
     world.disk.flip_bit(path, bit);
     match world.try_open() {
-        // The engine was idle, so its last write records all entries as durable, and no flipped
-        // entry can be mistaken for a torn write.
+        // The engine was idle, so its last write records all entries as durable. Recovery therefore
+        // cannot mistake a corrupt entry for a torn write.
         Ok(recovered) => {
             let found = world.read_content(&recovered);
-            // If the bit flip corrupts the snapshot that replaced the log, recovery sets that
-            // snapshot aside and returns the earlier log.
+            // The bit flip may have corrupted a snapshot that replaced the log. Recovery then sets
+            // that snapshot aside and returns the earlier log.
             let is_quarantined =
                 recovered.checkpoint != intact.checkpoint && intact.report.was_reset;
             let certain = if is_quarantined { expected.oracle.certain() } else { certain };

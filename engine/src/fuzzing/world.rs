@@ -76,11 +76,11 @@ pub struct World {
     pub events: Vec<Event>,
     /// A model of the application's state, as far as the test script has applied the log.
     pub(super) model: ModelState,
-    /// The model state of each checkpoint that was begun, by index, and of each snapshot part, by
-    /// ID.
+    /// The model states that recovery may restore. The key is the index of a checkpoint that was
+    /// begun, or the ID of a stored part of an incoming snapshot.
     pub(super) checkpoint_models: BTreeMap<u64, ModelState>,
-    /// If set, records a copy of the disk at every moment at which a power loss should be
-    /// simulated.
+    /// If set, copies the disk at each crash point, so that a test can later simulate a power loss
+    /// there.
     pub(super) recorder: Option<Recorder>,
     /// Statistics on garbage-collected and reused log files.
     pub(super) slot_stats: SlotStats,
@@ -228,8 +228,8 @@ impl World {
         self.model = self.model_at(applied);
     }
 
-    /// The model state of the checkpoint at `index`. Empty if a test began that checkpoint without
-    /// one.
+    /// Returns the model state saved for the checkpoint at `index`. Returns an empty state if the
+    /// test saved none.
     fn model_at(&self, index: u64) -> ModelState {
         let known = self.checkpoint_models.get(&index).cloned();
         known.unwrap_or_else(|| ModelState::of_snapshot(index, Vec::new()))
@@ -247,7 +247,8 @@ impl World {
         assert_eq!(body, body_of(info.at, body.len()), "the body of {info:?}");
     }
 
-    /// Whether the entry at `at` would survive a power loss now that drops all unsynced data.
+    /// Returns whether the entry at `at` would survive if power failed now and all unsynced data
+    /// were lost.
     pub fn survives_power_loss(&self, at: Position) -> bool {
         let copy = SimDisk::new(self.seed, SimFaults::none());
         copy.restore(&self.disk.snapshot());
@@ -338,12 +339,13 @@ impl World {
 
     /// Checks that every value of the model state and of each retained checkpoint is readable at
     /// its recorded location (invariant I9). Also checks that every unapplied entry has a location,
-    /// which is all that log replay gives a state machine (invariant I8).
+    /// because a state machine relies on these locations when it replays the log (invariant I8).
     pub(super) fn check_values(&mut self, what: &str) {
         let kept = self.engine().checkpoints().to_vec();
         let kept = kept.iter().map(|info| self.model_at(info.at.index));
         let mut checkpoint_models: Vec<ModelState> = kept.chain([self.model.clone()]).collect();
-        // Each stored part of an incoming snapshot has its key in `checkpoint_models` as its body.
+        // The body of each stored snapshot part is an ID, which is the part's key in
+        // `checkpoint_models`.
         let mut bodies = Vec::new();
         let loaded = self.engine().load_parts(&mut |body| bodies.push(body.to_vec()));
         assert_eq!(loaded, Ok(()), "{what}: a part is corrupt");

@@ -1,12 +1,15 @@
-//! Tracks holes in the log (corrupt frames that had been durable) and the entries in them.
+//! Tracks holes in the log and the entries in them. A hole is a run of corrupt frames that had been
+//! durable.
 //!
-//! An entry in a hole is *faulty* unless its own record is readable: it keeps its index and counts
-//! as present, but has no readable local copy. A REPAIR record in a later frame supplies a copy,
-//! and the entry is then read from that frame. Corrupt data is never treated as absent.
+//! An entry in a hole is *faulty* unless its own record is readable. A faulty entry keeps its index
+//! and counts as present, but has no readable local copy. A REPAIR record in a later frame supplies
+//! a copy, and the entry is then read from that frame. Corrupt data is never treated as absent.
 //!
 //! Invariants: every repair belongs to a live entry in a hole, and a hole is tracked as long as it
-//! contains a live entry. Neither affects which segments are needed: a repair is newer than its
-//! hole, the hole stays in the index as its entries' original frame, and slots are released oldest
+//! contains a live entry.
+//!
+//! Holes and repairs do not affect which segments are needed. A repair is newer than its hole, the
+//! hole stays in the index as the original frame of its entries, and log files are released oldest
 //! first.
 
 use std::collections::BTreeMap;
@@ -17,11 +20,12 @@ use crate::segment::frame::FrameExtent;
 /// The runs of corrupt frames (holes) that contain live entries, and the repairs of those entries.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Holes {
-    /// Each run of corrupt frames, keyed by its last frame's sequence number, which also identifies
-    /// it in the log index.
+    /// The runs of corrupt frames (holes). The key is the sequence number of the run's last frame.
+    /// The log index uses the same number to identify the run.
     by_seq: BTreeMap<u64, Hole>,
-    /// For each entry of a corrupt frame that is still readable, by index, the frame to read it
-    /// from: the frame with its repair, or its original one.
+    /// Where to read the entries of corrupt frames that still have a readable copy. Maps an entry
+    /// index to the frame that holds its repair, or to its original frame if the entry itself is
+    /// intact.
     readable: BTreeMap<u64, FrameExtent>,
 }
 
@@ -51,15 +55,16 @@ impl Holes {
         self.readable.get(&index).copied()
     }
 
-    /// Returns the end, at most `last`, of the run of entries from `index` that are read from the
-    /// same frame.
+    /// Returns the last index, at most `last`, such that all entries from `index` up to it are read
+    /// from the same frame.
     pub(crate) fn read_together(&self, index: u64, last: u64) -> u64 {
         let extent = self.extent_of(index);
         let more = (index + 1..=last).take_while(|next| self.extent_of(*next) == extent);
         index + more.count() as u64
     }
 
-    /// Returns the inclusive ranges within `first..=last` that have no readable copy.
+    /// Returns the inclusive index ranges within `first..=last` whose entries have no readable
+    /// copy.
     pub(crate) fn faulty_within(&self, first: u64, last: u64) -> Vec<(u64, u64)> {
         let mut ranges = Vec::new();
         let mut next = first;
@@ -75,8 +80,8 @@ impl Holes {
         ranges
     }
 
-    /// Returns the number of repaired entries whose copy is in a frame with a sequence number above
-    /// `seq`.
+    /// Returns how many repaired entries have their replacement copy in a frame newer than sequence
+    /// number `seq`.
     pub(crate) fn repairs_after(&self, seq: u64) -> u64 {
         self.readable.values().filter(|extent| extent.seq > seq).count() as u64
     }

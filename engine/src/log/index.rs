@@ -19,15 +19,15 @@ use crate::types::Position;
 
 mod faulty;
 
-/// How a frame (one log write) stores the live entries that the index maps to it.
+/// How a group of live entries is stored in its frame (one log write).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stored {
     /// The entries are in the frame's ENTRY records.
     Entries,
     /// The entries are in the frame's REPAIR records, because their original frame is corrupt.
     Repairs,
-    /// The frame is the entries' original frame, and is corrupt. [`LogIndex::frame_of`] returns
-    /// which entries are readable, and where.
+    /// The entries were first written in this frame, which is now corrupt. [`LogIndex::frame_of`]
+    /// tells which of them are still readable, and where.
     Damaged,
 }
 
@@ -50,10 +50,10 @@ pub(crate) struct LogIndex {
     /// The `(term, first index)` of each run of entries with equal terms.
     runs: VecDeque<(u64, u64)>,
     frames: VecDeque<FrameRef>,
-    /// The first live entry of the frame whose records are currently being applied to the index.
+    /// While a frame's records are being applied to the index, the first live entry of that frame.
     open_first: Option<u64>,
-    /// Whether the frame whose records are currently being applied has replaced entries or reset
-    /// the log.
+    /// While a frame's records are being applied to the index, whether one of them has replaced
+    /// entries or reset the log.
     open_replaces: bool,
     holes: Holes,
     /// Incremented whenever the log is truncated or reset.
@@ -75,7 +75,8 @@ impl LogIndex {
         self.last
     }
 
-    /// Returns the truncation counter. While it is unchanged, no entry has been replaced.
+    /// Returns a counter that increases whenever the log is truncated or reset. If two calls return
+    /// the same value, no entry was replaced in between.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
@@ -92,8 +93,8 @@ impl LogIndex {
         self.open_replaces
     }
 
-    /// Applies an ENTRY record, which replaces all entries from its index on. An entry at or below
-    /// the log start, which only recovery encounters, restarts the log at that entry.
+    /// Applies an ENTRY record, which replaces all entries from its index on. If the index is at or
+    /// below the log start, the log restarts at that entry. That case occurs only during recovery.
     pub(crate) fn entry(&mut self, at: Position) -> Result<(), Check> {
         if at.index == 0 || at.index > self.last.index + 1 {
             return Err(Check::Indices);
@@ -116,13 +117,14 @@ impl LogIndex {
         self.open_replaces = true;
     }
 
-    /// Drops every entry and continues after `at`, for a reset that has no RESET record and is
-    /// recorded only in the next segment header.
+    /// Drops every entry and continues the log after `at`. This applies a reset that has no RESET
+    /// record, and appears only in the next segment header.
     pub(crate) fn restart_after(&mut self, at: Position) {
         self.clear(at);
     }
 
-    /// Assigns the records applied since the previous frame to the given frame.
+    /// Finishes a frame: the entries applied since the previous frame are recorded as stored at
+    /// `extent`.
     pub(crate) fn end_frame(&mut self, extent: FrameExtent) {
         self.push_frame(extent, Stored::Entries);
     }
@@ -182,7 +184,8 @@ impl LogIndex {
         after.checked_sub(1).and_then(|at| self.runs.get(at)).map(|run| run.0)
     }
 
-    /// Returns the last live entry in frames up to `seq`, or the log start if there is none.
+    /// Returns the last live entry whose frame has a sequence number of at most `seq`. Returns the
+    /// log start if there is no such entry.
     pub(crate) fn last_upto_frame(&self, seq: u64) -> Position {
         let after = self.frames.partition_point(|frame| frame.extent.seq <= seq);
         let Some(frame) = after.checked_sub(1).and_then(|at| self.frames.get(at)) else {
@@ -273,8 +276,8 @@ mod tests {
         index
     }
 
-    /// Returns each range of unreadable entries as its first and last index and the nearest
-    /// positions with known terms before and after it.
+    /// Returns one tuple per range of unreadable entries: the first index, the last index, and the
+    /// two surrounding positions whose terms are known.
     fn faulty(index: &LogIndex) -> Vec<(u64, u64, Position, Position)> {
         let ranges = index.faulty().into_iter();
         ranges.map(|range| (range.first, range.last, range.before, range.after)).collect()

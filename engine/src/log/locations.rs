@@ -104,8 +104,9 @@ mod tests {
         assert_eq!(locations.find(8), None);
     }
 
-    /// Regression: a new leader's entry was committed while still queued, and was applied with the
-    /// location of the entry that it replaced, so its value was read from the wrong offset.
+    /// Regression: a new leader's entry was committed while it was still queued for writing. It was
+    /// applied with the disk location of the old entry at that index, so its value was read from
+    /// the wrong offset.
     #[test]
     fn entry_with_queued_replacement_has_no_location() {
         let mut locations = EntryLocations::starting_after(4);

@@ -38,8 +38,8 @@ pub(crate) trait Slots {
     ///
     /// Requires: `offset` and `bytes` are multiples of the block size, and within the file.
     fn read(&mut self, slot: u32, offset: u64, bytes: u64, into: &mut Vec<u8>) -> Vec<u64>;
-    /// Like [`Slots::read`] from offset 0, but calls `on_progress` with the growing prefix as data
-    /// arrives. The last call receives all of the data.
+    /// Like [`Slots::read`] from offset 0, but reports progress. As data arrives, `on_progress` is
+    /// called with all bytes read so far. The last call receives all of the data.
     fn read_streaming(
         &mut self,
         slot: u32,
@@ -62,8 +62,8 @@ pub(crate) struct RecoveryInput<'a> {
     pub(crate) slot_bytes: u64,
     /// The valid checkpoints, newest first; at most two.
     pub(crate) checkpoints: &'a [CheckpointInfo],
-    /// The log files that store values of a retained checkpoint. None of them has been reused since
-    /// that checkpoint became durable.
+    /// The log files that store values of a retained checkpoint. These files have not been reused
+    /// since that checkpoint became durable.
     pub(crate) held: &'a [u32],
     pub(crate) on_damage: OnDamage,
     /// Entries of this kind are returned to the caller, in [`RecoveredLog::marked`].
@@ -79,8 +79,8 @@ pub(crate) struct RecoveredLog {
     pub(crate) locations: EntryLocations,
     /// The needed segments, oldest first. The last one was open at shutdown.
     pub(crate) chain: VecDeque<Segment>,
-    /// The random value (salt) that marks the newest segment's frames, if the log can keep
-    /// appending to that segment; see [`RecoveredLog::can_resume`].
+    /// Set if the log can keep appending to its newest segment; see [`RecoveredLog::can_resume`].
+    /// The value is that segment's salt, a random number that marks its frames.
     pub(crate) salt: Option<u64>,
     pub(crate) last_seq: u64,
     /// The sequence number of the newest frame that changed the log or the hard state.
@@ -89,7 +89,8 @@ pub(crate) struct RecoveredLog {
     pub(crate) watermark_seq: u64,
     pub(crate) prev: Predecessor,
     pub(crate) number: u64,
-    /// The highest number of any value segment, which stores values outside the log.
+    /// The highest segment number among the value segments. Value segments store values outside the
+    /// log.
     pub(crate) values_number: u64,
     pub(crate) epoch: u64,
     pub(crate) frames: u64,
@@ -105,10 +106,11 @@ pub(crate) struct RecoveredLog {
 }
 
 impl RecoveredLog {
-    /// Returns whether the log can keep appending to its newest segment. After a torn write it
-    /// cannot, because the leftover bytes must never be read again, and only a new segment header
-    /// records where the valid data ends. A new header must likewise record that a peer's
-    /// checkpoint replaced the log.
+    /// Returns whether the log can keep appending to its newest segment. There are two cases in
+    /// which an existing segment cannot be continued:
+    /// - After a torn write, the leftover bytes must never be read again. Only a new segment header
+    ///   can record where the valid data ends.
+    /// - After a peer's checkpoint replaced the log, a new segment header must record that fact.
     fn can_resume(&self) -> bool {
         !self.chain.is_empty() && self.torn.is_none() && !self.was_reset
     }
@@ -119,8 +121,8 @@ impl RecoveredLog {
 pub(crate) enum Verdict {
     /// The invalid frame had been durable, so it is corrupt and must not be truncated.
     Corrupt(Proof),
-    /// The invalid frame or an earlier one was still in flight at the crash. The frame and all
-    /// later ones are truncated.
+    /// A torn write: the invalid frame, or an earlier one, was still in flight at the crash. The
+    /// invalid frame and all later ones are truncated.
     Torn,
 }
 
@@ -128,7 +130,8 @@ pub(crate) enum Verdict {
 /// block.
 const START_BYTES: u64 = (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64;
 
-/// Classifies the invalid frame `seq` as corrupt or torn.
+/// Classifies the invalid frame `seq` as corrupt or torn. The frame is corrupt if a durability
+/// watermark on disk shows that it had been durable.
 ///
 /// | location of the frame         | watermark `>= seq` in             | verdict         |
 /// |-------------------------------|-----------------------------------|-----------------|
@@ -138,14 +141,15 @@ const START_BYTES: u64 = (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64;
 /// | in the newest segment         | a checkpoint taken on this node   | corrupt         |
 /// | in the newest segment         | none, even if valid frames follow | torn: truncated |
 ///
-/// A segment header is a watermark because a roll waits for all earlier frames. It does not matter
-/// whether the header or a payload failed, because a write can tear anywhere (pitfalls P10, P12,
-/// P13).
+/// A segment header is a watermark because a new segment is opened only after all earlier frames
+/// are durable. It does not matter whether the header or a payload failed, because a write can tear
+/// anywhere (pitfalls P10, P12, P13).
 ///
-/// Consecutive corrupt frames form a hole if their effect on the log is certain ([`ScannedHole`]),
-/// and their own segment or its successor covers them all. A watermark in a checkpoint or another
-/// slot is not enough: it may refer to frames with the same numbers in a segment whose header is
-/// lost, which was opened after the frames here were torn.
+/// Consecutive corrupt frames form a hole under two conditions: their effect on the log is certain
+/// ([`ScannedHole`]), and a watermark in their own segment or its successor covers them all. A
+/// watermark in a checkpoint or another slot is not enough. The frames here may have been torn, and
+/// a later segment may have reused their numbers and then lost its header. The watermark would then
+/// refer to that segment's frames.
 ///
 /// Recovery accepts a hole if REPAIR records hold all of its needed entries; otherwise [`OnDamage`]
 /// decides. Any other corrupt frame makes recovery fail.
@@ -163,8 +167,8 @@ pub(crate) fn decide(seq: u64, witnesses: &[Proof]) -> Verdict {
     }
 }
 
-/// Recovers the log. If two reads of the same location differ, rereads all slots once and accepts
-/// whatever verifies then.
+/// Recovers the log. If two reads of the same location return different data, runs recovery a
+/// second time and accepts the data that verifies in that attempt.
 pub(crate) fn recover(
     slots: &mut dyn Slots,
     input: &RecoveryInput<'_>,
@@ -177,8 +181,9 @@ pub(crate) fn recover(
     }
 }
 
-/// Runs one recovery attempt. Fails if two reads differ, or if the data at `suspect`, a
-/// `(slot, offset)` whose reads differed in the previous attempt, does not verify.
+/// Runs one recovery attempt. Fails if two reads of the same location return different data.
+/// `suspect` is the `(slot, offset)` at which that happened in the previous attempt, if any. This
+/// attempt also fails unless the data at `suspect` verifies.
 fn recover_attempt(
     slots: &mut dyn Slots,
     input: &RecoveryInput<'_>,
@@ -221,13 +226,14 @@ struct Recovery<'a> {
     has_valid_start: Vec<bool>,
     /// For each log file, whether its first block is neither blank nor a valid segment header.
     has_bad_header: Vec<bool>,
-    /// The highest number of any value segment, which stores values outside the log.
+    /// The highest segment number among the value segments. Value segments store values outside the
+    /// log.
     values_number: u64,
     torn: Option<TornTail>,
     /// The offsets of the unreadable blocks in the newest segment, ascending.
     unreadable: Vec<u64>,
-    /// The `(slot, offset)` of a frame or segment header whose two reads differed in the previous
-    /// attempt.
+    /// The `(slot, offset)` at which two reads returned different data in the previous recovery
+    /// attempt. It is the position of a frame or a segment header.
     suspect: Option<(u32, u64)>,
     /// The scanned entries of kind [`RecoveryInput::marked_kind`], with their payload locations.
     marked: Vec<(Location, Entry)>,
@@ -239,8 +245,9 @@ struct Scanned {
     scan: Scan,
     /// For each run of corrupt frames in the segment, the proof that it had been durable.
     proofs: Vec<Proof>,
-    /// The highest frame sequence number in the bytes read, including frames from other uses of the
-    /// log file. `None` if too little was read to rule out a newer use.
+    /// The highest frame sequence number seen in this segment's log file, including frames from
+    /// other uses of the file. `None` if too little of the file was read to rule out that a newer
+    /// segment reused it.
     newest_seq: Option<u64>,
 }
 
@@ -334,8 +341,8 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Returns the position after which entries are still needed. Earlier entries were dropped by a
-    /// reset, or every retained checkpoint covers them and none needs them kept in the log.
+    /// Returns the log start: only the entries after this position are still needed. The earlier
+    /// entries were either dropped by a reset, or are no longer needed by any retained checkpoint.
     fn log_start(&self, newest: Option<SegmentHeader>) -> Position {
         let stated = newest.map(|header| header.log_start).unwrap_or_default();
         match self.input.checkpoints {
@@ -344,8 +351,9 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Reads and scans a segment. If the segment has a successor, its valid and corrupt frames must
-    /// reach exactly the end that the successor's header records.
+    /// Reads and scans a segment. The header of the next segment, `successor`, records where this
+    /// one ends. If a successor is given, the frames found here (valid or corrupt) must reach
+    /// exactly that end.
     fn scan_segment(
         &mut self,
         header: SegmentHeader,
@@ -426,8 +434,9 @@ impl<'a> Recovery<'a> {
         self.classify_end(header.slot, failure, &witnesses)
     }
 
-    /// Classifies the first invalid frame after the end of the log. Records a torn tail, or fails
-    /// if the frame is corrupt or unreadable blocks follow.
+    /// Decides what the first invalid frame after the last recovered one means. If the frame is
+    /// torn, records the torn tail. Fails if the frame is corrupt, or if unreadable blocks follow
+    /// it.
     fn classify_end(
         &mut self,
         slot: u32,
@@ -445,9 +454,9 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Collects the evidence that may prove the first invalid frame, `first_seq`, to have been
-    /// durable. The first item returned is `watermark_seq`, the highest sequence number that the
-    /// frame's own segment records as durable.
+    /// Collects evidence that the first invalid frame, `first_seq`, had been durable. The first
+    /// item returned comes from the frame's own segment: `watermark_seq` is the highest sequence
+    /// number that this segment records as durable.
     fn witnesses(
         &mut self,
         segments: &VecDeque<Scanned>,
@@ -468,10 +477,13 @@ impl<'a> Recovery<'a> {
         Ok(witnesses)
     }
 
-    /// Searches the other slots for watermarks. Any of them could hold a newer segment that starts
-    /// at frame `seq` and whose header was lost. That includes slots in the chain: the newest
-    /// surviving header and the older checkpoint determine where the chain starts, and without them
-    /// it can extend into slots that were since reused.
+    /// Searches the other log files (slots) for durability watermarks, which record the frames that
+    /// were durable. Any of these files could hold a newer segment that starts at frame `seq` and
+    /// has lost its header.
+    ///
+    /// The search includes the files of the segments being recovered. The newest surviving header
+    /// and the older checkpoint determine how far back recovery goes. Without them, recovery can
+    /// reach into files that have since been reused.
     ///
     /// A segment's header and first frame are one write, of at most one block plus a quarter of the
     /// slot. That bounds how much must be read:
@@ -523,8 +535,8 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Returns the highest sequence number that any log frame in file `slot` records as durable.
-    /// `slot` must not hold the newest segment.
+    /// Returns the highest durability watermark in log file `slot`. A frame's watermark is the last
+    /// sequence number that it records as durable. `slot` must not hold the newest segment.
     fn watermark_in(
         &mut self,
         slot: u32,
@@ -545,13 +557,14 @@ impl<'a> Recovery<'a> {
         !unreadable.is_empty() || frames.any(|frame| frame.seq >= seq)
     }
 
-    /// Returns how many bytes at the start of a log file are certain to include the header of its
-    /// segment's second frame.
+    /// Returns how many bytes to read from the start of a log file in order to be sure of seeing
+    /// the header of its second frame.
     fn second_frame_bytes(&self) -> u64 {
         (SEGMENT_HEADER_BYTES + BLOCK_BYTES) as u64 + self.input.slot_bytes / 4
     }
 
-    /// Builds the error for an unreadable block, which cannot be assumed to be torn.
+    /// Builds the error for an unreadable block. Recovery must not treat such a block as a torn
+    /// write.
     fn unreadable(&self, slot: u32, offset: u64) -> OpenError {
         let (dir, path) = (self.input.dir.to_owned(), slot_path(slot));
         OpenError::Unreadable { dir, path, offset }
@@ -679,8 +692,9 @@ impl<'a> Recovery<'a> {
         if let Some(CheckpointInfo { at, installed: true, .. }) = checkpoint
             && log.index.term_at(at.index) == Some(TERM_UNKNOWN)
         {
-            // The entry at the peer checkpoint's index is corrupt and its term is lost, so it is
-            // unknown whether the checkpoint matches the log or replaces it.
+            // The checkpoint came from a peer, and the log entry at its index is corrupt and has
+            // lost its term. Recovery therefore cannot tell whether the checkpoint matches the log
+            // or replaces it.
             let faulty = log.index.faulty_in(&log.index.frame_of(at.index));
             let (dir, damage) = (self.input.dir.to_owned(), Box::new(faulty.hole.damage));
             return Err(OpenError::Damaged { dir, damage });
@@ -718,8 +732,8 @@ impl<'a> Recovery<'a> {
 }
 
 impl Scanned {
-    /// Returns whether no earlier segment is needed, because this segment and its successors
-    /// contain every live entry after `log_start`.
+    /// Returns true if recovery needs no earlier segment: this segment and its successors contain
+    /// every live entry after `log_start`.
     fn covers(&self, log_start: Position) -> bool {
         self.header.prev.last.index <= log_start.index
             || self.header.log_start == self.header.prev.last
@@ -769,7 +783,8 @@ fn replay_record(
     Ok(())
 }
 
-/// Checks that a frame's header matches the effect of its records on the index.
+/// Checks a frame's header against the log index, after the frame's records were applied. The last
+/// entry, the first index and the `replaces` flag must match.
 fn check_frame(header: &FrameHeader, index: &LogIndex) -> Result<(), Check> {
     let actual = (index.last(), index.open_first_index(), index.open_replaces());
     if actual == (header.last, header.first_index, header.replaces) {

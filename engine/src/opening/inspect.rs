@@ -36,8 +36,9 @@ pub struct Inspection {
     pub checkpoints: Vec<CheckpointInfo>,
     /// The path and failed check of each corrupt checkpoint, and of `META` if one copy is corrupt.
     pub damaged: Vec<(String, Check)>,
-    /// Segments with a valid header that are retained only for a checkpoint's values. Log segments
-    /// come before value segments, each sorted by number.
+    /// The segments that are retained only because they store values of a checkpoint. Segments with
+    /// an invalid header are omitted. Log segments come before value segments, and each group is
+    /// sorted by number.
     pub held: Vec<HeldSegment>,
     /// Corruption in log files that are retained only for a checkpoint's values.
     pub rotten: Vec<Damage>,
@@ -55,18 +56,20 @@ pub struct HeldSegment {
 }
 
 impl Inspection {
-    /// The segment in log file `slot`, if it is retained only for a checkpoint's values and its
-    /// header is valid.
+    /// Returns the segment in log file `slot`, if that file is retained only for a checkpoint's
+    /// values. Returns `None` otherwise, or if the segment header is invalid.
     pub fn held_in(&self, slot: u32) -> Option<HeldSegment> {
         self.held.iter().find(|held| held.slot == slot).copied()
     }
 }
 
-/// Verifies everything that recovery reads, both checkpoints completely, and the log files that
-/// only checkpoints need. Modifies nothing. `dir_for_messages` is the path shown in errors.
+/// Verifies a data directory without modifying it. Covers everything that recovery reads, all of
+/// both checkpoints, and the log files that only checkpoints need. `dir_for_messages` is the path
+/// shown in errors.
 ///
-/// If no successor records a segment's end, corruption is detected only where a later frame records
-/// the corrupt one as durable. The values in such a segment have their own checksums.
+/// For some segments, no later segment header records where they end. There, a corrupt frame is
+/// detected only if a later frame records it as durable. The values in such a segment have their
+/// own checksums.
 ///
 /// Errors: any error for which opening would reject the directory.
 pub fn verify<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Inspection, OpenError> {
@@ -103,8 +106,8 @@ impl Opening<'_> {
         Ok(damaged)
     }
 
-    /// Verifies the log files that store checkpoint values but no needed log entries. Returns their
-    /// segments and any corruption.
+    /// Verifies the log files that are retained only because they store values of a checkpoint.
+    /// Returns the segments in those files and any corruption found.
     fn held(
         &mut self,
         meta: &Meta,
@@ -166,8 +169,8 @@ pub enum Dumped<'a> {
     /// A checkpoint's path, with its description or the check that it fails. Reported newest first,
     /// before all log files.
     Checkpoint(&'a str, Result<CheckpointInfo, Check>),
-    /// A log file without a valid segment header: its number, and the failed check, or `None` if
-    /// the file was never used. Reported before all segments.
+    /// A log file without a valid segment header. The fields are the file's number and the failed
+    /// check, which is `None` if the file was never used. Reported before all segments.
     NoSegment(u32, Option<Check>),
     /// A segment header. The segment's frames are reported next. Log segments come before value
     /// segments, each sorted by number.
@@ -185,7 +188,7 @@ pub enum Dumped<'a> {
         slot: u32,
         /// The first byte after the last frame.
         offset: u64,
-        /// The frame check that the bytes at `offset` fail; `None` if the segment fills its file.
+        /// Why the bytes at `offset` are not a valid frame. `None` if the segment fills its file.
         check: Option<Check>,
     },
 }
@@ -221,8 +224,8 @@ pub struct SegmentView {
     /// Random value that distinguishes this segment's frames from stale frames left by an earlier
     /// use of the file.
     pub salt: u64,
-    /// Counts engine restarts: how many runs of the engine had opened a segment when this segment
-    /// was opened.
+    /// The number of engine runs that had written a segment when this one was opened, including the
+    /// run that opened it.
     pub epoch: u64,
     /// Sequence number of the segment's first frame.
     pub first_seq: u64,
@@ -245,8 +248,8 @@ pub struct FrameView {
     pub seq: u64,
     /// Every frame up to this sequence number was durable when this frame was written.
     pub durable_seq: u64,
-    /// Whether this is a NOTE frame, which has no records and only records that earlier frames are
-    /// durable.
+    /// Whether this is a NOTE frame. A NOTE frame contains no records, and only states that earlier
+    /// frames are durable.
     pub is_note: bool,
     /// Term and vote as of this frame.
     pub hard_state: HardState,
@@ -273,9 +276,10 @@ pub struct RecordView<'a> {
     pub payload: &'a [u8],
 }
 
-/// Passes every readable checkpoint, segment, frame and record to `show`, whether the log needs it
-/// or not, until `show` breaks. Unlike [`verify`], it does not judge the directory. Unreadable
-/// bytes appear as failed checks. Modifies nothing.
+/// Passes every readable checkpoint, segment, frame and record to `show`, including data that the
+/// log no longer needs. Stops early if `show` returns `Break`. Unlike [`verify`], it does not
+/// decide whether the directory is valid. Unreadable bytes appear as failed checks. Modifies
+/// nothing.
 ///
 /// Errors: a failure that prevents the dump, such as a corrupt `META`.
 pub fn dump<D: Disk>(

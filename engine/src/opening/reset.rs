@@ -36,16 +36,16 @@ pub fn change_meta<D: Disk>(
     if meta.log_id == log_id {
         return meta::store(&mut opening.io, &meta);
     }
-    // Store the new log ID first, so that files left by an interrupted deletion are never taken for
-    // the log.
+    // Store the new log ID before deleting any file. If the deletion is interrupted, the remaining
+    // files then cannot be mistaken for the current log.
     meta.slots_min = 0;
     meta::store(&mut opening.io, &meta)?;
     opening.remove_all()
 }
 
 impl Opening<'_> {
-    /// Deletes all log files and checkpoints, except unknown files and corrupt checkpoints that
-    /// were set aside for inspection.
+    /// Deletes all log files and checkpoints. Leaves unknown files, and corrupt checkpoints that
+    /// recovery set aside for inspection.
     fn remove_all(&mut self) -> Result<(), OpenError> {
         let is_slot = |name: &str| slot_number(name).is_some();
         let is_checkpoint = |name: &str| {

@@ -1,7 +1,8 @@
 //! Incrementally verifies one retained checkpoint, continuing after corrupt blocks.
 //!
-//! Invariant: the header on disk is compared with the one in memory, which the open or the writer
-//! verified. A different checkpoint is therefore rejected even if it is valid in itself.
+//! Invariant: the header on disk is compared with the header in memory, which was verified at
+//! startup or when the checkpoint was written. A different checkpoint is therefore rejected even if
+//! it is valid in itself.
 
 use crate::checkpoint::bytes::{CheckpointHeader, Verifier, block_offset};
 use crate::checkpoint::reader::next_chunk;

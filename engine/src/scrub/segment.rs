@@ -1,8 +1,9 @@
-//! Incrementally verifies one sealed segment, continuing after corruption.
+//! Incrementally verifies one sealed (no longer written) segment, continuing after corruption.
 //!
-//! Invalid frames are classified as in recovery; see [`crate::log::recovery::decide`]. Before a
-//! known segment end, an invalid frame is corrupt. Without a known end, it is corrupt if a later
-//! frame's watermark covers it; otherwise it is the end or an unacknowledged write.
+//! Invalid frames are classified as in recovery; see [`crate::log::recovery::decide`]. If the
+//! segment's end is known, any invalid frame before it is corrupt. Otherwise, an invalid frame is
+//! corrupt only if a later frame records it as durable. If none does, it marks the segment's end or
+//! an unacknowledged write.
 //!
 //! Invariants: at most one frame and one chunk are buffered, and each location is reported once.
 
@@ -35,8 +36,8 @@ pub(super) struct SegmentCheck {
     last_start: u64,
     /// Offsets of unreadable blocks.
     unreadable: Vec<u64>,
-    /// Invalid frames that no later frame has yet proven durable, and that may therefore be
-    /// unacknowledged writes.
+    /// Invalid frames that are not reported yet, because they may be unacknowledged writes. They
+    /// count as corruption once a later frame records them as durable.
     unproven: Vec<Damage>,
     /// The current frame's records. The vector is reused to avoid allocations.
     records: Vec<Record>,
@@ -46,8 +47,8 @@ pub(super) struct SegmentCheck {
 enum State {
     /// The segment's header is next.
     Header,
-    /// The segment header is corrupt, so the salt that identifies the segment's frames must come
-    /// from the first frame.
+    /// The segment header is corrupt, so the first frame is read next. It supplies the salt, the
+    /// random value that identifies this segment's frames.
     FirstFrame,
     Frames(Box<SegmentReader>),
     Ended,
@@ -149,8 +150,9 @@ impl SegmentCheck {
         self.known.is_none_or(is_it)
     }
 
-    /// Takes the salt that identifies the segment's frames from the first frame. That frame was
-    /// written together with the corrupt segment header, so it belongs to the same segment.
+    /// Recovers the segment's salt (the random value that identifies its frames) from the first
+    /// frame. That frame was written together with the corrupt segment header, so it belongs to the
+    /// same segment.
     fn first_frame(&mut self) -> State {
         let is_it = |header: &FrameHeader| {
             header.seq > 0
@@ -200,8 +202,8 @@ impl SegmentCheck {
         }
     }
 
-    /// Reports the deferred invalid frames that the valid `header` at `offset` records as having
-    /// been durable.
+    /// Uses the valid frame `header` at `offset` as evidence. Earlier invalid frames that it
+    /// records as durable are corrupt, and are added to `found`.
     fn prove(&mut self, header: &FrameHeader, offset: u64, found: &mut Vec<Damage>) {
         self.last_start = offset;
         let proof = Proof::LaterFrame { durable_seq: header.durable_seq };
@@ -215,15 +217,17 @@ impl SegmentCheck {
     fn end(&mut self, found: &mut Vec<Damage>) {
         match self.known {
             Some(segment) => found.extend(self.wrong_end(segment)),
-            // Nothing proves that the deferred invalid frames had been durable, so do not report
-            // them, unless an unreadable block might hide that proof.
+            // The invalid frames still pending are not proven to have been durable, so they are not
+            // reported. The exception is an unreadable block at or after them, which might hide the
+            // proof.
             None => found.extend(self.unreadable_end()),
         }
         self.unproven.clear();
         self.state = State::Ended;
     }
 
-    /// Returns corruption if the last frame on disk is not the last frame written to `segment`.
+    /// Checks that `segment` ends on disk with the frame that the engine last wrote to it. Returns
+    /// the corruption if it does not.
     fn wrong_end(&self, segment: Segment) -> Option<Damage> {
         let State::Frames(reader) = &self.state else { return None };
         let (last_seq, last) = reader.last();

@@ -129,8 +129,8 @@ fn every_bit_flip_in_segment_is_reported_once() {
     }
 }
 
-/// As in recovery, an invalid frame that no later frame records as durable may be an unacknowledged
-/// write, and is not reported.
+/// An invalid frame is reported only if a later frame records it as durable. Otherwise it may be an
+/// unacknowledged write. Recovery applies the same rule.
 #[test]
 fn bit_flip_in_segment_without_known_end_is_reported_if_watermark_covers_it() {
     let image = image(1 << 20, &[60, 5_000, 1, 300, 60]);
@@ -279,8 +279,8 @@ fn scrub_continues_after_corrupt_checkpoint_block() {
     let found: Vec<u64> =
         check_checkpoint(&meta, &kept, &damaged).into_iter().map(|(offset, _)| offset).collect();
     assert_eq!(found, starts.map(|start| start as u64));
-    // A checkpoint file that differs from the one expected in memory is rejected, even though the
-    // file is valid in itself.
+    // The scrubber compares a checkpoint file with its description in memory. It rejects a
+    // different checkpoint, even if that file is valid in itself.
     let (_, other, _) = checkpoint(700);
     let found = check_checkpoint(&meta, &other, &bytes);
     assert_eq!(found.first(), Some(&(0, Check::Address)));

@@ -26,8 +26,8 @@ use crate::mutant::{self, Mutant};
 use crate::segment::kind::{FrameKind, SegmentKind};
 use crate::types::{Entry, HardState, Position};
 
-/// The checksum seed derived from the log ID, which makes frames from another log fail their header
-/// checksum.
+/// A checksum seed derived from the log ID. It ensures that a frame from another log fails its
+/// header checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LogTag(u32);
 
@@ -43,8 +43,8 @@ impl LogTag {
     }
 }
 
-/// A frame header's description of the previous frame, which links the frames of the log into a
-/// chain.
+/// A description of the previous frame, stored in each frame header. These descriptions link the
+/// log's frames into a chain.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Predecessor {
     /// The previous frame's header checksum, or 0 if there is no previous frame.
@@ -53,9 +53,9 @@ pub(crate) struct Predecessor {
     pub(crate) first_index: u64,
     /// The last entry of the log after the previous frame.
     pub(crate) last: Position,
-    /// The sequence number of the newest frame, up to and including the previous one, that replaced
-    /// entries or reset the log; 0 if none. If two frames record the same value, the frames between
-    /// them only appended entries, so their effect is known even if they are corrupt.
+    /// The sequence number of the newest earlier frame that replaced entries or reset the log; 0 if
+    /// there is none. If two frames store the same value, the frames between them only appended
+    /// entries. The effect of those frames is then known even if they are corrupt.
     pub(crate) replaced_seq: u64,
 }
 
@@ -78,8 +78,8 @@ pub(crate) struct FrameHeader {
     /// Whether the frame resets the log, or replaces entries of this or an earlier frame.
     pub(crate) replaces: bool,
     pub(crate) hard_state: HardState,
-    /// The first entry index that the frame holds and does not itself replace, or 0 if there is
-    /// none. REPAIR records do not count.
+    /// The index of the frame's first entry, or 0 if it has none. Entries that are replaced later
+    /// in the same frame do not count, nor do REPAIR records.
     pub(crate) first_index: u64,
     /// The last entry of the log after this frame.
     pub(crate) last: Position,
@@ -178,8 +178,8 @@ impl FrameHeader {
         })
     }
 
-    /// Returns the description that the next frame must record of this one, whose header checksum
-    /// is `crc`.
+    /// Returns the description of this frame that the next frame's header must contain. `crc` is
+    /// this frame's header checksum.
     pub(crate) fn as_predecessor(&self, crc: u32) -> Predecessor {
         let replaced_seq = if self.replaces { self.seq } else { self.prev.replaced_seq };
         Predecessor { crc, first_index: self.first_index, last: self.last, replaced_seq }
@@ -211,7 +211,7 @@ fn position(reader: &mut Reader<'_>) -> Option<Position> {
     Some(Position { index: reader.u64()?, term: reader.u64()? })
 }
 
-/// The values that the next frame's header must have.
+/// The field values that the next frame's header must have in order to be valid.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected {
     pub(crate) segment: SegmentKind,
@@ -219,7 +219,8 @@ pub(crate) struct Expected {
     pub(crate) slot: u32,
     pub(crate) block: u32,
     pub(crate) seq: u64,
-    /// The `durable_seq` of the previous frame, which the next frame's must not be below.
+    /// The lowest valid `durable_seq` for the next frame. It is the previous frame's `durable_seq`,
+    /// because that field never decreases.
     pub(crate) durable_seq_min: u64,
     pub(crate) prev: Predecessor,
     /// The maximum size of the frame.
@@ -262,7 +263,8 @@ pub(crate) struct FrameExtent {
     pub(crate) block: u32,
     /// The frame's size, including padding.
     pub(crate) bytes: u32,
-    /// The random value that identifies the frame's segment among the uses of its log file.
+    /// The salt of the frame's segment: a random value that distinguishes this use of the log file
+    /// from earlier ones.
     pub(crate) salt: u64,
 }
 
@@ -412,7 +414,8 @@ pub(crate) fn decode_records_into(
     result
 }
 
-/// Decodes the record table of a locally built frame that never left memory, skipping checksums.
+/// Decodes a frame's record table without verifying checksums. Use this only for a frame that this
+/// process built and has kept in memory.
 pub(crate) fn trusted_records(header: &FrameHeader, frame: &[u8]) -> Result<Vec<Record>, Check> {
     let mut records = Vec::with_capacity(usize::from(header.record_count));
     records_of(header, frame, Verify::Bounds, &mut records)?;

@@ -5,8 +5,8 @@
 //! the log start, and the valid end of the previous segment. It is written together with the first
 //! frame.
 //!
-//! Invariant: a valid header proves that everything up to the recorded end of its predecessor is
-//! durable, because a new segment waits for in-flight frames and startup syncs every slot first.
+//! Invariant: a valid header proves that the previous segment is durable up to the recorded end.
+//! This holds because a new segment waits for in-flight frames, and startup syncs every slot first.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -68,7 +68,7 @@ pub(crate) struct SegmentHeader {
     pub(crate) number: u64,
     pub(crate) salt: u64,
     pub(crate) slot_bytes: u64,
-    /// The number of startups that have written a segment, including the one that wrote this
+    /// The number of engine runs that have written a segment, including the run that wrote this
     /// header.
     pub(crate) epoch: u64,
     pub(crate) first_seq: u64,
@@ -96,9 +96,9 @@ pub(crate) enum FirstBlock {
 /// device writes atomically.
 const FIELDS_BYTES: usize = 512 - 12;
 
-/// Computes the header checksum as if the padding were zero, as it was written. If corrupt padding
-/// could invalidate a header, a later partial write to the file could restore the padding alone,
-/// and resurrect a segment that was considered lost.
+/// Computes the segment header's checksum with its padding treated as zero, which is how the
+/// padding was written. Corrupt padding must not invalidate a header. Otherwise a later partial
+/// write could restore just the padding, and so resurrect a segment that was considered lost.
 fn crc_as_written(checked: &[u8]) -> u32 {
     if mutant::is(Mutant::HeaderPaddingCounts) {
         return crc(checked);
@@ -223,8 +223,8 @@ impl SegmentHeader {
             && self.before.end <= slot_bytes
             && self.before.end.is_multiple_of(block_bytes)
             && (self.before.number == 0 || self.before.end > block_bytes);
-        // Only these four header fields need a range check: the checks below bound the other
-        // numbers by them.
+        // Only these four header fields need a range check. The checks below ensure that the other
+        // numbers do not exceed them.
         let largest = self.number.max(self.epoch).max(self.first_seq).max(self.prev.last.index);
         let checks = [
             (self.log_id == log_id, Check::LogId),

@@ -18,8 +18,8 @@ pub(crate) enum FrameKind {
 pub enum SegmentKind {
     /// Raft log entries. The frames of all log segments form one checksum chain.
     Log,
-    /// Values stored outside log entries. Each value segment has its own checksum chain, whose
-    /// frames are numbered from 1, and has no predecessor.
+    /// Values that are stored outside log entries. A value segment has no predecessor: it has its
+    /// own checksum chain, and its frames are numbered from 1.
     Values,
 }
 

@@ -2,9 +2,9 @@
 //! may read it.
 //!
 //! A reader takes a pin before it looks up a value's location, or while the key index cannot
-//! change, and holds the pin until its read. A slot that is no longer needed is *retired*, and is
-//! reused only after all pins taken before its retirement are dropped. A pin costs one reference
-//! count on the current epoch, and retiring slots ends that epoch.
+//! change. It holds the pin until it reads the value. A slot that is no longer needed is *retired*.
+//! It is reused only after all pins that predate its retirement are dropped. A pin costs one
+//! reference count on the current epoch, and retiring slots ends that epoch.
 //!
 //! Invariant: `ended` is in epoch order, and a slot leaves it only when its epoch and all earlier
 //! epochs have no pins.
@@ -16,7 +16,8 @@ use parking_lot::RwLock;
 
 use crate::mutant::{self, Mutant};
 
-/// Prevents the reuse of every log file that was readable when the pin was taken.
+/// A guard that protects log files from reuse. While it exists, every log file that was readable
+/// when it was created keeps its content.
 #[derive(Clone, Debug)]
 pub struct Pin(#[expect(dead_code, reason = "held only for its reference count")] Arc<Epoch>);
 
@@ -62,7 +63,8 @@ impl RetiredSlots {
         self.ended.push_back((self.pins.end_epoch(), slots));
     }
 
-    /// Removes and returns the log files that no reader's pin protects any more.
+    /// Removes and returns the retired log files that can now be reused, because all older pins
+    /// have been dropped.
     pub(crate) fn take_free(&mut self) -> Vec<u32> {
         let mut free = Vec::new();
         while let Some((epoch, _)) = self.ended.front_mut()

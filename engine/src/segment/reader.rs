@@ -67,14 +67,15 @@ pub(crate) struct BadFrames {
     pub(crate) check: Check,
     /// The byte offset just past the last invalid frame.
     pub(crate) end: u64,
-    /// The sequence number and description of the run's last frame, from its own header or the next
-    /// valid one. `None` if neither exists.
+    /// The sequence number and description of the last frame in this run of invalid frames. They
+    /// come from that frame's own header, or from the next valid header. `None` if neither is
+    /// available.
     pub(crate) last: Option<(u64, Predecessor)>,
     /// The frame's header, if the run is a single frame with a valid header and an invalid record
     /// table.
     pub(crate) header: Option<FrameHeader>,
-    /// Whether the first invalid frame contains remnants of a frame header of this segment, as an
-    /// interrupted write would leave.
+    /// Whether the first invalid frame looks like an interrupted write: it contains part of a frame
+    /// header from this segment.
     pub(crate) has_remnant: bool,
 }
 
@@ -113,8 +114,8 @@ impl SegmentReader {
         self.bad_run.is_some()
     }
 
-    /// Returns the sequence number and description of the last frame returned, whether valid or the
-    /// end of an invalid run.
+    /// Returns the sequence number and description of the most recently parsed frame. After a run
+    /// of invalid frames, this is the last frame of that run.
     pub(crate) fn last(&self) -> (u64, Predecessor) {
         (self.chain.last_seq, self.chain.last)
     }
@@ -196,7 +197,8 @@ impl SegmentReader {
         Step::Bad(BadFrames { end: self.offset, last, ..bad })
     }
 
-    /// Returns whether `header` belongs to a later frame of this segment, at the current offset.
+    /// Returns whether parsing can resume at `header` after invalid frames. The header must belong
+    /// to a later frame of this segment, and must record the current offset as its address.
     fn is_ahead(&self, header: &FrameHeader) -> bool {
         let Chain { segment, salt, last_seq, durable_seq_min, .. } = self.chain;
         let address = (header.salt, header.slot, header.block);
@@ -208,35 +210,35 @@ impl SegmentReader {
     }
 }
 
-/// The values from the previous frame against which a segment's next frame is validated.
+/// What the reader remembers about the previous frame, in order to validate the next one.
 #[derive(Clone, Copy, Debug)]
 struct Chain {
     segment: SegmentKind,
     salt: u64,
     last_seq: u64,
     last: Predecessor,
-    /// The `durable_seq` of the last frame, which the next frame's must not be below.
+    /// The lowest valid `durable_seq` for the next frame. It is the last frame's `durable_seq`,
+    /// because that field never decreases.
     durable_seq_min: u64,
 }
 
 impl Chain {
-    /// Returns the values against which a segment's first frame is validated, from the segment
-    /// header.
+    /// Builds the state for validating a segment's first frame, from the segment header.
     fn of(header: &SegmentHeader) -> Chain {
         let SegmentHeader { kind, salt, first_seq, prev, .. } = *header;
         let last_seq = first_seq - 1;
         Chain { segment: kind, salt, last_seq, last: prev, durable_seq_min: 0 }
     }
 
-    /// Returns the values that precede a frame, as that frame's own header records them.
+    /// Reconstructs the validation state just before a frame, from that frame's own header.
     fn before(header: &FrameHeader) -> Chain {
         let FrameHeader { kind, salt, seq, prev, .. } = *header;
         let segment = SegmentKind::for_frame(kind);
         Chain { segment, salt, last_seq: seq - 1, last: prev, durable_seq_min: 0 }
     }
 
-    /// Returns the values against which the successor of `header`, whose checksum is `crc`, is
-    /// validated.
+    /// Advances the validation state past the frame with this `header`. `crc` is the header's
+    /// checksum.
     fn after(self, header: &FrameHeader, crc: u32) -> Chain {
         let FrameHeader { seq, durable_seq, .. } = *header;
         let last = header.as_predecessor(crc);
@@ -296,9 +298,9 @@ const SALT_AT: usize = 8;
 const SEQ_AT: usize = 16;
 const SEQ_END: usize = 24;
 
-/// Returns whether `bytes` look like a torn frame header of the segment identified by `salt`. Such
-/// a header still has the salt or the sequence number or, in a blank file, its first bytes followed
-/// by zeros.
+/// Returns whether `bytes` look like a partly written frame header of the segment identified by
+/// `salt`. That is the case if the salt or the sequence number matches. In a blank file, it is also
+/// the case if the first few header bytes are followed only by zeros.
 fn is_header_remnant(bytes: &[u8], salt: u64, seq: u64) -> bool {
     let field = |at: usize| bytes.get(at..at + 8);
     let is_start = || {
@@ -312,8 +314,9 @@ fn is_header_remnant(bytes: &[u8], salt: u64, seq: u64) -> bool {
         || is_start()
 }
 
-/// Yields every intact log frame header that is at its recorded address, from any use of the log
-/// file. Skips VALUES frames, whose sequence numbers say nothing about the log.
+/// Yields every intact log frame header in a log file, including stale ones from earlier uses of
+/// the file. A header counts only if it is stored at the address that it records. VALUES frames are
+/// skipped, because their sequence numbers say nothing about the log.
 pub(crate) fn log_headers(
     bytes: &[u8],
     slot: u32,
@@ -326,9 +329,9 @@ pub(crate) fn log_headers(
     })
 }
 
-/// Returns whether the segment's first frame header is intact. That frame was written together with
-/// the segment header, so if both are intact, no part of a later segment's first write has reached
-/// the file.
+/// Returns whether the header of the segment's first frame is intact. That frame was written
+/// together with the segment header. If both are intact, the first write of a later segment has not
+/// reached this file, even partly.
 pub(crate) fn has_first_frame(bytes: &[u8], segment: &SegmentHeader, tag: LogTag) -> bool {
     let is_first = |frame: &FrameHeader| {
         let address = (frame.salt, frame.slot, frame.block, frame.seq);

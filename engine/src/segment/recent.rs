@@ -1,5 +1,6 @@
-//! An in-memory cache of recent frames, so that reads of the log's tail need no I/O. The event loop
-//! looks frames up by sequence number, and readers on other threads by location.
+//! An in-memory cache of recent log writes (frames), so that the log's tail can be read without
+//! I/O. The event loop looks up a frame by sequence number. Readers on other threads look it up by
+//! disk location.
 //!
 //! Invariant: a frame is evicted only once it is durable, so a read never goes to a disk location
 //! that has not been written.
@@ -20,7 +21,8 @@ use crate::types::Location;
 pub(crate) struct RecentFrame {
     pub(crate) header: FrameHeader,
     pub(crate) frame: Arc<Frame>,
-    /// The frame's offset in its buffer, in which a segment header may precede it.
+    /// The frame's offset in its buffer. The offset is nonzero if a segment header precedes the
+    /// frame.
     pub(crate) start: usize,
     /// The memory that the frame's buffer occupies, in bytes.
     pub(crate) held_bytes: usize,
@@ -37,11 +39,11 @@ pub(crate) struct Cached {
 /// The cache of recent log writes, shared between the segment writers and reader threads.
 pub(crate) type SharedFrames = Arc<RwLock<RecentFrames>>;
 
-/// The newest frames with records, oldest first.
+/// An in-memory cache of the newest log writes (frames) that contain records, oldest first.
 #[derive(Debug)]
 pub(crate) struct RecentFrames {
     frames: VecDeque<RecentFrame>,
-    /// The frames of `frames`, grouped by the number of their log file, for lookups by location.
+    /// A second index of the cached frames, by log file number, for lookups by disk location.
     slots: Vec<SlotFrames>,
     held_bytes: usize,
     bytes_max: usize,
@@ -107,8 +109,8 @@ impl RecentFrames {
         self.frames.get(at)
     }
 
-    /// Returns the random value that identifies the current segment in log file `slot`, or 0 if the
-    /// file has not been opened for writing since startup.
+    /// Returns the salt of log file `slot`: the random value that identifies the file's current
+    /// segment. Returns 0 if no segment was opened in the file since startup.
     pub(crate) fn segment_salt(&self, slot: u32) -> u64 {
         self.slots.get(slot as usize).map_or(0, |slot_frames| slot_frames.salt)
     }
@@ -206,8 +208,9 @@ mod tests {
         Some(frame.as_slice()[start])
     }
 
-    /// Regression: a value in the second block of a new frame was looked up in a stale frame, from
-    /// the log file's earlier use, that started at that block. The value was reported as corrupt.
+    /// Regression: the cache still held a stale frame from a log file's earlier use. A value in the
+    /// second block of a new frame was looked up in that stale frame, which started at the same
+    /// block. The value was reported as corrupt.
     #[test]
     fn stale_frames_do_not_hide_frames_of_reused_slot() {
         let mut tail = RecentFrames::new(100);

@@ -1,8 +1,8 @@
 //! Scans a whole segment in memory, for recovery, `wal verify` and `wal dump`.
 //!
 //! The scan continues after invalid frames if their effect on the log is certain; see
-//! [`ScannedHole`]. The caller decides whether those frames had been durable, and the frames after
-//! them count only if so.
+//! [`ScannedHole`]. The caller decides whether the invalid frames had been durable. If they had
+//! not, the caller must discard the frames after them.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -31,16 +31,17 @@ pub(crate) struct Failure {
     /// The sequence number expected at this offset.
     pub(crate) seq: u64,
     pub(crate) check: Check,
-    /// The frame's first and last entry index, if its own header or its successor's records them.
+    /// The first and last entry index of the invalid frame. Known only if its own header or the
+    /// next frame's header is readable.
     pub(crate) indices: Option<(u64, u64)>,
-    /// Whether data of this segment exists at or after `offset`, which indicates an interrupted
-    /// write.
+    /// Whether the failure looks like an interrupted write, because data from this segment exists
+    /// at or after `offset`.
     pub(crate) has_remnants: bool,
 }
 
-/// Consecutive invalid frames whose effect on the log is certain, so that the scan can continue
-/// after them. "Holes" in `docs/internals/durability.md` lists the cases; any other invalid frame
-/// ends the scan.
+/// A hole: a run of invalid frames whose effect on the log is certain, so the scan can continue
+/// after it. The section "Holes" in `docs/internals/durability.md` lists these cases. Any other
+/// invalid frame ends the scan.
 #[derive(Clone, Debug)]
 pub(crate) struct ScannedHole {
     /// The position and failed check of the first invalid frame.
@@ -48,13 +49,15 @@ pub(crate) struct ScannedHole {
     /// The byte offset just past the last invalid frame.
     pub(crate) end: u64,
     pub(crate) last_seq: u64,
-    /// `before` describes the frame before the invalid ones, and `after` the last invalid frame.
+    /// `before` describes the last frame before this run of invalid frames. `after` describes the
+    /// last frame of the run.
     pub(crate) before: Predecessor,
     pub(crate) after: Predecessor,
-    /// The invalid frame's header, if the run consists of a single frame with an intact header.
+    /// The header of the invalid frame. Set only if this run is a single frame and its header is
+    /// intact.
     pub(crate) header: Option<FrameHeader>,
-    /// The range of the invalid frame's records in `Scan::records`, if the run consists of a single
-    /// frame with an intact header and record table.
+    /// Where the invalid frame's records are in `Scan::records`. Set only if this run is a single
+    /// frame, and its header and record table are intact.
     records: Option<Range<usize>>,
 }
 
@@ -80,7 +83,8 @@ pub(crate) struct Scan {
     /// Describes the last scanned frame or, if the segment has none, the frame that precedes the
     /// segment.
     pub(crate) last: Predecessor,
-    /// The highest sequence number that any frame records as durable, including frames after `end`.
+    /// The highest durability watermark in the segment, even in frames after `end`. A watermark is
+    /// the last sequence number that a frame records as durable.
     pub(crate) watermark_seq: u64,
     /// The invalid data at `end`. `None` if the segment is full or reaches its recorded end.
     pub(crate) failure: Option<Failure>,
@@ -94,8 +98,8 @@ pub(crate) struct Scanner {
 }
 
 impl Scanner {
-    /// Creates a scanner for the first `bytes` of a segment. If `stated` gives the end that the
-    /// next segment's header records, `bytes` is that end.
+    /// Creates a scanner for the first `bytes` of a segment. `stated` is the segment's end
+    /// according to the next segment's header, if known. In that case, `bytes` must equal that end.
     pub(crate) fn new(
         segment: &SegmentHeader,
         tag: LogTag,
@@ -204,9 +208,8 @@ impl Scan {
             failure.has_remnants |= has_remnant;
             return;
         }
-        // Besides remnants of a frame header, two signs show an interrupted write: a later frame
-        // exists, or the segment header exists without the first frame, which is part of the same
-        // write.
+        // The write also counts as interrupted if a later frame exists, or if the segment header
+        // exists without the first frame. The header and the first frame are written together.
         let has_remnants = has_remnant || last.is_some() || self.frames.is_empty();
         let failure = Failure { offset, seq, check, indices: bad.indices(), has_remnants };
         let last = last.or(stated.map(|stated| (stated.last_seq, stated.last)));
@@ -238,8 +241,9 @@ impl ScannedHole {
         }
     }
 
-    /// Returns whether these invalid frames certainly did nothing but append entries, and the
-    /// implied numbers of frames and entries fit in their size.
+    /// Returns whether these invalid frames are certain to have only appended entries. As a sanity
+    /// check, the implied numbers of frames and entries must fit in the bytes that the frames
+    /// occupy.
     fn only_appends(&self) -> bool {
         let bytes = self.end - self.failure.offset;
         let frames = (self.last_seq + 1).saturating_sub(self.failure.seq);

@@ -51,15 +51,15 @@ use crate::segment::pins::{Pins, RetiredSlots};
 /// behind one.
 const ZERO_BYTES: u64 = 256 << 10;
 
-/// Why a free log file (slot) is requested, which determines whether the request may take a
-/// reserved one.
+/// The reason for requesting a free log file (slot). It determines whether the request may take one
+/// of the reserved files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     /// Log entries and the values of an incoming snapshot. On a full disk, the proposer uses
     /// [`crate::SpaceLevel`] to decide which entries to write.
     Entries,
-    /// Garbage collection. The collector frees more log files than it takes, but only later, so it
-    /// must leave one file for the hard state.
+    /// Garbage collection. The collector frees more log files than it takes, but it frees them only
+    /// later. It must therefore leave one free file for the hard state.
     Cleaning,
     /// Hard state and resets, which must be written even on a full disk.
     Essential,
@@ -71,8 +71,8 @@ enum Usage {
     Free,
     /// The log or a value writer still needs the file's content.
     Written,
-    /// Only checkpoints need the file, for their values. The number is the total of log bytes
-    /// written when the writers released the file, and measures its age.
+    /// The file is needed only because it stores values of a checkpoint. The number measures the
+    /// file's age: it is the total of log bytes written when the writers released the file.
     Held(u64),
     /// No writer or checkpoint needs the file, but readers with an older pin may still read it.
     Retired,
@@ -83,10 +83,11 @@ struct Slot {
     file: FileId,
     usage: Usage,
     readers: u32,
-    /// The random value that identifies the file's current segment, or 0 if that segment predates
-    /// this startup.
+    /// A random value that identifies the file's current segment. It is 0 if the segment was opened
+    /// before this process started.
     salt: u64,
-    /// The file's segment, if it receives no more writes and its end is known.
+    /// Describes the segment in this file. Set once the segment receives no more writes and its end
+    /// is known.
     sealed: Option<Segment>,
 }
 
@@ -127,7 +128,7 @@ pub(crate) struct SlotTable {
     slots: Vec<Slot>,
     /// The slots that are free and have no reads in flight.
     ready: BTreeSet<u32>,
-    /// The log files that are no longer needed, but wait for readers' pins to be dropped.
+    /// The log files that are no longer needed, but cannot be reused until readers drop their pins.
     retired: RetiredSlots,
     preallocation: Option<Preallocation>,
     slot_bytes: u64,
@@ -135,14 +136,14 @@ pub(crate) struct SlotTable {
     ready_target: usize,
     to_free: usize,
     to_keep: usize,
-    /// The number of free slots that the garbage collector must leave, so that appends need not
-    /// wait for preallocation.
+    /// The number of free log files that the garbage collector must leave for log entries, so that
+    /// appends need not wait for preallocation.
     kept_for_entries: usize,
     zeros: Arc<AlignedBuf>,
     /// Backoff deadline after preallocation found the disk full.
     retry_at_us: Option<u64>,
-    /// Whether the disk space for the next checkpoint, which has priority over new log files,
-    /// cannot be allocated.
+    /// True if the disk is too full to reserve space for the next checkpoint. That reservation has
+    /// priority over new log files.
     is_spare_starved: bool,
     zeroed_bytes: u64,
 }
@@ -185,15 +186,15 @@ impl SlotTable {
         self.slots[slot as usize].file
     }
 
-    /// Returns a free log file for a new segment, unless all free files are reserved against
-    /// `purpose`.
+    /// Returns a free log file for a new segment. Returns `None` if no file is free, or if the free
+    /// ones are reserved and `purpose` may not use them.
     pub(crate) fn ready_for(&self, purpose: Purpose) -> Option<u32> {
         let is_reserved = self.ready_count() <= self.reserved_from(purpose);
         let is_free = !is_reserved || mutant::is(Mutant::ReserveTaken);
         self.ready.first().copied().filter(|_| is_free)
     }
 
-    /// Returns the number of free slots that `purpose` may not use.
+    /// Returns how many free log files are reserved and therefore unavailable for `purpose`.
     fn reserved_from(&self, purpose: Purpose) -> usize {
         let reserved = match purpose {
             Purpose::Essential => 0,
@@ -205,14 +206,14 @@ impl SlotTable {
         reserved.min(self.slots.len().saturating_sub(1) / 2)
     }
 
-    /// Returns the number of slots that entries can still take on a full disk.
+    /// Returns how many free log files are still available for log entries if the disk is full.
     pub(crate) fn ready_for_entries(&self) -> usize {
         let kept = self.to_keep.min(self.slots.len().saturating_sub(1) / 2);
         self.ready_count().saturating_sub(kept)
     }
 
-    /// Returns whether the disk is full, and new entries get no log file until one is freed or
-    /// preallocated.
+    /// Returns true if the disk is full and no log file is available for new entries. Entries must
+    /// then wait until a file is freed or preallocated.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.is_starved() && self.ready_for(Purpose::Entries).is_none()
     }
@@ -221,7 +222,8 @@ impl SlotTable {
         self.ready.len()
     }
 
-    /// Marks a free log file as used by the new segment that the random `salt` identifies.
+    /// Marks the free log file `slot` as used by a new segment. `salt` is the random value that
+    /// identifies the segment.
     pub(crate) fn take(&mut self, slot: u32, salt: u64) {
         self.change(slot, |slot| {
             assert!(slot.usage == Usage::Free);
@@ -256,8 +258,9 @@ impl SlotTable {
         }
     }
 
-    /// Yields each log file that only checkpoints need, with the total of log bytes written when
-    /// the writers released it.
+    /// Yields each log file that is retained only for the values of a checkpoint. The second
+    /// element is the total of log bytes written when the writers released the file, from which its
+    /// age follows.
     pub(crate) fn held(&self) -> impl Iterator<Item = (u32, u64)> {
         (0..).zip(&self.slots).filter_map(|(number, slot)| match slot.usage {
             Usage::Held(since) => Some((number, since)),
@@ -265,23 +268,24 @@ impl SlotTable {
         })
     }
 
-    /// Returns the number of unneeded log files that wait for readers' pins to be dropped.
+    /// Returns the number of log files that are no longer needed, but cannot be reused until
+    /// readers drop their pins.
     pub(crate) fn retired_count(&self) -> usize {
         self.retired.count()
     }
 
-    /// Returns the handle through which readers take the pins that keep log files from being
+    /// Returns the source of pins for readers. A reader holds a pin to keep log files from being
     /// reused.
     pub(crate) fn pins(&self) -> Arc<Pins> {
         self.retired.pins()
     }
 
-    /// Releases every used log file that neither a writer nor a checkpoint needs. This is the only
-    /// condition for freeing a file. Readers with an older pin may still use a released file; see
+    /// Releases the log files that are in use but no longer needed by any writer or checkpoint. No
+    /// other condition frees a file. Readers with an older pin may still use a released file; see
     /// [`SlotTable::free_unpinned`].
     ///
-    /// The condition is safe because all live data is either in the oldest checkpoint's files, or
-    /// was written since then to a file that a writer needs.
+    /// This is safe because all live data is in one of two places: in the files of the oldest
+    /// checkpoint, or in a file that was written later and that a writer still needs.
     pub(crate) fn free_unneeded(&mut self, needs: &Needs, written_bytes: u64) {
         let mut unneeded = Vec::new();
         for (number, slot) in (0..).zip(&mut self.slots) {
@@ -335,8 +339,9 @@ impl SlotTable {
         }
     }
 
-    /// Returns whether the disk counts as full: the last preallocation ran out of space and too few
-    /// log files are free, or the space for the next checkpoint cannot be allocated.
+    /// Returns whether the disk counts as full. That is the case if either of these holds:
+    /// - The last preallocation ran out of space, and too few log files are free.
+    /// - The space for the next checkpoint cannot be reserved.
     pub(crate) fn is_starved(&self) -> bool {
         self.is_spare_starved || self.is_short()
     }
@@ -351,8 +356,8 @@ impl SlotTable {
         self.retry_at_us.is_some() && self.ready_count() < 2 * self.ready_target
     }
 
-    /// Sets whether the disk space for the next checkpoint, which has priority over new log files,
-    /// cannot be allocated.
+    /// Records whether the disk is too full to reserve space for the next checkpoint. That
+    /// reservation has priority over new log files.
     pub(crate) fn set_spare_starved(&mut self, is_spare_starved: bool) {
         self.is_spare_starved = is_spare_starved;
     }
@@ -456,8 +461,9 @@ impl SlotTable {
         self.preallocation = Some(preallocation);
     }
 
-    /// Submits a preallocation step. If no slot is available for entries, the step gets priority
-    /// over background I/O, because appends will stall when the open segment fills.
+    /// Submits one step of preallocating a log file. If no free file is available for entries,
+    /// appends will stall when the open segment fills. The step then gets priority over background
+    /// I/O.
     fn submit(&self, disk: &mut dyn Disk, op: Op) {
         let is_needed = self.ready_for(Purpose::Entries).is_none();
         let class = if is_needed { Class::Growth } else { Class::Background };
@@ -499,8 +505,8 @@ impl Preallocation {
         }
     }
 
-    /// Builds the disk operation of a preallocation step that needs only the log file's number and
-    /// handle.
+    /// Builds the disk operation for the current preallocation step. Handles only the steps that
+    /// need nothing but the log file's number and handle.
     fn op(&self) -> Op {
         match self.step {
             Step::Syncing => Op::Sync { file: self.open_file() },

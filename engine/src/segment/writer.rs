@@ -6,7 +6,8 @@
 //! Invariants:
 //! - A frame's blocks are never rewritten during the lifetime of its segment.
 //! - A segment header is written together with the segment's first frame.
-//! - The tail cache learns that a slot is reused before any of the new segment is written.
+//! - When a log file is reused, the cache of recent frames is notified before any of the new
+//!   segment is written.
 
 use std::sync::Arc;
 
@@ -21,8 +22,8 @@ use crate::segment::reader::block_of;
 use crate::segment::recent::{RecentFrame, SharedFrames};
 use crate::types::{HardState, Location, Position};
 
-/// Builds the segments and frames of one sequence of writes: the log, or the value segments of one
-/// producer.
+/// Builds the segments and frames for one stream of writes. The Raft log has one such writer, and
+/// so does each producer of value segments.
 pub(crate) struct SegmentWriter {
     log_id: u128,
     tag: LogTag,
@@ -136,7 +137,8 @@ impl SegmentWriter {
 
     /// Opens a new segment in log file `slot`.
     ///
-    /// Requires: no segment is open, and no file in use has the same segment number or salt.
+    /// Requires: no segment is open, and `number` and `salt` differ from those of every segment in
+    /// use.
     pub(crate) fn open(&mut self, slot: u32, (number, salt): (u64, u64), carried: CarriedState) {
         assert!(self.open.is_none());
         if self.kind == SegmentKind::Values {

@@ -8,13 +8,13 @@ use super::node::Node;
 use super::node::inner::Inner;
 use super::node::leaf::{ITEMS_MAX, Item, Leaf};
 
-/// A sequence of leaves built from ascending keys, possibly on another thread, to be passed to a
-/// [`Builder`].
+/// A sorted run of leaves that can be passed to a [`Builder`]. Runs can be built on other threads,
+/// from keys in ascending order.
 pub struct Run<V> {
     leaves: Vec<Node<V>>,
     /// For each leaf, the separator key that bounds it from above.
     separators: Vec<Key>,
-    /// The items after the last finished leaf. Empty only if the run is empty.
+    /// The items that are not yet part of a finished leaf. Empty only if the whole run is empty.
     open: Vec<Item<V>>,
 }
 
@@ -131,8 +131,8 @@ impl<V: Clone> Builder<V> {
     }
 }
 
-/// Builds the next level from as few parents as possible, of equal width. Returns the parents and
-/// the separators between them.
+/// Builds the next tree level above `children`. Uses as few parents as possible, and spreads the
+/// children evenly among them. Returns the parents and the separators between them.
 fn parents<V>(children: Vec<Node<V>>, separators: Vec<Key>) -> (Vec<Node<V>>, Vec<Key>) {
     let total = children.len();
     let parents_count = total.div_ceil(FANOUT);

@@ -6,7 +6,8 @@ use super::node::{Kind, Node, touch_ref_counts};
 ///
 /// Dropping this value frees all remaining nodes immediately.
 pub struct DeferredDrop<V> {
-    /// The stack of nodes to release. It holds at most one parent's children per level.
+    /// The stack of nodes to release. For each tree level, it holds the children of at most one
+    /// node.
     nodes: Vec<Node<V>>,
 }
 

@@ -1,4 +1,4 @@
-//! Fence keys: the bounds on every key that can reach a node.
+//! Fence keys: the lower and upper bound of a tree node's key range.
 
 use super::key::Key;
 
@@ -13,7 +13,8 @@ impl<'a> Fences<'a> {
     /// The fences of the root, which is unbounded.
     pub(super) const NONE: Fences<'static> = Fences { low: None, high: None };
 
-    /// Returns the fences of child `at` of a node with these fences and `separators`.
+    /// Returns the key bounds of child `at`. `self` holds the parent's bounds, and `separators` are
+    /// the parent's separators.
     pub(super) fn of_child(self, separators: &'a [Key], at: usize) -> Fences<'a> {
         let low = at.checked_sub(1).map(|before| &separators[before]);
         Fences { low: low.or(self.low), high: separators.get(at).or(self.high) }
@@ -27,8 +28,8 @@ impl<'a> Fences<'a> {
         )
     }
 
-    /// Returns the length of the prefix that all keys between the fences share, or `None` at an
-    /// edge of the tree.
+    /// Returns the length of the prefix that is common to all keys within these bounds. Returns
+    /// `None` if a bound is missing, as at an edge of the tree.
     pub(super) fn shared_bytes(self) -> Option<usize> {
         Some(self.low?.shared_bytes(self.high?))
     }

@@ -1,12 +1,13 @@
-//! Key heads: for each key in a node, the four bytes after the node's common prefix, stored
-//! contiguously. The heads decide nearly every comparison in a search.
+//! Key heads, which speed up the search within a tree node. A key's head is the four bytes after
+//! the node's common prefix. A node stores the heads of its keys contiguously, and they decide
+//! nearly every comparison in a search.
 
 use super::fences::Fences;
 use super::key::Keyed;
 use std::cmp::Ordering;
 
-/// The maximum number of key heads (4-byte key excerpts) in a node, and of children in an inner
-/// node.
+/// The maximum number of children of an inner node. This is also the capacity of a node's array of
+/// key heads (4-byte key excerpts).
 pub(super) const FANOUT: usize = 64;
 
 /// The four bytes of a key after its node's common prefix. Eight bytes would collide less often,
@@ -21,13 +22,15 @@ const _: () = assert!(FANOUT.is_multiple_of(LINE));
 /// key's head.
 const VACANT: Head = Head::MAX;
 
-/// For each key of a node, in order, its head: the four bytes after the common prefix.
+/// The search array of a tree node. For each key, in order, it holds the key's head: the four bytes
+/// after the node's common prefix.
 #[derive(Clone)]
 pub(super) struct Heads {
     /// The length of the common key prefix that the heads omit. The keys may share a longer prefix.
     skip: u16,
-    /// Whether the node's bounding separators (fences) guarantee that every search key has the
-    /// node's common prefix. Only nodes at an edge of the tree must compare the prefix.
+    /// Whether every search key that reaches this node is known to start with the node's common
+    /// prefix. The separators on both sides of a node (its fences) guarantee that. A node at an
+    /// edge of the tree lacks a fence, so a search must compare the prefix.
     fenced: bool,
     lines: [[Head; LINE]; FANOUT / LINE],
 }
@@ -70,8 +73,8 @@ impl Heads {
         let target = head(key, self.skip.into());
         let below = self.count_below(target);
         let equal = self.lines.as_flattened()[below..].iter().take_while(|head| **head == target);
-        // Clamp to the item count, because unused positions hold `VACANT`, which equals the head of
-        // a key with four 0xFF bytes.
+        // Clamp the range to the item count. Unused positions hold `VACANT`, which would also match
+        // a key whose head is four 0xFF bytes.
         let end = sorted.len().min(below + equal.count());
         match sorted[below..end].binary_search_by(|item| item.key().as_slice().cmp(key)) {
             Ok(at) => Ok(below + at),
@@ -79,7 +82,8 @@ impl Heads {
         }
     }
 
-    /// Adds the head of the key that was just inserted at `sorted[at]`.
+    /// Updates the search array after a key was inserted at `sorted[at]`, by adding that key's
+    /// 4-byte head.
     pub(super) fn insert<T: Keyed>(&mut self, at: usize, sorted: &[T], fences: Fences<'_>) {
         let key = sorted[at].key().as_slice();
         let other = sorted.get(usize::from(at == 0));
@@ -107,8 +111,9 @@ impl Heads {
         self.lines[line].iter().fold(line * LINE, count)
     }
 
-    /// Prefetches the heads by reading the first word of each line and the very last word, because
-    /// the lines may not be aligned with CPU cache lines. See [`super::prefetch`].
+    /// Loads the array of key heads into the CPU cache; see [`super::prefetch`]. Reads the first
+    /// word of each 64-byte group. Also reads the very last word, because the groups may not be
+    /// aligned with cache lines.
     #[inline]
     pub(super) fn touch(&self) -> usize {
         let lines = self.lines.iter().fold(0, |sum, line| sum ^ line[0] as usize);
@@ -123,8 +128,8 @@ impl Heads {
         if key.len() < skip { 0 } else { self.count_below(head(key, skip)) }
     }
 
-    /// Compares the start of `key` with the node's common prefix, taken from `own`, any key of the
-    /// node.
+    /// Compares the start of `key` with the node's common prefix. `own` is any key in the node, and
+    /// supplies that prefix.
     fn compare_prefix<T: Keyed>(&self, own: &T, key: &[u8]) -> Ordering {
         let skip = usize::from(self.skip);
         key.get(..skip).unwrap_or(key).cmp(&own.key().as_slice()[..skip])

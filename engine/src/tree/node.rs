@@ -11,26 +11,26 @@ use super::key::Key;
 use super::touch;
 use triomphe::{Arc, UniqueArc};
 
-/// A node with fewer items or children than this after a removal is merged or rebalanced with a
-/// sibling.
+/// The minimum number of items or children in a node. If a removal leaves fewer, the node is merged
+/// or rebalanced with a sibling.
 pub(super) const WIDTH_MIN: usize = FANOUT / 4;
-/// The maximum number of items or children in two merged siblings. The limit is below a node's
-/// capacity, to leave space for inserts.
+/// Two siblings are merged only if they have at most this many items or children together. The
+/// limit is below a node's capacity, to leave space for inserts.
 pub(super) const WIDTH_JOINED_MAX: usize = FANOUT * 3 / 4;
 /// The step by which an inner node's vectors grow, so that their capacity stays close to their
 /// length.
 pub(super) const GROWTH: usize = 8;
-/// The maximum tree height. All nodes except those on the right edge are at least `WIDTH_MIN` wide,
-/// so a higher tree would not fit in memory.
+/// The maximum tree height. Every node that is not on the right edge has at least `WIDTH_MIN` items
+/// or children, so a taller tree would not fit in memory.
 const HEIGHT_MAX: usize = 16;
 
 /// A shared pointer to a node. There are no weak references, so one load shows whether the node is
 /// shared.
 pub(super) struct Node<V>(Arc<Kind<V>>);
 
-/// The content of a node. One pointer type serves both kinds, so a parent's child list fills few
-/// cache lines. Both kinds start with their search array (`Heads`) at the same offset, so that
-/// array can be loaded before the kind is known.
+/// The content of a tree node: an inner node or a leaf. One pointer type serves both, so a parent's
+/// child list fills few cache lines. Both variants have their search array (`Heads`) at the same
+/// offset, so the array can be loaded before the variant is known.
 #[derive(Clone)]
 #[repr(C)]
 pub(super) enum Kind<V> {
@@ -207,13 +207,15 @@ impl<V> Node<V> {
         }
     }
 
-    /// Adds a new root above this root and the node that it split off.
+    /// Makes the tree one level taller after the root has split. The new root has two children: the
+    /// old root and the node that was split off.
     pub(super) fn grow(&mut self, (separator, right): (Key, Node<V>)) {
         let left = self.clone();
         *self = Inner::new(vec![separator], vec![left, right], Fences::NONE).into();
     }
 
-    /// Replaces the root with its child while it has only one.
+    /// Removes unnecessary levels at the top of the tree: as long as the root has only one child,
+    /// that child becomes the root.
     pub(super) fn shrink(&mut self) {
         while let Kind::Inner(inner) = self.kind()
             && let [only] = inner.children()
@@ -259,8 +261,9 @@ impl<V: Clone> Node<V> {
         }
     }
 
-    /// Returns the value at the end of `path`, copying shared nodes. The preceding search has
-    /// already cached the nodes whose reference counts are checked here.
+    /// Returns the value at the end of `path` for modification, and copies the shared nodes along
+    /// the path. Checking the reference counts is cheap, because the preceding search has loaded
+    /// these nodes into the CPU cache.
     pub(super) fn value_mut(&mut self, path: &Path) -> &mut V {
         let mut node = self;
         for at in path.0 {

@@ -6,8 +6,8 @@
 use super::node::{Kind, Node, Path};
 use super::touch;
 
-/// The number of keys that descend together. Half as many leave memory bandwidth unused, and twice
-/// as many are barely faster.
+/// The number of keys that are searched together, level by level. With half as many, memory
+/// bandwidth goes unused. Twice as many are barely faster.
 const GROUP: usize = 16;
 
 /// The probable position of a key. A lookup verifies the hint, so a stale or wrong hint is

@@ -1,7 +1,8 @@
-//! Double-ended range scans.
+//! Double-ended range scans over the tree.
 //!
-//! A range is a pair of ranks, computed up front. The two ends therefore meet by counting rather
-//! than by comparing keys, and an end that exhausts its leaves finds the next ones by rank.
+//! A range is a pair of ranks (positions in key order), computed up front. The scan therefore ends
+//! when the two ranks meet, without comparing keys. When one end of the scan runs out of sibling
+//! leaves, it finds the next leaf by rank.
 
 use super::node::leaf::Item;
 use super::node::{Kind, Node};
@@ -16,7 +17,8 @@ pub struct Range<'a, V> {
     back: Side<'a, V>,
 }
 
-/// One end of a scan: the remaining items of a leaf, and the leaf's siblings in the scan direction.
+/// The state of one end of a range scan: the remaining items of the current leaf, and the sibling
+/// leaves to visit next.
 struct Side<'a, V> {
     items: slice::Iter<'a, Item<V>>,
     leaves: slice::Iter<'a, Node<V>>,

@@ -377,8 +377,8 @@ enum Op {
     Rebuild(usize),
 }
 
-/// Generates keys with long common prefixes: a small alphabet, few lengths, and prefixes both
-/// shorter and longer than a word and an inline key.
+/// Generates test keys that often share long prefixes, by using a small alphabet and few lengths.
+/// The prefix lengths fall on both sides of the word size and of the inline key size.
 fn keys() -> impl Strategy<Value = Vec<u8>> {
     let prefix = prop::sample::select(vec![0, 0, 3, 8, 20, 29, 40, 4_000]);
     let letters = prop::sample::select(vec![0, 1, 255]);

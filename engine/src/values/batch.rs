@@ -74,7 +74,8 @@ pub struct StoredValue<'a> {
     pub checksum: u32,
 }
 
-/// Iterates over the pairs in the payload of a VALUES record whose checksum has been verified.
+/// Iterates over the key-value pairs in the payload of a VALUES record. The caller must have
+/// verified the record's checksum.
 pub fn values_in(payload: &[u8]) -> impl Iterator<Item = Result<StoredValue<'_>, Check>> {
     let mut rest = Some(payload);
     std::iter::from_fn(move || {

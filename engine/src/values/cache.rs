@@ -17,8 +17,8 @@ use crate::types::{Location, ValueRequest};
 
 /// Memory overhead per cache entry, for the hash table and the allocator.
 const OVERHEAD_BYTES: usize = 128;
-/// Assumed average value size, which determines how many evicted values the eviction policy
-/// remembers.
+/// The assumed average size of a value, in bytes. The eviction policy uses it to decide how many
+/// evicted values to remember.
 const VALUE_BYTES_EXPECTED: usize = 512;
 /// Target size of a cache shard. Each shard has its own lock and hash table. A table is resized
 /// under its lock, so a larger cache has more shards to keep resizes short. The shard count is
@@ -43,8 +43,9 @@ impl Hasher for LocationHasher {
 
     #[inline]
     fn write_u64(&mut self, word: u64) {
-        // The constant is 2^64 divided by the golden ratio. The product's upper half is better
-        // mixed, and hash tables use both the high and the low bits, so fold it down.
+        // The multiplier is 2^64 divided by the golden ratio. The upper half of the product is
+        // better mixed than the lower half. Hash tables use both the high and the low bits, so XOR
+        // the upper half into the lower half.
         let product = (self.0 ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         self.0 = product ^ product >> 32;
     }
@@ -101,8 +102,8 @@ impl ValueCache {
         ValueCache { shards: (0..count).map(shard).collect(), cached_bytes_max }
     }
 
-    /// The key and value at `location`, if they were cached during the current use of that log
-    /// file, which `salt` identifies.
+    /// Returns the cached key and value at `location`. `salt` identifies the current use of that
+    /// log file; data cached during an earlier use is not returned.
     pub(crate) fn get(&self, location: Location, salt: u64) -> Option<CacheGuard<'_>> {
         let salt_matches =
             |cached: &&CachedValue| cached.salt == salt || mutant::is(Mutant::CacheAcrossLives);

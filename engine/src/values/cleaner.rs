@@ -34,11 +34,12 @@ pub(crate) use rate_limiter::{RateLimiter, Urgency};
 
 /// Size of one read from a log file that is being garbage-collected.
 const READ_BYTES: u64 = 512 << 10;
-/// The garbage collector submits its next read while fewer than this many bytes are buffered.
+/// The garbage collector's read-ahead limit. It submits another read whenever fewer than this many
+/// bytes are buffered.
 const READ_AHEAD_BYTES: usize = 1 << 20;
-/// Record bytes that one garbage collection step scans for live values.
+/// How many bytes of records the garbage collector scans for live values in one step.
 const SCAN_BYTES: usize = 128 << 10;
-/// Number of values whose location one garbage collection step updates in the caller's state.
+/// How many moved values the garbage collector relocates in the caller's state in one step.
 const MOVE_COUNT: usize = 256;
 /// Target size of a batch of copied values.
 const BATCH_BYTES: usize = 512 << 10;
@@ -49,7 +50,8 @@ pub trait ValueIndex {
     /// [`crate::value_footprint`].
     fn live_bytes(&self, slot: u32) -> u64;
 
-    /// Calls `show` for every value in the payload of an entry of `kind` that could be live.
+    /// Parses the `payload` of a log entry of the given `kind`, and calls `show` for each value in
+    /// it that could be live.
     fn values_of<'a>(&self, kind: u8, payload: &'a [u8], show: &mut dyn FnMut(StoredValue<'a>));
 
     /// Whether the value with this key and checksum is live at location `at`.
@@ -73,8 +75,8 @@ struct LiveValue {
     checksum: u32,
 }
 
-/// A value that was copied into a batch, but whose location in the caller's state is not updated
-/// yet.
+/// A value that the garbage collector has copied into a batch. The caller's state still points to
+/// the old location.
 #[derive(Debug)]
 struct CopiedValue {
     key: Box<[u8]>,
@@ -84,8 +86,8 @@ struct CopiedValue {
     checksum: u32,
 }
 
-/// A batch of copied values that is being written, or whose new locations are being applied to the
-/// caller's state.
+/// A batch of values that the garbage collector has copied. The batch is first written to disk, and
+/// then the caller's state is updated to point to it.
 #[derive(Debug)]
 struct Batch {
     id: u64,
@@ -125,7 +127,7 @@ pub(crate) enum Next {
 #[derive(Debug)]
 struct Run {
     victims: Vec<u32>,
-    /// The log files chosen for this garbage collection run whose scan has not started.
+    /// The log files that this garbage collection run has yet to start scanning.
     unread: VecDeque<u32>,
     walk: Option<Walk>,
     /// The frame being scanned and the index of its next record.
@@ -146,8 +148,8 @@ pub(crate) struct Cleaner {
     slot_bytes: u64,
     batch_bytes: usize,
     run: Option<Run>,
-    /// Log files with a live value that could not be read. The garbage collector skips them until
-    /// the next restart.
+    /// Log files in which a live value could not be read. The garbage collector skips these files
+    /// until the next restart.
     skipped: BTreeSet<u32>,
     moved_values: u64,
     moved_bytes: u64,
@@ -298,8 +300,8 @@ impl Cleaner {
         batch
     }
 
-    /// Ends the garbage collection run. A collected log file that still has live bytes contains an
-    /// unreadable value, and is skipped from now on.
+    /// Ends the garbage collection run. If a collected log file still has live bytes, one of its
+    /// values was unreadable. The collector skips that file from now on.
     fn end(&mut self, index: &dyn ValueIndex) -> Request {
         let run = self.run.take().expect("a run is in progress");
         assert!(!run.is_reading && run.batch.is_none(), "a run ends with no I/O in flight");

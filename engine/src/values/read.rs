@@ -1,11 +1,11 @@
-//! Verified, batched reads of values by location: from the in-memory log tail or the value cache if
-//! possible, otherwise from disk.
+//! Reads values by disk location, in batches, and verifies them. A value comes from the in-memory
+//! log tail or the value cache if possible, and otherwise from disk.
 //!
 //! A location can point to the wrong bytes only if its log file was reused or is corrupt. A value
 //! is therefore returned only if the stored key, the length and the checksum match the request.
 //!
-//! Invariant: a contiguous disk range (span) is read once for all the values of a request that it
-//! contains.
+//! Invariant: if one contiguous disk range (a span) holds several values of a request, that range
+//! is read only once.
 
 use std::io;
 use std::sync::Arc;
@@ -27,15 +27,15 @@ use crate::values::cache::{CacheGuard, ValueCache};
 
 /// Nearby values are coalesced into one read of up to this size.
 const SPAN_BYTES_MAX: u64 = 256 << 10;
-/// Largest gap between two values that is read through instead of starting another read.
+/// Two values are fetched in one disk read only if the gap between them is at most this many bytes.
 const GAP_BYTES_MAX: u64 = 4 << 10;
 
 /// Bytes of a value to prefetch into the CPU cache. The hardware prefetcher loads the rest.
 const PREFETCH_BYTES_MAX: usize = 512;
 const CACHE_LINE_BYTES: usize = 64;
 
-/// A handle, usable from any thread, for reading in-memory values and for keeping log files from
-/// being reused.
+/// A thread-safe handle to the engine's values. It reads values that are in memory, and takes pins
+/// that keep log files from being reused.
 #[derive(Clone, Debug)]
 pub struct Reader {
     tail: SharedFrames,
@@ -48,10 +48,10 @@ impl Reader {
         Reader { tail, cache: Arc::new(ValueCache::new(cache_bytes_max)), pins }
     }
 
-    /// Prevents the reuse of every log file that is currently in use.
+    /// Returns a pin that prevents the reuse of every log file that is currently in use.
     ///
-    /// Requires: the pin is taken before a value's location is looked up, or while the key index is
-    /// still locked, and is held until [`crate::Engine::read_values`] has been called.
+    /// Requires: take the pin before looking up a value's location, or while the key index is still
+    /// locked. Hold it until [`crate::Engine::read_values`] has been called.
     pub fn pin(&self) -> Pin {
         self.pins.pin()
     }
@@ -113,8 +113,9 @@ impl Reader {
         self.cache.peek_all(&others, touch_lines);
     }
 
-    /// Caches a value just read from disk, tagged with the current use of its log file. That tag is
-    /// correct, because a file is not reused during a read.
+    /// Caches a value that was just read from disk. The cache entry is tagged with the salt of its
+    /// log file, which identifies the file's current use. The tag is correct because a file is not
+    /// reused during a read.
     fn cache_value(&self, wanted: &ValueRequest, value: &[u8]) {
         let life = self.tail.read().segment_salt(wanted.location.slot());
         self.cache.put(wanted, value, life);

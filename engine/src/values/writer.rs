@@ -61,24 +61,24 @@ pub(crate) struct PlacedValues {
     pub(crate) location: Location,
 }
 
-/// The queue and current segment of one producer of values: the garbage collector, value repair or
-/// snapshot transfer.
+/// The write queue and current segment of one producer of values. The producers are the garbage
+/// collector, value repair and snapshot transfer.
 struct Lane {
     queue: VecDeque<Queued>,
     writer: SegmentWriter,
 }
 
-/// A value segment that the writer keeps from being freed, because the checkpoints do not all
-/// reflect its values yet.
+/// A value segment that cannot be freed yet, because not every retained checkpoint reflects its
+/// values.
 #[derive(Debug)]
 struct RetainedSegment {
     slot: u32,
     owner: ValuesOwner,
-    /// IDs of the batches that their producer has neither committed to the caller's state nor
-    /// dropped.
+    /// The IDs of this segment's undecided batches. Their producer has yet to either commit them to
+    /// the caller's state or drop them.
     pending: Vec<u64>,
-    /// Whether any batch was committed, so that the caller's state or a checkpoint may reference
-    /// this segment.
+    /// Whether any batch in this segment was committed. If so, the caller's state or a checkpoint
+    /// may reference the segment.
     has_committed: bool,
     retention: Retention,
 }
@@ -88,8 +88,9 @@ struct RetainedSegment {
 enum Retention {
     /// The segment is still being written, or has batches that are neither committed nor dropped.
     Needed,
-    /// The segment is finished, and the caller's state may point to its values. The number is the
-    /// count of checkpoint state captures at that time; later captures reflect those values.
+    /// The segment is finished, and the caller's state may point to its values. The number counts
+    /// how often the caller had captured its state for a checkpoint by then. States that are
+    /// captured later reflect these values.
     Committed(u64),
     /// The segment is finished, and all its batches were dropped without ever being used.
     Dropped,
@@ -122,8 +123,8 @@ pub(crate) struct ValueLog {
 }
 
 impl ValueLog {
-    /// Creates the writer at startup. `number` is the newest existing value segment's number, and
-    /// `epoch` is the startup count to record in new segment headers.
+    /// Creates the writer of value segments at startup. `number` is the highest existing value
+    /// segment number. `epoch` is the startup count to record in new segment headers.
     pub(crate) fn new(
         log_id: u128,
         options: &Options,
@@ -175,9 +176,9 @@ impl ValueLog {
         self.segments.len()
     }
 
-    /// The log files of the value segments that were finished and committed before the state with
-    /// capture number `capture_seq` was captured. Further checkpoints release these files, even if
-    /// that state stays the oldest retained one.
+    /// Returns the log files of the value segments that were finished and committed before a given
+    /// checkpoint state was captured. `capture_seq` identifies that state. Further checkpoints
+    /// release these files, even if that state stays the oldest retained one.
     pub(crate) fn committed_before(&self, capture_seq: u64) -> impl Iterator<Item = u32> {
         let is_committed = move |segment: &&RetainedSegment| matches!(segment.retention, Retention::Committed(at) if at < capture_seq);
         self.segments.iter().filter(is_committed).map(|segment| segment.slot)
@@ -293,9 +294,9 @@ impl ValueLog {
         std::mem::take(&mut self.sealed)
     }
 
-    /// Ends writing to the current segment of `owner`. If a write to it is still in flight, its
-    /// values were dropped, and `take_sealed` does not report the segment, so the scrubber skips
-    /// it.
+    /// Ends writing to the current segment of `owner`. A write to the segment can still be in
+    /// flight only if its values were dropped. In that case, `take_sealed` does not report the
+    /// segment, so the scrubber skips it.
     fn seal(&mut self, owner: ValuesOwner) {
         let is_durable = !self.in_flight.iter().any(|placed| placed.owner == owner);
         let sealed = self.lane(owner).writer.seal();
@@ -315,7 +316,8 @@ impl ValueLog {
 
     /// Drops the uncommitted batches of `owner` up to `id`.
     ///
-    /// Requires: no checkpoint references them, not even one that a power loss could restore.
+    /// Requires: no checkpoint references these batches. That includes a deleted checkpoint that a
+    /// power loss could restore.
     pub(crate) fn drop_values(&mut self, owner: ValuesOwner, id: u64, capture_seq: u64) {
         self.decide(owner, id, Decision::Drop, capture_seq);
     }
@@ -334,8 +336,8 @@ impl ValueLog {
         self.update_retention(capture_seq);
     }
 
-    /// Finishes the segment that receives snapshot values once all its batches are committed or
-    /// dropped, because another snapshot may never come to fill it.
+    /// Finishes the current segment of snapshot values once all its batches are committed or
+    /// dropped. The segment is not left open, because another snapshot may never arrive to fill it.
     fn seal_decided(&mut self) {
         let Lane { queue, writer } = &self.lanes[lane_of(ValuesOwner::Snapshot)];
         let Some(open) = writer.segment() else { return };
@@ -346,8 +348,8 @@ impl ValueLog {
         }
     }
 
-    /// Marks each finished segment whose batches are all committed or dropped, so that
-    /// `release_segments` can free it.
+    /// Updates the retention state of the value segments. A finished segment whose batches are all
+    /// committed or dropped is marked, so that `release_segments` can later free it.
     fn update_retention(&mut self, capture_seq: u64) {
         let open = self.lanes.each_ref().map(|lane| lane.writer.segment().map(|open| open.slot));
         for segment in &mut self.segments {
@@ -362,9 +364,10 @@ impl ValueLog {
         }
     }
 
-    /// Releases the dropped segments and those that every retained checkpoint reflects. Returns
-    /// whether any were released. `oldest` is the capture number (see [`crate::ValueSlots`]) of the
-    /// oldest retained checkpoint, or `None` with fewer than two checkpoints.
+    /// Releases the value segments that are no longer needed, and returns whether there were any. A
+    /// segment is released if all its batches were dropped, or if every retained checkpoint
+    /// reflects its values. `oldest` is the `capture_seq` (see [`crate::ValueSlots`]) of the oldest
+    /// retained checkpoint, or `None` if there are fewer than two checkpoints.
     pub(crate) fn release_segments(&mut self, oldest: Option<u64>) -> bool {
         let in_flight = self.in_flight.first().map(|placed| placed.location.slot());
         let before = self.segments.len();

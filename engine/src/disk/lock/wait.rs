@@ -87,8 +87,8 @@ pub(super) fn lock(
     Ok(())
 }
 
-/// Locks the directory itself, after its lock file is locked. Any holder is either running or about
-/// to close its files, so the wait is short.
+/// Locks the directory itself. Call this after locking the directory's `LOCK` file. The wait is
+/// short, because any other holder is either still running or about to close its files.
 pub(super) fn lock_dir(dir: &Path, operation: FlockOperation) -> Result<File, OpenError> {
     let file = File::open(dir).map_err(|source| failed("open", dir, source))?;
     let mut waited = Duration::ZERO;

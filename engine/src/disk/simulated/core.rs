@@ -425,7 +425,8 @@ impl Core {
             .collect();
     }
 
-    /// Returns how long after the next process starts a killed process's operation can take effect.
+    /// Returns how late an operation of a killed process can still take effect, in microseconds
+    /// after the next process starts.
     fn late_us(&self) -> u64 {
         if mutant::is(Mutant::LockEndsWithProcess) { 1_000_000 } else { self.faults.late_us }
     }
@@ -443,7 +444,8 @@ impl Core {
         self.forget_unlinked();
     }
 
-    /// Returns the in-flight changes that the device has already accepted, and discards the rest.
+    /// When a process is killed, returns its in-flight changes that may still take effect because
+    /// the device has accepted them. Discards its other operations.
     fn take_orphaned(&mut self) -> Vec<(OpNumber, InFlightOp)> {
         let mut orphaned = std::mem::take(&mut self.orphaned);
         for ((_, number), in_flight) in std::mem::take(&mut self.in_flight_ops) {

@@ -46,8 +46,8 @@ pub struct SimFaults {
     /// Rate of unsynced pages that a crash tears. The others are kept or dropped whole, with equal
     /// probability.
     pub torn_ppm: u32,
-    /// How long after a process starts an operation of its killed predecessor can still take
-    /// effect, in microseconds. With 0, the process first waits for such operations, as
+    /// How late an operation of a killed process can still take effect, in microseconds after the
+    /// next process starts. With 0, the next process first waits for such operations, as
     /// [`crate::DirLock`] ensures.
     pub late_us: u64,
     /// Rate of crashes that keep every submitted change.
@@ -213,7 +213,8 @@ pub struct SimCounters {
     pub sectors_kept: u64,
     /// Unsynced sectors that reverted to their durable data in a crash.
     pub sectors_dropped: u64,
-    /// Unsynced sectors that a crash set to a chosen unsynced write, garbage or zeros.
+    /// Unsynced sectors that a crash filled with garbage, with zeros, or with the data of one
+    /// selected unsynced write.
     pub sectors_mangled: u64,
     /// Creations, renames and removals that a crash undid.
     pub entries_dropped: u64,

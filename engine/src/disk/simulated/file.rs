@@ -18,8 +18,8 @@ struct Version {
 pub(super) struct File {
     pub(super) current: Image,
     pub(super) durable: Image,
-    /// The unsynced writes of each page, oldest first. A page without any is clean, but after a
-    /// failed sync it is not necessarily durable.
+    /// The unsynced writes of each page, oldest first. A page with no unsynced writes is clean.
+    /// After a failed sync, a clean page is not necessarily durable.
     dirty: BTreeMap<usize, Vec<Version>>,
     /// Unsynced size changes, oldest first.
     sizes: Vec<(OpNumber, u64)>,
@@ -109,8 +109,8 @@ impl File {
         });
     }
 
-    /// For every dirty page, removes the unsynced writes that a sync covers, and passes the newest
-    /// of them to `each`.
+    /// Removes the unsynced writes that a sync covers. For each affected page, passes the newest
+    /// removed write to `each`.
     fn take_covered(
         &mut self,
         covered: &Covered,

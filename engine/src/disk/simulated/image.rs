@@ -1,5 +1,6 @@
-//! A file's content as copy-on-write pages. Copies also share the page list, because tests that try
-//! millions of crashes copy every file for each crash and modify only one.
+//! A simulated file's content, stored as copy-on-write pages. Copies also share the page list. This
+//! keeps crash tests cheap: they copy every file for each of millions of crashes, and modify only
+//! one file.
 
 use std::sync::Arc;
 

@@ -250,8 +250,8 @@ fn kill_keeps_completed_writes() {
     assert_eq!(bytes_of_pages(&disk, "seg/a")[0], 2);
 }
 
-/// Models the io_uring writes of a killed process when no lock makes the next process wait for
-/// them.
+/// Models a killed process whose io_uring writes are still in flight. No lock makes the next
+/// process wait for those writes.
 #[test]
 fn late_write_of_killed_process_overwrites_newer_data() {
     let mut landed = 0;

@@ -213,7 +213,8 @@ impl Volume {
         }
     }
 
-    /// Drops files that no name, unsynced change, in-flight operation or open handle refers to.
+    /// Drops every file that is no longer referenced. A name, an unsynced change, an in-flight
+    /// operation and an open handle each count as a reference.
     pub(super) fn forget_unlinked(&mut self, open: &BTreeSet<Inode>) {
         let pending_effects = self.pending_effects.values().filter_map(Effect::inode);
         let added = self.changes.iter().filter_map(|change| change.adds.as_ref()?.1.inode());
@@ -256,8 +257,8 @@ impl Volume {
         self.forget_unlinked(&BTreeSet::new());
     }
 
-    /// Turns an operation in flight at power loss into an unsynced change, even if it is a durable
-    /// write.
+    /// Turns an in-flight operation into an unsynced change, so that a power loss can undo it. This
+    /// applies even to a durable write.
     fn interrupt(&mut self, op: OpNumber, effect: Effect) {
         match effect {
             Effect::Write { inode, offset, pages, sync: _ } => {
@@ -283,7 +284,7 @@ impl Volume {
             .collect()
     }
 
-    /// Removes the durable names whose directory did not survive.
+    /// After a crash, removes the directory entries whose parent directory was lost.
     fn drop_orphans(&mut self) {
         let names = &mut self.durable_names;
         let dirs: BTreeSet<String> = names

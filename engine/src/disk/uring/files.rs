@@ -71,7 +71,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// Creates an empty file table for the directory with this lock file.
+    /// Creates an empty table of open files. `lock` is the data directory's lock file.
     pub(super) fn new(lock: Option<Arc<File>>) -> Files {
         Files { lock, ..Files::default() }
     }
@@ -136,8 +136,9 @@ impl Files {
         }
     }
 
-    /// Unregisters closed files. Call this before their descriptors are closed, so that the close
-    /// drops the last reference and a kernel worker bears its cost.
+    /// Removes closed files from the ring's table of registered files. Call this before their
+    /// descriptors are closed. The close then drops the last reference, so a kernel worker does the
+    /// slow cleanup.
     pub(super) fn unregister_closed(&mut self, ring: &Submitter<'_>) {
         for index in self.closed_indices.drain(..) {
             if ring.register_files_update(index, &[VACANT]).is_ok() {

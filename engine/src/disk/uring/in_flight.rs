@@ -1,8 +1,8 @@
-//! The state machine of one in-flight operation: it builds the submission entry for the current
-//! step, and derives the next step from the result.
+//! The state machine of one in-flight io_uring operation. It builds the submission entry for the
+//! current step, and derives the next step from the result.
 //!
-//! An `InFlightOp` owns all memory that its entry points to. The table that holds it ensures that
-//! it is not accessed between the submission and completion of a step.
+//! An `InFlightOp` owns all memory that its entry points to. The disk's operation table ensures
+//! that an `InFlightOp` is not accessed between the submission and the completion of a step.
 
 use std::ffi::CString;
 use std::io;
@@ -106,7 +106,7 @@ pub(super) enum Next {
     Completed(io::Result<Done>),
 }
 
-/// The disk state needed to choose an operation's next io_uring request.
+/// The disk properties that determine the next io_uring request of a multi-step operation.
 pub(super) struct RingContext<'a> {
     pub(super) dir: &'a DataDir,
     pub(super) can_truncate: bool,

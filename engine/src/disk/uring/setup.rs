@@ -40,9 +40,9 @@ pub(super) fn create_ring(entries: u32) -> io::Result<NewRing> {
     create_ring_with(&mut |_, builder| builder.build(entries))
 }
 
-/// Like [`create_ring`], but the ring raises `completed` for its completions. It does not defer
-/// completion work, because the kernel does not always raise the signal for deferred completions
-/// (observed on Linux 7.3).
+/// Like [`create_ring`], but the kernel raises the `completed` signal whenever an operation
+/// completes. This ring does not defer completion work, because the kernel does not always raise
+/// the signal for deferred completions (observed on Linux 7.3).
 pub(super) fn create_signalling_ring(entries: u32, completed: &Signal) -> io::Result<NewRing> {
     let new_ring = create_ring_with(&mut |setup_flags, builder| match setup_flags {
         SetupFlags::Deferred => Err(Errno::INVAL.into()),
@@ -58,8 +58,9 @@ pub(super) fn create_ring_with(setup: Setup<'_>) -> io::Result<NewRing> {
     Ok(new_ring)
 }
 
-/// Tries each set of flags in turn. Only EINVAL means unsupported flags; any other error applies to
-/// every ring.
+/// Tries each set of io_uring setup flags, best first. EINVAL means that the kernel does not
+/// support the flags, so the next set is tried. Any other error would recur with every set, and is
+/// returned.
 fn try_setup_flags(setup: Setup<'_>) -> io::Result<NewRing> {
     let mut refused = Errno::INVAL.into();
     for setup_flags in SETUP_ORDER {
@@ -75,8 +76,8 @@ fn try_setup_flags(setup: Setup<'_>) -> io::Result<NewRing> {
 fn builder(setup_flags: SetupFlags) -> Builder {
     let mut builder = IoUring::builder();
     match setup_flags {
-        // Start disabled, so that the thread that enables the ring becomes its single issuer,
-        // regardless of which thread opened the disk.
+        // Create the ring disabled. The thread that later enables the ring becomes the only one
+        // allowed to submit, regardless of which thread opened the disk.
         SetupFlags::Deferred => builder
             .setup_r_disabled()
             .setup_single_issuer()

@@ -155,8 +155,8 @@ fn close_fails_while_operations_are_in_flight() {
     run(&mut disk, Op::Close { file }).unwrap();
 }
 
-/// Completes `steps` of an operation, interrupts the next step, and returns whether that step is
-/// resubmitted.
+/// Completes the given `steps` of an operation, then fails its next step with EINTR. Returns
+/// whether the interrupted step is resubmitted.
 fn is_submitted_again(disk: &mut UringDisk, op: Op, steps: Vec<(u32, Option<OwnedFd>)>) -> bool {
     let mut in_flight = InFlightOp::new(Tag(0), op, &mut disk.files).unwrap();
     let context = RingContext { dir: &disk.dir, can_truncate: true };

@@ -7,8 +7,9 @@ use crate::format::TERM_UNKNOWN;
 use crate::types::Position;
 
 impl LogIndex {
-    /// Applies a REPAIR record, a replacement copy of entry `at` stored in the frame `extent`.
-    /// Returns whether the entry was unreadable; otherwise the record has no effect.
+    /// Applies a REPAIR record: the frame at `extent` holds a replacement copy of entry `at`.
+    /// Returns true if the entry was unreadable before. If it was readable, the record has no
+    /// effect.
     pub(crate) fn repair(&mut self, at: Position, extent: FrameExtent) -> Result<bool, Check> {
         if at.index <= self.start.index {
             return Ok(false);
@@ -38,8 +39,8 @@ impl LogIndex {
         self.keep_hole(extent.seq, hole);
     }
 
-    /// Adds the unreadable entries up to `last`, for a run of corrupt frames that is known only to
-    /// have appended them.
+    /// Adds the entries up to `last` as unreadable. They were lost in a run of corrupt frames, and
+    /// all that is known is that the run appended them.
     ///
     /// Requires: no frame's records are being applied, and `last` is not before the last entry.
     pub(crate) fn append_lost_upto(&mut self, last: Position, extent: FrameExtent, hole: Hole) {
@@ -64,7 +65,8 @@ impl LogIndex {
         }
     }
 
-    /// Records the term of entry `at` if it was unknown, splitting the run of unknown terms.
+    /// Records the term of entry `at` if it was unknown. This splits the surrounding run of entries
+    /// with unknown terms.
     fn learn_term(&mut self, at: Position) {
         let holds = self.runs.partition_point(|run| run.1 <= at.index) - 1;
         let (term, first) = self.runs[holds];
@@ -86,9 +88,9 @@ impl LogIndex {
         }
     }
 
-    /// Returns the frame to read entry `index` from, with the range of entries readable there. If
-    /// the entry has no readable copy, returns the corrupt frame with the range of unreadable
-    /// entries from `index` on.
+    /// Returns the frame from which to read entry `index`, with the range of entries that are
+    /// readable there. If the entry has no readable copy, returns its corrupt frame instead. The
+    /// range then covers the unreadable entries from `index` on.
     ///
     /// Requires: `index` is a live entry.
     pub(crate) fn frame_of(&self, index: u64) -> FrameRef {
@@ -137,8 +139,8 @@ impl LogIndex {
         self.faulty_range(frame.first, frame.last, hole.clone())
     }
 
-    /// Returns the number of live entries that are unreadable, or whose repair is not durable yet
-    /// because its frame comes after `durable_seq`.
+    /// Counts the live entries that still lack a durable repair. An entry counts if it is
+    /// unreadable, or if its repair is in a frame newer than `durable_seq`.
     pub(crate) fn unrepaired(&self, durable_seq: u64) -> u64 {
         let faulty = self
             .damaged_frames()
@@ -178,8 +180,8 @@ impl LogIndex {
         self.frames.get(at)
     }
 
-    /// Returns whether the run of corrupt frames that ends with frame `seq` still needs repair, is
-    /// repaired, or lost no needed entry.
+    /// Returns the repair state of a hole (a run of corrupt frames): it still needs repair, is
+    /// repaired, or lost no needed entry. `seq` is the hole's last frame.
     pub(crate) fn fate_of_hole(&self, seq: u64) -> HoleFate {
         let frame = self.frame_numbered(seq).filter(|frame| frame.stored == Stored::Damaged);
         let Some(frame) = frame else { return HoleFate::Unneeded };

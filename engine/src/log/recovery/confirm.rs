@@ -53,10 +53,10 @@ impl Recovery<'_> {
         }
     }
 
-    /// Confirms that log file `slot` holds no segment newer than `newest`.
+    /// Confirms that log file `slot` does not hold a segment that is newer than `newest`.
     ///
-    /// Requires: `self.bytes` holds a second read of the start of `slot`, which is not the newest
-    /// segment's file.
+    /// Requires: `self.bytes` holds a second read of the start of `slot`, and `slot` is not the
+    /// newest segment's file.
     pub(super) fn confirm_older(
         &self,
         slot: u32,

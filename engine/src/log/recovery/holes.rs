@@ -50,9 +50,9 @@ impl Recovery<'_> {
     }
 }
 
-/// Applies the records of a frame with some corrupt payloads. An ENTRY record with a corrupt
-/// payload becomes an unreadable entry, and a REPAIR record with one is ignored. Intact records
-/// apply normally.
+/// Applies the records of a frame in which some payloads are corrupt. Intact records apply
+/// normally. A corrupt ENTRY record becomes an unreadable entry, and a corrupt REPAIR record is
+/// ignored.
 fn replay_damaged_frame(
     header: &FrameHeader,
     records: &[Record],

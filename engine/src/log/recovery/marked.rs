@@ -1,6 +1,6 @@
-//! Collects the entries of [`crate::Options::marked_kind`], which the caller needs before it
-//! replays the log. They are copied while their segment is in memory, and filtered for liveness
-//! after the replay.
+//! Collects the entries whose kind is [`crate::Options::marked_kind`], because the caller needs
+//! them before it replays the log. Recovery copies these entries while their segment is in memory.
+//! After its own replay, it discards the ones that are no longer in the log.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use crate::segment::scan::Scan;
 use crate::types::{Entry, Position};
 
 impl Recovery<'_> {
-    /// Copies a segment's intact entries of [`crate::Options::marked_kind`] that follow the newest
-    /// checkpoint.
+    /// Copies the entries whose kind is [`crate::Options::marked_kind`] out of a segment. Skips
+    /// corrupt entries, and entries that the newest checkpoint covers.
     ///
     /// Requires: `self.bytes` holds the segment.
     pub(super) fn copy_marked(&mut self, slot: u32, scan: &Scan) {
@@ -38,9 +38,9 @@ impl Recovery<'_> {
         }
     }
 
-    /// Returns the entries collected by `copy_marked` that are still in the log, in index order. A
-    /// truncated, replaced, dropped or corrupt entry is recognized by its location, which differs
-    /// from the log's location for its index.
+    /// Returns the entries collected by `copy_marked` that are still in the log, in index order. An
+    /// entry is left out if the recovered log has a different payload location for its index. That
+    /// happens if the entry was truncated, replaced, dropped or corrupt.
     pub(super) fn live_marked(self, log: &RecoveredLog) -> Vec<Entry> {
         // Compare terms too: an empty payload has the same location as the next payload, which may
         // belong to the entry that replaced it.

@@ -64,8 +64,8 @@ impl Memory {
 
     fn recover_as(&mut self, on_damage: OnDamage, held: &[u32]) -> Result<RecoveredLog, OpenError> {
         let found = recover(self, &input(held, on_damage))?;
-        // Every test entry has the kind that recovery is asked to return, so `marked` must list all
-        // readable live entries.
+        // All test entries have the kind `MARKED_KIND`, which recovery returns in `marked`. So
+        // `marked` must list every readable live entry.
         let marked = found.marked.iter().map(|entry| (entry.index, Some(entry.term)));
         let live = found.index.start().index + 1..=found.index.last().index;
         let intact = live.filter(|index| !found.index.is_faulty(*index));
@@ -147,8 +147,8 @@ impl Model {
         self.log.append(Append { write: self.writes, hard_state, entries, ..Append::default() });
     }
 
-    /// Builds all log writes that can start now, and marks the log files in which they open a
-    /// segment as used.
+    /// Builds all log writes that can start now. If a write opens a new segment, marks its log file
+    /// as used.
     fn build(&mut self) -> Vec<BuiltFrame> {
         let mut frames = Vec::new();
         loop {
@@ -282,8 +282,9 @@ fn bit_flip_is_harmless_or_rejected_or_reported_as_torn_tail() {
             flipped.0[slot][byte] ^= mask;
         }
     }
-    // Most bit flips reported as a torn tail lie in the newest frame's 128 + 32 + 700 bytes.
-    // Headers are mostly zero bytes, which are flipped once each.
+    // Most of the bit flips that recovery reports as a torn tail are in the newest frame, which has
+    // 128 + 32 + 700 bytes. Its headers are mostly zero bytes, and each zero byte is flipped only
+    // once.
     assert!(cut > 5_000 && refused > 9_000 && harmless > 10_000, "{cut} {refused} {harmless}");
 }
 
@@ -407,8 +408,8 @@ fn torn_frame_is_truncated_for_all_sector_fates() {
         let mut slots = tear(&model.slots, &frames, fate);
         whole += u64::from(model.check(&mut slots, acknowledged) > acknowledged);
     }
-    // The frame survives only if its four data sectors do. The four possible outcomes of each of
-    // its four padding sectors do not matter.
+    // The frame survives only if all four of its data sectors survive. Its four padding sectors do
+    // not matter, and each of them has four possible outcomes.
     assert_eq!(whole, 4u64.pow(4));
 }
 
@@ -564,9 +565,9 @@ fn log_with_a_used_slot() -> Model {
     model
 }
 
-/// Regression: if the first write to a reused log file is acknowledged and lost, the file's first
-/// two blocks still form a valid old segment. Recovery read no further, and truncated acknowledged
-/// entries.
+/// Regression: the first write to a reused log file was acknowledged but lost. The file's first two
+/// blocks therefore still formed a valid old segment. Recovery read no further, and truncated
+/// acknowledged entries.
 #[test]
 fn lost_write_that_reopened_slot_is_detected_at_any_length() {
     for bytes in [20, 5_000, 10_000, 16_000] {
@@ -592,15 +593,18 @@ fn slot_outside_chain_is_read_only_as_far_as_needed() {
     let (start, slot) = (START_BYTES, SLOT_BYTES as u64);
     let second = START_BYTES + slot / 4;
     let scanned = |slots: &mut Memory, held| slots.recover_with(held).unwrap().bytes_scanned;
-    // Recovery should read the start of each of the three log files, all of the live file plus a
-    // reread of the block at the log's end, the first quarter of the obsolete file, and all of the
-    // blank file.
+    // Recovery should read:
+    // - the start of each of the three log files;
+    // - all of the live file, plus the block at the log's end a second time;
+    // - the first quarter of the obsolete file;
+    // - all of the blank file.
     let chain = slot + BLOCK_BYTES as u64;
     let each = [3 * start, chain, second, slot];
     assert_eq!(scanned(&mut model.slots, &[]), each.iter().sum());
     assert_eq!(scanned(&mut model.slots, &[0]), 3 * start + chain + slot);
-    // A log file with a corrupt segment header or first frame is read completely. If the header is
-    // corrupt, and nothing in the file proves a lost write to be durable, the file is read twice.
+    // Recovery reads all of a log file whose segment header or first frame is corrupt. With a
+    // corrupt header, it reads the file twice unless the first read proves that a lost write had
+    // been durable.
     for (byte, readings) in [(20, 2), (BLOCK_BYTES + 20, 1)] {
         let mut slots = model.slots.clone();
         slots.0[0][byte] ^= 1;

@@ -13,8 +13,8 @@ const SIBLING_DISTANCE_MAX: usize = 6;
 /// The minimum free capacity of a sibling that makes moving items worthwhile.
 const FREE_ITEMS_MIN: u64 = 4;
 
-/// An inner node. Each separator is greater than all keys of the child to its left, and at most the
-/// keys of the child to its right.
+/// An inner node of the B+tree. Each separator is greater than all keys in the child to its left,
+/// and less than or equal to all keys in the child to its right.
 #[repr(C)]
 pub(in crate::tree) struct Inner<V> {
     heads: Heads,
@@ -89,7 +89,8 @@ impl<V> Inner<V> {
         (separator, right)
     }
 
-    /// Inserts the node that child `at` split off, with its separator.
+    /// Handles a split of child `at`: inserts the new right node and its separator after that
+    /// child.
     fn insert_split(&mut self, at: usize, (separator, node): (Key, Node<V>), fences: Fences<'_>) {
         let count = node.count();
         self.counts[at] -= count;
@@ -166,9 +167,9 @@ impl<V: Clone> Inner<V> {
         None
     }
 
-    /// Shifts items from the full leaf `at` toward the nearest sibling with free space, through the
-    /// leaves in between. Returns whether there was such a sibling. Splitting alone would leave
-    /// leaves a third empty.
+    /// Makes space in the full leaf `at` without splitting it. Shifts items toward the nearest
+    /// sibling with free space, through the leaves in between. Returns false if no nearby sibling
+    /// has space. If leaves were only ever split, they would stay a third empty.
     fn shift_to_sibling(&mut self, at: usize, fences: Fences<'_>) -> bool {
         let near =
             (1..=SIBLING_DISTANCE_MAX).flat_map(|steps| [at.checked_sub(steps), Some(at + steps)]);

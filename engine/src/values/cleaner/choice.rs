@@ -36,12 +36,12 @@ impl Candidate {
     }
 }
 
-/// Selects the log files for one garbage collection run: the best-scoring candidates whose live
-/// bytes fit in one file, at most `VICTIMS_MAX`.
+/// Selects the log files for one garbage collection run. Takes the best-scoring candidates, at most
+/// `VICTIMS_MAX`, as long as their live bytes fit in one file. Candidates without live bytes are
+/// ignored, because checkpoints free them.
 ///
-/// Selects none if the candidates are at least `target_percent` live, or if the run would free no
-/// more than large values can waste. Candidates without live bytes are ignored, because checkpoints
-/// free them.
+/// Selects nothing if the candidates are at least `target_percent` live. Also selects nothing if
+/// the run would free at most a quarter of a file, because large values can waste that much.
 pub(crate) fn choose(
     mut candidates: Vec<Candidate>,
     slot_bytes: u64,
@@ -104,8 +104,8 @@ mod tests {
         assert_eq!(chosen(&candidates, 60), [1, 3, 2]);
     }
 
-    /// Regression: on a full disk, a log file with three quarter-file values was repeatedly copied
-    /// into an equally full file.
+    /// Regression: on a full disk, the garbage collector kept copying a log file into another,
+    /// equally full one. The file held three values, each a quarter of its size.
     #[test]
     fn run_must_free_more_than_a_quarter_slot() {
         assert_eq!(chosen(&[candidate(1, 750, 9)], 100), [] as [u32; 0]);

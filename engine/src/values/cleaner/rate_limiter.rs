@@ -1,23 +1,24 @@
 //! Rate limiter for the garbage collector: a low base rate, plus a rate proportional to foreground
 //! writes.
 //!
-//! Collecting a slot with live fraction u frees 1 - u and copies u. Keeping up therefore takes u /
-//! (1 - u) copied bytes per written byte. The limiter allows twice that, so that the collector
+//! Collecting a log file with live fraction u frees 1 - u and copies u. Keeping up therefore takes
+//! u / (1 - u) copied bytes per written byte. The limiter allows twice that, so that the collector
 //! catches up.
 //!
 //! Scanning costs one index lookup per value, live or dead, so it is also limited while writes are
-//! active. Scanning the victims takes less time than writers need to fill half of the space that
-//! the victims free.
+//! active. The scan limit is high enough that a run finishes scanning before writers consume half
+//! of the space that it will free.
 
 use super::SCAN_BYTES;
 
 /// Maximum accumulated copy credit, which bounds the burst after a pause.
 const CREDIT_BYTES_MAX: u64 = 4 << 20;
-/// Maximum bytes copied per byte written.
+/// The upper limit on how many bytes the garbage collector may copy for each byte written to the
+/// log.
 const RATIO_MAX: u64 = 8;
 
-/// Bytes that the garbage collector may scan per byte written to the log and, for
-/// `SCANNED_PER_COPIED`, per byte that it is allowed to copy.
+/// The garbage collector's scan allowance. It may scan `SCANNED_PER_WRITTEN` bytes for each byte
+/// written to the log, plus `SCANNED_PER_COPIED` bytes for each byte that it is allowed to copy.
 const SCANNED_PER_WRITTEN: u64 = 2;
 const SCANNED_PER_COPIED: u64 = 4;
 /// Maximum accumulated scan credit.
@@ -30,8 +31,8 @@ const IDLE_US: u64 = 10_000;
 pub(crate) enum Urgency {
     /// Free log files are ready or can be created, so the rate limit applies.
     Steady,
-    /// The disk is full. There is no rate limit, and any log file whose collection frees space is
-    /// collected.
+    /// The disk is full. The garbage collector has no rate limit, and collects any log file that
+    /// yields free space.
     Full,
 }
 
@@ -116,7 +117,8 @@ impl RateLimiter {
         self.idle_from_us
     }
 
-    /// When the base rate alone will have earned credit for `bytes`; `None` if the base rate is 0.
+    /// Returns when the garbage collector may copy `bytes`, if it earns credit only at the base
+    /// rate. Returns `None` if the base rate is 0.
     pub(crate) fn next_due_us(&self, bytes: usize) -> Option<u64> {
         let missing = (bytes as u64).saturating_sub(self.credit_bytes);
         let wait_us = u128::from(missing) * 1_000_000;

@@ -13,8 +13,8 @@ use crate::values::cleaner::{
 };
 use crate::values::writer::ValueLog;
 
-/// How often the garbage collector looks for files to collect while one log file's worth of log is
-/// written.
+/// How many times the garbage collector searches for files to collect while the log grows by one
+/// file.
 const SEARCHES_PER_SLOT: u64 = 4;
 /// Interval between searches for log files to garbage-collect while the disk is full.
 const FULL_SEARCH_US: u64 = 1_000_000;
@@ -22,14 +22,15 @@ const FULL_SEARCH_US: u64 = 1_000_000;
 /// triggers garbage collection.
 const FULL_PERCENT: u64 = 100;
 
-/// The parts of the engine that the garbage collector uses.
+/// The engine state that the garbage collector needs: the log files, the writer of value segments,
+/// two progress counters and the disk.
 pub(crate) struct CleanContext<'a> {
     pub(crate) slots: &'a mut SlotTable,
     pub(crate) values: &'a mut ValueLog,
     /// Bytes written to the log since the engine was opened.
     pub(crate) written_bytes: u64,
-    /// How often the caller has captured its state for a checkpoint since the engine was opened;
-    /// see [`crate::ValueSlots`].
+    /// The number of times that the caller has captured its state for a checkpoint since the engine
+    /// was opened; see [`crate::ValueSlots`].
     pub(crate) capture_seq: u64,
     pub(crate) disk: &'a mut dyn Disk,
 }
@@ -93,8 +94,8 @@ impl Cleaning {
         })
     }
 
-    /// When the rate limiter will allow the next step of `work`; `None` if no step is waiting for
-    /// the limiter, or waiting alone cannot unblock it.
+    /// Returns when the rate limiter will allow the next garbage collection step. Returns `None` if
+    /// no step is waiting for the limiter, or if time alone cannot unblock the step.
     pub(crate) fn next_due_us(&self) -> Option<u64> {
         match self.cleaner.next_step().filter(|_| !self.is_busy())? {
             Next::Scan => self.limiter.idle_from_us(),
@@ -118,8 +119,8 @@ impl Cleaning {
     pub(crate) fn is_due(&mut self, now_us: u64, written_bytes: u64, is_starved: bool) -> bool {
         self.urgency = if is_starved { Urgency::Full } else { Urgency::Steady };
         if is_starved && now_us >= self.search_due_us {
-            // Deletions make log files worth collecting while writing almost nothing to the log, so
-            // on a full disk also search on a timer.
+            // On a full disk, also search for files to collect on a timer. Deletions can make files
+            // worth collecting while they add almost nothing to the log.
             self.needs_search = true;
             self.search_due_us = now_us.saturating_add(FULL_SEARCH_US);
         }

@@ -1,12 +1,13 @@
-//! Tests recovery against a device that returns wrong data once, for each read and each starting
-//! block.
+//! Tests recovery against a device that returns wrong data for a single read. The test tries each
+//! read in turn, and varies the block at which the wrong data starts.
 
 use super::*;
 
 /// In-memory log files that return wrong data for the single read numbered `at`.
 struct MisreadOnce<'a> {
     truth: &'a Memory,
-    /// The data that the faulty read returns, from its block `from` on.
+    /// The source of the wrong data. The faulty read returns it from block `from` of the read
+    /// onward.
     wrong_data: &'a Memory,
     at: usize,
     from: usize,
@@ -60,8 +61,8 @@ fn recover_from(slots: &mut dyn Slots, on_damage: OnDamage) -> Result<RecoveredL
     recover(slots, &input(&[], on_damage))
 }
 
-/// Returns test logs in which nothing records the last write as durable, each with earlier contents
-/// of its files to serve as stale reads.
+/// Returns test logs whose last write is not recorded as durable anywhere on disk. Each log comes
+/// with earlier versions of its files, which the tests return as stale reads.
 fn logs() -> Vec<(Model, Vec<Memory>)> {
     let mut logs = Vec::new();
     // A log with a single frame.
@@ -88,7 +89,7 @@ fn logs() -> Vec<(Model, Vec<Memory>)> {
     logs
 }
 
-/// Appends an entry whose write is acknowledged, but which no later write records as durable.
+/// Appends an entry and acknowledges its write. No later write records the entry as durable.
 fn write_uncovered(model: &mut Model, index: u64, bytes: usize) {
     model.append(None, index, 1, bytes);
     for built in model.build() {
