@@ -1,4 +1,5 @@
-//! Parses, validates and formats the values of command-line options, for all layers.
+//! Parses, validates and formats the values of command-line options. Every layer of this crate may
+//! use these helpers.
 
 use std::fmt;
 use std::ops::RangeInclusive;

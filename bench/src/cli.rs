@@ -1,5 +1,5 @@
-//! The command line: defines the options, validates them, and converts them to plans for the lower
-//! layers.
+//! The command line of `holdfast-bench`. Defines and validates the options, and converts them to
+//! plans: the parameter structs that the rest of the crate takes.
 
 use std::path::PathBuf;
 

@@ -66,7 +66,7 @@ pub enum Error {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// A server or another program that the load generator started has failed.
+    /// The load generator started a server or another program, and that program failed.
     #[error("{name}: {problem}")]
     Program {
         /// The name of the program.
@@ -122,8 +122,8 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Creates a failure with unknown outcome, for a request that was in flight when its connection
-    /// broke or was closed.
+    /// Creates a failure with an unknown outcome. Use it for a request that was in flight when its
+    /// connection broke or was closed.
     pub fn lost(code: &str, message: &str) -> Failure {
         Failure { code: code.to_owned(), is_unknown: true, message: message.to_owned() }
     }

@@ -146,7 +146,7 @@ pub struct Servers {
     pub sandbox: Sandbox,
     /// A description of the nodes' version and configuration, for reports.
     pub setup: String,
-    /// The base parameters from which the plan of each run on these nodes is derived.
+    /// The template for the parameters of every run on these nodes.
     common: Plan,
     /// Number of keys that earlier runs have inserted.
     inserted: u64,
@@ -197,8 +197,8 @@ impl Servers {
         })
     }
 
-    /// Builds the plan for the next run. Each run gets a new seed, so that it does not just hit
-    /// what the previous run cached.
+    /// Builds the parameters of the next run. Each run gets a new random seed, so that it does not
+    /// simply repeat the accesses that the previous run has cached.
     pub fn plan(&mut self, work: Workload) -> Plan {
         let Workload { op, shape: Concurrency { connections, inflight }, rate } = work;
         let keys = self.common.keys + if op.has_inserts() { self.inserted } else { 0 };
@@ -239,8 +239,8 @@ pub fn parse_program(text: &str) -> Result<PathBuf, &'static str> {
     locate(Path::new(text)).ok_or("program not found")
 }
 
-/// Parses an option that names an output file. Checks the directory up front, so that a bad path
-/// does not waste a measurement.
+/// Parses an option that names an output file. Checks up front that the file's directory exists, so
+/// that a bad path does not waste a measurement.
 pub fn parse_output_file(text: &str) -> Result<PathBuf, &'static str> {
     let path = std::path::absolute(text).ok().filter(|path| !path.is_dir());
     path.filter(|path| path.parent().is_some_and(Path::is_dir))

@@ -1,11 +1,11 @@
 //! Generates load on a running cluster. This layer neither starts servers nor parses the command
 //! line.
 //!
-//! A [`run`] executes a [`plan`] with a fixed number of [workers](worker), each with one task and
-//! one connection. A worker has one request slot per request that it may have in flight. The worker
-//! fills its slots from one of the [`jobs`], at the times that its [`schedule`] sets. While the
-//! load runs, workers share only the [`counters`], the operation [`mix`], the leader's address and
-//! the history file.
+//! A [`run`] executes a [`plan`] with a fixed number of [workers](worker). Each worker has one
+//! task, one connection, and a fixed number of request slots. A slot holds at most one request in
+//! flight. One of the [`jobs`] generates the worker's requests, and its [`schedule`] decides when
+//! they start. While the load runs, workers share only the [`counters`], the operation [`mix`], the
+//! leader's address and the history file.
 //!
 //! The [`scenarios`] implement the commands that do more than one plain run.
 

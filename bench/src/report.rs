@@ -30,16 +30,16 @@ pub struct Report {
     pub keys: u64,
     /// Number of keys inserted, including during the warm-up.
     pub inserted: u64,
-    /// Measured duration in seconds. An open loop that overruns its window is measured up to its
-    /// last completed operation.
+    /// Duration of the measurement in seconds. If an open loop's last operation completes after the
+    /// planned end, the duration extends to that completion.
     pub seconds: f64,
     /// The requested operations per second of an open loop. Absent for a closed loop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<u64>,
     /// Number of successful operations in the measurement.
     pub ops: u64,
-    /// Number of successful operations, including the warm-up and operations still in flight when
-    /// the window ended.
+    /// Total number of successful operations. The total includes the warm-up, and operations that
+    /// were still in flight when the measurement ended.
     pub ops_in_all: u64,
     /// Successful operations per second.
     pub ops_per_s: f64,

@@ -28,8 +28,9 @@ use engine::{Append, Engine, EngineError, Entry, Event, Opened};
 use parking_lot::Mutex;
 use rustix::thread::futex;
 
-/// How long the thread that runs the engine waits for disk operations tied to that thread before it
-/// checks for queued entries again.
+/// Interval at which the thread that runs the engine checks for queued entries while it waits for
+/// its disk operations. With `io_uring`, a thread cannot hand over the engine until its operations
+/// complete.
 const TIED_WAIT: Duration = Duration::from_millis(1);
 
 /// The clock and event handler that a [`SharedLog`] needs from its owner. A closure that returns
@@ -38,7 +39,7 @@ pub trait Environment {
     /// Returns the time in microseconds on a monotonic clock.
     fn now_us(&mut self) -> u64;
 
-    /// Handles an engine event other than a durable write. Called on the appending thread that
+    /// Handles every engine event except `Event::Durable`. Called on whichever appending thread
     /// currently runs the engine.
     fn on_event(&mut self, event: Event) {
         drop(event);
@@ -51,16 +52,16 @@ impl<F: FnMut() -> u64> Environment for F {
     }
 }
 
-/// A storage engine that many threads append to within one term. Each thread waits for its own
-/// entries.
+/// A storage engine that many threads can append to, all in the same Raft term. Each thread waits
+/// until its own entries are durable.
 ///
 /// The log has no thread of its own: one waiting thread at a time, the driver, runs the engine.
 /// Background jobs such as checkpoints therefore advance only during an append or in
 /// [`SharedLog::with_engine`].
 ///
-/// Any disk works, but the driver changes with every batch, so a disk that [can move between
-/// threads](Disk::may_move) at any time is fastest. Among the real backends, that is the system
-/// call backend.
+/// Any disk works. The driver changes with every batch, so the fastest disk is one that [can move
+/// between threads](Disk::may_move) at any time. Among the real backends, only the system call
+/// backend can.
 pub struct SharedLog<D: Disk, S> {
     queue: Mutex<Queue>,
     driver: Mutex<Driver<D, S>>,
@@ -68,7 +69,7 @@ pub struct SharedLog<D: Disk, S> {
     term: u64,
 }
 
-/// The entries that wait for the next batch.
+/// The appended entries that the next group commit will write.
 struct Queue {
     entries: Vec<Entry>,
     last_index: u64,
@@ -78,7 +79,8 @@ struct Queue {
     failed: Option<EngineError>,
 }
 
-/// The engine and its write state, locked by the appending thread that currently runs the engine.
+/// The storage engine and the progress of its writes. An appending thread holds the lock on this
+/// state while it runs the engine.
 struct Driver<D: Disk, S> {
     engine: Engine<D>,
     environment: S,
@@ -100,10 +102,11 @@ impl<D: Disk, S> fmt::Debug for SharedLog<D, S> {
 }
 
 impl<D: Disk, S: Environment> SharedLog<D, S> {
-    /// Continues the log after the recovered entries. Every new entry gets `term`.
+    /// Creates a shared log that appends after the recovered entries of `opened`. Every new entry
+    /// gets `term`.
     ///
-    /// Requires: nothing has been appended since the engine was opened. Payloads are limited to the
-    /// [`engine::Options::entry_bytes_max`] with which the engine was opened.
+    /// Requires: nothing has been appended since the engine was opened. The engine's
+    /// [`engine::Options::entry_bytes_max`] limits the size of a payload.
     pub fn new(opened: Opened<D>, term: u64, environment: S) -> SharedLog<D, S> {
         let Opened { engine, recovered } = opened;
         let queue = Queue {
@@ -185,8 +188,8 @@ impl<D: Disk, S: Environment> SharedLog<D, S> {
         self.driver.into_inner().engine
     }
 
-    /// Runs the engine on this thread until one batch is durable, and continues for as long as disk
-    /// operations in flight are tied to this thread.
+    /// Runs the engine on this thread until one batch of entries is durable. Keeps running the
+    /// engine while disk operations are in flight that only this thread can complete.
     fn drive(&self) {
         let mut driver = self.driver.lock();
         loop {
@@ -233,9 +236,11 @@ impl<D: Disk, S: Environment> SharedLog<D, S> {
     }
 }
 
-/// What the thread that runs the engine does after it has written a batch.
+/// The next step for an appending thread after it has written a batch: keep running the engine, or
+/// stop.
 enum Next {
-    /// Keep running the engine, because disk operations in flight are tied to this thread.
+    /// Keep running the engine, because only this thread can complete the disk operations in
+    /// flight.
     Stay,
     /// Stop running the engine. If another batch is waiting, one of that batch's threads takes
     /// over.
@@ -257,7 +262,8 @@ impl<D: Disk, S: Environment> Driver<D, S> {
         Ok(())
     }
 
-    /// Lets disk operations tied to this thread make progress while no entry is queued.
+    /// Waits briefly for the disk operations that only this thread can complete. Called while no
+    /// entry is queued.
     fn wait_for_tied_io(&mut self) -> Result<(), EngineError> {
         self.engine.wait(Some(TIED_WAIT));
         self.turn().map(|_| ())
@@ -319,8 +325,8 @@ impl Batch {
         }
     }
 
-    /// Appoints one thread of this batch to run the engine: either a thread that is not asleep yet,
-    /// or the thread that this call wakes.
+    /// Makes one of this batch's threads run the engine. The call wakes one sleeping thread, but a
+    /// thread that has not gone to sleep yet may take the role first.
     fn appoint_driver(&self) {
         self.0.store(WANTS_DRIVER, Ordering::Release);
         self.wake(1);
@@ -411,8 +417,8 @@ mod tests {
         check_real(|dir| Some(AnyDisk::Syscall(SyscallDisk::open(dir, options).unwrap())));
     }
 
-    /// `io_uring` operations are tied to their thread, so the log would fail if a thread handed
-    /// over the engine while its operations were in flight.
+    /// Only the submitting thread can complete an `io_uring` operation. The log would fail if a
+    /// thread handed over the engine with its operations still in flight.
     #[test]
     fn concurrent_appends_are_recovered_with_io_uring() {
         check_real(|dir| Some(open_disk(dir, Backend::Uring).ok()?.0));

@@ -1,7 +1,7 @@
 //! Client connections to the systems under test.
 //!
-//! Jobs use holdfast's request and response types. The links to other systems translate them, so
-//! the same code generates and times the load for every target.
+//! The load generator uses holdfast's request and response types throughout. The clients for other
+//! systems translate these types, so the same code generates and times the load for every system.
 
 use std::task::{Context, Poll};
 use std::{fmt, io};
@@ -61,8 +61,8 @@ pub trait Link: Send {
     /// range read if the target supports ranges.
     fn submit(&mut self, request: &Request) -> u64;
 
-    /// Sends queued requests and appends received replies to `replies`. Ready once at least one
-    /// reply has arrived. After an error, the link is unusable.
+    /// Sends the queued requests, and appends received replies to `replies`. Returns `Poll::Ready`
+    /// once at least one reply has arrived. After an error, the connection is unusable.
     fn poll_exchange(
         &mut self,
         cx: &mut Context<'_>,
@@ -80,7 +80,7 @@ pub trait Link: Send {
     }
 }
 
-/// The role of the node that a connection attempt reached.
+/// The result of connecting to a node: whether the node is the leader or a follower.
 pub enum Connected {
     /// The node is the leader, and the link is ready for requests.
     Leader(Box<dyn Link>),
@@ -109,8 +109,8 @@ fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed {what}"))
 }
 
-/// Wraps a value from another system in an `Item`. The metadata is 0, because only recorded
-/// histories use it, and histories are recorded only for holdfast.
+/// Wraps a value from another system in an `Item` whose metadata fields are 0. Only recorded
+/// histories use the metadata, and only runs against holdfast record a history.
 fn item(value: Bytes) -> Item {
     Item { value, create_revision: 0, mod_revision: 0, version: 0, session: 0 }
 }
@@ -119,8 +119,8 @@ fn get_response(value: Option<Bytes>) -> Response {
     Response::Get { revision: 0, item: value.map(item) }
 }
 
-/// Synthesizes the response to a session request, for targets where a session is only a client-side
-/// ID.
+/// Builds the response to a session request locally. Used for Redis and ZooKeeper, where the
+/// benchmark's session is only a client-side ID.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the plan excludes all other requests")]
 fn session_response(request: &Request) -> Response {
     match *request {

@@ -28,8 +28,9 @@ impl Workdir {
         self.0.path().join(name)
     }
 
-    /// Creates an executable script. A shell writes the file: if this process did, another test's
-    /// fork could inherit the write descriptor, and executing the script would fail with `ETXTBSY`.
+    /// Creates an executable script. A child shell writes the file, to avoid `ETXTBSY` when the
+    /// script runs. If this process wrote the file, a fork in another test could inherit the open
+    /// descriptor.
     fn script(&self, name: &str, body: &str) {
         let write = r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod +x "$0""#;
         let status = Command::new("sh").args(["-c", write]).arg(self.path(name)).arg(body).status();
@@ -62,8 +63,9 @@ impl Workdir {
         serde_json::from_slice(&output.stdout).expect("the output is one line of JSON")
     }
 
-    /// Starts a load generator whose server is the script `serve`. Returns the process and a reader
-    /// of the FIFO `pipe`, to which the script can write.
+    /// Starts a load generator that runs the shell code `serve` in place of a real server. Returns
+    /// the load generator's process and a reader for the FIFO `pipe`. The shell code can write to
+    /// that FIFO.
     fn start_with_pipe(&self, serve: &str) -> (Child, BufReader<File>) {
         self.script("server", &format!("[ $1 = serve ] || exit 0; {serve}"));
         let path = self.path("pipe");
@@ -128,8 +130,8 @@ fn killed_generator_leaves_no_processes_or_files() {
     generator.kill().unwrap();
     pipe.read_to_string(&mut output).unwrap();
     assert_eq!(output, "up\n");
-    // The load generator's stderr stays open until the shells that clean up its sandbox have
-    // exited, so this waits for the cleanup.
+    // Wait for the cleanup. The helper shells that remove the load generator's files keep its
+    // stderr open until they exit.
     generator.wait_with_output().unwrap();
     workdir.assert_cleaned_up();
 }

@@ -45,8 +45,8 @@ impl Nodes {
         Nodes(runtime.build().expect("the test machine can start threads"))
     }
 
-    /// Starts a fake node whose handshake response names `leader` as the leader, or the node itself
-    /// if `leader` is `None`.
+    /// Starts a fake node and returns its address. The node's handshake response names `leader` as
+    /// the leader. If `leader` is `None`, the node names itself.
     fn start(&self, leader: Option<SocketAddr>, behaviour: Behaviour) -> SocketAddr {
         let listener = self.0.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port is free");
         let addr = listener.local_addr().expect("the listener is bound");
@@ -341,7 +341,8 @@ fn keys_are_written_before_they_are_read() {
     assert!(store.1.values().all(|value| value.len() == 10));
 }
 
-/// The TTL of each open session by ID, and the total number of keep-alives.
+/// The session state of a fake node: a map from session ID to TTL, and the number of keep-alives
+/// received.
 #[derive(Default)]
 struct Sessions(Mutex<(BTreeMap<u64, u64>, u32)>);
 

@@ -22,7 +22,7 @@ const COMMANDS: [usize; 3] = [1, 64, 1024];
 /// until all entries are durable.
 const WRITERS: usize = 64;
 const THREADS: [usize; 2] = [1, 64];
-/// Number of entries that a thread appends between checks for a due checkpoint.
+/// Number of entries that a thread appends before it checks again whether a checkpoint is due.
 const CHECK_EVERY: u64 = 512;
 const BACKENDS: [(Backend, &str); 2] = [(Backend::Uring, "uring"), (Backend::Syscall, "syscall")];
 
@@ -30,8 +30,8 @@ fn dir() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target directory is writable")
 }
 
-/// Size in bytes of the log frame (one durable write) that holds a single entry with `payload`
-/// bytes of payload.
+/// Returns the size in bytes of one durable log write (frame). The frame holds a single entry,
+/// whose payload is `payload` bytes long.
 fn frame_bytes(payload: usize) -> usize {
     (128 + 32 + payload.next_multiple_of(16)).next_multiple_of(4096)
 }
@@ -87,8 +87,8 @@ fn bench_waiting_threads(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Measures how long `threads` threads take to append `entries` durable entries each, one at a
-/// time.
+/// Measures the time for `threads` threads to append `entries` entries each. A thread waits until
+/// its entry is durable before it appends the next one.
 fn append_by_threads<F: FnMut() -> u64 + Send>(
     log: &SharedLog<AnyDisk, F>,
     threads: usize,

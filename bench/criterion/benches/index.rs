@@ -146,7 +146,8 @@ fn other_operations(c: &mut Criterion) {
     });
 }
 
-/// Measures `steps` incremental steps of freeing a tree whose nodes are not shared.
+/// Measures the time to free an index tree incrementally, for `steps` steps. The tree shares no
+/// nodes with another tree.
 fn time_dismantle(size: u64, steps: u64) -> Duration {
     let mut spent = Duration::ZERO;
     let mut remains = tree(size).dismantle();

@@ -1,5 +1,5 @@
-//! Benchmarks recovery against raw reads of the same files. The raw reads cover the log files or a
-//! checkpoint sequentially, with direct reads of 1 MiB and eight reads in flight.
+//! Benchmarks recovery, with raw reads of the same files as the baseline. The baseline reads the
+//! log files or a checkpoint sequentially, using direct I/O with eight 1 MiB requests in flight.
 //!
 //! The log holds 1 GiB in entries of 64 commands of 256 bytes, and has no checkpoint. The
 //! checkpoint benchmark uses 512 MiB.

@@ -77,7 +77,8 @@ impl Cluster {
         }
     }
 
-    /// Runs only the leader's side of a commit, with synthesized follower acknowledgements.
+    /// Runs only the leader's side of a commit. The benchmark fabricates the followers'
+    /// acknowledgements.
     fn commit_on_leader(&mut self, payloads: &[Bytes]) {
         self.propose(payloads);
         let leader = &mut self.nodes[LEADER];

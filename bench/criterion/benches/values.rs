@@ -1,6 +1,7 @@
-//! Benchmarks reads of 1 KiB values by their location in the log: from the in-memory cache of
-//! recent writes, and from disk in batches of 1, 32 and 1,000 scattered values or 1,000 adjacent
-//! values, as in a scan.
+//! Benchmarks reading 1 KiB values by their location in the log.
+//!
+//! One case reads from the in-memory cache of recent writes. The others read from disk, in batches
+//! of 1, 32 or 1,000 scattered values, or of 1,000 adjacent values as in a scan.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -15,7 +16,7 @@ const KEY_BYTES: usize = 32;
 const VALUE_BYTES: usize = 1024;
 /// Values per log entry. Each entry is written as one frame (one durable write).
 const VALUES_PER_ENTRY: usize = 64;
-/// Number of entries, chosen to exceed the engine's in-memory cache.
+/// Number of log entries to write. Their total size exceeds the engine's in-memory cache.
 const ENTRIES: u64 = 2_000;
 
 struct Store {

@@ -1,4 +1,4 @@
-//! The options of `check`.
+//! The command-line options of `holdfast-bench check`, which checks a recorded history.
 
 use std::path::PathBuf;
 

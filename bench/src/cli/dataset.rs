@@ -49,7 +49,8 @@ pub struct DatasetOptions {
 }
 
 impl DatasetOptions {
-    /// Validates the options and converts them to a plan.
+    /// Validates the options and converts them to the parameters for writing or verifying the data
+    /// set.
     pub fn plan(self, action: Action) -> Result<DatasetPlan, Error> {
         let inflight = self.inflight.unwrap_or(if action == Action::Fill { 256 } else { 4 });
         Ok(DatasetPlan {

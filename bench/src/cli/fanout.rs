@@ -45,7 +45,7 @@ pub struct FanoutOptions {
 }
 
 impl FanoutOptions {
-    /// Validates the options and converts them to a plan.
+    /// Validates the options and converts them to the parameters of the watch fan-out benchmark.
     pub fn plan(self) -> Result<FanoutPlan, Error> {
         let endpoints = self.cluster.endpoints()?;
         let FanoutOptions { watchers, clients, changes, inflight, value_bytes, json, .. } = self;

@@ -1,4 +1,5 @@
-//! The options of `run`, which `watch` and `strain` also use for their load.
+//! The command-line options of `holdfast-bench run`. The `watch` and `strain` commands reuse these
+//! options to describe their load.
 
 use std::path::PathBuf;
 
@@ -102,7 +103,7 @@ pub struct RunOptions {
 }
 
 impl RunOptions {
-    /// Validates the options and converts them to a plan.
+    /// Validates the options and converts them to the parameters of one benchmark run.
     pub fn plan(self) -> Result<Plan, Error> {
         let (target, op) = (self.target, self.workload.unwrap_or(self.op));
         let is_recorded = self.history.is_some();

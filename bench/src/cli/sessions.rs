@@ -41,7 +41,7 @@ pub struct SessionsOptions {
 }
 
 impl SessionsOptions {
-    /// Validates the options and converts them to a plan.
+    /// Validates the options and converts them to the parameters of the session benchmark.
     pub fn plan(self) -> Result<SessionsPlan, Error> {
         let endpoints = self.cluster.endpoints()?;
         let SessionsOptions { sessions, ending, leader_pid, seconds, json, .. } = self;

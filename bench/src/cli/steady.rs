@@ -1,4 +1,5 @@
-//! The options of `steady`.
+//! The command-line options of `holdfast-bench steady`, which writes continuously during cluster
+//! maintenance.
 
 use clap::Args;
 
@@ -25,7 +26,7 @@ pub struct SteadyOptions {
 }
 
 impl SteadyOptions {
-    /// Validates the options and converts them to a plan.
+    /// Validates the options and converts them to the parameters of the `steady` command.
     pub fn plan(self) -> Result<SteadyPlan, Error> {
         let SteadyOptions { cluster, tls, tasks, .. } = self;
         Ok(SteadyPlan { endpoints: cluster.endpoints()?, tls: tls.tls(), tasks })

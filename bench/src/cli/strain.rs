@@ -1,4 +1,5 @@
-//! The options of `strain`.
+//! The command-line options of `holdfast-bench strain`, which measures the effect of misbehaving
+//! clients.
 
 use clap::Args;
 
@@ -48,7 +49,7 @@ pub struct StrainOptions {
 }
 
 impl StrainOptions {
-    /// Validates the options and converts them to a plan.
+    /// Validates the options and converts them to the parameters of the `strain` command.
     pub fn plan(self) -> Result<StrainPlan, Error> {
         self.load.require_holdfast()?;
         if self.load.history.is_some() || self.load.uses_tls() {

@@ -53,7 +53,7 @@ pub struct WatchOptions {
 }
 
 impl WatchOptions {
-    /// Validates the options and converts them to a plan.
+    /// Validates the options and converts them to the parameters of the watch benchmark.
     pub fn plan(self) -> Result<WatchPlan, Error> {
         self.load.require_holdfast()?;
         if self.load.workload.unwrap_or(self.load.op) != OpKind::Put

@@ -86,7 +86,7 @@ enum Participant {
     Yardstick(PathBuf),
 }
 
-/// The named systems in a comparison, with report notes on their setup.
+/// The systems in a comparison, each with its name, and notes on their setup for the report.
 #[derive(Default)]
 struct Participants {
     systems: Vec<(String, Participant)>,

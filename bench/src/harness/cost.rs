@@ -1,8 +1,8 @@
 //! The `cost` command: measures each thread's cost per operation, and derives the throughput limit
 //! of a node on a dedicated machine.
 //!
-//! Tracing uses CPU time, so each workload runs three times: untraced for the `/proc` counters,
-//! then briefly to count system calls, and briefly again to count socket bytes.
+//! Tracing uses CPU time, so each workload runs three times. The first run is untraced and reads
+//! the `/proc` counters. Two short traced runs then count system calls and socket bytes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -97,7 +97,7 @@ pub fn run(options: &CostOptions) -> Result<Costs, Error> {
 struct Probe<'a> {
     servers: &'a mut Servers,
     work: Workload,
-    /// The role of each process, by PID.
+    /// The role of each process by PID: load generator, leader or follower.
     roles: BTreeMap<u32, String>,
     threads: BTreeMap<Tid, ThreadCost>,
 }

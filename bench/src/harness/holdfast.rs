@@ -34,8 +34,8 @@ struct Launcher {
 }
 
 impl Holdfast {
-    /// Starts `nodes` nodes of `program`, which defaults to the `holdfast` binary next to this
-    /// executable. Each node gets `flags` and the `--serve-flag` arguments.
+    /// Starts a cluster of `nodes` nodes. `program` is the server binary, by default `holdfast`
+    /// next to this executable. Each node gets `flags` and the `--serve-flag` arguments.
     pub fn start(
         harness: &Harness,
         program: Option<&Path>,
@@ -66,7 +66,7 @@ impl Holdfast {
         })
     }
 
-    /// Kills a node if it is running, and starts it with `flags`.
+    /// Starts node number `node` with `flags`. Kills the node first if it is running.
     pub fn restart(&mut self, node: usize, flags: &[&str]) -> Result<(), Error> {
         self.launcher.start(&mut self.servers.sandbox, node, flags)
     }

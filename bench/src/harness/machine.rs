@@ -18,13 +18,14 @@ const BLOCK_BYTES: usize = 4096;
 const FILE_BYTES: usize = 8 << 20;
 const PROBE_TIME: Duration = Duration::from_millis(200);
 
-/// The machine is idle if, within `IDLE_TIME`, all CPUs together are busy for at most this many 10
-/// ms ticks and at most `IDLE_KIB_MAX` are written.
+/// The most CPU time that an idle machine may use within `IDLE_TIME`, in 10 ms ticks summed over
+/// all CPUs. `IDLE_KIB_MAX` is the corresponding limit for disk writes.
 const IDLE_TICKS_MAX: u64 = 2;
 const IDLE_KIB_MAX: u64 = 256;
 const IDLE_TIME: Duration = Duration::from_millis(80);
 
-/// Measures sequential durable 4 KiB writes per second to a pre-written file in `dir`.
+/// Measures the disk's baseline speed, as sequential durable 4 KiB writes per second. The test
+/// writes to a pre-written file in `dir`.
 pub fn disk_write_rate(dir: &Path) -> Result<f64, Error> {
     let sandbox = Sandbox::create(dir, "the disk")?;
     let path = sandbox.data(0);

@@ -16,8 +16,9 @@ use crate::targets::Target;
 /// Raises etcd's storage quota, because a long comparison would exceed the default of 2 GiB.
 const ETCD_FLAGS: [&str; 1] = ["--quota-backend-bytes=8589934592"];
 const ZOOKEEPER_HEAP: &str = "-Xmx2g";
-/// ZooKeeper's guide advises fewer snapshots when they share a device with the log. The default
-/// `globalOutstandingLimit` of 1,000 would throttle workloads with more requests in flight.
+/// ZooKeeper's configuration. `snapCount` is raised because ZooKeeper's guide advises fewer
+/// snapshots when they share a device with the log. `globalOutstandingLimit` is raised because its
+/// default of 1,000 would throttle workloads with more requests in flight.
 const ZOOKEEPER_SETTINGS: [&str; 8] = [
     "tickTime=2000",
     "initLimit=10",
@@ -69,8 +70,8 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Describes the missing program that prevents `rival` from starting, or returns `None` if it
-    /// is installed.
+    /// Checks that the programs needed to start `rival` are installed. Returns a message that names
+    /// the missing program, or `None` if nothing is missing.
     pub fn missing(&self, rival: Rival) -> Option<String> {
         let lacks = |path: &Path, package| {
             format!("cannot find `{}` (Debian package: {package})", path.display())

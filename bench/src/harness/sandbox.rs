@@ -1,10 +1,11 @@
-//! A temporary directory and child processes that are cleaned up however the load generator exits.
+//! A temporary directory and child processes that are cleaned up no matter how the load generator
+//! exits.
 //!
-//! A process cannot clean up after SIGKILL, so two helper shells do. The first leads the process
-//! group that all children and their descendants join. It reads a pipe from the load generator, and
-//! kills the group when the pipe closes. The second reads a pipe from the first, and removes the
-//! directory when that pipe closes. Neither shell is in the terminal's process group, so Ctrl-C
-//! does not reach them.
+//! A process cannot clean up after SIGKILL, so two helper shells do the cleanup. All children and
+//! their descendants join the process group of the first shell. That shell reads a pipe from the
+//! load generator, and kills the group when the pipe closes. The second shell reads a pipe from the
+//! first, and removes the directory when that pipe closes. Neither shell is in the terminal's
+//! process group, so Ctrl-C does not reach them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -82,8 +83,8 @@ impl Sandbox {
         let path = self.log_path(number);
         let log = File::create(&path).map_err(Error::file(&path))?;
         command.stdout(log.try_clone().map_err(Error::file(&path))?).stderr(log);
-        // Remove configuration variables, which would make the servers differ from the setup that
-        // the report describes.
+        // Remove holdfast's and etcd's environment variables. They could change the server's
+        // configuration, and the report would not show the change.
         for (name, _) in std::env::vars_os() {
             if ["HOLDFAST_", "ETCD_"].iter().any(|start| name.to_string_lossy().starts_with(start))
             {
@@ -95,8 +96,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Runs a command to completion and returns its output. `takes` is the expected duration; the
-    /// command is killed if it runs `TIMEOUT` longer.
+    /// Runs a command to completion and returns its output. `takes` is the expected duration. The
+    /// command is killed if it exceeds that duration by `TIMEOUT`.
     pub fn run(&mut self, command: &mut Command, takes: Duration) -> Result<String, Error> {
         let (number, clock) = (usize::MAX, Clock::start());
         self.start(number, command)?;

@@ -19,7 +19,7 @@ use crate::report::table::{Table, write_notes};
 
 pub mod axis;
 
-/// Server flags that raise the connection limit, so that the largest run can connect while the
+/// Server flags that raise the connection limit. The largest run must be able to connect while the
 /// previous run's connections are still closing.
 const FLAGS: [&str; 1] = ["--connections-max=20000"];
 
@@ -88,8 +88,8 @@ pub struct Row {
     pub median: Sample,
 }
 
-/// Returns an iterator that measures one axis (varied parameter) per item, so that the caller can
-/// print results as they arrive.
+/// Returns a lazy iterator over the results, one per varied parameter (axis). Each step runs the
+/// measurements for one axis, so the caller can print results as they arrive.
 pub fn run(options: &ScaleOptions) -> Result<impl Iterator<Item = Result<Curve, Error>>, Error> {
     options.harness.check()?;
     let mut axes = options.axis.clone();
@@ -149,7 +149,8 @@ fn measure_point(
 }
 
 impl Curve {
-    /// Plots throughput and p50, p99 and p99.9 latency along the axis, with a line per operation.
+    /// Plots throughput and p50, p99 and p99.9 latency against the varied parameter, with one line
+    /// per operation.
     pub fn chart(&self) -> Chart {
         let lines: Vec<&[Row]> = self.rows.chunk_by(|a, b| a.work.op == b.work.op).collect();
         let panel = |title: &str, y, metric: Metric| {

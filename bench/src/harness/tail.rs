@@ -23,8 +23,8 @@ use crate::report::stats::round_to_u64;
 mod event;
 mod report;
 
-/// The fraction of the measured time that passes before the disruptive event, such as a failover,
-/// is triggered.
+/// When to trigger the disruptive event, such as a failover, as a fraction of the measurement's
+/// duration.
 const LEAD_SHARE: f64 = 0.1;
 
 /// Options of `tail`.
@@ -68,7 +68,7 @@ pub struct TailOptions {
 #[derive(Debug, Clone, Copy)]
 struct Trial {
     sample: Sample,
-    /// Whether the event was observed to complete before the load ended.
+    /// Whether the disruptive event was observed to complete before the load ended.
     is_covered: bool,
     /// Number of checkpoints that the leader completed during the measurement.
     checkpoints: u64,
@@ -91,12 +91,12 @@ impl Timeline {
         Timeline { from: at(0.0), lead: at(LEAD_SHARE), until: at(1.0) }
     }
 
-    /// Triggers the disruptive event at `self.lead`. `trigger` returns the time at which the event
-    /// completed. Returns whether the event completed within the measurement, and the number of
-    /// checkpoints during the measurement.
+    /// Triggers the disruptive event at `self.lead` by calling `trigger`, which returns the event's
+    /// completion time. Returns whether the event completed within the measurement, and the number
+    /// of checkpoints during the measurement.
     ///
-    /// An event that overruns delays the final checkpoint count. That is harmless, because only
-    /// events whose nodes take no automatic checkpoints can overrun.
+    /// If the event outlasts the measurement, the final checkpoint count is read late. The count is
+    /// still right, because such events run only on nodes that take no automatic checkpoints.
     fn observe<S>(
         self,
         scenario: &mut S,
@@ -154,8 +154,8 @@ fn start(options: &TailOptions, event: Event) -> Result<Holdfast, Error> {
     Holdfast::start(&options.harness, options.holdfast.as_deref(), NODES, event.flags())
 }
 
-/// Returns the peak closed-loop throughput, given or measured, and a description of the cluster's
-/// configuration.
+/// Returns the peak closed-loop throughput and a description of the cluster's configuration.
+/// Measures the peak unless `--work` specifies it.
 fn find_peak(options: &TailOptions) -> Result<(u64, String), Error> {
     let mut servers = start(options, Event::Nothing)?.servers;
     options.harness.wait_until_idle();
@@ -171,8 +171,8 @@ fn measure(options: &TailOptions, work: Workload, event: Event) -> Result<Trial,
     let timeline = Timeline::new(warmup, seconds);
     let mut scenario = Scenario::new(start(options, event)?, keys)?;
     scenario.prepare(event, timeline.lead)?;
-    // `prepare` has already started the TTLs of the keys that must expire during the run, so the
-    // expiry run cannot wait for an idle machine.
+    // The expiry run cannot wait for an idle machine. `prepare` has already written the expiring
+    // keys, and their TTLs are running.
     if event != Event::Expiry {
         options.harness.wait_until_idle();
     }

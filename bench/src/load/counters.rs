@@ -23,8 +23,8 @@ pub struct Counters {
     pub unknown: u64,
     /// Number of items returned by range reads.
     pub items: u64,
-    /// The completion time of the last operation that a [`Meter`] recorded, in nanoseconds on the
-    /// run's clock.
+    /// The time at which the last recorded operation completed, in nanoseconds on the run's clock.
+    /// Each worker's [`Meter`] updates this field.
     pub last_done_ns: u64,
 }
 
@@ -97,8 +97,8 @@ impl Counters {
     }
 }
 
-/// Buffers one worker's latencies for the shared counters. A histogram takes 300 KiB, so one per
-/// worker would thrash the CPU caches.
+/// Buffers one worker's latencies and adds them to the shared histogram in batches. A histogram
+/// takes 300 KiB, so one per worker would thrash the CPU caches.
 #[derive(Debug)]
 pub struct Meter {
     counters: Arc<Mutex<Counters>>,
@@ -128,8 +128,8 @@ impl Meter {
 
     fn flush(&mut self) {
         let mut counters = self.counters.lock();
-        // Requests sent in one write and answered in one read have equal latencies, so they are
-        // recorded together.
+        // Record consecutive equal latencies with one call. Latencies are equal when the requests
+        // were sent in one socket write and answered in one socket read.
         for same in self.buffered_ns.chunk_by(u64::eq) {
             counters.latency_ns.saturating_record_n(same[0], same.len() as u64);
         }

@@ -53,7 +53,8 @@ impl Values {
     }
 }
 
-/// Replaces `value` with the deterministic value of key number `index` in the data set for `seed`.
+/// Overwrites `value` with the value for key number `index`. The bytes are pseudo-random, and
+/// depend only on `index`, `seed` and `value_bytes`.
 pub fn value_of(index: u64, seed: u64, value_bytes: usize, value: &mut Vec<u8>) {
     let mut random = Random::new(seed, index);
     value.clear();
@@ -63,8 +64,8 @@ pub fn value_of(index: u64, seed: u64, value_bytes: usize, value: &mut Vec<u8>) 
     value.truncate(value_bytes);
 }
 
-/// Returns a value that no other write in a recorded history uses: the client ID and sequence
-/// number, padded to at least `value_bytes`.
+/// Returns a value that is unique within a recorded history. The value consists of the client ID
+/// and the sequence number, padded to at least `value_bytes`.
 pub fn unique_value(client: u64, seq: u64, value_bytes: usize) -> String {
     let mut value = format!("{client}-{seq}");
     while value.len() < value_bytes {

@@ -8,8 +8,8 @@ use crate::load::random::Random;
 
 mod zipf;
 
-/// A prime larger than any key count. Multiplying by it modulo the key count is a permutation that
-/// scatters the popular keys.
+/// A prime larger than any key count, used to scatter the popular keys over the key space.
+/// Multiplying by this prime modulo the key count permutes the key numbers.
 const SPREAD: u128 = (1 << 61) - 1;
 
 /// One operation, with the number of the key that it accesses.
@@ -21,7 +21,8 @@ pub enum Access {
     Put(u64),
     /// Writes a new key.
     Insert(u64),
-    /// Reads up to the given number of keys, starting at the key. A limit of 0 reads one full page.
+    /// Reads a range of keys. The fields are the first key number and the maximum number of keys. A
+    /// maximum of 0 reads one full page.
     Range(u64, u32),
     /// Reads the key, then writes it once the response arrives.
     Modify(u64),
@@ -70,7 +71,8 @@ impl Mix {
         }
     }
 
-    /// Records a completed insert, so that workloads that read the latest keys include the new key.
+    /// Records a completed insert. YCSB workload D, which reads the latest keys, can then choose
+    /// the new key.
     pub fn record_insert(&self) {
         self.inserts_done.fetch_add(1, Ordering::Relaxed);
     }

@@ -32,7 +32,8 @@ pub async fn show_keys(shared: Arc<Shared>, what: &'static str, keys: u64) {
     }
 }
 
-/// Returns the time at which each tenth of `keys` was completed, in nanoseconds.
+/// Waits until all `keys` keys have been processed. Returns the times at which progress reached
+/// 10%, 20% and so on, in nanoseconds.
 pub async fn tenths(shared: Arc<Shared>, keys: u64) -> Vec<u64> {
     let mut times = Vec::new();
     let mut ticker = interval(SAMPLE_INTERVAL);
@@ -46,8 +47,8 @@ pub async fn tenths(shared: Arc<Shared>, keys: u64) -> Vec<u64> {
     times
 }
 
-/// Shows progress until `window` ends. Returns the longest gap in the window without a completed
-/// operation, in nanoseconds.
+/// Shows progress until the measurement `window` ends. Returns the longest time within the window
+/// during which no operation completed, in nanoseconds.
 pub async fn monitor(shared: Arc<Shared>, window: Window) -> u64 {
     let bar = ProgressBar::new_spinner();
     let mut ticker = interval(SAMPLE_INTERVAL);

@@ -48,8 +48,8 @@ impl HistoryFile {
     }
 }
 
-/// Records one worker's operations. Each request slot of the worker appears as a separate client in
-/// the history.
+/// Records one worker's operations in the history. A worker can have several requests in flight,
+/// one per request slot. Each slot appears in the history as a separate client.
 #[derive(Debug, Clone)]
 pub struct Recorder {
     file: Arc<HistoryFile>,
@@ -57,7 +57,8 @@ pub struct Recorder {
     sequences: Vec<u64>,
 }
 
-/// An operation that a client has invoked and that has not been recorded yet.
+/// An operation that a client has started. The operation is written to the history once it
+/// completes.
 #[derive(Debug, Clone)]
 pub struct Invocation {
     client: u64,
@@ -83,14 +84,15 @@ pub struct Completion {
 }
 
 impl Recorder {
-    /// Creates the recorder for worker number `worker`, which has `inflight` clients.
+    /// Creates the recorder for worker number `worker`. The worker appears in the history as
+    /// `inflight` clients, one per concurrent request.
     pub fn new(file: Arc<HistoryFile>, worker: u32, inflight: u32) -> Recorder {
         let first_client = u64::from(worker) * u64::from(inflight);
         Recorder { file, first_client, sequences: vec![0; inflight as usize] }
     }
 
-    /// Begins an operation on `key` for the history client that corresponds to request slot `slot`.
-    /// `op` builds the operation from the client ID and sequence number.
+    /// Begins the history record of an operation on `key`. `slot` selects one of this worker's
+    /// clients. `op` builds the operation from that client's ID and next sequence number.
     pub fn invoke(&mut self, slot: u32, key: &[u8], op: impl FnOnce(u64, u64) -> Op) -> Invocation {
         let client = self.first_client + u64::from(slot);
         let seq = &mut self.sequences[slot as usize];

@@ -129,7 +129,7 @@ impl Run {
     }
 
     /// Runs the pacer, which wakes workers when open-loop operations are due. Returns only if the
-    /// pacer fails, and never in a closed loop.
+    /// pacer fails. A closed loop has no pacer, so the future then never completes.
     async fn run_pacer(&self, begin: u64) -> Error {
         let Some(rate) = self.plan.rate else { return std::future::pending().await };
         let Err(error) = pacer::wake_round_robin(self.shared.clock, begin, rate, &self.wakes).await;
@@ -266,7 +266,8 @@ async fn load_locks(mut state: WorkerState, mut locks: LockJob) -> Result<Worker
     Ok(state)
 }
 
-/// Collects the results of all tasks. The first error is returned and aborts the remaining tasks.
+/// Collects the results of all tasks. On the first error, aborts the remaining tasks and returns
+/// that error.
 async fn join<T: 'static>(mut tasks: JoinSet<Result<T, Error>>) -> Result<Vec<T>, Error> {
     let mut results = Vec::new();
     while let Some(result) = tasks.join_next().await {

@@ -25,8 +25,9 @@ impl Window {
         (self.from..self.until).contains(&at)
     }
 
-    /// The measured duration, extended to `last_done` if an open loop completed its last operation
-    /// after the window.
+    /// Returns the duration of the measurement in nanoseconds. `last_done` is the completion time
+    /// of the last operation. If that time is after the window, as can happen in an open loop, the
+    /// duration extends to it.
     pub fn measured_ns(&self, last_done: u64) -> u64 {
         self.until.max(last_done) - self.from
     }
@@ -40,8 +41,8 @@ pub struct Schedule {
     open: Option<OpenLoop>,
 }
 
-/// One worker's share of an open loop: operation number `next`, and further operations at a stride
-/// of `workers`.
+/// One worker's share of an open-loop schedule. The worker runs the operations numbered `next`,
+/// `next + workers`, and so on.
 #[derive(Debug, Clone, Copy)]
 struct OpenLoop {
     rate: u64,
@@ -56,8 +57,8 @@ impl Schedule {
         Schedule { begin, window, open: None }
     }
 
-    /// Creates the share of worker number `worker` in an open loop of `rate` operations/s over
-    /// `workers` workers. Requires: `rate > 0`.
+    /// Creates the open-loop schedule for worker number `worker`. All `workers` workers together
+    /// start `rate` operations per second. Requires: `rate > 0`.
     pub fn open(begin: u64, window: Window, rate: u64, worker: u64, workers: u64) -> Schedule {
         assert!(rate > 0);
         assert!(worker < workers);
@@ -77,7 +78,7 @@ impl Schedule {
         Some(due)
     }
 
-    /// Whether no operation will start at or after `now`.
+    /// Returns true if the schedule has ended: no further operation will start at or after `now`.
     pub fn is_over(&self, now: u64) -> bool {
         match self.open {
             None => now >= self.window.until,
@@ -103,8 +104,9 @@ impl Schedule {
         due.filter(|due| self.window.contains(*due)).count() as u64
     }
 
-    /// Whether an operation belongs to the measurement. A closed loop decides by completion time.
-    /// An open loop decides by start time, so that slow operations near the end are not dropped.
+    /// Whether an operation counts toward the results. In a closed loop, the operation must
+    /// complete within the measurement window. In an open loop, it must start within the window, so
+    /// that slow operations near the end are not dropped.
     pub fn counts(&self, start: u64, end: u64) -> bool {
         self.window.contains(if self.open.is_some() { start } else { end })
     }

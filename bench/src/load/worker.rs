@@ -30,11 +30,12 @@ pub mod job;
 pub mod leader_cache;
 mod pending;
 
-/// Timer interval in nanoseconds while a worker is idle, backs off, or waits for its last responses
-/// before a disconnect.
+/// Shortest interval of a worker's timer, in nanoseconds. Used while the worker is idle, is backing
+/// off, or is waiting for its last responses before it disconnects.
 const TIMER_NS_MIN: u64 = 20_000_000;
-/// Longest timer interval while a worker waits for responses or for its next open-loop operation,
-/// in nanoseconds. The interval is long because there can be thousands of workers.
+/// Longest interval of a worker's timer, in nanoseconds. Applies while the worker waits for
+/// responses or for its next open-loop operation. The interval is long because there can be
+/// thousands of workers.
 const TIMER_NS_MAX: u64 = 1_000_000_000;
 /// Timeout for connecting to one node, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,7 +43,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 /// How long a worker keeps trying to make its first connection, in nanoseconds.
 const FIRST_CONNECT_TIMEOUT_NS: u64 = 10_000_000_000;
-/// How long a worker waits for outstanding responses before it leaves a former leader, in
+/// How long a worker waits for outstanding responses before it disconnects from a former leader, in
 /// nanoseconds.
 const DRAIN_TIMEOUT_NS: u64 = 500_000_000;
 /// Backoff after a retryable error that specifies no retry delay, in milliseconds.
@@ -70,8 +71,8 @@ pub struct Shared {
 /// Runs jobs on a connection to the leader, and reconnects as needed.
 pub struct Worker {
     shared: Arc<Shared>,
-    /// Signals that a scheduled operation is due. Set only in an open loop, which sends requests on
-    /// schedule and ignores backoff.
+    /// Signals that a scheduled operation is due. `None` in a closed loop. A worker that has this
+    /// signal sends requests on schedule and ignores backoff.
     wake: Option<Arc<Notify>>,
     link: Option<Box<dyn Link>>,
     /// The address of the most recently connected node.
@@ -201,8 +202,8 @@ impl Worker {
         self.link = Some(link);
     }
 
-    /// Queues the session keep-alives that are due, then one of the job's requests for each free
-    /// request slot.
+    /// Queues requests on the connection, up to the limit on requests in flight. Session
+    /// keep-alives that are due go first, then the job's operations.
     fn submit(&mut self, job: &mut impl Job, now: u64) {
         let Some(link) = self.link.as_deref_mut() else { return };
         if self.draining_since.is_some() || now < self.paused_until {
@@ -299,8 +300,8 @@ impl Worker {
         }
     }
 
-    /// Reacts to an error response: stops sending and prepares to reconnect if the leader may have
-    /// changed, or backs off if the node is overloaded.
+    /// Reacts to an error response. If the leader may have changed, the worker stops sending and
+    /// prepares to reconnect. If the node is overloaded, a closed-loop worker backs off.
     fn handle_error(&mut self, error: &protocol::Error, now: u64) {
         if requires_reconnect(error.code) {
             self.shared.leader_cache.invalidate(&self.addr);
@@ -314,8 +315,8 @@ impl Worker {
         }
     }
 
-    /// Closes the connection if the worker is leaving a former leader and has finished waiting for
-    /// responses, or if the oldest request has timed out.
+    /// Closes the connection in two cases. Either the node may have lost leadership and the wait
+    /// for its last responses is over, or the oldest request has timed out.
     fn disconnect_if_due(&mut self, job: &mut impl Job, now: u64) {
         if let Some(since) = self.draining_since {
             if self.pending.is_empty() || now - since > DRAIN_TIMEOUT_NS {

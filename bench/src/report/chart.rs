@@ -142,7 +142,8 @@ impl Axis {
     }
 }
 
-/// Returns the shortest sequence of round values that encloses `low..=high`.
+/// Returns round tick values for an axis that must cover `low..=high`. The first value is at most
+/// `low`, and the last is at least `high`.
 fn round_values_around((low, high): (f64, f64)) -> Vec<f64> {
     let steps: &[f64] = if high / low > 100.0 { &[1.0] } else { &[1.0, 2.0, 5.0] };
     let all = (-3..12).flat_map(|power| steps.iter().map(move |step| step * 10_f64.powi(power)));

@@ -1,4 +1,5 @@
-//! Orders repeated runs into rounds, and aggregates their results.
+//! Decides the order of the runs within each benchmark round, and aggregates the results of several
+//! rounds.
 
 use serde::Serialize;
 
@@ -33,8 +34,8 @@ impl Sample {
     /// The column headers for [`Sample::cells`].
     pub const HEADERS: [&str; 4] = ["ops/s", "p50", "p99", "errors"];
 
-    /// Converts the result of a run to a sample. A run without a successful operation counts as
-    /// zero throughput instead of an error, so that the other rounds still run.
+    /// Converts the result of a run to a sample. If no operation succeeded, the sample has zero
+    /// throughput. That case is not an error, so that the remaining rounds still run.
     pub fn of(run: Result<Report, Error>) -> Result<Sample, Error> {
         match run {
             Ok(report) => Ok(Sample {
@@ -57,8 +58,8 @@ impl Sample {
         Sample { ops_per_s: Some(ops_per_s), ..Sample::default() }
     }
 
-    /// Aggregates `rounds` into medians, except that it takes the maximum of `max_us` and the sum
-    /// of `errors`.
+    /// Aggregates the results of several rounds. Each field holds the median, except that `max_us`
+    /// holds the maximum and `errors` holds the sum.
     pub fn median(rounds: &[Sample]) -> Sample {
         let of = |metric: Metric| median(rounds.iter().filter_map(metric));
         Sample {
@@ -91,8 +92,8 @@ impl Sample {
     }
 }
 
-/// Returns the median of the per-round ratios `above / below` of one metric. Pairing by round
-/// cancels out host noise.
+/// Compares two series of rounds on one metric. Divides each round of `above` by the same round of
+/// `below`, and returns the median ratio. Pairing by round cancels out host noise.
 pub fn ratio(above: &[Sample], below: &[Sample], metric: Metric) -> Option<f64> {
     let ratios = above.iter().zip(below).filter_map(|(a, b)| Some(metric(a)? / metric(b)?));
     median(ratios.filter(|ratio| ratio.is_finite()))

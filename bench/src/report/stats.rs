@@ -40,7 +40,7 @@ pub fn short(value: f64) -> String {
     }
 }
 
-/// Formats a duration in microseconds with three digits, as µs, ms or s.
+/// Formats the duration `us`, given in microseconds, with three digits and a unit of µs, ms or s.
 pub fn time(us: f64) -> String {
     match us {
         ..999.5 => format!("{} µs", short(us)),

@@ -46,8 +46,8 @@ pub(super) async fn connect(addr: &str) -> io::Result<Connected> {
 }
 
 impl Etcd {
-    /// Starts a call and returns its request ID. `translate` converts the response message, whose
-    /// type is `()` if none of its fields are needed.
+    /// Starts a gRPC call and returns its request ID. `translate` converts etcd's response message
+    /// to a holdfast response. `R` is `()` if the caller needs no field of the message.
     fn call<M: Message + 'static, R: Message + Default + 'static>(
         &mut self,
         method: &'static str,

@@ -50,7 +50,8 @@ impl Channel {
         Ok(Channel { sender, authority })
     }
 
-    /// Encodes `request`, and returns a future that performs the call and borrows nothing.
+    /// Encodes `request` and returns a future that performs the gRPC call. The future borrows
+    /// nothing, so it can be spawned.
     pub(super) fn call<M: Message, R: Message + Default>(
         &self,
         method: &'static str,
@@ -73,8 +74,8 @@ impl Channel {
     }
 }
 
-/// Sends one request. Returns the response body and the trailers, or the headers if there are no
-/// trailers.
+/// Sends one request and waits for the response. Returns the body, and the trailers that hold the
+/// gRPC status. If there are no trailers, returns the headers in their place.
 async fn exchange(
     sender: SendRequest<Bytes>,
     head: http::Request<()>,

@@ -1,5 +1,5 @@
-//! A pipelined link to a server that responds in request order. One write sends all queued
-//! requests, and one read receives all available responses.
+//! A pipelined connection to a server that responds in request order. One socket write sends all
+//! queued requests, and one socket read receives all available responses.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,11 +17,12 @@ use super::{Link, malformed};
 /// Capacity to reserve in the read buffer.
 const READ_BYTES: usize = 64 * 1024;
 
-/// The sans-I/O encoder and decoder of an in-order protocol.
+/// Encodes requests and decodes responses for a protocol whose server responds in request order.
+/// Performs no I/O.
 pub(super) trait Codec: Send {
     /// The state kept for a request until its response arrives.
     type Pending: Send;
-    /// A response frame from the server.
+    /// One complete response message from the server.
     type Message;
 
     fn put(&mut self, key: &[u8], value: &[u8], out: &mut BytesMut) -> Self::Pending;
@@ -33,7 +34,8 @@ pub(super) trait Codec: Send {
     /// Removes the first message from `input`. Returns `None` if the message is incomplete.
     fn decode_frame(input: &mut BytesMut) -> io::Result<Option<Self::Message>>;
 
-    /// Interprets `message` as the response to `pending`. May write a follow-up request to `out`.
+    /// Interprets `message` as the response to the request that `pending` describes. May write a
+    /// follow-up request to `out`.
     fn interpret(
         &mut self,
         pending: Self::Pending,

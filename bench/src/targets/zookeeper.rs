@@ -70,8 +70,8 @@ pub(super) async fn connect(addr: &str) -> io::Result<Connected> {
     }
 }
 
-/// Whether the server at `addr` is the leader. The `srvr` command that reports the role needs a
-/// separate connection.
+/// Whether the ZooKeeper server at `addr` is the leader. Queries the role with the `srvr` command,
+/// which needs a separate connection.
 async fn is_leader(addr: &str) -> io::Result<bool> {
     let (mut stream, mut text) = (dial(addr).await?, String::new());
     stream.write_all(b"srvr").await?;

@@ -1,8 +1,8 @@
-//! Helpers shared by the log benchmarks: a storage engine with an event loop, raw writes as a
-//! baseline, and worker threads.
+//! Helpers shared by the log benchmarks: a storage engine with an event loop, a raw-write baseline,
+//! and worker threads.
 //!
-//! Small checkpoints recycle the log, as in a running node, so that appends go to previously used
-//! log files.
+//! The helpers take small checkpoints, so that the engine reuses old log files as it does in a
+//! running node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub(crate) fn noise(bytes: usize) -> Bytes {
     (0..bytes).map(|_| next()).collect()
 }
 
-/// Creates an engine in the empty directory of `disk`.
+/// Creates a storage engine on `disk`, whose directory must be empty.
 pub(crate) fn open_new(disk: AnyDisk, dir: &Path, mut options: Options) -> Opened<AnyDisk> {
     options.seed = [1, 2];
     let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
@@ -130,7 +130,7 @@ impl Node {
     }
 }
 
-/// A pre-written file that receives sequential durable writes, as a baseline for the log.
+/// The baseline for the log benchmarks: a pre-written file that receives sequential durable writes.
 pub(crate) struct Raw {
     disk: AnyDisk,
     file: FileId,
@@ -140,8 +140,8 @@ pub(crate) struct Raw {
 }
 
 impl Raw {
-    /// Creates and pre-writes the baseline file in the empty directory `dir`, for writes of `bytes`
-    /// bytes each. Returns `None` if the I/O backend is unavailable.
+    /// Creates and pre-writes the baseline file in the empty directory `dir`. Each later write will
+    /// be `bytes` bytes long. Returns `None` if the I/O backend is unavailable.
     pub(crate) fn new(dir: &Path, backend: Backend, bytes: usize) -> Option<Raw> {
         let (mut disk, _) = open_disk(dir, backend).ok()?;
         let path = "raw".to_owned();
@@ -170,8 +170,8 @@ impl Raw {
         self.frame.as_slice().len()
     }
 
-    /// Submits `submitted` writes and waits for at least one completion. Returns the number of
-    /// completions.
+    /// Submits `submitted` new disk writes, then waits until at least one write completes. Returns
+    /// the number of completed writes.
     pub(crate) fn write(&mut self, submitted: usize) -> usize {
         for _ in 0..submitted {
             self.submit();

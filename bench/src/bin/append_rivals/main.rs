@@ -1,7 +1,8 @@
 //! Compares holdfast's log with raft-engine, okaywal and raw disk writes, using the same appends.
 //!
 //! Every system is opened once. A round runs each workload on all systems in succession, so that
-//! they see similar host noise. The report shows the median of the per-round ratios.
+//! they see similar host noise. The report shows holdfast's throughput relative to each other
+//! system, as the median over all rounds.
 
 #![forbid(unsafe_code)]
 

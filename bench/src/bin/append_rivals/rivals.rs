@@ -1,5 +1,5 @@
-//! Adapters for raft-engine and okaywal, configured as their documentation advises and to recycle
-//! their files.
+//! Adapters for the third-party logs raft-engine and okaywal. Each log is configured as its
+//! documentation advises, and reuses its files.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +13,7 @@ use okaywal::{
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Config, LogBatch, MessageExt, ReadableSize};
 
-/// Size of a third-party log's files. holdfast's log files have the same size.
+/// Size in bytes of each file of a third-party log. The log files of holdfast have the same size.
 const FILE_BYTES: u32 = 64 << 20;
 /// Log growth in bytes that triggers a purge of old files.
 const INTERVAL_BYTES: u64 = 128 << 20;
@@ -34,8 +34,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Creates a writer. Writers that share a raft-engine instance must have distinct numbers,
-    /// because the number selects the Raft group.
+    /// Creates a writer. In raft-engine, `number` selects the writer's Raft group, so all writers
+    /// to one log need distinct numbers.
     pub(crate) fn new(number: u64) -> Writer {
         Writer { group: number + 1, index: 0, batch: LogBatch::default(), entries: Vec::new() }
     }
@@ -53,8 +53,8 @@ struct Indexed;
 impl MessageExt for Indexed {
     type Entry = BytesValue;
 
-    /// Reads the index from the first eight bytes of the payload, which keeps entries the same size
-    /// as in the other logs.
+    /// Reads the entry's log index from the first eight bytes of its payload. Storing the index
+    /// there keeps entries the same size as in the other logs.
     fn index(entry: &BytesValue) -> u64 {
         let first = entry.value.first_chunk().copied().unwrap_or_default();
         u64::from_le_bytes(first)
@@ -78,8 +78,8 @@ impl RaftEngine {
         Ok(RaftEngine { engine: raft_engine::Engine::open(config)?, bytes: AtomicU64::new(0) })
     }
 
-    /// Compacts all groups and purges old files if this write crosses a multiple of
-    /// `INTERVAL_BYTES`.
+    /// Adds `written` to the total of written bytes. Each time the total crosses a multiple of
+    /// `INTERVAL_BYTES`, compacts all Raft groups and purges old files.
     fn purge_if_due(&self, written: u64) {
         let before = self.bytes.fetch_add(written, Ordering::Relaxed);
         if before / INTERVAL_BYTES == (before + written) / INTERVAL_BYTES {

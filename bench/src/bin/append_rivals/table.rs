@@ -18,7 +18,8 @@ impl Table {
         self.rounds.push(round.into_iter().map(|f| ((f.work, f.system), f)).collect());
     }
 
-    /// Extracts one value from each round that has it.
+    /// Applies `value` to the measurements of each round, and collects the results that are not
+    /// `None`.
     fn per_round(&self, value: impl Fn(&Round) -> Option<f64>) -> Vec<f64> {
         self.rounds.iter().filter_map(value).collect()
     }

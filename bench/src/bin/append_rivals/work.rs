@@ -20,10 +20,11 @@ const WRITERS: usize = 64;
 const BATCHES: usize = 16;
 const BATCH: usize = 64;
 const FRAME_BYTES: usize = 4096;
-/// The limit on one durable write (frame) in the `Batches` workload: half of the outstanding bytes,
-/// so that one half is encoded while the other half is in flight.
+/// Maximum size of one durable write (frame) in the `Batches` workload. The limit is half of the
+/// workload's outstanding bytes, so that the engine encodes one half while the other half is in
+/// flight.
 const HALF_BYTES: usize = 160 << 10;
-/// Number of entries that a thread appends between checks for a due checkpoint.
+/// Number of entries that a thread appends before it checks again whether a checkpoint is due.
 const CHECK_EVERY: u64 = 512;
 
 /// An append workload.
@@ -53,8 +54,8 @@ pub(crate) enum System {
 pub(crate) struct Measurement {
     pub(crate) work: Workload,
     pub(crate) system: System,
-    /// Entries per second. For raw writes, writes per second times the entries that a write would
-    /// hold.
+    /// Entries appended per second. For the raw-write baseline, this is the write rate times the
+    /// number of entries in a holdfast write of that size.
     pub(crate) rate: f64,
     /// Bytes per second written to the device, or 0 if unknown.
     pub(crate) bytes: f64,
@@ -83,7 +84,8 @@ impl Workload {
         }
     }
 
-    /// Returns the thread count and the batch size for logs with a blocking API.
+    /// Returns the thread count and the batch size with which this workload runs on a log that has
+    /// a blocking API.
     fn shape(self) -> (usize, usize) {
         match self {
             Workload::One => (1, 1),
@@ -134,9 +136,9 @@ impl Bench {
         let missing = "the backend is unavailable on this machine";
         let batched = Options { frame_bytes_max: HALF_BYTES, ..Options::default() };
         let shared = create_subdir(dir, "shared")?;
-        // A different thread drives the shared log for each batch, which the system call backend
-        // permits. That thread blocks until the batch is durable anyway, so it performs the write
-        // itself.
+        // Each batch of the shared log can be written by a different thread, which the system call
+        // backend permits. That thread must wait for the batch to become durable anyway, so it
+        // performs the write inline.
         let syscalls = SyscallOptions { inline_commits: true, ..SyscallOptions::default() };
         let disk = AnyDisk::Syscall(SyscallDisk::open(&shared, syscalls)?);
         let opened = open_new(disk, &shared, Options::default());
@@ -189,8 +191,8 @@ impl Bench {
         notes.collect()
     }
 
-    /// Measures raw durable writes with the size and concurrency of the engine's latest run of this
-    /// workload. Returns equivalent entries/s and bytes/s.
+    /// Measures the raw-write baseline for `work`. The size and concurrency of the writes match
+    /// holdfast's latest run of that workload. Returns the equivalent entries/s, and bytes/s.
     fn raw(&mut self, work: Workload) -> (f64, f64) {
         let (bytes, in_flight, entries) = match self.stats.iter().find(|(of, _)| *of == work) {
             Some((_, stats)) => (stats.frame_bytes(), stats.in_flight(), stats.entries_per_frame()),
@@ -235,7 +237,7 @@ impl Bench {
         }
     }
 
-    /// Measures entries/s when `count` entries are queued together and then awaited.
+    /// Repeatedly queues `count` entries and waits until all are durable. Returns entries/s.
     fn queued_together(&mut self, count: usize) -> f64 {
         let (node, payload) = (&mut self.node, &self.payload);
         repeat(self.length, || {
@@ -290,7 +292,8 @@ impl Bench {
     }
 }
 
-/// Calls `once` repeatedly for `length`. Returns the sum of its results per second.
+/// Calls `once` repeatedly for the duration `length`. Each call returns how many operations it
+/// completed. Returns operations per second.
 #[expect(clippy::cast_precision_loss, reason = "rates are approximate")]
 fn repeat(length: Duration, mut once: impl FnMut() -> u64) -> f64 {
     let (started, mut count) = (now(), 0);

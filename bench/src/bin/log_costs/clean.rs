@@ -29,7 +29,7 @@ const STEPS_MAX: usize = 8;
 /// Limits the rate at which the workload writes values.
 struct RateLimit {
     from_us: u64,
-    /// Number of values that had been written at `from_us`.
+    /// Number of values written before the rate limit took effect at `from_us`.
     from: u64,
     values_per_second: u64,
 }
@@ -161,8 +161,8 @@ impl Store {
             .is_some_and(|rate_limit| rate_limit.is_early_for(self.numbers, driver.now_us()))
     }
 
-    /// Writes every key once, then overwrites until the total reaches `1 + times` times the key
-    /// count.
+    /// Runs the workload until it has written `1 + times` times as many values as there are keys.
+    /// The workload writes every key once, then overwrites random keys.
     pub(crate) fn fill(&mut self, driver: &mut Driver, times: u64) -> io::Result<()> {
         while self.numbers < self.keys * (1 + times) {
             self.step(driver)?;
@@ -180,8 +180,8 @@ pub(crate) struct Plan {
     pub(crate) bytes_per_second: u64,
 }
 
-/// Fills the store, overwrites twice its size to reach a steady state, then measures `plan.bytes`
-/// of writes.
+/// Measures the write amplification of garbage collection over `plan.bytes` of writes. To reach a
+/// steady state first, fills the store and then overwrites twice its size.
 pub(crate) fn measure(dir: &Path, plan: &Plan) -> io::Result<String> {
     let options = Options { clean_below_percent: plan.below_percent, ..Options::default() };
     let mut driver = Driver::with(dir, &options)?;

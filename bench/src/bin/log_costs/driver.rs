@@ -128,8 +128,9 @@ impl Driver {
         Ok(())
     }
 
-    /// Begins a checkpoint of `bytes` bytes that references values in the log files `slots`. Does
-    /// nothing if a checkpoint is in progress or the log has no new entries.
+    /// Begins a checkpoint of `bytes` bytes. `slots` lists the log files whose values the
+    /// checkpoint references. Does nothing if a checkpoint is in progress or the log has no new
+    /// entries.
     pub(crate) fn begin_checkpoint(&mut self, bytes: u64, slots: Vec<u32>) {
         let slots = self.engine.value_slots(slots);
         let (at, origin) = (self.engine.status().durable, CheckpointOrigin::Local);
@@ -173,8 +174,8 @@ impl Drop for Driver {
     }
 }
 
-/// Builds an entry of `commands` puts to consecutive 24-byte keys, starting at `first` and wrapping
-/// at `keys`.
+/// Builds a log entry that contains `commands` puts. The key numbers are consecutive from `first`,
+/// modulo `keys`. Each key is 24 bytes long.
 pub(crate) fn entry(first: u64, commands: u64, keys: u64, value_bytes: usize) -> Bytes {
     entry_of((first..first + commands).map(|number| number % keys), value_bytes)
 }

@@ -25,8 +25,8 @@ const PEAK_INFLIGHT: u64 = 64;
 const PEAK_US: u64 = 2_000_000;
 /// The overwrite workload for measuring garbage collection.
 const CLEAN_LOAD: Load = Load { value_bytes: 1_024, entry_bytes: 64 << 10, is_skewed: false };
-/// Log growth in bytes that triggers a small checkpoint, which lets the engine reuse log files when
-/// no large checkpoint is running.
+/// Log growth in bytes that triggers a small checkpoint. Small checkpoints let the engine reuse log
+/// files while no large checkpoint is running.
 const INTERVAL_BYTES: u64 = 256 << 20;
 
 /// Latency percentiles in microseconds.
@@ -70,8 +70,8 @@ enum Phase {
     Background,
 }
 
-/// Runs paired phases without and with background work. Returns a table of the rounds and their
-/// medians.
+/// Measures append latency in `rounds` rounds. Each round has one phase without background work and
+/// one with it. Returns a table of the rounds and their medians.
 pub(crate) fn measure(
     dir: &Path,
     rounds: usize,
@@ -130,12 +130,13 @@ pub(crate) fn measure(
     Ok(table)
 }
 
-/// The state of the work that competes with the measured appends: a scan, garbage collection or
-/// checkpoints.
+/// The state of the background work, which competes with the measured appends. The work is a scan,
+/// garbage collection or checkpoints.
 struct BackgroundWork {
     /// The scan to run. If `scan` and `store` are both `None`, the background work is checkpoints.
     scan: Option<Scan>,
-    /// The store that the appends overwrite when garbage collection is measured.
+    /// The key-value store that creates garbage: the measured appends overwrite its keys. `None`
+    /// unless the background work is garbage collection.
     store: Option<Store>,
 }
 
@@ -145,8 +146,8 @@ impl BackgroundWork {
         self.store.as_mut().map_or_else(|| payload.clone(), Store::entry)
     }
 
-    /// Applies durable entries to the garbage collection workload's store, if there is one. Runs
-    /// both with and without background work.
+    /// Applies durable entries to `store`, which exists only when garbage collection is measured.
+    /// Both phases of a round call this method, with and without background work.
     fn apply(&mut self, driver: &mut Driver) -> io::Result<()> {
         self.store.as_mut().map_or(Ok(()), |store| store.advance(driver))
     }
@@ -176,8 +177,8 @@ impl BackgroundWork {
         self.scan.as_mut().map_or(Ok(()), |scan| scan.end(driver))
     }
 
-    /// Returns the values and bytes that the scan has read or, without a scan, that garbage
-    /// collection has moved.
+    /// Returns the progress of the background work as `(values, bytes)`. With a scan, these count
+    /// what the scan has read. Otherwise they count what garbage collection has moved.
     fn read(&self, driver: &Driver) -> (u64, u64) {
         let moved = (driver.status().values_moved, driver.status().moved_bytes);
         self.scan.as_ref().map_or(moved, |scan| (scan.values, scan.bytes))

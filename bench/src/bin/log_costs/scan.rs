@@ -11,13 +11,13 @@ use crate::driver::Driver;
 const ENTRIES: u64 = 512;
 /// Payload size of a log entry. Each entry is written as one frame (one durable write).
 const ENTRY_BYTES: usize = VALUE_STRIDE * 3_840;
-/// Bytes appended after the scanned entries, to evict those entries from the engine's cache of
-/// recent writes.
+/// Bytes of filler to append after the entries that will be scanned. The filler evicts those
+/// entries from the engine's cache of recent writes.
 const FILLER_BYTES: usize = 40 << 20;
 const KEY_BYTES: usize = 16;
 /// Size of a key plus its value, which is the distance between values in an entry.
 const VALUE_STRIDE: usize = 272;
-/// Number of concurrent read requests, simulating as many clients.
+/// Number of concurrent read requests. Each request simulates one client.
 const OUTSTANDING: usize = 16;
 
 /// The access pattern of the scan: which values one read request covers.
@@ -48,8 +48,8 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// Writes the entries to scan, and begins a checkpoint that keeps their log files from being
-    /// reused.
+    /// Writes the entries to scan. Then begins a checkpoint that references their log files, so
+    /// that the engine does not reuse those files.
     pub(crate) fn prepare(driver: &mut Driver, shape: Shape) -> io::Result<Scan> {
         let payload: Vec<u8> =
             (0..ENTRY_BYTES).map(|at| u8::try_from(at / 7 % 251).expect("below 251")).collect();
@@ -88,8 +88,8 @@ impl Scan {
         })
     }
 
-    /// The slots (log files) that hold the scanned values. Every checkpoint must reference them, or
-    /// the engine would reuse them.
+    /// The slots (log files) that hold the scanned values. Every checkpoint must reference these
+    /// files, or the engine would reuse them.
     pub(crate) fn slots(&self) -> Vec<u32> {
         self.slots.clone()
     }

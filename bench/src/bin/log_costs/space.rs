@@ -42,8 +42,8 @@ impl Written {
     }
 }
 
-/// Overwrites keys sequentially with one entry per durable write (frame). Returns a table of write
-/// amplification with a row per frame size.
+/// Measures write amplification for several sizes of durable write (frame), and returns a table
+/// with one row per size. The workload overwrites keys sequentially, with one entry per frame.
 pub(crate) fn measure(dir: &Path, user_bytes: u64) -> io::Result<String> {
     let mut driver = Driver::new(dir)?;
     let mut live = LiveSlots::default();
@@ -55,8 +55,8 @@ pub(crate) fn measure(dir: &Path, user_bytes: u64) -> io::Result<String> {
          | counters / device\n",
     );
     for commands in COMMANDS {
-        // First rewrite every key at this frame size, because the padding between live values also
-        // takes space in the log files.
+        // Before measuring, rewrite every key with `commands` commands per entry. The padding
+        // between live values depends on the entry size, and also takes space in the log files.
         rewrite_all_keys(&mut driver, &mut live, &mut next, commands)?;
         let before = Written::read(&driver)?;
         let user = run(&mut driver, &mut live, &mut next, commands, user_bytes)?;
@@ -99,8 +99,8 @@ fn rewrite_all_keys(
     Ok(())
 }
 
-/// Writes at least `user_bytes` of keys and values, or a tenth of that if an entry has fewer than
-/// 64 commands. Returns the bytes written.
+/// Writes at least `user_bytes` of keys and values, in entries of `commands` puts. If `commands` is
+/// below 64, writes only a tenth as much. Returns the bytes written.
 fn run(
     driver: &mut Driver,
     live: &mut LiveSlots,

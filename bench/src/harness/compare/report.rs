@@ -19,9 +19,10 @@ pub struct Comparison {
     pub nodes: usize,
     /// The names of the compared systems. Ratios compare the first system with each of the others.
     pub names: Vec<String>,
-    /// One row for each workload and each system that supports it.
+    /// One row for each combination of workload and system, except where the system does not
+    /// support the workload.
     pub rows: Vec<Row>,
-    /// The disk's rate of sequential durable 4 KiB writes per second, measured in each round.
+    /// The disk's baseline speed in each round, as sequential durable 4 KiB writes per second.
     pub disk_writes_per_s: Vec<f64>,
     /// Notes on the method, each system's configuration, and skipped systems.
     pub notes: Vec<String>,
@@ -37,18 +38,22 @@ pub struct Row {
     /// The medians over all rounds.
     #[serde(flatten)]
     pub median: Sample,
-    /// The first system's throughput divided by this system's, as the median over rounds.
+    /// The throughput of the first compared system divided by that of this row's system. The value
+    /// is the median of the per-round ratios.
     pub ops_ratio: Option<f64>,
-    /// The first system's p50 latency divided by this system's, as the median over rounds.
+    /// The p50 latency of the first compared system divided by that of this row's system. The value
+    /// is the median of the per-round ratios.
     pub p50_ratio: Option<f64>,
-    /// The first system's p99 latency divided by this system's, as the median over rounds.
+    /// The p99 latency of the first compared system divided by that of this row's system. The value
+    /// is the median of the per-round ratios.
     pub p99_ratio: Option<f64>,
     /// The results of each round.
     pub rounds: Vec<Sample>,
 }
 
 impl Row {
-    /// Builds the rows of one workload. `samples[i]` holds the rounds of system `names[i]`.
+    /// Builds the result rows for one workload. `samples[i]` holds the per-round results of the
+    /// system `names[i]`.
     pub(super) fn all(work: Workload, names: &[String], samples: &[Vec<Sample>]) -> Vec<Row> {
         let rows = names.iter().zip(samples).enumerate().map(|(index, (name, rounds))| {
             let of = |metric| ratio(&samples[0], rounds, metric).filter(|_| index > 0);
@@ -67,8 +72,9 @@ impl Row {
 }
 
 impl Comparison {
-    /// Plots latency against throughput, with p50 and p99 panels per operation, a line per system
-    /// that reports latency, and a point per workload.
+    /// Plots latency against throughput. Each operation gets a p50 panel and a p99 panel. A panel
+    /// has one line per system and one point per workload. Systems that report no latency are
+    /// omitted.
     pub fn chart(&self) -> Chart {
         let mut rows: Vec<&Row> =
             self.rows.iter().filter(|row| row.median.p50_us.is_some()).collect();

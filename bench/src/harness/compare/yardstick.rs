@@ -1,5 +1,5 @@
-//! Runs an external benchmark that starts its own servers and put load, and reports only
-//! throughput.
+//! Runs an external benchmark program as a reference point. The program starts its own servers,
+//! generates its own puts, and reports only throughput.
 
 use std::path::Path;
 use std::process::Command;

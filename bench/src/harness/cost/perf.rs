@@ -23,9 +23,10 @@ pub(super) struct SocketBytes {
 }
 
 /// A running `perf` process.
-/// \n`perf` traces for as long as its child `cat` runs. The first echo from `cat` shows that
-/// tracing has begun. Closing the input ends tracing, so `perf` also exits if the load generator is
-/// killed.
+///
+/// `perf` traces for as long as its child process, `cat`, runs. When `cat` first echoes its input,
+/// tracing has begun. Closing that input ends tracing, so `perf` also exits if the load generator
+/// is killed.
 pub(super) struct Perf {
     child: Child,
     file: PathBuf,
@@ -87,8 +88,8 @@ impl Perf {
     }
 }
 
-/// Returns a command's stdout or, if the command failed, an error with the first two lines of its
-/// stderr.
+/// Returns a command's stdout. If the command failed, returns an error with the first two lines of
+/// its stderr.
 fn stdout_of(output: &Output) -> io::Result<String> {
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr);

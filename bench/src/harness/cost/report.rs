@@ -37,7 +37,8 @@ pub struct Case {
     pub ops_per_s: f64,
     /// The server thread that used the most CPU time.
     pub busiest: Option<String>,
-    /// The throughput at which the busiest thread would saturate a core.
+    /// The throughput limit in operations per second. At this rate, the busiest server thread would
+    /// saturate one core.
     pub bound_ops_per_s: Option<f64>,
     /// The costs of all threads, grouped by process.
     pub threads: Vec<ThreadCost>,

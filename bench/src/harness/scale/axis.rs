@@ -42,7 +42,7 @@ pub(super) struct Points {
     pub(super) at: Vec<u32>,
 }
 
-/// The parameters of a run that an axis can change.
+/// The settings of one run that the `scale` command can vary.
 pub(super) struct Setting {
     pub(super) harness: Harness,
     pub(super) nodes: usize,
@@ -61,8 +61,8 @@ impl Axis {
         Points { axis: self, at }
     }
 
-    /// Whether the axis changes only the load's concurrency, so that one cluster can serve all
-    /// points.
+    /// Whether this parameter affects only the load's concurrency. If so, one cluster can be reused
+    /// for every value of the parameter.
     pub(super) fn varies_concurrency(self) -> bool {
         matches!(self, Axis::Connections | Axis::Inflight)
     }

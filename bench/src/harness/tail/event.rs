@@ -19,17 +19,17 @@ use crate::report::rounds::Sample;
 
 pub(super) const NODES: usize = 3;
 
-/// Flags for a node without checkpoints or garbage collection. The node keeps as little revision
-/// history as a node with `BUSY_FLAGS`, because a growing history would add page faults to only one
-/// side of the comparison.
+/// Server flags that turn off checkpoints and garbage collection. Revision history is kept as short
+/// as with `BUSY_FLAGS`. A growing history would cause page faults in only one of the compared
+/// configurations.
 const QUIET_FLAGS: [&str; 4] = [
     "--slot-bytes=16MiB",
     "--checkpoint-interval-bytes=64GiB",
     "--clean-below-percent=0",
     "--history=1s",
 ];
-/// Flags for a node without checkpoints or garbage collection that keeps its whole history, for the
-/// compaction event.
+/// Server flags for the run that measures compaction. The node keeps its whole revision history,
+/// takes no checkpoints and collects no garbage.
 const KEEP_HISTORY_FLAGS: [&str; 4] =
     [QUIET_FLAGS[0], QUIET_FLAGS[1], QUIET_FLAGS[2], "--history=keep"];
 /// Flags for a node that takes checkpoints and collects garbage as often as possible.
@@ -40,11 +40,11 @@ const BUSY_FLAGS: [&str; 4] = [
     "--history=1s",
 ];
 
-/// After this many checkpoints, a node's log no longer contains the entries from before the first
-/// of these checkpoints.
+/// Number of checkpoints that a node must take before its old log entries are gone. A follower that
+/// is down for this long needs a snapshot.
 const CHECKPOINTS_TO_TRUNCATE: u64 = 3;
-/// Duration of one burst of puts, in nanoseconds. Bursts build up the log or history that the
-/// snapshot and compaction events need.
+/// Duration of one burst of puts, in nanoseconds. Bursts grow the log before a snapshot run, and
+/// the revision history before a compaction run.
 const BURST_NS: u64 = 500_000_000;
 const BURSTS_MAX: u64 = 1_200;
 
@@ -74,7 +74,7 @@ pub enum Event {
 }
 
 impl Event {
-    /// The server flags for this event's cluster.
+    /// The server flags for the cluster on which this event is measured.
     pub(super) fn flags(self) -> &'static [&'static str] {
         match self {
             Event::Checkpoint | Event::Snapshot => &BUSY_FLAGS,
@@ -113,7 +113,8 @@ impl fmt::Display for Event {
     }
 }
 
-/// A cluster, with the client and state needed to trigger an event on it.
+/// A cluster under test, with the client and state needed to trigger a disruptive event such as a
+/// failover.
 pub(super) struct Scenario {
     pub(super) cluster: Holdfast,
     client: Client,
@@ -139,8 +140,8 @@ impl Scenario {
         })
     }
 
-    /// Prepares `event` before the load starts. For an expiry, the keys expire `lead` after this
-    /// call returns.
+    /// Prepares the cluster for `event`, before the load starts. For `Event::Expiry`, writes keys
+    /// that expire when the duration `lead` has passed after this call returns.
     pub(super) fn prepare(&mut self, event: Event, lead: Duration) -> Result<(), Error> {
         match event {
             Event::Nothing | Event::Checkpoint | Event::Transfer | Event::Failover => Ok(()),

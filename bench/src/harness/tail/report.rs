@@ -15,7 +15,8 @@ const LEGEND: &str = "- Latency is measured from each operation's scheduled star
 - Results are medians of the rounds; errors and leader checkpoints are totals; the ratio is relative to the p99.9 of `nothing` in the same round.
 - A round is covered if the event completed within the run; only covered rounds count toward the p99.9 and its ratio. A longer `--seconds` covers more rounds.";
 
-/// The plotted percentiles, with x positions that are evenly spaced on a logarithmic axis.
+/// The latency percentiles to plot, as `(x position, label, accessor)`. The x positions are evenly
+/// spaced on a logarithmic axis.
 const QUANTILES: [(f64, &str, Metric); 4] = [
     (1.0, "p50", |of| of.p50_us),
     (2.0, "p99", |of| of.p99_us),
@@ -43,16 +44,18 @@ pub struct Row {
     pub percent: u8,
     /// The event that occurred during the runs.
     pub event: Event,
-    /// The medians over all rounds. The p99.9 uses only the rounds in which the event completed
-    /// before the load ended.
+    /// The medians over all rounds. The p99.9 latency is an exception: it omits rounds in which the
+    /// disruptive event outlasted the load.
     #[serde(flatten)]
     pub median: Sample,
-    /// The p99.9 divided by the p99.9 of the baseline run without an event, as the median over the
-    /// rounds in which the event completed before the load ended.
+    /// The p99.9 latency with the disruptive event divided by the p99.9 latency without it. The
+    /// value is the median of the per-round ratios. Rounds in which the event outlasted the load
+    /// are omitted.
     pub p999_ratio: Option<f64>,
-    /// The leader's checkpoints during the measurement, summed over rounds.
+    /// Number of checkpoints that the leader completed during the measurement, summed over all
+    /// rounds.
     pub checkpoints: u64,
-    /// Number of rounds in which the event completed before the load ended.
+    /// Number of rounds in which the disruptive event completed before the load ended.
     pub covered: usize,
     /// The results of each round.
     pub rounds: Vec<Sample>,
@@ -77,7 +80,8 @@ impl Row {
 }
 
 impl TailReport {
-    /// Plots latency by percentile, with a panel per rate and a line per event.
+    /// Plots latency by percentile, with one panel per request rate and one line per disruptive
+    /// event.
     pub fn chart(&self) -> Chart {
         let rates: Vec<&[Row]> = self.rows.chunk_by(|a, b| a.percent == b.percent).collect();
         let line = |row: &Row| {

@@ -23,13 +23,14 @@ pub struct KvJob {
     op: OpKind,
     keys: u64,
     mix: Arc<Mix>,
-    /// For each request slot, the action to take when the response to the slot's request arrives.
+    /// What to do when the response to each request in flight arrives. Indexed by the worker's
+    /// request slot, which holds one request at a time.
     follow_ups: Vec<FollowUp>,
     schedule: Schedule,
     random: Random,
     values: Arc<Values>,
-    /// The key number and scheduled start of each read-modify-write operation that still needs its
-    /// write.
+    /// The read-modify-write operations that have read their key but not yet sent the write, as
+    /// `(key number, scheduled start)`.
     pending_writes: Vec<(u64, u64)>,
     meter: Meter,
     recording: Option<Recording>,
@@ -48,7 +49,8 @@ enum FollowUp {
 struct Recording {
     recorder: Recorder,
     value_bytes: usize,
-    /// For each request slot, the key number and the history invocation of the operation in flight.
+    /// The key number and the unfinished history record of each operation in flight. Indexed by the
+    /// worker's request slot, which holds one request at a time.
     invocations: Vec<Option<(usize, Invocation)>>,
     /// The last value that this worker observed for each key, used as the expected value of a
     /// compare-and-set.
@@ -91,7 +93,8 @@ impl KvJob {
         KvJob { recording: Some(recording), ..self }
     }
 
-    /// Counts scheduled operations that never started as errors, and returns the recorder.
+    /// Ends the job and returns its history recorder, if any. Each scheduled operation that never
+    /// started counts as an error.
     pub fn finish(self) -> Option<Recorder> {
         self.meter.counters().add_errors("never_started", self.schedule.unstarted());
         self.recording.map(|recording| recording.recorder)
@@ -229,8 +232,8 @@ fn range(index: u64, limit: u32) -> Request {
     }
 }
 
-/// Builds the request for a recorded operation. The request has no session, so no retry happens
-/// that the history does not show.
+/// Builds the request for a recorded operation. The request has no session and is never retried, so
+/// the history shows every attempt.
 fn request(op: &Op, key: &[u8]) -> Request {
     let key = Bytes::copy_from_slice(key);
     let origin = Origin::NONE;
@@ -246,7 +249,8 @@ fn request(op: &Op, key: &[u8]) -> Request {
     }
 }
 
-/// Converts a server response to the reply that the history records, and the response's revision.
+/// Converts a server response to the form that the history records. Also returns the response's
+/// revision.
 fn reply(op: &Op, response: Response) -> Result<(Reply, u64), Failure> {
     match (op, response) {
         (Op::Put { .. }, Response::Put { revision }) => Ok((Reply::Put, revision)),

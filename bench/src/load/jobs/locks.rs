@@ -1,8 +1,9 @@
-//! The lock job: repeatedly acquires and releases locks. Each request slot of a worker acts as one
-//! client with its own session, so slots contend for the locks.
+//! The lock job: repeatedly acquires and releases locks. A worker has one request slot per request
+//! that it may have in flight. Each slot acts as one client with its own session, so slots contend
+//! for the locks.
 //!
-//! One operation is an acquire plus its release, and its latency runs from the start of the acquire
-//! to the release response. A slot that cannot tell whether it holds a lock closes its session,
+//! One operation is an acquire plus its release. Its latency runs from the start of the acquire to
+//! the release response. If a client cannot tell whether it holds a lock, it closes its session,
 //! which releases all its locks, and opens a new one.
 
 use bytes::Bytes;
@@ -39,7 +40,8 @@ pub struct LockJob {
     recorder: Option<Recorder>,
 }
 
-/// The session and lock state of one request slot, which acts as one lock client.
+/// The session and lock state of one simulated lock client, which has at most one operation in
+/// flight.
 #[derive(Debug, Default)]
 struct Slot {
     session: Option<Session>,
@@ -57,7 +59,8 @@ struct Session {
     is_renewing: bool,
 }
 
-/// The position of one lock client (request slot) in its cycle of session and lock requests.
+/// The step that one simulated lock client has reached: opening a session, acquiring or releasing a
+/// lock, or closing the session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum State {
     /// The client is idle. A client with a session can start an acquire.
@@ -79,8 +82,8 @@ enum State {
 }
 
 impl LockJob {
-    /// Creates the job for worker number `worker`. After the measurement, the job closes its
-    /// sessions until the schedule's deadline.
+    /// Creates the job for worker number `worker`. After the measurement, the job tries to close
+    /// its sessions, and gives up at the schedule's deadline.
     pub fn new(
         plan: &Plan,
         worker: u32,
@@ -102,7 +105,7 @@ impl LockJob {
         }
     }
 
-    /// Counts scheduled operations that never started as errors.
+    /// Ends the job. Each scheduled operation that never started counts as an error.
     pub fn finish(self) {
         self.meter.counters().add_errors("never_started", self.schedule.unstarted());
     }
@@ -163,7 +166,8 @@ impl LockJob {
         };
     }
 
-    /// Resets `slot` after its session has ended, which released all of the session's locks.
+    /// Resets lock client number `slot` after its session has ended. The end of a session releases
+    /// all of its locks.
     fn end_session(&mut self, slot: u32) {
         let entry = &mut self.slots[slot as usize];
         entry.session = None;
@@ -193,7 +197,8 @@ impl LockJob {
         }
     }
 
-    /// Updates `slot` with the result of an acquire. Returns the failure to count, if any.
+    /// Updates lock client number `slot` with the result of its acquire request. Returns the
+    /// failure to count in the statistics, if any.
     fn acquired(
         &mut self,
         slot: u32,
@@ -217,7 +222,8 @@ impl LockJob {
         Some(failure)
     }
 
-    /// Updates `slot` with the result of a release. Returns the failure to count, if any.
+    /// Updates lock client number `slot` with the result of its release request. Returns the
+    /// failure to count in the statistics, if any.
     fn released(
         &mut self,
         slot: u32,
@@ -339,8 +345,8 @@ impl Job for LockJob {
         None
     }
 
-    /// Ignores the keep-alive's result: if the session has expired, the next lock request of that
-    /// session fails, which reveals the expiry.
+    /// Ignores the keep-alive's result. If the session has expired, its next lock request fails and
+    /// reveals the expiry.
     fn keep_alive_finished(&mut self, slot: u32, _result: Result<Response, Failure>) {
         if let Some(session) = &mut self.slots[slot as usize].session {
             session.is_renewing = false;

@@ -13,7 +13,7 @@ use crate::load::recorder::{Completion, Invocation, Recorder};
 use crate::load::worker::job::{Completed, Job, Next};
 use crate::targets::Link;
 
-/// Seconds without a successful request after which the pass over all keys fails.
+/// The pass over all keys fails if no request succeeds for this many seconds.
 const STUCK_SECONDS: u64 = 30;
 
 /// The operation that a sweep (one pass over all keys) applies to each key.
@@ -36,8 +36,8 @@ pub struct Sweep {
     keys: u64,
     /// Keys whose request failed and must be retried.
     retries: Vec<u64>,
-    /// For each request slot, the key number of the request in flight, and its history invocation
-    /// if the request is recorded.
+    /// The key number of each request in flight, with its unfinished history record if the request
+    /// is recorded. Indexed by the worker's request slot, which holds one request at a time.
     in_flight: Vec<Option<(u64, Option<Invocation>)>>,
     progress_ns: u64,
     last_error: String,
@@ -45,8 +45,8 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Creates one worker's pass over the key numbers below `keys`, starting at `worker` with a
-    /// stride of `workers`. `now` is in nanoseconds.
+    /// Creates one worker's share of a pass over all keys. The worker handles the key numbers
+    /// `worker`, `worker + workers` and so on, below `keys`. `now` is in nanoseconds.
     pub fn new(
         action: Action,
         keys: u64,

@@ -24,9 +24,10 @@ use crate::load::run;
 use crate::load::scenarios::sessions::find_leader;
 use crate::report::stats::median;
 
-/// Value size of the put that misbehaving clients start to send and never complete.
+/// Value size in bytes of the unfinished put. Some misbehaving clients start to send this put and
+/// never complete it.
 const UPLOAD_BYTES: usize = 1 << 20;
-/// Number of scan pages that a non-reading client requests without reading the responses.
+/// Number of scan requests that a non-reading client sends. The client never reads the responses.
 const UNREAD_PAGES: u64 = 64;
 /// Delay before a client reconnects after its connection has closed.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
@@ -63,14 +64,16 @@ pub struct StrainReport {
     pub alone_p99_us: Vec<f64>,
     /// p99 latency with misbehaving clients for each round, in microseconds.
     pub beside_p99_us: Vec<f64>,
-    /// p99 latency with misbehaving clients divided by p99 without, as the median over rounds.
+    /// The p99 latency with misbehaving clients divided by the p99 latency without them. The value
+    /// is the median of the per-round ratios.
     pub ratio: f64,
     /// Number of operations that failed or had an unknown outcome while misbehaving clients were
     /// connected.
     pub errors: u64,
     /// The leader's memory before the first misbehaving client connected, in bytes.
     pub memory_before: u64,
-    /// The leader's highest sampled memory with misbehaving clients, in bytes.
+    /// The leader's highest sampled memory usage while misbehaving clients were connected, in
+    /// bytes.
     pub memory_beside: u64,
 }
 
@@ -166,7 +169,8 @@ fn memory(runtime: &Runtime, plan: &StrainPlan, leader: &str) -> Result<u64, Err
 }
 
 /// Starts the misbehaving clients, and waits until each has sent its initial data or failed.
-/// Returns the number that connected, and their tasks, which run until dropped.
+/// Returns the number of connected clients and the set of client tasks. Dropping the set stops the
+/// clients.
 async fn start_clients(plan: &StrainPlan, leader: &str) -> (u32, JoinSet<()>) {
     let (ready, mut ready_rx) = unbounded_channel();
     let mut tasks = JoinSet::new();

@@ -1,8 +1,8 @@
-//! The `fill` and `verify` commands: write a data set derived from a seed in key order, or read it
-//! back and compare it.
+//! The `fill` and `verify` commands. `fill` derives a data set from a seed and writes it in key
+//! order. `verify` reads the data set back and compares it.
 //!
-//! Unlike a load on random keys, this shows whether every byte is intact and whether throughput
-//! drops as the data set grows.
+//! Unlike a load on random keys, these commands show whether every byte is intact, and whether
+//! throughput drops as the data set grows.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use crate::load::worker::leader_cache::LeaderCache;
 use crate::load::worker::{Shared, Worker};
 use crate::targets::{Link, Target};
 
-/// Seconds without progress after which a worker fails.
+/// A worker fails if it makes no progress for this many seconds.
 const STUCK_SECONDS: u64 = 60;
 
-/// Number of consecutive keys that one request slot claims and verifies with paginated range reads.
-/// Writes claim one key at a time, so that keys arrive in order.
+/// Number of consecutive keys in one unit of work for `verify`, which reads them with paginated
+/// range requests. `fill` takes one key at a time, so that keys are written in order.
 const SPAN_KEYS: u64 = 4_096;
 
 /// The operation to perform on the data set.
@@ -78,7 +78,7 @@ pub struct DatasetReport {
     pub keys_per_s: f64,
     /// MiB of keys and values processed per second.
     pub mib_per_s: f64,
-    /// Keys per second in each tenth of the data set.
+    /// The rate in keys per second, measured separately for each tenth of the data set.
     pub tenths: Vec<f64>,
 }
 
@@ -125,7 +125,8 @@ impl Dataset {
     }
 }
 
-/// The consecutive key numbers `at..end`, which one request slot writes or verifies.
+/// The consecutive key numbers `at..end`: one unit of work, which is written or verified one
+/// request at a time.
 #[derive(Clone, Copy, Debug)]
 struct KeySpan {
     at: u64,
@@ -236,8 +237,8 @@ impl Job for DatasetJob {
                 reached - span.at
             }
             Err(failure) => {
-                // The key span stays assigned to this request slot, so the request is retried. A
-                // retried put is safe because it writes the same value.
+                // The request is retried, because its keys stay in `self.slots`. Retrying a put is
+                // safe, because it writes the same value.
                 self.problem = format!("{}: {}", failure.code, failure.message);
                 0
             }

@@ -50,7 +50,8 @@ pub struct FanoutReport {
     pub seconds: f64,
     /// Events received per second, summed over all watchers.
     pub events_per_s: f64,
-    /// The number of watchers whose events differ from the puts in content or order.
+    /// The number of watchers that missed an event, or received an unexpected, duplicate or
+    /// out-of-order event.
     pub failed: usize,
 }
 
@@ -106,7 +107,8 @@ async fn measure(plan: &FanoutPlan) -> Result<FanoutReport, Error> {
     Ok(FanoutReport { watchers: plan.watchers, events, seconds, events_per_s, failed })
 }
 
-/// Returns the revisions of the first `count` events, or of fewer if the watch fails or times out.
+/// Returns the revisions of the first `count` events. Returns fewer revisions if the watch fails or
+/// times out.
 async fn receive(mut watcher: Watcher, count: usize) -> Vec<u64> {
     let mut revisions = Vec::with_capacity(count);
     while revisions.len() < count

@@ -23,7 +23,8 @@ const BATCHES_PER_S: u32 = 100;
 const INFLIGHT_MAX: usize = 500;
 /// A conservative estimate of the sessions opened per millisecond, used to choose TTLs.
 const OPENED_PER_MS: u64 = 10;
-/// Seconds to wait beyond the TTL for sessions to expire before the run fails.
+/// Grace period in seconds after the sessions' TTL. The run fails if the sessions have not expired
+/// by the end of this period.
 const EXPIRY_GRACE_S: u64 = 60;
 
 /// The validated parameters of `sessions`.
@@ -50,8 +51,8 @@ pub struct SessionsReport {
     pub sessions: u32,
     /// Sessions opened per second.
     pub opened_per_s: f64,
-    /// The leader's CPU usage, in cores, for one keep-alive per session every 30 seconds. `None`
-    /// without the leader's PID.
+    /// The leader's CPU cost of keep-alives, in cores. Each session sends one keep-alive every 30
+    /// seconds. `None` if the leader's PID was not given.
     pub keep_alive_cores: Option<f64>,
     /// The results of letting many sessions expire at the same time.
     pub ending: EndingReport,
@@ -95,9 +96,9 @@ async fn measure(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
     let mut connection = Connection::connect(&leader, &Hello::new("holdfast-bench")).await?;
 
     let clock = Clock::start();
-    // The TTL of the sessions that expire together must exceed the time needed to open them. The
-    // TTL of the long-lived sessions covers the whole run, but not much more, so that a failed
-    // run's sessions soon expire.
+    // The sessions that expire together need a TTL longer than the time it takes to open them all.
+    // The long-lived sessions need a TTL that covers the whole run. That TTL is not much longer, so
+    // that the sessions of a failed run soon expire.
     let ending_ttl_ms = 10_000 + u64::from(plan.ending) / OPENED_PER_MS;
     let measured_ms = 2_000 * u64::from(plan.seconds) + 1_000 * EXPIRY_GRACE_S;
     let long_ttl_ms =
@@ -156,8 +157,8 @@ fn keep_alive_request(session: u64) -> Request {
     Request::SessionKeepAlive { session }
 }
 
-/// Measures the CPU usage of process `pid` for `seconds` without keep-alives and for `seconds` with
-/// them. Returns the difference in cores.
+/// Returns the CPU cost of keep-alives in process `pid`, in cores. Measures for `seconds` without
+/// keep-alives, then for `seconds` with them, and takes the difference.
 async fn measure_keep_alives(
     connection: &mut Connection,
     sessions: &[u64],
@@ -200,7 +201,8 @@ fn cpu_seconds(pid: u32) -> Result<f64, Error> {
     Ok((f64::from(own) + f64::from(kernel)) / 100.0)
 }
 
-/// Times sequential puts of one key until the session count has dropped from `all` to `others`.
+/// Measures the latency of sequential puts while sessions expire. Stops when the leader's session
+/// count has dropped from `all` to `others`.
 async fn put_until_expired(
     client: &Client,
     leader: &str,

@@ -1,8 +1,8 @@
-//! The `watch` command: checks that many watchers receive every event exactly once and in order,
-//! and measures their effect on a put load on other keys.
+//! The `watch` command: checks that many watchers receive every event exactly once and in order.
+//! Also measures how much the watchers slow down puts to other keys.
 //!
-//! Each round runs the load once without watchers and once with them. The watched keys change in
-//! both runs.
+//! Each round runs the put load once without watchers and once with them. The watched keys change
+//! in both runs.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -67,7 +67,8 @@ pub struct WatchReport {
     pub alone: Vec<f64>,
     /// Puts per second with watchers, for each round.
     pub watched: Vec<f64>,
-    /// Throughput with watchers divided by throughput without, as the median over rounds.
+    /// The put throughput with watchers divided by the throughput without them. The value is the
+    /// median of the per-round ratios.
     pub ratio: f64,
     /// Total number of events delivered to active watchers.
     pub told: u64,
@@ -196,8 +197,8 @@ async fn transfer_periodically(client: Client, every: Option<Duration>) {
 
 /// All watchers of one run.
 struct Watchers {
-    /// The revision of the last write to the watched keys, sent to the watcher tasks once the
-    /// writer has stopped.
+    /// Tells the watcher tasks when to stop. Once the writer has finished, this channel carries the
+    /// revision of its last write to the watched keys.
     last: watch::Sender<Option<u64>>,
     followers: Vec<JoinHandle<Vec<u64>>>,
     idle: JoinSet<()>,
@@ -215,8 +216,8 @@ struct Deliveries {
 }
 
 impl Deliveries {
-    /// Counts lost and misplaced events by comparing the revisions that one watcher received with
-    /// the revisions written.
+    /// Counts one watcher's lost, duplicated, reordered and unexpected events. `received` holds the
+    /// revisions that the watcher received, and `changes` holds the revisions that were written.
     fn compare(&mut self, received: &[u64], changes: &BTreeSet<u64>) {
         let once: BTreeSet<u64> = received.iter().copied().collect();
         self.lost += changes.difference(&once).count() as u64;
@@ -310,7 +311,8 @@ async fn receive_events(
     }
 }
 
-/// The send time of the put that caused `event`, which the writer stored in the value.
+/// Returns the send time of the put that caused `event`, in nanoseconds. The writer stores that
+/// time as the key's value.
 fn sent_ns(event: &Event) -> u64 {
     let value = event.item.as_ref().map(|item| String::from_utf8_lossy(&item.value).into_owned());
     value.and_then(|value| value.parse().ok()).expect("every watched value is a timestamp")

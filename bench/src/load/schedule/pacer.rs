@@ -25,8 +25,8 @@ use crate::clock::Clock;
 /// together.
 const INTERVAL_NS_MIN: u64 = 50_000;
 
-/// Notifies `wakes` in round-robin order, `rate` times per second in total, starting at `begin`.
-/// Returns only on error.
+/// Wakes the workers in round-robin order through their entries in `wakes`. Starts at the time
+/// `begin`, and sends `rate` wake-ups per second in total. Returns only on error.
 pub async fn wake_round_robin(
     clock: Clock,
     begin: u64,

@@ -6,7 +6,8 @@ use protocol::Response;
 use crate::error::Failure;
 use crate::targets::Link;
 
-/// A job's answer when its worker has room for another request in flight (a free request slot).
+/// The result of asking a job for its next request. A worker asks once for each free request slot;
+/// a slot holds at most one request in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
     /// The job queued a request.
@@ -25,7 +26,8 @@ pub enum Next {
 /// A request that has succeeded or failed.
 #[derive(Debug)]
 pub struct Completed {
-    /// The index of the worker's request slot that issued the request.
+    /// The index of the request slot that the request occupied. A worker has one slot per request
+    /// that it may have in flight.
     pub slot: u32,
     /// The request's scheduled start, in nanoseconds.
     pub start_ns: u64,
@@ -42,7 +44,8 @@ pub struct Completed {
 /// Generates the requests of one worker. The worker has a fixed number of request slots, each with
 /// at most one operation in flight.
 pub trait Job {
-    /// Queues the next request on `link` for the free request slot `slot`.
+    /// Queues the job's next request on `link`. `slot` is the index of the worker's free request
+    /// slot that the request will occupy.
     fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next;
 
     /// Handles a completed request. Returns the number of operations that it completes, for
@@ -53,8 +56,8 @@ pub trait Job {
     /// connect.
     fn is_over(&self, now: u64) -> bool;
 
-    /// Queues a session keep-alive if one is due. Returns the request slot that owns the session,
-    /// and the request ID. The slot remains free for an operation.
+    /// Queues a session keep-alive if one is due. Returns `(slot, request ID)`, where `slot` is the
+    /// worker's request slot that owns the session. The keep-alive does not occupy that slot.
     fn submit_keep_alive(&mut self, _now: u64, _link: &mut dyn Link) -> Option<(u32, u64)> {
         None
     }

@@ -47,7 +47,8 @@ impl LeaderCache {
         }
     }
 
-    /// Forgets the leader if it is `addr`, which has lost leadership or is unreachable.
+    /// Clears the cached leader if its address is `addr`. Called when that node has lost leadership
+    /// or is unreachable.
     pub fn invalidate(&self, addr: &str) {
         let mut state = self.state.lock();
         if state.leader.as_deref() == Some(addr) {

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-/// Whether a request is an operation or a keep-alive, and which of the worker's request slots it
-/// belongs to.
+/// The kind of a request in flight: an operation or a session keep-alive. Each variant holds the
+/// index of the worker's request slot that sent the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// A workload operation, which occupies the given request slot.
@@ -16,7 +16,7 @@ pub(super) enum Purpose {
 /// A request in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// Whether the request is an operation or a keep-alive, and its request slot.
+    /// The kind of request (operation or keep-alive), and the worker's request slot that sent it.
     pub(super) purpose: Purpose,
     /// The request's scheduled start, in nanoseconds.
     pub(super) start_ns: u64,
@@ -24,8 +24,8 @@ pub(super) struct Entry {
     pub(super) sent_ns: u64,
 }
 
-/// The requests in flight. IDs are consecutive, so an entry's position is its ID minus the oldest
-/// ID.
+/// The requests in flight on one connection. Request IDs are consecutive, so a request's index in
+/// `entries` is its ID minus `oldest`.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     oldest: u64,
@@ -67,7 +67,7 @@ impl Pending {
         self.count
     }
 
-    /// Whether no request is in flight.
+    /// Returns true if there are no requests in flight.
     pub(super) fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -78,7 +78,8 @@ impl Pending {
         Some(front.expect("the front is in flight").sent_ns)
     }
 
-    /// Pops completed entries, to keep the invariant that the front entry is in flight.
+    /// Removes completed requests from the front of the queue, so that the first element is always
+    /// a request in flight.
     fn pop_completed(&mut self) {
         while self.entries.front().is_some_and(Option::is_none) {
             self.entries.pop_front();
