@@ -4,9 +4,10 @@ use std::sync::LazyLock;
 
 use state::SUPPORTED_LEVEL;
 
-/// What `--version` prints after the program's name: the release, the commit if the build knew it,
-/// and the highest feature level (the cluster-wide version of the replicated features) that this
-/// binary supports. Scripts take the first word as the release.
+/// Returns the text that `--version` prints after the program's name. The text starts with the
+/// release, which scripts read as the first word. The Git commit follows if it was known at build
+/// time. The last part is the highest feature level that this binary supports; a feature level is
+/// the cluster-wide version of the replicated features.
 pub fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {
         // `server/build.rs` sets this variable to the Git commit.

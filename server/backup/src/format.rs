@@ -2,7 +2,7 @@
 //! `docs/internals/backup-format.md` specifies the layout.
 //!
 //! The reader treats the file as untrusted: every part has a checksum, and the trailer records the
-//! totals. It holds one block in memory at a time, and allocates only as data arrives.
+//! totals. The reader holds one block in memory at a time, and allocates only as data arrives.
 #![deny(clippy::indexing_slicing)]
 
 use std::io::{self, Read, Write};
@@ -189,8 +189,8 @@ impl<R: Read> Reader<R> {
         &self.header
     }
 
-    /// Returns the records of the next block, which is never empty, or `None` after validating the
-    /// trailer.
+    /// Returns the records of the next block; a block has at least one record. At the end of the
+    /// backup, validates the trailer and returns `None`.
     pub(crate) fn next(&mut self) -> Result<Option<Vec<Record>>, BackupError> {
         let at = self.at;
         let corrupt = |problem| BackupError::Corrupt { at, problem };
@@ -247,8 +247,8 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    /// Decodes a block. Returns `None` unless `bytes` holds exactly `count` records whose keys
-    /// continue in ascending order.
+    /// Decodes the records of one block. Returns `None` if the block is malformed. A valid block
+    /// holds exactly `count` records, and each key sorts after the previous key in the backup.
     fn decode(&mut self, count: u32, mut bytes: Bytes) -> Option<Vec<Record>> {
         let mut records = Vec::new();
         for _ in 0..count {

@@ -129,8 +129,8 @@ fn summary_json(header: &Header, totals: Totals) -> Value {
     })
 }
 
-/// Formats a key count. The reserved keys that store users and roles are counted separately,
-/// because key listings do not show them.
+/// Formats a backup's key count for the user. `reserved_keys` counts the keys that store users and
+/// roles. They are shown separately, because key listings omit them.
 fn format_key_count(keys: u64, reserved_keys: u64) -> String {
     match reserved_keys {
         0 => format!("{keys} keys"),

@@ -27,8 +27,8 @@ const REQUESTS_BYTES_MAX: usize = 8 << 20;
 /// Number of backup blocks that the reader thread may read ahead of the puts.
 const BLOCKS_AHEAD: usize = 2;
 
-/// Number of grant, role and token keys per transaction. This count fits the smallest request size
-/// limit that a cluster can have.
+/// Maximum number of role, permission and token records to restore in one transaction. Such a
+/// transaction fits even the smallest request size limit that a cluster can have.
 const RESERVED_KEYS_PER_TXN: usize = 10;
 
 /// Delay between retries while a new cluster is still forming.
@@ -92,22 +92,24 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Returns the current offset of a regular file, or `None` for a stream, which can be read only
-/// once. Redirected stdin may start at a nonzero offset.
+/// Returns the current offset of `file` if it is a regular file. Returns `None` for a stream, which
+/// can be read only once. Redirected stdin may start at a nonzero offset.
 fn seekable_offset(mut file: &File) -> Result<Option<u64>, BackupError> {
     let is_file = file.metadata()?.is_file();
     Ok(if is_file { Some(file.stream_position()?) } else { None })
 }
 
-/// Advances the new cluster's revision and fencing token counters past any value that the source
-/// cluster may have issued after the backup. Returns the new revision.
+/// Advances the new cluster's revision and fencing token counters, and returns the new revision.
+/// The source cluster may have issued more revisions and tokens after the backup, and the new
+/// cluster must not reuse them.
 async fn bump_revision(header: &Header, client: &Client) -> Result<u64, Failure> {
     let number = bump_counter(header.revision.max(header.token), Clock::start().wall_ms() / 1_000);
     let begun = Instant::now();
     let error = loop {
         match client.jump_ahead(number).await {
             Ok(revision) => return Ok(revision),
-            // A new cluster rejects the counter advance until all its members have connected.
+            // A new cluster refuses to advance its revision and token counters until all its
+            // members have connected, so retry.
             Err(error) if is_cluster_forming(&error) && begun.elapsed() < client.timeout() => {
                 sleep(RETRY_DELAY).await;
             }
@@ -139,8 +141,8 @@ async fn put_all(
         let block = match block {
             Ok(block) => block,
             Err(error) => {
-                // Wait for the puts in flight, so that the cluster's contents match the progress
-                // that the error reports.
+                // Wait for the puts in flight. The error reports how many keys were restored, and
+                // the cluster must match that count.
                 puts.flush().await?;
                 return Err(source.failure(&error));
             }
@@ -183,8 +185,8 @@ struct Restorer {
     reserved_keys: u64,
     /// Whether to skip users, roles and tokens (`--without-users`).
     skip_reserved: bool,
-    /// A note for the operator that describes the cluster's users after the backup's users have
-    /// been restored.
+    /// A note for the operator, set when the backup's users are restored. It says whether they were
+    /// merged with existing users, and lists the administrators.
     users_note: Option<String>,
     /// The highest revision seen in a response.
     revision: u64,
@@ -252,9 +254,11 @@ impl Restorer {
         Ok(())
     }
 
-    /// Restores the reserved keys, which store users, roles and tokens. All user records go last,
-    /// in one transaction, because the first user can enable authentication and lock this client
-    /// out. Existing users remain, but the backup overwrites users of the same name.
+    /// Restores the reserved keys, which store users, roles and tokens. Existing users remain, but
+    /// the backup overwrites users of the same name.
+    ///
+    /// All user records go last, in one transaction. Writing the first user can enable
+    /// authentication, which would lock this client out.
     async fn put_reserved(&mut self, records: Vec<Record>) -> Result<(), Failure> {
         self.reserved_keys = records.len() as u64;
         if records.is_empty() {
@@ -310,7 +314,8 @@ impl Restorer {
     }
 }
 
-/// Describes the result of adding the users and roles of a backup to those of the cluster.
+/// Builds a note for the operator about the cluster's users after the restore. `keys` holds the
+/// cluster's existing user and role records, and `restored` holds those of the backup.
 fn users_note(mut keys: ReservedKeys, restored: &[Record]) -> String {
     let outcome = if keys.is_empty() {
         "the cluster now has the users, passwords and tokens of the backup"

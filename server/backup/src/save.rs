@@ -42,14 +42,15 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
-    // Prompt for a password before the temporary file exists and signals are caught, so that ctrl-C
-    // ends the prompt.
+    // Prompt for any password first, before creating the temporary file and catching signals.
+    // Ctrl-C can then still end the prompt.
     args.connect.target()?;
     let mut target = Target::open(&args.file.file, args.force)?;
     let is_file = target.is_file();
     let saved = block_on(async {
-        // Catch signals only when writing a file, so that the temporary file is removed. A stream
-        // needs no cleanup, and a blocked write to it would delay signal handling.
+        // When writing to a file, catch signals so that the temporary file can be removed. Do not
+        // catch them for a stream: it needs no cleanup, and a blocked write would delay the signal
+        // handling.
         let mut signals = if is_file { Some(Signals::catch()?) } else { None };
         let signal = async {
             match &mut signals {
@@ -82,8 +83,8 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Writes the backup. Returns its header, its totals and the number of reserved keys, which store
-/// users and roles.
+/// Writes the backup to `target`. Returns the backup's header, its key and byte counts, and the
+/// number of keys that store users and roles.
 async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u64), Failure> {
     let status = match client.call(Request::Status).await? {
         Response::Status(status) => *status,
@@ -111,8 +112,8 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
         page = pages.next().await.map_err(|error| scan_failure(revision, error))?;
     }
     let keys = writer.totals().keys;
-    // Users and roles are stored in reserved keys, which sort after all other keys and need a
-    // permission to read.
+    // Users and roles are stored in reserved keys, which sort after all other keys. Reading the
+    // reserved keys requires a separate permission.
     let reserved = Scan { revision, ..Scan::new(KeyRange::from(RESERVED_KEYS)) };
     let mut pages = retrying.pages(reserved);
     loop {
@@ -124,7 +125,8 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
                 writeln!(io::stderr().lock(), "{USERS_OMITTED_WARNING}").ok();
                 break;
             }
-            // A cluster whose release is too old to scan the reserved keys has no users or roles.
+            // The cluster's release is too old to scan the reserved keys. Such a cluster has no
+            // users or roles to save.
             Err(error) if needs_upgrade(&error) => break,
             Err(error) => return Err(scan_failure(revision, error)),
         }

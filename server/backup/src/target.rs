@@ -20,8 +20,8 @@ pub(crate) struct Target {
 enum Destination {
     /// Stdout, a device or a named pipe.
     Stream(File),
-    /// A temporary file that is renamed to `path` once the backup is complete, possibly replacing
-    /// an existing file.
+    /// A temporary file that is renamed to `path` once the backup is complete. If `replaces` is
+    /// true, the rename may overwrite an existing file.
     File { temporary: NamedTempFile, path: PathBuf, replaces: bool },
 }
 
@@ -57,13 +57,14 @@ impl Target {
         Ok(Target { to, name })
     }
 
-    /// Whether the backup goes to a temporary file, which would be left behind if this process were
-    /// killed.
+    /// Returns true if the destination is a file, and false for a stream. A file is written under a
+    /// temporary name, and must be removed if the backup is interrupted.
     pub(crate) fn is_file(&self) -> bool {
         matches!(self.to, Destination::File { .. })
     }
 
-    /// Returns a function that converts a write error to a failure naming this destination.
+    /// Returns a function for `map_err` that converts a write error to a `Failure`. The message
+    /// names this destination.
     pub(crate) fn failure(&self) -> impl Fn(io::Error) -> Failure + use<> {
         let name = self.name.clone();
         move |error| cannot_write(&name, &error)

@@ -1,5 +1,5 @@
-//! Shared code of `user`, `role` and `can-i`: reads and describes the reserved keys that store
-//! users, roles and tokens.
+//! Code shared by `holdfast user`, `holdfast role` and `holdfast can-i`. Reads and describes the
+//! reserved keys, in which the cluster stores users, roles and tokens.
 
 mod admins;
 pub mod can_i;
@@ -100,9 +100,10 @@ impl Records {
         tokens.collect()
     }
 
-    /// The keys of a user, its role memberships and its tokens. `user add` also deletes these keys:
-    /// a token created concurrently with an earlier removal would otherwise be valid for a new user
-    /// of the same name.
+    /// Returns the keys that store a user, its role memberships and its tokens.
+    ///
+    /// `user add` also deletes these keys. A token can outlive its user if it was created while the
+    /// user was being removed. Such a token must not become valid for a new user of the same name.
     fn keys_of_user(&self, name: &str) -> Vec<Bytes> {
         self.keys_of(|record| match record {
             Record::User(user) | Record::Member { user, .. } | Record::Token { user, .. } => {
@@ -125,7 +126,8 @@ fn token_id([a, b, c, d, ..]: [u8; 32]) -> String {
     format!("{:08x}", u32::from_le_bytes([a, b, c, d]))
 }
 
-/// Reports a completed change. Only `-o json` prints anything.
+/// Prints the JSON confirmation `change` if the output format is JSON. Plain output prints nothing
+/// on success.
 fn confirm(output: OutputArgs, change: &Value) -> Result<Exit, Failure> {
     if output.format == Format::Json {
         Output::stdout().json(change)?;
@@ -147,8 +149,8 @@ fn check_name(what: &str, name: &str) -> Result<(), Failure> {
         .hint("a name has 1 to 255 bytes and no whitespace"))
 }
 
-/// Applies `changes` in one transaction, which fails unless `record` exists (if `must_exist` is
-/// true) or is absent (if it is false).
+/// Applies `changes` in one transaction, conditional on `record`. If `must_exist` is true, the
+/// record must exist. Otherwise the record must be absent.
 async fn change(
     client: &Client,
     record: Record<'_>,
@@ -178,7 +180,8 @@ fn not_found(what: &str, name: &str) -> Failure {
     Failure::new(Exit::NotFound, format!("{what} {name} does not exist"))
 }
 
-/// Describes each permission of a role. The wording in JSON is a stable interface.
+/// Describes each permission of a role in words. Scripts may rely on the wording for JSON output,
+/// so it must not change.
 fn permissions(records: &Records, role: &str, format: Format) -> Vec<String> {
     let all = if format == Format::Json { "everything" } else { "all permissions" };
     let all = (role == ADMIN_ROLE).then(|| all.to_owned());

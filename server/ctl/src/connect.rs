@@ -70,7 +70,8 @@ pub struct ConnectArgs {
     /// Maximum time to wait for the cluster, for example 500ms or 5s
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration_arg)]
     pub timeout: Duration,
-    /// The result of the first call to [`ConnectArgs::target`], shared by all clones.
+    /// The cached endpoints and credentials from the first call to [`ConnectArgs::target`]. All
+    /// clones share the cache.
     #[arg(skip)]
     target: Arc<OnceLock<Result<Target, Failure>>>,
 }
@@ -95,10 +96,11 @@ impl ConnectArgs {
         self.endpoints.is_some()
     }
 
-    /// The endpoints and credentials. Only the first call reads files or prompts for a password,
-    /// because a pipe can be read only once.
+    /// Returns the cluster's endpoints and the credentials. Only the first call reads files or
+    /// prompts for a password, because a pipe can be read only once.
     ///
-    /// A command that catches signals calls this first, so that ctrl-C still ends the prompt.
+    /// A command must call this method before it catches signals, so that ctrl-C still ends the
+    /// password prompt.
     pub fn target(&self) -> Result<&Target, Failure> {
         self.target.get_or_init(|| Target::resolve(self)).as_ref().map_err(Failure::clone)
     }
@@ -119,7 +121,8 @@ impl Cluster {
         for endpoint in &self.endpoints {
             match self.client.call_endpoint(endpoint, request.clone()).await {
                 Ok(response) => return Ok(response),
-                // Keep a "needs upgrade" error, which is more informative than a connection error.
+                // Once a node has replied that it is too old for the request, keep that error. It
+                // is more informative than a later connection error.
                 Err(error) if !needs_upgrade(&last) => last = error,
                 Err(_) => {}
             }

@@ -28,8 +28,8 @@ pub fn verb(revision: u64, item: Option<&Item>) -> &'static str {
     }
 }
 
-/// Names the effect of one event. A revision can change a key several times, and only the first
-/// change creates the key.
+/// Names the effect of one event: `created`, `set` or `deleted`. One revision can write a new key
+/// several times, and only the first write counts as `created`.
 fn verb_of(event: &Event) -> &'static str {
     let item = event.item.as_ref();
     if item.is_some_and(|item| item.version > 1) { "set" } else { verb(event.revision, item) }
@@ -79,8 +79,8 @@ pub fn object(event: &Event, values: Values) -> Value {
 /// A watch that keeps retrying while the cluster is unavailable.
 pub struct RetryingWatch {
     watcher: Watcher,
-    /// Buffered events of a revision, or of the initial listing of keys, that has not fully arrived
-    /// yet.
+    /// The events received so far for an incomplete revision. The initial listing of existing keys
+    /// is also buffered here until it is complete.
     partial: Vec<Event>,
     /// Whether the cluster has responded at least once.
     has_connected: bool,
@@ -115,8 +115,8 @@ impl RetryingWatch {
                     return Ok(events);
                 }
                 Err(error) if !self.has_connected => return Err(failure_of(error)),
-                // Retry once: the next connection logs in with the current contents of the password
-                // or token file.
+                // Retry once after an authentication error. The next connection reads the password
+                // or token file again, and the file may have new credentials.
                 Err(error) if error.code() == ErrorCode::Unauthenticated && !self.is_logged_out => {
                     self.is_logged_out = true;
                 }
@@ -125,9 +125,9 @@ impl RetryingWatch {
         }
     }
 
-    /// Returns the next complete revisions, each with all its events. The initial listing of
-    /// existing keys counts as one revision, even if it is empty. The result is empty once a
-    /// non-waiting watch has caught up.
+    /// Waits for one or more complete revisions, and returns their events grouped by revision. The
+    /// initial listing of existing keys counts as one revision, even if it is empty. A watch that
+    /// does not wait for new events returns an empty list once it has caught up.
     pub async fn next_revisions(&mut self) -> Result<Vec<Vec<Event>>, Failure> {
         loop {
             let is_snapshot = self.watcher.upto().is_none();
@@ -156,8 +156,9 @@ impl RetryingWatch {
     }
 }
 
-/// Warns and pauses before a retry if the cluster is unavailable. Returns any other failure, which
-/// a retry would not fix.
+/// Decides whether to retry after `failure`. If the cluster is unavailable, prints a warning,
+/// pauses and returns `Ok`. Returns any other failure as an error, because a retry would not fix
+/// it.
 pub async fn wait_if_unavailable(failure: Failure) -> Result<(), Failure> {
     if failure.exit != Exit::Unavailable {
         return Err(failure);
@@ -168,8 +169,8 @@ pub async fn wait_if_unavailable(failure: Failure) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Converts a watch error to a failure. Compacted events are gone for good and every retry would
-/// fail, so the hint explains how to resynchronize.
+/// Converts a watch error to a `Failure`. If the requested events were compacted, no retry can
+/// succeed, so this adds a hint on how to resynchronize.
 fn failure_of(error: Error) -> Failure {
     let is_compacted = error.code() == ErrorCode::Compacted;
     let failure = Failure::from(error);

@@ -94,10 +94,9 @@ pub fn show_name(name: &CStr) {
     set_name(name).ok();
 }
 
-/// The arguments that make a child `holdfast` process die with this process.
+/// Returns the arguments that make a child `holdfast` process die when this process exits.
 ///
-/// The kernel tracks the thread that spawns the child, so that thread must live as long as the
-/// child should.
+/// The kernel ties the child to the thread that spawns it, so that thread must outlive the child.
 pub fn parent_flag() -> [String; 2] {
     [PARENT_FLAG.to_owned(), std::process::id().to_string()]
 }
@@ -111,8 +110,8 @@ pub enum Placement {
     Foreground,
 }
 
-/// Builds a `Command` that runs an external program, which the kernel kills when this process
-/// exits.
+/// Builds a `Command` that runs an external program. The kernel kills that program when this
+/// process exits.
 pub fn command(external: &[OsString], placement: Placement) -> Result<Command, Failure> {
     let mut command = own_program()?;
     command.arg(NAME).args(parent_flag());
@@ -134,8 +133,8 @@ pub fn exit_after(status: io::Result<ExitStatus>) -> Result<Exit, Failure> {
     Ok(Exit::Of(u8::try_from(code).unwrap_or(u8::MAX)))
 }
 
-/// Terminates this process with SIGINT, by re-executing it to drop the signal handler. Returns only
-/// on failure.
+/// Terminates this process with SIGINT. The process first re-executes itself, which removes its
+/// signal handler. Returns only on failure.
 ///
 /// A shell aborts a loop or script only if SIGINT killed the child, not if the child exited with
 /// code 130.

@@ -1,7 +1,7 @@
-//! Shared code of `lock`, `elect` and `session`: holds a resource in a session while a child
-//! command runs, or until this process is signaled.
+//! Code shared by `holdfast lock`, `holdfast elect` and `holdfast session`. Holds a lock, a
+//! leadership or a session while a child command runs, or until this process receives a signal.
 //!
-//! A separate supervisor process, which `ps` shows as `session-keeper`, owns the session.
+//! A separate supervisor process owns the session. `ps` shows that process as `session-keeper`.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -34,12 +34,12 @@ const FENCE_VARIABLE: &str = "HOLDFAST_FENCE";
 /// The environment variable that passes the session id to the child command.
 pub(crate) const SESSION_VARIABLE: &str = "HOLDFAST_SESSION";
 
-/// The environment variables whose values are unique to one run of the child command. They identify
-/// the command's descendants.
+/// The environment variables that identify the child command's descendants. Their values are unique
+/// to one run of the command.
 const MARKER_VARIABLES: [&str; 2] = [FENCE_VARIABLE, SESSION_VARIABLE];
 
-/// The reason reported for releasing a lock, leadership or session when there is no child command
-/// and stdout has been closed.
+/// The reason shown to the user when a closed stdout ends the command. This applies only if no
+/// child command was given.
 const STDOUT_CLOSED: &str = "the reader closed stdout";
 
 /// The hidden flag that runs this program as the supervisor, the helper process that owns the
@@ -65,19 +65,20 @@ pub(crate) trait Resource {
     /// A guard that keeps the resource held until it is dropped or the session ends.
     type Guard;
 
-    /// Acquires the resource, waiting as `wait` specifies. Returns a unique number (a fencing token
-    /// or session id) and the guard, or `None` if the resource was not available in time.
+    /// Acquires the resource, waiting as `wait` specifies. Returns the fencing token or session id,
+    /// together with a guard that keeps the resource held. Returns `None` if the resource was not
+    /// available in time.
     async fn take(
         &self,
         session: &Session,
         wait: Wait,
     ) -> client::Result<Option<(u64, Self::Guard)>>;
 
-    /// The names of the locks behind this resource.
+    /// The names of the locks that acquiring this resource takes. Empty for a plain session.
     fn locks(&self) -> Vec<Bytes>;
 
-    /// Whether a lock delay keeps the resource unavailable for a while after its holder crashes or
-    /// is disconnected.
+    /// Whether the resource has a lock delay. The delay keeps the resource unavailable for a while
+    /// after its holder crashes or is disconnected.
     fn has_delay(&self) -> bool {
         false
     }
@@ -85,12 +86,12 @@ pub(crate) trait Resource {
     /// Names the resource in messages, as a singular noun phrase.
     fn title(&self) -> String;
 
-    /// Describes the consequence of losing the resource, for a hint.
+    /// Describes what happens once the resource is lost, for the hint in the error message.
     fn loss(&self) -> &'static str {
         "another client may acquire it soon"
     }
 
-    /// The session label, which lock listings show.
+    /// The label for the session that holds this resource. `holdfast locks` shows the label.
     fn label(&self) -> String;
 
     /// The name of the JSON output field for the fencing token or session id.
@@ -98,8 +99,9 @@ pub(crate) trait Resource {
         "token"
     }
 
-    /// The environment for the child command. By default: the fencing token, the first lock name,
-    /// and all lock names, one per line.
+    /// Returns the environment variables for the child command. `number` is the fencing token or
+    /// session id. By default, the variables hold the fencing token, the first lock name, and all
+    /// lock names (one per line).
     fn variables(&self, number: u64) -> Variables {
         let names = self.locks().into_iter().map(|name| OsString::from_vec(name.into()));
         let names: Vec<OsString> = names.collect();
@@ -182,8 +184,8 @@ pub(crate) fn run(
         return Err(Failure::usage("no command after `--`; is a variable not set?")
             .hint("omit `--` to run without a command until ctrl-C or SIGTERM"));
     }
-    // The supervisor process has neither standard input nor the terminal, so this process reads the
-    // password or token for it.
+    // Read the password or token here. The supervisor process, which opens the session, has no
+    // access to the user's standard input or terminal.
     let target = args.connect.target()?;
     block_on(hold_and_run(resource, args, target))
 }
@@ -224,8 +226,8 @@ async fn hold_and_run(
     // the loss.
     let problem = supervisor.end().await;
     if problem.is_none() && job.was_interrupted() {
-        // Only the command's group received the ctrl-C. Forward it to this process group, which may
-        // include a calling script.
+        // Only the child command's process group received the ctrl-C. Forward the signal to this
+        // process's group, which may include a calling script.
         kill_current_process_group(Signal::INT).ok();
         exec::end_interrupted()?;
     }
@@ -254,8 +256,8 @@ async fn hold_for_reader(
     tokio::select! {
         _ = signals.next() => {}
         () = supervisor.exited() => {}
-        // Release when stdout is closed. Otherwise the resource would be held forever for a script
-        // that has exited.
+        // Release the resource when stdout is closed. Otherwise it would be held forever for a
+        // script that has exited.
         () = reader_gone() => notice(&format!("releasing {title}: {STDOUT_CLOSED}")),
     }
     Ok(supervisor.end().await.unwrap_or(Exit::Done))

@@ -1,5 +1,5 @@
-//! The client commands of `holdfast`, one per file, and the connection, output and error handling
-//! that all commands share.
+//! The client commands of `holdfast`, one per file. The crate also holds their shared code for
+//! connections, output and error handling.
 //!
 //! These commands reach a cluster only through the client library. No server crate imports them.
 

@@ -188,13 +188,16 @@ fn not_in_use(name: &[u8]) -> Failure {
     Failure::new(Exit::NotFound, message)
 }
 
-/// Explains a failed acquire whose cause is not a holder: either one of the locks is in its lock
-/// delay after a holder failed, or no lock is held but one has waiters.
+/// Explains a failed acquire if a current holder is not the cause. Returns `None` otherwise. Two
+/// causes are recognized:
+///
+/// - One of the locks is in its lock delay, because its previous holder failed.
+/// - None of the locks is held, but other sessions are waiting for one of them.
 pub(crate) async fn blocked_without_holder(client: &Client, names: Vec<Bytes>) -> Option<Failure> {
     let mut locks = Vec::new();
     for name in names {
-        // Ignore a failed lookup: it only improves an error message, and nodes of the first release
-        // do not support it.
+        // Ignore a failed lock lookup, which serves only to improve an error message. Nodes that
+        // run the first release do not support the lookup.
         locks.extend(find(client, &name).await.ok()?);
     }
     if let Some(closed) = locks.iter().find(|lock| lock.closed_until_ms > 0) {
@@ -210,7 +213,8 @@ pub(crate) async fn blocked_without_holder(client: &Client, names: Vec<Bytes>) -
     Some(Failure::new(Exit::ConditionFalse, message).hint(hint))
 }
 
-/// Describes a lock that is unavailable during the lock delay after its holder failed.
+/// Builds the error message for a lock that is in its lock delay. The delay blocks new holders for
+/// a while after a holder fails.
 fn describe_closed(lock: &LockStatus) -> String {
     format!("the lock `{}` is {}", escaped(&lock.name), claims::closed(lock))
 }

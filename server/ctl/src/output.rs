@@ -56,7 +56,8 @@ pub struct ListOutputArgs {
     pub format: ListFormat,
 }
 
-/// Parses a [`Format`], with a specific error for `table`, which only list commands support.
+/// The clap parser for [`Format`]. It rejects `table` with a specific error message, because only
+/// commands that print lists support tables.
 #[derive(Clone, Debug)]
 struct FormatParser;
 
@@ -85,7 +86,7 @@ impl TypedValueParser for FormatParser {
 #[derive(Debug)]
 pub struct Output<W = std::io::StdoutLock<'static>> {
     to: W,
-    /// Whether the reader still has the pipe open.
+    /// Whether the reading end of the output pipe is still open.
     open: bool,
 }
 
@@ -140,8 +141,8 @@ impl Escaping {
         if std::io::stdout().is_terminal() { Escaping::Terminal } else { Escaping::Off }
     }
 
-    /// Formats a key or value that shares its line with other fields, using the escapes of
-    /// `history` and `watch`.
+    /// Formats a key or value that shares its line with other fields. On a terminal, control
+    /// characters (including newlines and tabs) and invalid UTF-8 are escaped.
     pub fn field(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         match self {
             Escaping::Off => bytes.into(),
@@ -149,7 +150,8 @@ impl Escaping {
         }
     }
 
-    /// Formats a value that is the whole output. Newlines, tabs and backslashes are never escaped.
+    /// Formats a value that is printed on its own, as by `holdfast get`. Newlines, tabs and
+    /// backslashes are never escaped.
     pub fn text(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         if self == Escaping::Off {
             return bytes.into();
@@ -169,8 +171,8 @@ impl Escaping {
     }
 }
 
-/// Serializes a JSON value. For a terminal it also escapes the control characters that JSON allows
-/// in strings, because U+009B starts a control sequence there.
+/// Serializes a JSON value. If stdout is a terminal, also escapes the control characters that JSON
+/// allows in strings. One of them, U+009B, would start a terminal control sequence.
 pub fn json_text(value: &Value) -> String {
     let text = value.to_string();
     if !text.contains(char::is_control) || Escaping::for_stdout() == Escaping::Off {
@@ -188,8 +190,8 @@ pub fn notice(text: &str) {
     writeln!(std::io::stderr().lock(), "{text}").ok();
 }
 
-/// Completes when the reader closes stdout. Never completes if that cannot be detected, as when
-/// stdout is a file.
+/// Completes when the process that reads this process's stdout closes the pipe. Never completes if
+/// that cannot be detected, as when stdout is a file.
 pub async fn reader_gone() {
     // The duplicate of stdout is only polled and never made non-blocking, so writes to stdout still
     // block.
@@ -228,8 +230,9 @@ impl Listing {
         Listing { output, format, table, separator: format!("{{\"{name}\":[") }
     }
 
-    /// Writes a page of items with `line`, `object` or `row`, depending on the format. Returns
-    /// `false` once the reader has closed the pipe.
+    /// Writes one page of items. The output format selects the formatter: `line` for plain text,
+    /// `object` for JSON, or `row` for a table. Returns `false` once the reader has closed the
+    /// pipe.
     pub fn write<T>(
         &mut self,
         items: &[T],

@@ -111,7 +111,8 @@ fn session_arg(text: &str) -> Result<Lifetime, String> {
     session.ok_or_else(|| "expected a session ID, as printed by `holdfast session`".to_owned())
 }
 
-/// Whether the last argument comes after `--`.
+/// Whether the last argument comes after a `--` separator, which makes a `-` argument a literal
+/// value.
 fn is_after_double_dash(mut words: impl Iterator<Item = OsString>) -> bool {
     words.any(|word| word == "--") && words.next().is_some()
 }

@@ -36,7 +36,7 @@ Examples:
   holdfast range user/ -o table             print a table with revisions and versions
   holdfast range user/ -o json              {\"items\":[…],\"more\":false,\"revision\":7}";
 
-/// The command that lists all keys, quoted in hints.
+/// The command that lists all keys. Error hints suggest this command.
 const EVERY_KEY: &str = "holdfast range";
 
 /// List a range of keys in order
@@ -78,8 +78,8 @@ pub struct KeysArgs {
 }
 
 impl KeysArgs {
-    /// The selected range, or all keys by default. `every_key` is the command that hints suggest
-    /// for selecting all keys.
+    /// Returns the selected key range, which defaults to all keys. `every_key` is a command line
+    /// that selects all keys; error hints suggest it.
     pub fn range(&self, every_key: &str) -> Result<KeyRange, Failure> {
         reject_empty("PREFIX", self.beginning.as_ref(), every_key)?;
         self.range.select(self.beginning.as_ref(), KeyRange::prefix, every_key)
@@ -100,11 +100,13 @@ pub struct RangeArgs {
 }
 
 impl RangeArgs {
-    /// The keys that the flags and the `positional` argument select, or all keys if there is
-    /// neither. `alone` gives the range of a positional argument without `--prefix`.
+    /// Returns the key range that the flags and the `positional` argument select. The default is
+    /// all keys. If there is a positional argument but no `--prefix`, `alone` converts that
+    /// argument to a range.
     ///
     /// An empty argument is rejected: it usually comes from an unset shell variable, and would
-    /// select every key. `every_key` is the command that selects all keys on purpose.
+    /// select every key. The error's hint suggests the command line `every_key`, which selects all
+    /// keys on purpose.
     pub fn select(
         &self,
         positional: Option<&OsString>,
@@ -140,9 +142,9 @@ pub struct PrefixArgs {
 }
 
 impl PrefixArgs {
-    /// Returns the value of `--prefix`, or the `positional` argument if the flag has no value.
-    /// Returns `None` without the flag. `every_key` is the command that hints suggest for selecting
-    /// everything.
+    /// Returns the prefix, or `None` if `--prefix` was not given. If the flag has no value, the
+    /// `positional` argument is the prefix. `every_key` is a command line that selects everything;
+    /// error hints suggest it.
     pub fn resolve(
         &self,
         positional: Option<&OsString>,
@@ -232,8 +234,8 @@ struct Pages {
     revision: u64,
     /// Whether the user passed `--revision`.
     is_fixed: bool,
-    /// Whether each page is read at the latest revision, because the first page's revision is no
-    /// longer available.
+    /// Whether the scan has fallen back to reading each page at the latest revision. This happens
+    /// when the first page's revision is no longer available.
     reads_latest: bool,
 }
 
@@ -279,7 +281,8 @@ impl Pages {
     }
 }
 
-/// Whether the revision was compacted, or the cluster is too old to retain history.
+/// Whether `error` means that a past revision cannot be read. Either the revision was compacted, or
+/// the cluster's release is too old to retain history.
 fn is_revision_unavailable(error: &Error) -> bool {
     matches!(error.code(), ErrorCode::Compacted | ErrorCode::UpgradePending)
 }

@@ -1,5 +1,5 @@
-//! Reads passwords and tokens from files or the terminal. They are never taken from an argument,
-//! which every user of the machine can read.
+//! Reads passwords and tokens from files or the terminal. A login secret is never taken from a
+//! command-line argument, because every user of the machine can read arguments.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
@@ -32,7 +32,8 @@ pub fn from_file(path: &Path) -> Result<String, Failure> {
     })
 }
 
-/// Reads a token like [`from_file`], and trims it. Only a password can contain spaces.
+/// Reads a token like [`from_file`], and trims surrounding whitespace. Unlike a password, a token
+/// cannot contain spaces.
 pub fn token_from_file(path: &Path) -> Result<String, Failure> {
     match from_file(path)?.trim() {
         "" => Err(Failure::usage(format!("{}: its first line is blank", path.display()))),
@@ -40,8 +41,8 @@ pub fn token_from_file(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// Returns `path` if the secret in it can be read again on each reconnect, or `None` for standard
-/// input, which can be read only once.
+/// Returns `path` if the client can reread the secret from that file on each reconnect. Returns
+/// `None` for standard input, which can be read only once.
 pub fn reloadable_path(path: PathBuf) -> Option<PathBuf> {
     (path != Path::new(STDIN)).then_some(path)
 }
@@ -62,11 +63,11 @@ pub fn prompt_password(question: &str) -> Result<String, Failure> {
     }
 }
 
-/// Returns the input and output of the controlling terminal, which is available even if the
-/// standard streams are redirected.
+/// Opens the terminal for a password prompt, and returns its input and output. This is normally the
+/// controlling terminal, which is available even if the standard streams are redirected.
 ///
-/// Standard input takes precedence if it is a different terminal, as under `su -c`, `setsid`, or a
-/// program that answers prompts through its own pseudoterminal.
+/// If standard input is a different terminal, that terminal is used instead. This happens under
+/// `su -c`, `setsid`, or a program that answers prompts through its own pseudoterminal.
 fn open_terminal() -> Option<(File, File)> {
     let stdin = io::stdin();
     // `tcgetpgrp` fails on every terminal except the controlling one.
@@ -82,8 +83,8 @@ fn duplicate(stream: impl AsFd) -> io::Result<File> {
 }
 
 fn prompt(question: &str, input: &File, mut output: &File) -> io::Result<String> {
-    // Turn echo off before prompting: the switch discards pending input, and a program may reply as
-    // soon as it sees the prompt.
+    // Turn echo off before printing the prompt. Changing the terminal mode discards pending input,
+    // and a program may reply as soon as it sees the prompt.
     let echo_off = EchoOff::begin(input)?;
     output.write_all(format!("{question}: ").as_bytes())?;
     let mut line = String::new();

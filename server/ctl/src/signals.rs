@@ -8,7 +8,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::outcome::{Exit, Failure};
 
-/// A set of signals that are caught from the creation of this value onward.
+/// Receives a set of Unix signals. The signals are caught from the moment this value is created.
 #[derive(Debug)]
 pub struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
 

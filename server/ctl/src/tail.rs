@@ -25,18 +25,19 @@ use crate::signals::{Signals, exit_of};
 /// Interval at which `tail --as NAME` saves its position in the change feed to the cluster.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval for polling whether the stdout pipe is empty. The kernel has no notification for that.
+/// How often to check whether the stdout pipe is empty. The kernel sends no notification when a
+/// pipe becomes empty.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// After a signal, `tail` stops waiting for the process that reads its stdout if that process reads
-/// nothing for this long.
+/// How long `tail` waits for a stalled consumer after a signal. If the consumer reads nothing from
+/// the stdout pipe for this long, `tail` exits.
 const READER_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// `PIPE_BUF`: a writable pipe accepts this many bytes without blocking.
 const CHUNK_BYTES: usize = 4096;
 
-/// How long to wait for stdout to become writable before handling signals and saving the position
-/// in the change feed.
+/// Longest single wait for stdout to become writable. Between waits, `tail` handles signals and
+/// saves its position in the change feed.
 const WRITABLE_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 const LONG_ABOUT: &str = "\
@@ -143,8 +144,8 @@ async fn saved_position(client: &Client, reader: &Bytes) -> Result<Option<u64>, 
         .map(|position| position.revision))
 }
 
-/// Fetches the current revision with a watch, which needs no permission beyond those of `tail`
-/// itself.
+/// Fetches the cluster's current revision. Uses a watch request, so that `tail` needs no additional
+/// permission.
 async fn newest_revision(client: &Client) -> Result<u64, Failure> {
     let now = Watch { wait: false, ..Watch::new(KeyRange::all()) };
     Ok(RetryingWatch::watch(client, now).await?.revision())
@@ -156,8 +157,8 @@ struct Tail {
     output: Output,
     /// The number of revisions that `--limit` still allows.
     left: u64,
-    /// The last revision to print: with `--no-wait`, the newest revision when the command started,
-    /// and otherwise `u64::MAX`.
+    /// The last revision to print. With `--no-wait`, this is the newest revision at the time the
+    /// command started. Otherwise it is `u64::MAX`.
     last: u64,
     /// The line that is being written.
     line: Option<Line>,
@@ -172,8 +173,8 @@ struct Line {
     written: usize,
 }
 
-/// The work that `tail` does whenever it waits: handling signals, and saving its position in the
-/// change feed to the cluster.
+/// The background work of `tail`, which runs whenever the command waits. The work is to handle
+/// signals, and to save the change feed position in the cluster.
 struct PeriodicTasks {
     signals: Signals,
     commit_timer: Interval,
@@ -192,7 +193,8 @@ impl From<Failure> for Stop {
     }
 }
 
-/// Tracks the revision up to which the consumer has read the output, and saves it in the cluster.
+/// Tracks how far the process that consumes stdout has read the change feed. With `--as`, this
+/// position is saved in the cluster as a revision.
 struct Position {
     client: Client,
     /// The reader name from `--as`. Without a name, the position is not saved in the cluster.
@@ -202,8 +204,8 @@ struct Position {
     committed: u64,
     /// The total number of bytes written to stdout.
     written: u64,
-    /// Pairs of output offset and revision: once the consumer has read up to the offset, the
-    /// position advances to the revision.
+    /// The output that the consumer may not have read yet, as `(end offset in bytes, revision)`.
+    /// Once the consumer has read up to an offset, the position advances to that revision.
     unread: VecDeque<(u64, u64)>,
 }
 
@@ -316,8 +318,9 @@ impl Tail {
         Ok(())
     }
 
-    /// Waits until the reader has taken all output from the pipe, since unread lines do not advance
-    /// the saved position. Without `--as` there is no position and no wait.
+    /// Finishes the current line, then waits until the consumer has emptied the stdout pipe. Unread
+    /// lines would not advance the position that is saved in the cluster. Without `--as`, no
+    /// position is saved and the wait is skipped.
     async fn drain(&mut self, tasks: &mut PeriodicTasks) -> Result<(), Stop> {
         self.finish_line(tasks).await?;
         while self.position.reader.is_some() && unread_bytes() > 0 {
@@ -348,8 +351,8 @@ impl Tail {
 }
 
 impl PeriodicTasks {
-    /// Awaits a future while handling signals and periodically saving the reader's position in the
-    /// cluster.
+    /// Awaits `awaited`. Meanwhile, handles signals and periodically saves the change feed
+    /// `position` in the cluster.
     async fn during<T>(
         &mut self,
         awaited: impl Future<Output = T>,
@@ -368,8 +371,8 @@ impl PeriodicTasks {
                 Err(failure) if failure.exit == Exit::Unavailable => {}
                 committed => committed?,
             }
-            // Restart the interval, so that a slow request to save the position cannot starve the
-            // awaited future.
+            // Restart the timer. If saving the position took longer than the interval, the next
+            // tick would be due immediately and would starve `awaited`.
             self.commit_timer.reset();
         }
     }
@@ -381,7 +384,7 @@ impl Position {
         self.unread.push_back((self.written, revision));
     }
 
-    /// How many of the bytes written to stdout the consumer has read from the pipe.
+    /// The number of bytes that the consumer has read from the stdout pipe so far.
     fn bytes_read(&self) -> u64 {
         self.written.saturating_sub(unread_bytes())
     }

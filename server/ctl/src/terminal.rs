@@ -41,8 +41,8 @@ impl Terminal {
     }
 }
 
-/// The process group of this process. `None` in a container if the group's leader is outside the
-/// PID namespace.
+/// Returns the process group of this process. Returns `None` if the group's leader is outside this
+/// PID namespace, as can happen in a container.
 fn own_group() -> Option<Pid> {
     Pid::from_raw(getpgrp().as_raw())
 }

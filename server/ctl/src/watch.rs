@@ -187,8 +187,9 @@ impl Args {
                     () = yield_now() => {}
                 }
                 left -= 1;
-                // With `--now`, the first events are the existing keys, each with the revision of
-                // its own last change. Use the revision at which they were read instead.
+                // Choose the revision to pass to the command. With `--now`, the first events are
+                // the existing keys, and each carries the revision of its last change. In that
+                // case, pass the revision at which the keys were read.
                 let change = events.first().filter(|_| !is_snapshot);
                 let revision = change.map_or_else(|| watcher.revision(), |event| event.revision);
                 let exit = match self.run_for(revision, &events, &mut signals).await? {
@@ -227,8 +228,9 @@ impl Args {
         let terminal = Terminal::open();
         let mut command = Command::from(exec::command(&self.command, Placement::Background)?);
         command.env(REVISION_VARIABLE, revision.to_string()).stdin(Stdio::piped());
-        // Use a new process group, so that signals also reach the command's descendants. At a
-        // terminal the command stays in this group, so that it can prompt for a password.
+        // Without a terminal, give the command its own process group, so that forwarded signals
+        // also reach its descendants. With a terminal, the command stays in this process's group,
+        // so that it can prompt for a password.
         if terminal.is_none() {
             command.process_group(0);
         }
@@ -268,8 +270,8 @@ fn forward_signal(signal: Signal, command: Pid, terminal: Option<&Terminal>) {
     };
 }
 
-/// Exits in the conventional way for `signal`: killed by SIGINT, or with code 128 plus the signal
-/// number.
+/// Ends this process in the conventional way after `signal`. For SIGINT, the process kills itself
+/// with that signal. For other signals, returns the exit code 128 plus the signal number.
 fn exit_by_signal(signal: Signal) -> Result<Exit, Failure> {
     if signal == Signal::INT {
         exec::end_interrupted()?;

@@ -12,7 +12,8 @@ use super::source_dirs::server_source_dirs;
 
 const INTERFACE: &str = include_str!("interface-0.1.1.txt");
 
-/// Finds `--long`, `-s` or the position of an argument. Aliases count.
+/// Finds an argument of `command`. `name` is a long flag (`--long`) or its alias, a short flag
+/// (`-s`), or the index of a positional argument.
 fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|argument| {
         let longs = argument.get_all_aliases().into_iter().flatten().chain(argument.get_long());
@@ -67,8 +68,8 @@ fn source(path: &Path) -> String {
     text.split("mod tests {").next().unwrap().to_owned()
 }
 
-/// Searches the source for each environment variable. The commands read and set the variables by
-/// name, so clap does not know them.
+/// Searches the source code for each environment variable of release 0.1.1. clap does not know
+/// these variables, because the commands read and set them directly.
 #[test]
 fn every_variable_of_0_1_1_is_still_used() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

@@ -76,7 +76,8 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Prints the warnings to stderr and returns them, or fails with every error.
+/// Validates `config`. Prints any warnings to stderr and returns them. If there are errors, returns
+/// one failure that lists them all.
 fn check(config: &NodeConfig) -> Result<Vec<String>, Failure> {
     let (mut warnings, mut failures) = (Vec::new(), Vec::new());
     for issue in preflight::check(config).issues {
@@ -98,8 +99,8 @@ fn check(config: &NodeConfig) -> Result<Vec<String>, Failure> {
     Ok(warnings)
 }
 
-/// Whether a startup error may be specific to this machine, so that the configuration could still
-/// be valid on its target machine.
+/// Whether a startup error may be specific to this machine. If so, the configuration could still be
+/// valid on the machine where the node will run.
 fn may_work_elsewhere(error: &NodeError) -> bool {
     matches!(error, NodeError::Resolve { .. })
         || matches!(error, NodeError::Listen { source, .. } if source.kind() != ErrorKind::AddrInUse)

@@ -109,8 +109,8 @@ fn of_issue(Issue { check, severity, message, hint }: &Issue) -> Finding {
     }
 }
 
-/// Reports the remaining validity of each certificate that TLS handshakes depend on. Invalid and
-/// expired certificates are skipped, because the configuration check already reports them.
+/// Reports how long each of the node's TLS certificates remains valid. Skips invalid and expired
+/// certificates, because the configuration check already reports them.
 fn expiry(ports: &Ports) -> Vec<Finding> {
     const ADVICE: &str =
         "renew it, for example with `holdfast cert node`; the node reloads it without a restart";

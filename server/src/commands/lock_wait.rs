@@ -5,7 +5,8 @@ use std::ops::ControlFlow;
 
 use engine::LockWait;
 
-/// Reports the wait on stderr, at exponentially growing intervals.
+/// Tells the user on stderr that the command is waiting for the lock on the data directory. The
+/// message repeats at exponentially growing intervals.
 pub(super) fn print_wait(wait: &LockWait<'_>) -> ControlFlow<()> {
     if wait.seconds.is_power_of_two() {
         // A failed write to stderr cannot be reported anywhere.

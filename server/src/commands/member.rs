@@ -61,7 +61,7 @@ Examples:
   holdfast member rebuild --yes DIR             rebuild a corrupt node from its peers
   holdfast member force-new-cluster --yes DIR   recover from permanent quorum loss";
 
-/// Interval between checks whether a membership change has completed.
+/// How often to check whether a membership change has completed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long to wait for a joining node to contact the leader. Such a node retries at least every
@@ -327,12 +327,14 @@ async fn remove(client: &Client, node: u64) -> Result<Report, Failure> {
     })
 }
 
-/// Replaces a member.
+/// Replaces the member `old`. If that member is a learner, so is its replacement.
 ///
 /// A replacement with a new id is added before the old member is removed, so that the number of
-/// voters never drops. It joins as a learner if the cluster already has the maximum number of
-/// voters. A replacement that reuses the id is added after the removal, because the old vote must
-/// be gone before the new one counts. The replacement of a learner is a learner.
+/// voters never drops. If the cluster already has the maximum number of voters, the replacement
+/// joins as a learner and is promoted after the removal.
+///
+/// A replacement that reuses the id is added after the removal, because the old vote must be gone
+/// before the new one counts.
 async fn replace(
     client: &Client,
     old: u64,

@@ -61,8 +61,8 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     let format = loaded.as_ref().map_or(LogFormat::Text, |loaded| loaded.config.log_format);
     let log = LogOutput::to_stderr(format).map_err(|error| cannot_log(&error))?;
     let ended = loaded.and_then(|loaded| serve(args, &loaded, &log));
-    // Send the error through the log writer, after the last log lines. A direct write to stderr
-    // could block on a stalled reader.
+    // Send any error through the log writer, so that it follows the last log lines. A direct write
+    // to stderr could block if the process that reads stderr has stalled.
     let (exit, final_message) = match ended {
         Ok(()) => (Exit::Done, String::new()),
         Err(failure) => (failure.exit, failure.to_string()),

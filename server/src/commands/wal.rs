@@ -136,8 +136,8 @@ fn kind_name(kind: SegmentKind) -> &'static str {
     }
 }
 
-/// Whether a hole, a corrupt stretch in the middle of the log, still needs repair. A hole is
-/// harmless once later writes to the log contain copies of its entries.
+/// Whether a hole still needs repair. A hole is a corrupt stretch in the middle of the log. It
+/// counts as repaired once the log contains later copies of its entries.
 fn is_unrepaired((_, fate): &(Hole, HoleFate)) -> bool {
     *fate != HoleFate::Repaired
 }

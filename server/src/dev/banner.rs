@@ -47,8 +47,8 @@ pub(super) fn notice(text: &str) {
     writeln!(std::io::stderr().lock(), "{text}").ok();
 }
 
-/// The command that invokes this executable from the current directory: its name if it is on
-/// `PATH`, and otherwise its path.
+/// Returns the program name to use in the printed example commands. This is the executable's file
+/// name if it is on `PATH`, and its path otherwise.
 fn program() -> String {
     let Ok(path) = env::current_exe() else { return "holdfast".to_owned() };
     let found_by_name = env::var_os("PATH").is_some_and(|dirs| finds(&dirs, &path));

@@ -36,8 +36,8 @@ impl ClusterDir {
         Ok(ClusterDir { path: dir.path().to_owned(), temporary: Some(dir) })
     }
 
-    /// The size of the existing cluster in this directory, or `wanted` for a new one. Fails if the
-    /// two conflict.
+    /// Returns the number of nodes to start. An existing cluster in this directory keeps its size,
+    /// and a different `wanted` is an error. A new cluster gets `wanted` nodes, or 3 by default.
     pub(super) fn nodes_count(&self, wanted: Option<usize>) -> Result<usize, Failure> {
         let existing = (1..=NODES_MAX).take_while(|id| self.data(*id).is_dir()).count();
         if existing == 0 {

@@ -82,8 +82,8 @@ impl LeaderPoller {
         }
     }
 
-    /// Sends a write whose condition is never true. It takes the full write path but changes
-    /// nothing.
+    /// Tests the write path with a compare-and-set whose condition is never true. The request is
+    /// committed like any write, but changes nothing.
     async fn probe(&self) -> Result<CompareAndSetReply, Error> {
         let (never, value) = (Expect::Revision(u64::MAX), Bytes::from_static(b"ready"));
         self.client.compare_and_set(PROBE_KEY, never, Some(value)).await

@@ -25,8 +25,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// and a temporary directory may be in memory.
 const SLOT_BYTES: &str = "8MiB";
 
-/// Error reports show at most this many bytes, and `TAIL_LINES` lines, from the end of a node's
-/// log.
+/// The most bytes that an error report shows from the end of a node's log output. `TAIL_LINES`
+/// limits the number of lines.
 const TAIL_BYTES: u64 = 4096;
 const TAIL_LINES: usize = 10;
 
@@ -127,7 +127,7 @@ impl Node {
             .args(["--io", &plan.io.to_string()])
             .args(exec::parent_flag())
             .env_remove("HOLDFAST_CONFIG")
-            // Do not pass this variable on, or all nodes would try to bind the same metrics
+            // Remove `HOLDFAST_METRICS_LISTEN`, or all nodes would try to bind the same metrics
             // address.
             .env_remove("HOLDFAST_METRICS_LISTEN")
             .stdin(Stdio::null())
@@ -170,7 +170,8 @@ impl Node {
     }
 }
 
-/// Whether the nodes inherit a setting from the environment. An empty variable counts as unset.
+/// Whether the environment variable `variable` is set, so that the nodes inherit it. An empty value
+/// counts as unset.
 fn is_set(variable: &str) -> bool {
     std::env::var_os(variable).is_some_and(|value| !value.is_empty())
 }

@@ -5,9 +5,9 @@ use super::{
     checksum,
 };
 
-/// Decodes arbitrary bytes as a backup, and checks that an accepted backup survives a round trip.
-/// If the first byte is odd, the checksums are recomputed first, so that the input gets past the
-/// checksum tests.
+/// Decodes arbitrary bytes as a backup. If decoding succeeds, checks that the backup survives a
+/// round trip. An odd first byte makes this function repair the checksums first, so that the input
+/// reaches the later checks.
 pub fn backup_decode(data: &[u8]) {
     let Some((first, backup)) = data.split_first() else { return };
     let mut backup = backup.to_vec();

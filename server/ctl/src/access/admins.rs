@@ -25,16 +25,17 @@ pub(super) struct LastAdminArgs {
 #[derive(Clone, Debug)]
 pub struct ReservedKeys(BTreeSet<Bytes>);
 
-/// A change that takes permissions away.
+/// A change that removes users, roles or permissions, expressed as keys to delete and keys to add.
 #[derive(Debug, Default)]
 pub(super) struct Removal {
     pub(super) deleted: Vec<Bytes>,
-    /// The keys of the grants that replace deleted grants and allow fewer operations.
+    /// The keys of new, narrower grants. Revoking some of a grant's operations deletes that grant
+    /// and adds one with the remaining operations.
     pub(super) added: Vec<Bytes>,
 }
 
-/// The safeguard that the cluster would lose through a removal: authentication itself, or its last
-/// administrator.
+/// A dangerous effect of removing users, roles or permissions: authentication is disabled, or no
+/// administrator remains.
 #[derive(Clone, Copy, Debug)]
 enum Loss {
     Authentication,
@@ -85,9 +86,11 @@ impl ReservedKeys {
             .filter_map(|record| if let Record::User(name) = record { Some(name) } else { None })
     }
 
-    /// The records that make one user an administrator, or any user's record if there is no
-    /// administrator. The removal's transaction requires these records to exist, so that two
-    /// concurrent removals cannot each rely on the user that the other one removes.
+    /// Returns the records that make one remaining user an administrator. If there is no
+    /// administrator, returns the record of any one user.
+    ///
+    /// A removal's transaction requires these records to exist. Otherwise two concurrent removals
+    /// could each delete the user that the other one relies on.
     fn remaining_admin_records(&self) -> Vec<Record<'_>> {
         let admins = self.administrators();
         let mut by_role = admins.iter().map(|user| Record::Member { user, role: ADMIN_ROLE });
@@ -105,7 +108,9 @@ impl ReservedKeys {
 }
 
 impl Removal {
-    /// Applies the change to the cluster from which `records` were read, in one transaction.
+    /// Applies the removal in one transaction. `records` holds the cluster's current users and
+    /// roles. Refuses to disable authentication or remove the last administrator, unless `flags`
+    /// allows it.
     pub(super) async fn apply(
         self,
         client: &Client,

@@ -58,8 +58,8 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         };
         match asked {
             Err(error) if error.code() == ErrorCode::PermissionDenied => Ok(false),
-            // The test request for a lock names a nonexistent session, so this error means that the
-            // permission check passed.
+            // The request that tests a lock permission uses a nonexistent session. A
+            // `SessionUnknown` error therefore means that the permission check passed.
             Err(error) if error.code() == ErrorCode::SessionUnknown => Ok(true),
             Err(error) => Err(error.into()),
             Ok(()) => Ok(true),

@@ -158,8 +158,9 @@ impl SelectionArgs {
         self.one.is_some()
     }
 
-    /// The range of names to which the permissions `verbs` apply. Cluster-wide permissions accept
-    /// no selection flags and get the unbounded range.
+    /// Returns the range of key or lock names for the permissions `verbs`. A cluster-wide
+    /// permission, such as `backup`, gets the unbounded range and cannot be combined with flags
+    /// that select names.
     pub(super) fn range_of(&self, verbs: &[Verb]) -> Result<Range, Failure> {
         let Some(whole) = verbs.iter().find(|verb| !verb.is_scoped()) else { return self.range() };
         let is_named = self.one.is_some() || self.prefix.is_some() || self.to.is_some();
@@ -269,8 +270,8 @@ fn grant(
     confirm(*output, &json!({ "role": name, "verbs": verb_names(verbs), "granted": true }))
 }
 
-/// Removes the given operations (verbs) from each of the role's grants that covers exactly the
-/// selected range.
+/// Runs `holdfast role revoke`: removes the given operations (verbs) from the role's grants. A
+/// grant is affected only if its range equals the selected range.
 fn revoke(
     Change { named: NameArgs { name, connect, output }, verbs, names }: &Change,
     last_admin: LastAdminArgs,

@@ -161,8 +161,9 @@ impl PasswordArgs {
             }
             first
         };
-        // Control characters suggest that the file is UTF-16. Without a byte-order mark, the file
-        // reader detects UTF-16 only if the text starts with a Latin-1 character.
+        // Control characters suggest that the password file is UTF-16 and was decoded wrongly.
+        // Without a byte-order mark, UTF-16 is detected only if the text starts with a Latin-1
+        // character.
         if password.contains(char::is_control) {
             warn("the new password contains control characters; check its encoding");
         }
@@ -246,8 +247,9 @@ fn add(
     })
 }
 
-/// Returns the operations that keep authentication disabled until the first administrator is added,
-/// and enable it then. Enforcing permissions without an administrator would lock out all users.
+/// Returns the extra transaction operations that control when authentication is enabled.
+/// Authentication stays disabled while ordinary users are added, and the first administrator
+/// enables it. Enforcing permissions without an administrator would lock out all users.
 fn auth_switch_operations(
     is_auth_disabled: bool,
     is_admin: bool,
@@ -260,8 +262,8 @@ fn auth_switch_operations(
     if is_admin {
         return vec![Operation::delete(key)];
     }
-    // Another client may be adding the first administrator concurrently, so require that the marker
-    // key that keeps authentication disabled still exists.
+    // A marker key keeps authentication disabled. Require that the key still exists, because
+    // another client may be adding the first administrator concurrently.
     if records.users().next().is_some() {
         return vec![Operation::Require(Condition::exists(key))];
     }
@@ -340,13 +342,14 @@ fn token(named: &NameArgs, ttl: Option<Duration>) -> Result<Exit, Failure> {
     Ok(done)
 }
 
-/// Revokes the token that `given` identifies. Messages show only ids, never a token itself.
+/// Revokes a token. `given` is the token's id, the token itself, or `-` to read either from stdin.
+/// Messages show only the id, never the secret token.
 fn revoke_token(
     NameArgs { name, connect, output }: &NameArgs,
     given: &str,
 ) -> Result<Exit, Failure> {
-    // Read the login secret first. If it and the token to revoke both come from standard input, the
-    // login secret is the first line.
+    // Read this command's own password or token first. If both that secret and the token to revoke
+    // come from standard input, the secret is the first line.
     connect.target()?;
     let given = match given {
         secret::STDIN => secret::token_from_file(Path::new(given))?,

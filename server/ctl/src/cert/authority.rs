@@ -60,8 +60,9 @@ impl Authority {
         validity(&self.parsed()).1
     }
 
-    /// Returns the reason, if any, why clients would reject every certificate that this CA signs.
-    /// rustls ignores the dates and the extensions of a trusted certificate, but OpenSSL does not.
+    /// Checks this CA for a defect that makes clients reject all certificates that it signs.
+    /// Returns a description of the defect, or `None`. rustls ignores the dates and the extensions
+    /// of a trusted certificate, but OpenSSL does not.
     pub(super) fn defect(&self) -> Option<&'static str> {
         let (certificate, now) = (self.parsed(), Clock::start().wall_s());
         let (begins, ends) = validity(&certificate);
@@ -133,7 +134,8 @@ fn has_key(certificate: &X509Certificate<'_>, key: &KeyPair) -> bool {
     *certificate.public_key().subject_public_key.data == *key.der_bytes()
 }
 
-/// Splits well-formed DER into the contents of its first element and the bytes after that element.
+/// Splits well-formed DER after its first element. Returns that element's contents, without tag and
+/// length, and the remaining bytes.
 fn split_element(der: &[u8]) -> (&[u8], &[u8]) {
     let (first, rest) = (usize::from(der[1]), &der[2..]);
     if first < 0x80 {

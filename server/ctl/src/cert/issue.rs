@@ -53,7 +53,7 @@ pub(super) fn authority(days: u32) -> Result<Issued, Failure> {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let cert = params.self_signed(&key).map_err(failed)?;
     let issued = Issued { cert: cert.pem(), key: key.serialize_pem(), defect: None };
-    // A CA is usable if a certificate that it signs passes verification.
+    // Test the new CA: sign a trial certificate and check that it passes verification.
     let trial = sign(&Authority::new(cert.into(), key), &Subject::User("trial".to_owned()), 1)?;
     trial.defect.map_or(Ok(issued), |defect| Err(Failure::failed(defect)))
 }
@@ -172,8 +172,8 @@ impl Issued {
     }
 }
 
-/// Replaces `path` with a newly created file, so that the old permissions do not carry over and an
-/// open reader never sees a mix of old and new contents.
+/// Replaces `path` with a newly created file. The new file does not inherit the old permissions,
+/// and a process that has the old file open never sees mixed contents.
 fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

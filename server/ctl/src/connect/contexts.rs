@@ -11,7 +11,8 @@ use toml::{Table, Value};
 
 use crate::outcome::Failure;
 
-/// The valid keys of a context, named after the corresponding flags.
+/// The valid setting names in a context (a named cluster in `contexts.toml`). Each name matches a
+/// command-line flag.
 const KEYS: [&str; 7] =
     ["endpoints", "cacert", "cert", "key", "user", "password_file", "token_file"];
 
@@ -73,7 +74,8 @@ impl Context {
         &self.name
     }
 
-    /// The value of a setting, in the form that its flag takes.
+    /// Returns the value of the setting `key`, in the syntax of the corresponding command-line
+    /// flag.
     pub(super) fn text(&self, key: &str) -> Option<&str> {
         self.settings.get(key).map(String::as_str)
     }
@@ -98,7 +100,8 @@ fn parse(text: &str) -> Result<Table, String> {
     })
 }
 
-/// Converts a TOML value to the text that the corresponding flag takes.
+/// Converts the TOML value of the setting `key` to the syntax of the corresponding command-line
+/// flag.
 fn text_of(key: &str, value: &Value) -> Result<String, &'static str> {
     let text = match value.as_array() {
         Some(items) if key == "endpoints" => {

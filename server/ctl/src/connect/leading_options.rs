@@ -16,7 +16,8 @@ const OPTIONS: [&str; 8] = [
     "--context",
 ];
 
-/// Moves leading connection options after the subcommand name, where clap expects them.
+/// Reorders the command line so that connection options, such as `--endpoints`, come after the
+/// subcommand name. clap accepts them only there.
 pub fn move_leading_options(words: Vec<OsString>, commands: &Command) -> Vec<OsString> {
     let mut words = words.into_iter().peekable();
     let program = words.next();
@@ -37,8 +38,8 @@ pub fn move_leading_options(words: Vec<OsString>, commands: &Command) -> Vec<OsS
     reordered
 }
 
-/// Returns `None` unless `word` is a connection option, and otherwise whether it includes its value
-/// (`--name=value`).
+/// Checks whether `word` is a connection option. Returns `Some(true)` for the form `--name=value`,
+/// `Some(false)` if the value is the next word, and `None` for any other word.
 fn connection_option(word: &OsStr) -> Option<bool> {
     let word = word.to_str()?;
     let (name, has_value) = word.split_once('=').map_or((word, false), |(name, _)| (name, true));

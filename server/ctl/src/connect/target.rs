@@ -1,4 +1,5 @@
-//! Resolves flags, the context and environment variables into endpoints and credentials.
+//! Determines a cluster's endpoints and credentials from three sources: flags, a named context in
+//! `contexts.toml`, and environment variables.
 //!
 //! Each setting is resolved separately:
 //!
@@ -10,7 +11,7 @@
 //! | unset | unset | set | the variable |
 //!
 //! A variable that contradicts the context probably belongs to another cluster. Preferring either
-//! one could change the wrong cluster, or send it the credentials of the other.
+//! source could modify the wrong cluster, or send one cluster's credentials to the other.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -32,9 +33,10 @@ const ENDPOINTS_VARIABLE: &str = "HOLDFAST_ENDPOINTS";
 const USER_VARIABLE: &str = "HOLDFAST_USER";
 const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN_FILE";
 
-/// The endpoints of a cluster and the credentials for it, with the secret already read.
+/// The endpoints of a cluster and the credentials for it. The password or token has already been
+/// read.
 ///
-/// A target is serialized and passed to the supervisor, a separate process that keeps a command's
+/// This value is serialized and passed to the supervisor, a separate process that keeps a command's
 /// session alive. Paths are `OsString`s, since serde rejects a `PathBuf` that is not UTF-8.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Target {
@@ -54,7 +56,8 @@ struct Credentials {
     /// The user name; `None` if the secret is a token.
     user: Option<String>,
     secret: String,
-    /// The file from which the client reloads the secret when it reconnects.
+    /// The file that holds the password or token. The client reads the file again when it
+    /// reconnects.
     file: Option<OsString>,
 }
 
@@ -65,7 +68,9 @@ enum Identity {
 }
 
 impl Target {
-    /// Reads the context and the secret, and prompts for a password if no file has it.
+    /// Determines the endpoints and credentials from `flags`, the selected context in
+    /// `contexts.toml`, and the environment. Reads the password or token from its file, or prompts
+    /// for a password if no file is configured.
     pub(super) fn resolve(flags: &ConnectArgs) -> Result<Target, Failure> {
         let context = match flags.context.clone().or_else(|| variable("HOLDFAST_CONTEXT")) {
             Some(name) => Context::named(&name)?,
@@ -114,8 +119,8 @@ impl fmt::Debug for Credentials {
 }
 
 impl Identity {
-    /// Picks the identity from a user name and a token file that come from one source, such as the
-    /// flags. The user name takes precedence.
+    /// Chooses between password login and token login; a user name takes precedence over a token
+    /// file. Both arguments come from the same source, such as the flags.
     fn of(user: Option<String>, token_file: Option<PathBuf>) -> Option<Identity> {
         user.map(Identity::User).or_else(|| token_file.map(Identity::TokenFile))
     }
@@ -138,8 +143,8 @@ fn endpoints(flags: &ConnectArgs, context: &Context) -> Result<Vec<String>, Fail
     let inherited =
         variable(ENDPOINTS_VARIABLE).map(|list| parse_endpoints(ENDPOINTS_VARIABLE, &list));
     match (configured.transpose()?, inherited.transpose()?) {
-        // The variable may list a subset of the context's endpoints. Any other endpoint may belong
-        // to another cluster.
+        // `HOLDFAST_ENDPOINTS` may list a subset of the endpoints in the selected context. Any
+        // other endpoint is an error, because it may belong to another cluster.
         (Some(configured), Some(inherited))
             if !inherited.iter().all(|endpoint| configured.contains(endpoint)) =>
         {
@@ -214,8 +219,9 @@ fn identity(flags: &ConnectArgs, context: &Context) -> Result<Option<Identity>, 
     }
 }
 
-/// Resolves a path setting from `flag`, the context's setting `key` and the environment variable
-/// `name`.
+/// Determines the path for one file setting. The sources are the command-line `flag`, the setting
+/// `key` of `context`, and the environment variable `name`. The flag takes precedence. Without the
+/// flag, the other two must not conflict.
 fn file(
     flag: Option<&Path>,
     context: &Context,

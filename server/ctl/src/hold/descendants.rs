@@ -1,9 +1,10 @@
-//! Finds the processes of the child command, all of which must be stopped when the session is lost.
+//! Finds all processes of the child command, so that they can be stopped when the holdfast session
+//! is lost.
 //!
-//! Most of them are in the command's process group. `timeout` and shells with job control create
-//! their own groups, whose processes are identified by the environment variables that the command
-//! was given. A process that has called `setsid` is assumed to be a deliberately started daemon,
-//! and is left running.
+//! Most of these processes are in the command's process group. `timeout` and shells with job
+//! control create their own groups. Processes in those groups are recognized by the environment
+//! variables that they inherit from the command. A process that has called `setsid` is assumed to
+//! be a deliberately started daemon, and is left running.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -21,7 +22,8 @@ pub(super) struct Descendants {
 }
 
 impl Descendants {
-    /// Tracks the command that leads `group` and was started with `variables`.
+    /// Creates a tracker for the processes of a child command. `group` is the command's process
+    /// group, and `variables` are the environment variables that were added for it.
     pub(super) fn new(group: Pid, variables: &Variables) -> Descendants {
         let markers = variables.iter();
         let markers =
@@ -43,8 +45,8 @@ impl Descendants {
 
     /// The process groups that contain a running process of the command.
     fn groups(&self) -> BTreeSet<i32> {
-        // The Unix session id is 0 if the session leader is outside the container; `/proc` reports
-        // 0 too.
+        // `getsid` gives 0 if the leader of the Unix session is outside this container. `/proc`
+        // then reports 0 too, so the ids still match.
         let session = getsid(None).map_or(0, Id::as_raw);
         let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let processes = entries.filter_map(|entry| {
@@ -63,8 +65,8 @@ impl Descendants {
     }
 
     fn is_marked(&self, pid: i32) -> bool {
-        // The environment of another user's process is unreadable, and that process could not be
-        // signaled anyway.
+        // Treat an unreadable environment as empty. It belongs to another user's process, which
+        // could not be signaled anyway.
         let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         self.markers
             .iter()

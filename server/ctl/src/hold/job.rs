@@ -1,8 +1,8 @@
 //! Runs the child command as a job, with the job control that a shell would provide.
 //!
-//! The child leads its own process group, which gets the terminal's foreground if this process had
-//! it. Job control signals are mirrored in both directions, so ctrl-Z stops both the child and this
-//! process.
+//! The child leads its own process group. If this process is in the terminal's foreground, the
+//! child's group takes over the foreground. Job control signals are mirrored in both directions, so
+//! ctrl-Z stops both the child and this process.
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -76,9 +76,9 @@ impl Job {
         self.group
     }
 
-    /// Waits for the child to exit, and forwards signals to it. Kills the child and its descendants
-    /// if `unguarded` completes, which means that the process that kept the session alive has
-    /// exited.
+    /// Waits for the child to exit, and forwards signals to it. `unguarded` completes if the
+    /// supervisor process exits, so that nothing keeps the session alive. This method then kills
+    /// the child and its descendants.
     pub(super) async fn wait(
         &mut self,
         signals: &mut Signals,
@@ -137,7 +137,8 @@ impl Job {
             return;
         }
         if !self.has_terminal && signal == Signal::STOP.as_raw() {
-            // SIGSTOP was sent only to the child, so its sender will also resume the child.
+            // Another process sent SIGSTOP only to the child. That process is expected to resume
+            // the child, so this process keeps running.
             return;
         }
         if !has_job_control_shell() {
@@ -151,7 +152,8 @@ impl Job {
             terminal.take();
         }
         // Stop this whole process group, including a calling script, as the terminal would have.
-        // SIGCONT discards the SIGTSTP that is pending for this process.
+        // This process blocks SIGTSTP and stops itself with SIGSTOP. The later SIGCONT discards the
+        // pending SIGTSTP.
         with_signal_blocked(Blocked::SIGTSTP, || {
             kill_current_process_group(Signal::TSTP)
                 .and_then(|()| kill_process(getpid(), Signal::STOP))
@@ -167,15 +169,15 @@ impl Job {
         self.has_terminal = false;
         if let Some(terminal) = &self.terminal {
             terminal.take();
-            // Resume any process of this group that was stopped for reading from the terminal in
-            // the meantime.
+            // While the child had the terminal, other processes in this process's group may have
+            // been stopped for reading from it. Resume them.
             kill_current_process_group(Signal::CONT).ok();
         }
     }
 }
 
-/// Whether a shell can resume this process: the nearest ancestor outside the process group must be
-/// in the same Unix session.
+/// Returns true if a job control shell could resume this process after a stop. The test finds the
+/// nearest ancestor outside this process group, and checks that it is in the same Unix session.
 fn has_job_control_shell() -> bool {
     let Some(own) = Process::of(getpid().as_raw_pid()) else { return false };
     let mut above = Process::of(own.parent);

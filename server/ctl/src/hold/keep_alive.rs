@@ -1,8 +1,8 @@
-//! Tracks the time until which a session is guaranteed to be alive.
+//! Tracks how long a session is guaranteed to stay alive.
 //!
-//! The client library keeps sessions alive and reports a lost session, but by then its locks may
-//! already have new holders. The child command must be stopped earlier, so this module sends its
-//! own keep-alives and remembers the deadline that the last response guarantees.
+//! The client library keeps sessions alive and reports a lost session, but by then the session's
+//! locks may already have new holders. The child command must be stopped earlier. This module
+//! therefore sends its own keep-alives, and derives a safe deadline from the last response.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use tokio::time::sleep;
 /// Number of keep-alives per session TTL.
 const KEEP_ALIVES_PER_TTL: u32 = 6;
 
-/// The child command receives SIGTERM when the remaining session lifetime falls to the TTL divided
-/// by this value.
+/// Sets when the child command receives SIGTERM: once the session has only
+/// `ttl / SIGTERM_TTL_DIVISOR` left to live.
 const SIGTERM_TTL_DIVISOR: u32 = 3;
 
-/// The child command receives SIGKILL when the remaining session lifetime falls to the TTL divided
-/// by this value.
+/// Sets when the child command receives SIGKILL: once the session has only
+/// `ttl / SIGKILL_TTL_DIVISOR` left to live.
 const SIGKILL_TTL_DIVISOR: u32 = 20;
 
 pub(super) struct KeepAlive {
@@ -48,8 +48,8 @@ impl KeepAlive {
         Ok(keep_alive)
     }
 
-    /// Sends keep-alives until they have failed for so long that the child command must be stopped.
-    /// Returns the reason.
+    /// Sends keep-alives, and returns only when the session has expired or is close to expiry. The
+    /// child command must then be stopped. Returns a description of the last failure.
     pub(super) async fn until_failing(&mut self) -> String {
         let mut problem = "no keep-alive was acknowledged in time".to_owned();
         loop {
@@ -73,8 +73,8 @@ impl KeepAlive {
         }
     }
 
-    /// How long the child command may still run before it must be killed, because the session may
-    /// expire.
+    /// The time left until the child command must be killed. The kill comes shortly before the
+    /// session can expire.
     pub(super) fn grace_period(&self) -> Duration {
         self.left().saturating_sub(self.ttl / SIGKILL_TTL_DIVISOR)
     }

@@ -1,8 +1,8 @@
-//! The supervisor process: owns the session, and stops the child command before another client can
-//! acquire the resource.
+//! The supervisor process, which owns the session. If the session is about to be lost, the
+//! supervisor stops the child command before another client can acquire the lock or leadership.
 //!
-//! Once it has acquired the resource, the supervisor writes the token or session id to stdout. It
-//! reads three lines from stdin: the endpoints and credentials as JSON, the process group of the
+//! After acquiring the resource, the supervisor writes the fencing token or session id to stdout.
+//! It reads three lines from stdin: the endpoints and credentials as JSON, the process group of the
 //! command, and an empty line when the command has exited. If stdin closes earlier, the parent
 //! `holdfast` process was killed.
 
@@ -29,7 +29,7 @@ use crate::outcome::{Exit, Failure};
 use crate::output::{Output, notice};
 use crate::signals::Signals;
 
-/// Interval between checks whether the child command's processes have exited.
+/// How often to check whether the child command's processes have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long to wait for killed processes after the session is lost. A process that is blocked in
@@ -70,8 +70,8 @@ pub(super) fn run(
     })
 }
 
-/// An acquired lock, leadership or session, with the session that holds it and its fencing token or
-/// session id.
+/// The state of an acquired resource (a lock, a leadership or a plain session). `session` holds the
+/// resource, and `number` is the fencing token or session id.
 struct Held<G> {
     session: Session,
     number: u64,
@@ -89,9 +89,10 @@ impl ParentPipe {
     }
 }
 
-/// Opens a session and waits for the resource. Returns `None` if the parent cancels or exits first.
+/// Opens a session and waits to acquire `resource`. Returns `None` if the parent process cancels
+/// the wait or exits first.
 ///
-/// If the session is lost while waiting, a new session rejoins the queue.
+/// If the session is lost during the wait, opens a new session and rejoins the wait queue.
 async fn take<H: Resource>(
     client: &Client,
     resource: &H,
@@ -229,9 +230,10 @@ async fn abandon<H: Resource>(held: Held<H::Guard>, resource: &H) {
     }
 }
 
-/// Returns `held` if its session may be closed after the holder has failed. If the lock has a lock
-/// delay, leaks the session and returns `None`, because the delay applies only when a session
-/// expires.
+/// Decides whether the session of a failed holder may be closed. Returns `held` if it may.
+///
+/// If the lock has a lock delay, leaks the session and returns `None`. The delay blocks new holders
+/// only after a session expires, so closing the session would skip the delay.
 fn unless_delayed<H: Resource>(held: Held<H::Guard>, resource: &H) -> Option<Held<H::Guard>> {
     if resource.has_delay() {
         // Leak the session, because dropping it would close it.

@@ -1,7 +1,8 @@
-//! The parent's handle to the supervisor process, which owns the session.
+//! The handle through which `holdfast lock`, `elect` and `session` control the supervisor: a child
+//! process that owns the session.
 //!
-//! The supervisor keeps running when ctrl-Z stops the parent. If the parent is killed, the
-//! supervisor kills the command's processes.
+//! The supervisor keeps running when ctrl-Z stops its parent. If the parent is killed, the
+//! supervisor kills the processes of the user's command.
 
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
@@ -28,9 +29,9 @@ pub(super) struct SupervisorHandle {
 }
 
 impl SupervisorHandle {
-    /// Starts the supervisor process with the arguments of this process. `target` contains the
-    /// password or token, so it is sent through a pipe: other processes can read arguments and the
-    /// environment.
+    /// Starts the supervisor process with the same arguments as this process. `target` is sent
+    /// through a pipe, because it contains the password or token. Other processes could read it
+    /// from arguments or the environment.
     pub(super) async fn start(target: &Target) -> Result<SupervisorHandle, Failure> {
         let mut command = Command::from(exec::own_program()?);
         let mut arguments: Vec<_> = std::env::args_os().skip(1).collect();
@@ -43,9 +44,9 @@ impl SupervisorHandle {
             .stdout(Stdio::piped())
             // Use a separate process group, so that terminal signals do not reach the supervisor.
             .process_group(0);
-        // If this command runs under another `holdfast lock`, that lock's supervisor kills all
-        // processes that have these variables. Remove them, because the new supervisor must outlive
-        // the command.
+        // Remove the variables that mark a child command's descendants. This process may itself run
+        // under another `holdfast lock`, whose supervisor kills every process with those variables.
+        // The new supervisor must survive that, to clean up after its own command.
         for variable in MARKER_VARIABLES {
             command.env_remove(variable);
         }
@@ -71,14 +72,15 @@ impl SupervisorHandle {
         self.send(&group.as_raw_pid().to_string()).await;
     }
 
-    /// Waits for the supervisor process to exit. Unless it is told to exit or is killed, that
-    /// happens only after it has lost the resource.
+    /// Waits for the supervisor process to exit. The supervisor exits on its own only after it has
+    /// lost the lock, leadership or session.
     pub(super) async fn exited(&mut self) {
         while let Ok(Some(_)) = self.replies.next_line().await {}
     }
 
-    /// Tells the supervisor to release the resource or leave the wait queue, and waits for it to
-    /// exit. Returns the exit code of a failure, which has already been reported.
+    /// Tells the supervisor to release the resource or leave the wait queue, and waits for the
+    /// supervisor to exit. Returns `None` on success. On failure, returns the exit code; the error
+    /// has already been printed.
     pub(super) async fn end(mut self) -> Option<Exit> {
         self.send("").await;
         drop(self.parent_pipe);

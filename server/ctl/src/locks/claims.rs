@@ -31,8 +31,8 @@ pub(super) fn summary(lock: &LockStatus) -> String {
     format!("{}\t{how}{waiting}", escaped(&lock.name))
 }
 
-/// Describes until when a lock is unavailable after its holder failed. The lock's delay must be
-/// active.
+/// Formats the end time of a lock delay, which blocks new holders after a holder fails. Requires:
+/// the delay of `lock` is active.
 pub(super) fn closed(lock: &LockStatus) -> String {
     format!("closed until {}: lock delay after a holder failed", utc(lock.closed_until_ms))
 }
@@ -60,7 +60,8 @@ pub(super) fn owner(claim: &LockClaimant) -> String {
     format!("session {} ({})", claim.session, escaped(&claim.label))
 }
 
-/// Returns an `and N more` line if only `named` of `count` holders or waiters are listed.
+/// Returns the line `and N more` for a truncated list of holders or waiters. `count` is the total,
+/// and `named` is the number shown. Returns `None` if the list is complete.
 pub(super) fn more(count: u32, named: usize) -> Option<String> {
     let left = (count as usize).saturating_sub(named);
     (left > 0).then(|| format!("and {left} more"))

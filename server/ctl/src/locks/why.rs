@@ -15,14 +15,15 @@ use crate::connect::escaped;
 use crate::outcome::Failure;
 use crate::output::{Format, Output, notice};
 
-/// Another lock that a waiter needs, and the reason why it is unavailable.
+/// A second lock that blocks a waiter which requested several locks together, with the reason why
+/// that lock is unavailable.
 struct Obstacle {
     lock: Bytes,
     because: String,
 }
 
-/// The other locks that block each waiter, keyed by the session and sequence number of the waiter's
-/// request.
+/// For each waiter of a lock, the other locks that block that waiter. The map key is the session id
+/// and sequence number of the waiter's request.
 type Obstacles = BTreeMap<(u64, u64), Vec<Obstacle>>;
 
 pub(super) async fn explain(
@@ -39,8 +40,9 @@ pub(super) async fn explain(
     Ok(())
 }
 
-/// Finds the other locks that block the waiters of `lock`, on a best-effort basis. A waiter's entry
-/// does not list the other locks that it requested, so this scans all locks.
+/// For each waiter of `lock`, finds the other locks that block that waiter. The result may be
+/// incomplete if a read fails. This scans all locks, because the server does not report which other
+/// locks a waiter requested.
 async fn obstacles_elsewhere(client: &Client, lock: &LockStatus) -> Obstacles {
     let mut obstacles: Obstacles = waiters(lock).map(|claim| (id(claim), Vec::new())).collect();
     if obstacles.is_empty() {
@@ -74,7 +76,7 @@ fn id(claim: &LockClaimant) -> (u64, u64) {
     (claim.session, claim.sequence)
 }
 
-/// The reason why `lock` cannot be granted to the waiter `claim`, or `None` if this lock does not
+/// Explains why the waiter `claim` cannot be granted `lock` yet. Returns `None` if `lock` does not
 /// block that waiter.
 fn obstacle(lock: &LockStatus, claim: &LockClaimant) -> Option<String> {
     if lock.closed_until_ms > 0 {

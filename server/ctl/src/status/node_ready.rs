@@ -1,5 +1,5 @@
-//! `holdfast status --node-ready`: the readiness probe of one node, for images without an HTTP
-//! client. It uses the metrics port, so it needs no certificate and no login.
+//! `holdfast status --node-ready`: the readiness probe of one node, for container images without an
+//! HTTP client. The probe uses the metrics port, so it needs no certificate and no login.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -50,8 +50,8 @@ pub(super) async fn probe(address: Option<&str>, limit: Duration) -> Result<Exit
 
 async fn get(address: &str) -> io::Result<Vec<u8>> {
     let mut stream = match address.parse::<SocketAddr>() {
-        // A node that listens on all addresses is reached on loopback. `[::]` includes IPv4, and
-        // containers often have no IPv6 loopback address.
+        // If the address is a wildcard, connect to loopback. For `[::]`, try IPv4 first: `[::]`
+        // also accepts IPv4, and containers often have no IPv6 loopback address.
         Ok(any) if any.ip().is_unspecified() => {
             let port = any.port();
             let loopback: [SocketAddr; 2] =

@@ -1,9 +1,9 @@
 //! `holdfast status --ready`: checks whether the cluster can commit writes.
 //!
 //! The test write opens a session and closes it again. Opening a session needs no permission and
-//! changes no key, but it is committed like any other write, and rejected when the disks are full.
-//! An unauthenticated client cannot open a session, so it falls back to the readiness request of
-//! [`probe`], which needs no login.
+//! changes no key. Like any other write, it must be committed, and it is rejected when the disks
+//! are full. An unauthenticated client cannot open a session. Such a client sends the readiness
+//! request of [`probe`] instead, which needs no login.
 
 use std::time::Duration;
 
@@ -20,8 +20,9 @@ const SESSION_LABEL: &str = "holdfast status --ready";
 /// The pause between attempts to commit the test write.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The time that an attempt needs for its timeout to be meaningful. If a shorter attempt times out
-/// after a disk-full error, the command still reports the full disk.
+/// The shortest attempt whose timeout shows that the cluster is unavailable. The last attempt
+/// before `--timeout` expires can be shorter. If it times out after a disk-full error, the command
+/// still reports the full disk.
 const ATTEMPT_MIN: Duration = Duration::from_secs(2);
 
 /// Waits until the cluster commits a write, for at most `--timeout`.

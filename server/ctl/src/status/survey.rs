@@ -6,7 +6,7 @@ use client::{Client, Error};
 use protocol::{ErrorCode, NodeStatus, PeerState, PeerStatus, Role};
 use tokio::task::JoinSet;
 
-/// The status of one node, or an address at which no node responded.
+/// The result of querying one node: its status, or the reason why it did not respond.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Node {
     /// The node id, if the node itself or a peer reported it.
@@ -17,7 +17,8 @@ pub(crate) struct Node {
     pub(crate) status: Result<NodeStatus, ProbeFailure>,
     /// The node's statistics by name. Empty if the node is too old to report them.
     pub(crate) figures: BTreeMap<String, u64>,
-    /// The leader's view of this node. `None` for the leader itself, and if there is no leader.
+    /// The leader's replication status for this node, including its lag. `None` if this node is the
+    /// leader, or if there is no leader.
     pub(crate) seen: Option<PeerStatus>,
 }
 
@@ -31,7 +32,7 @@ pub(crate) struct ProbeFailure {
 }
 
 impl ProbeFailure {
-    /// The text that tables show in place of the role of a node that did not report its status.
+    /// Returns the text for the role column of a table: `no access` or `unreachable`.
     pub(crate) fn word(&self) -> &'static str {
         if self.is_access_denied { "no access" } else { "unreachable" }
     }
@@ -47,7 +48,8 @@ impl From<Error> for ProbeFailure {
     fn from(error: Error) -> ProbeFailure {
         let is_access_denied =
             matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied);
-        // A status request has no side effects, so omit the remark on whether it was applied.
+        // The full error message says whether the request may have been applied. Omit that part,
+        // because a status request has no side effects.
         let why = if let Error::Disconnected { problem, .. } = error {
             problem
         } else {
@@ -57,8 +59,9 @@ impl From<Error> for ProbeFailure {
     }
 }
 
-/// Queries the nodes at `endpoints`, and then every node that they report, until no new address
-/// appears. The result is sorted by id, with unknown ids last.
+/// Discovers the cluster's nodes and fetches their status. Starts with `endpoints`, and follows the
+/// peer addresses in the responses until no new address appears. The result is sorted by node id,
+/// with unknown ids last.
 pub(crate) async fn survey(client: &Client, endpoints: &[String]) -> Vec<Node> {
     let mut visited = BTreeSet::new();
     let mut probes = Vec::new();
@@ -145,7 +148,8 @@ fn leader_view_of(id: Option<u64>, leader: Option<&NodeStatus>) -> Option<PeerSt
     leader?.peers.iter().find(|peer| Some(peer.node) == id).cloned()
 }
 
-/// Creates entries for the members whose client address no node knows.
+/// Creates placeholder entries for the leader's peers that are missing from `nodes`. These members
+/// could not be queried, because their client address is unknown.
 fn members_without_address(leader: Option<&NodeStatus>, nodes: &[Node]) -> Vec<Node> {
     let known: BTreeSet<u64> = nodes.iter().filter_map(|node| node.id).collect();
     let peers = leader.into_iter().flat_map(|leader| &leader.peers);
@@ -164,8 +168,8 @@ fn members_without_address(leader: Option<&NodeStatus>, nodes: &[Node]) -> Vec<N
 }
 
 impl Node {
-    /// The replication lag in entries as the leader reports it, with a remark if replication is not
-    /// running normally.
+    /// Returns this node's replication lag in entries, as reported by the leader. The second value
+    /// is a remark such as `disconnected`, present if replication is not running normally.
     pub(crate) fn lag(&self) -> Option<(u64, Option<&'static str>)> {
         let seen = self.seen.as_ref()?;
         let remark = match seen.state {
@@ -217,8 +221,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// Responses in which node 1 is the leader, node 2 lags by three entries and has two addresses,
-    /// and node 3 is down.
+    /// Sample status responses from a three-node cluster. Node 1 is the leader, node 2 lags by
+    /// three entries and has two addresses, and node 3 is down.
     pub(in super::super) fn probes() -> Vec<Probe> {
         let down = PeerStatus { connected: false, ..peer(3, "c:1", 9) };
         let leader = status(1, Role::Leader, vec![peer(2, "b:1", 3), down]);

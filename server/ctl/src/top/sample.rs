@@ -20,13 +20,13 @@ pub(super) struct Sample {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Rate {
     pub(super) per_second: f64,
-    /// The median latency in microseconds. Like `p99_us`, it is `None` if there were no operations
-    /// or the latency exceeds the histogram's range.
+    /// The median latency in microseconds. `None` if there were no operations, or if the latency
+    /// exceeds the histogram's range. The same applies to `p99_us`.
     pub(super) p50_us: Option<u64>,
     pub(super) p99_us: Option<u64>,
 }
 
-/// The rates of one node, by kind of operation.
+/// One node's throughput and latency for reads, writes, lock requests and disk writes.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Rates {
     pub(super) node: Node,
@@ -39,7 +39,8 @@ pub(super) struct Rates {
 type Stats = BTreeMap<String, u64>;
 
 impl Sample {
-    /// Computes each node's rates since the sample `before`, in the node order of this sample.
+    /// Computes each node's throughput and latency between the sample `before` and this sample. The
+    /// result lists the nodes in this sample's order.
     pub(super) fn since(&self, before: &Sample) -> Vec<Rates> {
         let seconds = self.at.duration_since(before.at).as_secs_f64();
         let rates = |node: &Node| {

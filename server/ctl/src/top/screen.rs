@@ -1,7 +1,7 @@
-//! A full-screen terminal display that restores the terminal when it is dropped.
+//! A full-screen terminal display. Dropping the display restores the terminal.
 //!
-//! It uses only universally supported escape sequences and no color, so it is readable on light and
-//! dark backgrounds.
+//! The display uses only universally supported escape sequences. It uses no color, so it is
+//! readable on light and dark backgrounds.
 
 use std::fs::{File, OpenOptions};
 use std::future::pending;
@@ -113,8 +113,8 @@ impl Keys {
     }
 }
 
-/// Builds the output that overwrites the screen with the lines that fit. Assumes one column per
-/// character.
+/// Builds the text and escape sequences that redraw the screen. Lines and columns that do not fit
+/// are cut off. Assumes one column per character.
 fn page(text: &str, (columns, rows): (usize, usize)) -> String {
     let mut page = HOME.to_owned();
     for line in text.lines().take(rows.saturating_sub(1)) {

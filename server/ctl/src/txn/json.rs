@@ -57,8 +57,8 @@ fn operation(input: &JsonValue<'_>) -> Result<Operation> {
     Ok(operation)
 }
 
-/// Parses the key, value and lifetime of a put. `key` is the name of the field that holds the key
-/// or prefix.
+/// Parses the key, value and lifetime of a put. `key` names the JSON field to read the key from:
+/// `key` for a plain put, or `prefix` for a sequential put.
 fn put(input: &JsonValue<'_>, key: &'static str) -> Result<(Bytes, Bytes, Lifetime)> {
     let mut fields = input.fields()?;
     let key = fields.take_key(key)?.ok_or_else(|| fields.missing_field_error())?;
@@ -118,7 +118,8 @@ fn scan(input: &JsonValue<'_>) -> Result<Scan> {
     Ok(scan)
 }
 
-/// Parses a key or a key range, whose fields are named like the flags of `range` and `del`.
+/// Parses a key or a key range. The JSON fields are named after the flags of `holdfast range` and
+/// `holdfast del`.
 fn range(fields: &mut Fields<'_>) -> Result<KeyRange> {
     if let Some(key) = fields.take_key("key")? {
         return Ok(KeyRange::key(key));

@@ -1,5 +1,5 @@
-//! Splits a line of a transaction script into words, with the quoting and escapes of etcdctl (those
-//! of Go).
+//! Splits a line of a transaction script into words. Quoting and escapes follow etcdctl, which uses
+//! Go's string syntax.
 
 use std::str::FromStr;
 
@@ -23,8 +23,8 @@ pub(super) struct SyntaxError {
 /// A cursor over one line of input.
 #[derive(Clone, Debug)]
 pub(super) struct Line<'a> {
-    /// The unread input. It does not start with whitespace between tokens, which is consumed with
-    /// the preceding token.
+    /// The part of the line that has not been parsed yet. Whitespace between tokens is consumed
+    /// together with the preceding token.
     rest: &'a str,
     /// The column at which `rest` starts.
     column: usize,
@@ -115,7 +115,8 @@ impl<'a> Line<'a> {
         Ok(Some(word))
     }
 
-    /// Consumes the operand of a compare: a word, which may also be quoted with backquotes.
+    /// Consumes the value on the right side of a comparison. The value is a word, or a string in
+    /// backquotes.
     pub(super) fn operand(&mut self) -> Result<Option<Word>, SyntaxError> {
         if self.rest.starts_with('`') { self.quoted().map(Some) } else { self.word() }
     }

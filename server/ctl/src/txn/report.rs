@@ -36,8 +36,9 @@ pub(super) fn write(
     Ok(if results.iter().any(failed) { Exit::ConditionFalse } else { Exit::Done })
 }
 
-/// Appends each operation's output to `parts`, formatted like the command of the same name. The
-/// caller separates the parts with empty lines, because a `get` that finds nothing prints no line.
+/// Appends the text output of each operation to `parts`. An operation prints as the `holdfast`
+/// command of the same name does. The caller separates the parts with empty lines, because a `get`
+/// that finds nothing prints no line.
 fn render(
     operations: &[Operation],
     results: &[OperationResult],

@@ -1,8 +1,9 @@
-//! Parses the three blocks of `etcdctl txn`: compares, success requests and failure requests.
+//! Parses the script format of `etcdctl txn`, which has three blocks: comparisons, requests to run
+//! on success, and requests to run on failure.
 //!
 //! An empty line ends each block, and two in a row leave a block empty. Words are parsed as in
-//! etcdctl 3.4 and 3.5, but input that etcdctl silently ignores is an error here: extra words, an
-//! unclosed quote, and lines after the last block.
+//! etcdctl 3.4 and 3.5. etcdctl silently ignores extra words, an unclosed quote, and lines after
+//! the last block; this parser rejects them.
 
 use protocol::{Condition, KeyRange, Operation, Order, Property, Relation, Scan};
 
@@ -28,8 +29,9 @@ pub(super) struct Script<'a, L> {
 }
 
 impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
-    /// Parses the compares, success requests and failure requests without reading further input.
-    /// `prompt` is called with the prompt text before each of these blocks.
+    /// Parses the script's three blocks: comparisons, success requests and failure requests. Reads
+    /// no input beyond the third block. Before each block, calls `prompt` with that block's prompt
+    /// text.
     pub(super) fn read(&mut self, mut prompt: impl FnMut(&str)) -> Result<Operation, Failure> {
         let [compares, success, failure] = BLOCKS;
         prompt(compares);
@@ -50,7 +52,7 @@ impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
         Ok(Operation::If { conditions, then, otherwise })
     }
 
-    /// Fails if any input follows the last block, the failure requests.
+    /// Fails if any input follows the script's third and last block.
     pub(super) fn end(&mut self) -> Result<(), Failure> {
         let rest = self.block(|line| {
             Err(line.expected("nothing after the third block (each empty line ends a block)"))
@@ -80,7 +82,7 @@ impl<L: Iterator<Item = Result<String, Failure>>> Script<'_, L> {
     }
 }
 
-/// Parses a compare, such as `mod("key") > "0"`.
+/// Parses one line of the comparison block, such as `mod("key") > "0"`.
 fn compare(line: &mut Line<'_>) -> Result<Condition, SyntaxError> {
     let unknown = line.expected(COMPARES);
     let property = match line.take_while(|letter| letter.is_ascii_alphabetic()) {
@@ -172,8 +174,8 @@ fn delete(line: &mut Line<'_>) -> Result<KeyRange, SyntaxError> {
     selection.range(line, &words)
 }
 
-/// Returns the positional words of a request, and passes each option to `option` with the rest of
-/// the line. `--` ends the options.
+/// Returns the positional arguments of a request. For each option, calls `option` with the option
+/// and the rest of the line. `--` ends the options.
 fn words(
     line: &mut Line<'_>,
     mut option: impl FnMut(&Word, &mut Line<'_>) -> Result<(), SyntaxError>,
@@ -295,8 +297,8 @@ mod tests {
         assert_eq!((then, otherwise), (vec![], vec![Operation::get("k")]));
     }
 
-    /// Regression test: two empty lines before the requests put them in the failure block, so the
-    /// command printed SUCCESS without doing anything.
+    /// Regression test: with two empty lines before the requests, the parser put the requests in
+    /// the failure block. The command then printed SUCCESS without doing anything.
     #[test]
     fn unreachable_failure_block_is_rejected() {
         assert!(read("\n\nput k v").unwrap_err().contains("success block is empty"));

@@ -26,8 +26,8 @@ const DIRECTORY: &str = "holdfast-report";
 /// A setting whose name contains one of these words is left out of the archive.
 const SECRETS: [&str; 3] = ["password", "secret", "token"];
 
-/// The text that the archive shows instead of an error in the connection settings. The real error
-/// may quote a line of `contexts.toml`.
+/// The archive shows this text if the connection settings are invalid. The real error is withheld,
+/// because it may quote a line of `contexts.toml`.
 const CANNOT_CONNECT: &str = "the connection settings are invalid; `holdfast status` shows why";
 
 const ABOUT: &str = "\

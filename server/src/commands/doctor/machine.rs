@@ -20,7 +20,7 @@ use super::write_latency::{Measurement, measure, nearest_existing_dir};
 /// A median write latency at or above this value suggests a spinning disk or network storage.
 const SLOW_US: u64 = 10_000;
 
-/// The locked memory that the `io_uring` queues need before Linux 5.12.
+/// The locked-memory limit in bytes that `io_uring` needs on kernels before Linux 5.12.
 const MEMLOCK_BYTES_MIN: u64 = 8 << 20;
 
 /// The expected maximum size of the log, in checkpoint intervals. The log is retained across two
@@ -65,8 +65,9 @@ fn file_system(dir: &Path) -> Finding {
     Finding::ok("medium", text)
 }
 
-/// Describes a mount without user names or credentials, which network file systems show in their
-/// source and options. Reports are shared with other people.
+/// Describes a mount for the `doctor` report. Omits user names and credentials, because users share
+/// the report with other people. Network file systems can show both in the mount's source and
+/// options.
 fn describe_mount(mount: &Mount) -> String {
     let is_safe = |option: &&str| match option.split_once('=') {
         None => true,
@@ -152,8 +153,8 @@ pub(super) fn limits(config: &NodeConfig) -> Vec<Finding> {
     vec![files, memlock]
 }
 
-/// Compares the free space, plus the space that the node already uses, with what the configuration
-/// needs.
+/// Checks that the disk has enough space for this configuration. The space that the node already
+/// uses counts as available.
 pub(super) fn space(config: &NodeConfig) -> Finding {
     let dir = nearest_existing_dir(&config.data);
     let free = match statvfs(&dir) {

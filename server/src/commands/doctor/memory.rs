@@ -1,4 +1,5 @@
-//! Compares the cgroup memory limit with what the settings allow a node to use.
+//! Checks that the cgroup memory limit covers the most memory that a node can use with its
+//! settings.
 
 use std::fs;
 use std::path::Path;
@@ -7,8 +8,9 @@ use node::config::NodeConfig;
 
 use super::finding::Finding;
 
-/// The memory that a node needs besides its configurable buffers and its keys: the 768 MiB that the
-/// documentation's sizing guide gives, less the default sizes of the node's two caches.
+/// A node's fixed memory need, excluding its configurable buffers and its keys. The sizing guide in
+/// the documentation gives 768 MiB. This value is that figure minus the default sizes of the node's
+/// two caches.
 const BASE_BYTES: u64 = 480 << 20;
 
 /// Checks the cgroup memory limit of this process. A node that runs as a service may have a
@@ -36,7 +38,8 @@ fn grade_limit(config: &NodeConfig, limit: Option<u64>) -> Finding {
     finding.with_metric("needed_bytes", needed).with_metric("limit_bytes", limit)
 }
 
-/// The lowest limit of the process's cgroup and its ancestors, in cgroup v2 or v1.
+/// Returns the lowest memory limit in bytes of this process's cgroup and its ancestors, or `None`
+/// if there is no limit. Supports cgroup v1 and v2.
 fn limit(cgroups: &str, root: &Path) -> Option<u64> {
     /// cgroup v1 reports a number near `i64::MAX` for no limit.
     const UNLIMITED: u64 = 1 << 62;

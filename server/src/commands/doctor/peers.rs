@@ -75,8 +75,8 @@ pub(super) async fn clocks(cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
-/// Reports a lower bound on the clock skew: the node read its clock at some point during the
-/// request's round trip.
+/// Reports the clock skew between a node and this machine. The result is a lower bound, because the
+/// node may have read its clock at any point during the request's round trip.
 fn difference(endpoint: &str, clock_ms: Option<u64>, sent_ms: u64, round_trip_ms: u64) -> Finding {
     let Some(clock_ms) = clock_ms else {
         return Finding::ok(

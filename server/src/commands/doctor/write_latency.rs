@@ -16,8 +16,8 @@ use support::clock::Clock;
 const BLOCK_BYTES: usize = 4096;
 const WRITES: usize = 400;
 
-/// Time limit of the latency measurement. A disk that needs this long for the test writes has
-/// already proved slow.
+/// Time limit of the latency measurement. If the test writes take longer, the disk is clearly slow
+/// and more samples are not needed.
 const TIME_MAX: Micros = Micros(3_000_000);
 
 /// Name prefix of the temporary directories that hold the test file.
@@ -108,8 +108,8 @@ impl Device {
     }
 }
 
-/// Removes the test files, and their directories, that killed `doctor` runs left behind. No other
-/// file is removed.
+/// Removes the test files and directories of earlier `doctor` runs that were killed. Removes no
+/// other file.
 fn remove_leftovers(dir: &Path) {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let ours = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));

@@ -126,8 +126,9 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
     Report { plain, json: json!({ "node": meta.node, "old_log": kept }) }.print(args.output)
 }
 
-/// Moves the old log to a backup directory and returns its path. Returns `None` if there is no log,
-/// or if `--force` allows discarding it for lack of space.
+/// Moves the node's old log to a backup directory, and returns that directory's path. Returns
+/// `None` if there is no log. Also returns `None` if there is no space to keep the log and
+/// `--force` allows discarding it.
 fn preserve(args: &RebuildArgs) -> Result<Option<PathBuf>, Failure> {
     let dir = args.dir.display();
     let failed = |error| Failure::failed(format!("cannot move the old log in {dir}: {error}"));

@@ -28,8 +28,9 @@ struct Owner {
 }
 
 impl OwnerArgs {
-    /// Switches to the owner of the data directory when running as root. Fails for any other user
-    /// who is not the owner.
+    /// Makes sure that new files will belong to the owner of the data directory `dir`. If this
+    /// process runs as root, it switches to that owner. Any other user must already be the owner,
+    /// unless root owns the directory. `--as-current-user` skips all of this.
     ///
     /// The switch applies to the calling thread and to the threads that it starts afterwards.
     pub(super) fn act_as_owner(self, dir: &Path) -> Result<(), Failure> {
@@ -59,18 +60,18 @@ impl OwnerArgs {
 }
 
 impl Owner {
-    /// Returns the owner of `META`, or of the directory if root owns `META`. `META` takes
-    /// precedence, because a volume's top directory often belongs to root and is writable for the
-    /// node's group.
+    /// Determines which user runs the node whose data directory is `dir`. This is the owner of the
+    /// `META` file, or the owner of the directory if root owns `META`. The file takes precedence,
+    /// because a volume's top directory often belongs to root and is writable for the node's group.
     fn of(dir: &Path) -> io::Result<Owner> {
         let meta = fs::metadata(dir.join("META"))?;
         let file = if meta.uid() == 0 { fs::metadata(dir)? } else { meta };
         Ok(Owner { uid: Uid::from_raw(file.uid()), gid: Gid::from_raw(file.gid()) })
     }
 
-    /// Sets this thread's effective user and group ids, so that new files belong to the owner.
-    /// Root's capabilities are kept, because the owner may be unable to traverse the path, as with
-    /// systemd's `DynamicUser=` or a container's volume.
+    /// Sets this thread's effective user and group ids, so that new files belong to this owner. The
+    /// thread keeps root's capabilities, because the owner may lack permission to traverse the
+    /// path. That happens with systemd's `DynamicUser=` and with container volumes.
     fn assume(self) -> io::Result<()> {
         let held = capabilities(None)?;
         set_thread_res_gid(None, self.gid, None)?;

@@ -1,9 +1,10 @@
-//! Checks that another node has a complete copy of the data before a stopped node's data is
-//! discarded.
+//! Checks that another node has a complete copy of the data, before `member rebuild` discards a
+//! stopped node's data.
 //!
-//! The leader has every committed entry. Data that is corrupt on the peers may be intact only on
-//! the stopped node, so at least one peer should be up to date and report no corruption. This is
-//! evidence, not proof: a scrubber reports only what it has found since its node started.
+//! The leader has every committed entry, but its copy may be corrupt. The stopped node may then
+//! hold the only intact copy. At least one peer should therefore be up to date and report no
+//! corruption. This is evidence, not proof: a node reports only the corruption that it has found
+//! since it started.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,8 +25,8 @@ pub(super) enum Verdict {
     NoResponse,
     /// There is no leader, so no node is known to have all committed data.
     NoLeader,
-    /// These nodes, including the leader, report corruption, and no other node has all committed
-    /// data.
+    /// Every up-to-date node reports corruption, including the leader. Holds the ids of all
+    /// responding nodes that report corruption.
     Corrupt(Vec<u64>),
 }
 
@@ -47,8 +48,9 @@ pub(super) async fn check(
     }
 }
 
-/// Fetches the status of every reachable node. The leader is queried first, so that a caught-up
-/// follower has applied the leader's reported commit index by the time it is queried.
+/// Fetches the status of every reachable node, starting with the leader. The order matters: a
+/// caught-up follower that is queried later has already applied the commit index that the leader
+/// reported.
 async fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
     let mut nodes = find(cluster).await;
     nodes.sort_by_key(|(_, role)| *role != Role::Leader);

@@ -16,7 +16,8 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 pub(super) struct Progress {
     node: u64,
     bar: ProgressBar,
-    /// When to warn that the node is unreachable; `None` after the warning, until it reconnects.
+    /// The time at which to warn that the node is unreachable. `None` once the warning has been
+    /// printed, until the node reconnects.
     warn_at: Option<Instant>,
 }
 

@@ -1,7 +1,9 @@
-//! Checks that the reachable voters can still elect and commit after a change.
+//! Checks that the reachable voters can still elect a leader and commit after a membership, quorum
+//! or leadership change.
 //!
-//! The checks run in the command, on the leader's member list, so that `--force` can skip them and
-//! they also work against older nodes. The leader itself checks removals.
+//! The checks run on the client side, using the leader's member list. That lets `--force` skip
+//! them, and makes them work against older nodes. Member removals are checked by the leader
+//! instead.
 
 use std::time::Duration;
 
@@ -13,7 +15,8 @@ use tokio::time::Instant;
 
 use super::{member, wait};
 
-/// How long a voter that has just started is given to connect to the leader.
+/// How long to wait for missing voters before rejecting a change. A voter that has just started
+/// needs time to connect to the leader.
 const CONNECT_GRACE: Duration = Duration::from_secs(1);
 
 /// The `--force` flag that skips the reachability check.
@@ -37,7 +40,7 @@ pub(super) struct ForcePromotionArgs {
 /// A change that requires enough reachable voters.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
-    /// Sets the election quorum; 0 is a majority.
+    /// Sets the election quorum to the given number of votes. 0 selects a majority.
     Quorum(u8),
     /// Promotes the given node to a voter.
     Vote(u64),
@@ -46,7 +49,8 @@ pub(super) enum Change {
 }
 
 impl ForceArgs {
-    /// Rejects a change after which the reachable voters could not elect or commit.
+    /// Fails if the reachable voters could not elect a leader or commit after `change`. `--force`
+    /// skips the check.
     pub(super) async fn check(self, client: &Client, change: Change) -> Result<(), Failure> {
         if self.force {
             return Ok(());
@@ -65,8 +69,8 @@ impl ForceArgs {
 }
 
 impl ForcePromotionArgs {
-    /// Rejects a promotion after which the reachable voters could not elect or commit. With
-    /// `--force`, warns that the command will wait instead.
+    /// Fails if the reachable voters could not elect a leader or commit after `node` becomes a
+    /// voter. With `--force`, only warns that the command will wait for enough voters.
     pub(super) async fn check(self, client: &Client, node: u64) -> Result<(), Failure> {
         let change = Change::Vote(node);
         if !self.force {
@@ -82,8 +86,9 @@ impl ForcePromotionArgs {
     }
 }
 
-/// Describes the unreachable voters if too few would remain after `change`. Also returns `None` for
-/// a change that the leader will reject as invalid, or that changes nothing.
+/// Checks whether enough voters would be reachable after `change`. If too few would be, returns an
+/// error message that names the unreachable voters. Returns `None` otherwise, and also if the
+/// change is invalid or has no effect; the leader rejects invalid changes itself.
 fn shortfall(members: &Members, change: Change) -> Option<String> {
     let voters: Vec<&MemberStatus> =
         members.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
@@ -120,7 +125,8 @@ fn shortfall(members: &Members, change: Change) -> Option<String> {
     })
 }
 
-/// The quorums that `member quorum` would set, if `election` is valid for this number of voters.
+/// Returns the election and commit quorums that `member quorum` would set. Returns `None` if
+/// `election` is invalid for this number of voters.
 fn quorums_for(election: u8, voters: usize) -> Option<Quorums> {
     match usize::from(election) {
         0 => Some(Quorums::majority(voters)),
@@ -129,7 +135,8 @@ fn quorums_for(election: u8, voters: usize) -> Option<Quorums> {
     }
 }
 
-/// Explains the risk if fewer than a majority of the voters commit a write.
+/// Returns a warning about possible data loss if the commit quorum is smaller than a majority of
+/// the voters.
 pub(super) fn minority_commit_warning(members: &Members) -> Option<String> {
     let voters = members.members.iter().filter(|member| member.role == MemberRole::Voter).count();
     let Members { election_quorum, commit_quorum, .. } = members;

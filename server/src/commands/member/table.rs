@@ -15,7 +15,8 @@ pub(super) fn table(members: &Members) -> String {
     let quorums =
         format!("election quorum: {election_quorum}, commit quorum: {commit_quorum}{change}\n");
     let waiting = members.waiting.iter().map(|node| {
-        // A joining node that reuses a member's id replaces that member, which has lost its disk.
+        // A waiting node with the id of an existing member is a replacement for that member, which
+        // has lost its disk.
         let is_taken = members.members.iter().any(|member| member.peer.node == *node);
         let how = if is_taken { "replace" } else { "add" };
         format!("node {node} is waiting to join; run: holdfast member {how} {node}\n")

@@ -1,5 +1,5 @@
-//! `holdfast wal dump`: prints the checkpoints and log segments of a data directory, with each
-//! segment's frames (one per durable write) and their records.
+//! `holdfast wal dump`: prints the checkpoints and log segments of a data directory. For each
+//! segment, it prints the frames (one per durable write) and the records in each frame.
 
 use std::ops::ControlFlow;
 

@@ -87,8 +87,8 @@ fn describe_range_end(start: &[u8], end: Option<&[u8]>) -> Option<String> {
     }
 }
 
-/// Returns the condition, `then` and `else` lists of an `if` operation, omitting empty ones. Other
-/// operations have no lists.
+/// Returns the nested lists of an `if` operation: its conditions, its `then` branch and its `else`
+/// branch. Omits empty lists. Returns nothing for other operations.
 fn lists<'a>(operation: &Operation<'a>) -> impl Iterator<Item = (&'static str, Operations<'a>)> {
     let lists = match *operation {
         Operation::If { conditions, then, otherwise } => {
@@ -105,8 +105,8 @@ fn lists<'a>(operation: &Operation<'a>) -> impl Iterator<Item = (&'static str, O
     lists.into_iter().filter(|(_, list)| !list.as_bytes().is_empty())
 }
 
-/// Appends a line for each operation, with the lists of an `if` indented below it. `base` is the
-/// file offset of the entry.
+/// Appends one line per operation to `out`. The conditions and branches of an `if` are indented
+/// below it. `base` is the file offset of the log entry that contains the transaction.
 pub(super) fn lines(operations: Operations<'_>, base: u64, depth: usize, out: &mut Vec<String>) {
     for LocatedOperation { operation, key_offset, .. } in operations.iter() {
         let Summary { name, key, value_bytes, detail } = Summary::of(&operation);
@@ -122,7 +122,8 @@ pub(super) fn lines(operations: Operations<'_>, base: u64, depth: usize, out: &m
     }
 }
 
-/// Converts the operations to a JSON array. `base` is the file offset of the entry.
+/// Converts the operations to a JSON array. `base` is the file offset of the log entry that
+/// contains the transaction.
 pub(super) fn objects(operations: Operations<'_>, base: u64) -> Value {
     let object = |placed: LocatedOperation<'_>| {
         let Summary { name, key, value_bytes, detail } = Summary::of(&placed.operation);

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::{CommonArgs, InspectedDir, State, kind_name};
 
-/// The advice for a corrupt log. It is conditional, because repair needs peers and only a running
-/// node knows whether it has any.
+/// The advice printed for a corrupt log. The text starts with "if the node has peers", because
+/// repair needs peers and this offline check does not know whether any exist.
 const REPAIR_ADVICE: &str = "\
 if the node has peers, start it first: it repairs corrupt data from them where possible; if it \
 does not start, run `holdfast member rebuild`";

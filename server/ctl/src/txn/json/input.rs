@@ -23,7 +23,8 @@ pub(super) struct JsonValue<'a> {
 pub(super) struct Fields<'a> {
     input: JsonValue<'a>,
     object: &'a Map<String, Value>,
-    /// The field names looked up so far, which errors list as alternatives.
+    /// The field names that the parser has looked up so far. The error for a missing field lists
+    /// these names as alternatives.
     known: Vec<&'static str>,
     taken: Vec<String>,
 }
@@ -42,7 +43,8 @@ impl<'a> JsonValue<'a> {
         JsonValue { name, path: String::new(), value }
     }
 
-    /// Builds a parse error at this value that states what was expected instead.
+    /// Builds a parse error for this value. The message gives the value's location, the value, and
+    /// `expectation`.
     pub(super) fn expected(&self, expectation: &str) -> Failure {
         let input = format!("{}: {}", self.name, self.path_or_dot());
         expected(&input, &format!("`{}`", self.value), expectation)
@@ -116,7 +118,8 @@ impl<'a> Fields<'a> {
         self.take(name).ok_or_else(|| self.missing_field_error())
     }
 
-    /// Consumes a binary field, stored as text under `name` or as hex under `name_hex`.
+    /// Consumes a field that holds bytes. The field is either `name` with a text value, or `name`
+    /// plus the suffix `_hex` with hex digits.
     pub(super) fn take_bytes(&mut self, name: &'static str) -> Option<(JsonValue<'a>, Encoding)> {
         let text = self.take(name).map(|input| (input, Encoding::Text));
         text.or_else(|| self.find(format!("{name}_hex")).map(|input| (input, Encoding::Hex)))

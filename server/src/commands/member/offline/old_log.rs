@@ -1,5 +1,5 @@
-//! Preserves the old log of a rebuilt node until the operator deletes it. That log may hold the
-//! only intact copy of data whose corruption the peers have not detected yet.
+//! Preserves the old log of a rebuilt node until the operator deletes it. The peers may have
+//! undetected corruption, and the old log may then hold the only intact copy of the data.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -38,9 +38,9 @@ impl OldLog<'_> {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize) >= self.bytes)
     }
 
-    /// Moves the log into a new subdirectory together with a copy of `META`, which makes that
-    /// subdirectory a complete data directory. If the move is interrupted, the node refuses to
-    /// start and the command can be run again.
+    /// Moves the log into a new subdirectory, and returns that subdirectory's path. Also copies
+    /// `META` there, which makes the subdirectory a complete data directory. If the move is
+    /// interrupted, the node refuses to start and `member rebuild` can be run again.
     ///
     /// The caller must hold the lock on the data directory.
     #[expect(clippy::disallowed_methods, reason = "both directories are synced after the renames")]
@@ -77,7 +77,8 @@ fn make_next(dir: &Path) -> io::Result<PathBuf> {
 mod tests {
     use super::*;
 
-    /// Every old log is kept, because a peer that reports no corruption may still have some.
+    /// A second rebuild must not overwrite the log that the first one kept. The peers may have
+    /// corruption that they have not detected yet.
     #[test]
     fn each_old_log_is_preserved_in_a_new_directory() {
         let dir = tempfile::tempdir().unwrap();
