@@ -40,8 +40,8 @@ pub enum Caller {
     Nobody,
     /// The administrator, authenticated by certificate.
     Administrator,
-    /// A named user. The identity lasts only while the password, token or certificate name that the
-    /// user logged in with is valid.
+    /// A named user. The user logged in with a password, token or certificate name, and stays
+    /// authenticated only while that credential is valid.
     User {
         /// The user name.
         name: String,
@@ -112,8 +112,8 @@ impl Caller {
         access_control.user_id(name).filter(|_| is_valid).unwrap_or(0)
     }
 
-    /// Returns the credential to attach to the caller's commands, so that the state machine rejects
-    /// them once the caller's password or token is revoked.
+    /// Returns the credential to attach to this client's commands. The state machine uses it to
+    /// reject the commands after the client's password or token is revoked.
     pub fn credential(&self) -> Credential {
         let Caller::User { name, proof } = self else { return Credential::NONE };
         match proof {
@@ -278,8 +278,8 @@ impl Authenticator {
         Ok(())
     }
 
-    /// Rejects a repeat of the last wrong password without counting it. Otherwise one job with an
-    /// outdated password would lock out the clients that have the new one.
+    /// Rejects a repeat of the last wrong password, without counting another failure. Otherwise one
+    /// job that retries an outdated password would lock out the clients with the new password.
     fn check_repeated(&self, user: &str, attempt_hash: [u8; 32]) -> Result<(), Error> {
         let is_repeated =
             self.failures.lock().get(user).is_some_and(|last| last.attempt_hash == attempt_hash);
@@ -355,8 +355,8 @@ async fn authenticate_token(
     })
 }
 
-/// Returns the retryable error for a client whose user may exist in log entries that this node has
-/// not applied yet.
+/// Returns the retryable error for a node that is still replaying its log. The client's user may be
+/// in an entry that the node has not applied yet.
 pub fn users_not_loaded() -> Error {
     let message =
         "this node has just started and has not loaded all users yet; retry, or use another node";

@@ -27,8 +27,8 @@ pub struct Authorizer {
     is_open: bool,
     /// The permissions of the client's user.
     permissions: Option<Arc<UserPermissions>>,
-    /// The value of the replica's permission-change counter when the cached permissions were last
-    /// refreshed.
+    /// The version of the cached permissions. The replica increments its own version when
+    /// permissions change, so a mismatch means that the cache must be refreshed.
     version: Option<u64>,
     /// The client's user ID; 0 if the client is anonymous or its login is no longer valid.
     user: u64,
@@ -123,9 +123,8 @@ impl Authorizer {
     #[cold]
     pub(crate) fn explain(&self, denial: Denial) -> Error {
         match (denial, self.check_user()) {
-            // The command was tagged with its user and credential before authentication was
-            // enabled, or before the cluster's feature level supported credentials. A retry carries
-            // both.
+            // The command was built before authentication was enabled, or before the cluster
+            // supported credentials, so it lacks a user or a credential. A retry will carry both.
             (Denial::Everything | Denial::Credential, Ok(())) => permissions_changed(),
             (Denial::Credential, Err(error)) => {
                 audit::rejected(self.caller.name(), format_args!("no permission to {denial}"));
@@ -179,8 +178,8 @@ impl Authorizer {
         denial.map_or(Ok(()), |denial| Err(self.deny(denial)))
     }
 
-    /// Checks for the administrator permission, for requests that the state machine does not check
-    /// again.
+    /// Checks that the client is an administrator. Use this for requests that the state machine
+    /// does not check again.
     pub fn check_admin(&self) -> Result<(), Error> {
         if self.is_replaying { Err(users_not_loaded()) } else { self.check(&Permission::ADMIN) }
     }

@@ -12,8 +12,8 @@ pub(crate) const SMALL_BYTES: usize = 64 << 10;
 /// Estimated memory of an idle connection.
 const CONNECTION_BYTES: u64 = 16 << 10;
 
-/// Smallest change in a connection's memory use that is added to the node-wide counter. Smaller
-/// changes are skipped to limit contention.
+/// A connection updates the node-wide memory counter only when its usage has changed by at least
+/// this many bytes. This limits contention on the counter.
 const GRANULARITY_BYTES: u64 = 4 << 10;
 
 /// The kind of work that a request needs. Each kind has a separate limit, because read and write
@@ -46,7 +46,8 @@ pub struct Budget {
     connections: AtomicU64,
     /// Requests waiting for the replica, indexed by [`Work`].
     waiting: [AtomicU64; 2],
-    /// Requests whose replies are deferred until their clients read earlier replies.
+    /// The number of requests whose replies are deferred until the client has read its earlier
+    /// replies.
     deferred: AtomicU64,
     /// The most requests that may wait for the replica, indexed by [`Work`]. Set by
     /// [`admission`](super::admission).
@@ -154,8 +155,8 @@ impl BudgetShare {
         self.budget.requests()
     }
 
-    /// Returns whether the node's queue for `work` is full, given that `waiting` requests of this
-    /// connection are in it.
+    /// Returns true if the node has reached its limit on queued reads or writes, as selected by
+    /// `work`. `waiting` is this connection's current number of such requests.
     pub(crate) fn is_queue_full(&self, work: Work, waiting: usize) -> bool {
         let others = self.budget.waiting(work).saturating_sub(self.waiting[work as usize]);
         let limit = self.budget.waiting_max[work as usize].load(Ordering::Relaxed);

@@ -1,4 +1,5 @@
-//! The table of a replica's client connections, and what the replica publishes to all of them.
+//! The table of a replica's client connections. The replica also uses it to publish the leader, the
+//! term and its shutdown to all connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,7 +92,8 @@ impl Clients {
         }
     }
 
-    /// The revision up to which waiting watches have been matched; `None` if no watch is waiting.
+    /// Returns the revision up to which changes have been matched against the waiting watches, or
+    /// `None` if no watch is waiting.
     pub fn matched_revision(&self) -> Option<u64> {
         self.watches.matched_revision()
     }

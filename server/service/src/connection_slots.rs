@@ -15,8 +15,9 @@ use tokio::task::AbortHandle;
 
 use crate::counters::{ClientCounters, Rejection};
 
-/// Maximum number of connections accepted over the connection limit, so that they can authenticate
-/// or receive an error. When this number is reached too, the oldest of them is evicted.
+/// Maximum number of extra connections beyond the connection limit. They are accepted so that they
+/// can authenticate or receive an error. Beyond this number, the oldest extra connection is
+/// evicted.
 const OVERFLOW_MAX: usize = 64;
 
 /// How far a connection has authenticated. Lower classes are evicted first.
@@ -93,8 +94,9 @@ impl ConnectionSlots {
     ) where
         Served: Future<Output = ()> + Send + 'static,
     {
-        // The task gets its slot only after the table is unlocked. A runtime that is shutting down
-        // drops the task immediately, and dropping the slot locks the table.
+        // Send the connection slot to the task only after unlocking the table, to avoid a deadlock.
+        // During shutdown the runtime drops the task immediately, and dropping a slot locks the
+        // table.
         let (sender, receiver) = oneshot::channel();
         let task = tokio::spawn(async move {
             if let Ok(slot) = receiver.await {

@@ -1,7 +1,7 @@
-//! The request logic of one connection, for any protocol: operations and the replica's answers come
-//! in, and replies and requests to the replica go out.
+//! The protocol-independent request logic of one connection. Its inputs are the client's operations
+//! and the replica's answers. Its outputs are replies to the client and requests to the replica.
 //!
-//! It performs no I/O and reads no clock, so the simulator runs it unchanged.
+//! The dispatcher performs no I/O and reads no clock, so the simulator runs it unchanged.
 //!
 //! Its memory is bounded. Requests in flight are limited by the node's
 //! [`Limits`](protocol::Limits), and unread output by `UNWRITTEN_BYTES_MAX` plus one reply. The
@@ -41,9 +41,11 @@ mod tests;
 mod watch_output;
 mod watches;
 
-/// While more output than this is unread, the connection accepts no operation and answers no read.
+/// Limit on the output that a client has not read yet. At this limit, the connection stops
+/// accepting operations and answering reads.
 const UNWRITTEN_BYTES_MAX: usize = 4 << 20;
-/// When a client that was rejected for lack of capacity may retry, in milliseconds.
+/// The retry delay, in milliseconds, that is suggested to a client when the node lacks capacity for
+/// its request.
 pub(crate) const RETRY_AFTER_MS: u32 = 100;
 /// When a batch of requests has at least this many bytes, its commands are encoded into shared
 /// buffers instead of one allocation each.
@@ -71,12 +73,13 @@ pub struct Dispatcher<S> {
     closing: Closing,
     out: Outlet<S>,
     share: BudgetShare,
-    /// The memory that the front end holds for requests that it has not submitted yet.
+    /// The bytes of client input that the protocol front end has buffered but not submitted yet.
     input_bytes: usize,
     inflight: Inflight,
     /// The buffer into which the next command is encoded.
     commands: BytesMut,
-    /// Whether `commands` was sized for a batch, and must be freed after it.
+    /// Whether the `commands` buffer was enlarged for a batch of requests. If so, the next flush
+    /// frees the buffer.
     is_batch: bool,
     /// Requests to the replica that the next flush sends.
     inputs: Vec<Input>,
@@ -84,7 +87,8 @@ pub struct Dispatcher<S> {
     messages: Messages,
     /// Linearizable reads submitted since the last flush. They share one read-index confirmation.
     unconfirmed: Vec<Read>,
-    /// Reads that may be answered from the state once there is room for their replies.
+    /// Read requests that are ready to be answered from the state. They wait for room in the output
+    /// buffer.
     confirmed: Confirmed,
     /// The memory reserved for values that are being read from disk.
     fetching_bytes: usize,
@@ -92,8 +96,8 @@ pub struct Dispatcher<S> {
     is_unfinished: bool,
     cursors: Cursors,
     watch_output: WatchOutput,
-    /// The sessions that have a keep-alive in flight, each with whether the client has requested
-    /// another keep-alive since.
+    /// The sessions with a keep-alive in flight. The value is true if the client has requested
+    /// another keep-alive in the meantime.
     touched: BTreeMap<u64, bool>,
 }
 
@@ -104,7 +108,8 @@ pub(crate) struct Load {
     pub(crate) waits: bool,
     /// The size of the connection's requests and unread replies.
     pub(crate) bytes: usize,
-    /// Whether the connection has more work pending than one request or one step of a read.
+    /// Whether the connection has a backlog: several pending requests, or a read that needs more
+    /// steps.
     pub(crate) has_more: bool,
     /// The requests in flight on all connections.
     pub(crate) requests: u64,
@@ -180,9 +185,11 @@ impl<S: ReplySink> Dispatcher<S> {
         Arc::clone(&self.registration.queue)
     }
 
-    /// Whether the connection accepts another operation. Blocking lock acquires and waiting watches
-    /// do not count toward the limit. Otherwise a client with many of them could not send the lock
-    /// release that they wait for.
+    /// Returns true if the connection can accept another operation.
+    ///
+    /// Blocking lock acquisitions and waiting watches do not count toward the in-flight limit.
+    /// Otherwise they could fill the limit and keep the client from sending the lock release that
+    /// would unblock them.
     #[inline]
     pub fn has_capacity(&self) -> bool {
         let limits = &self.service.limits;
@@ -222,8 +229,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Does what [`Dispatcher::submit_in`] does for a request of the native frame type `kind`,
-    /// without first moving the request into an [`Op`].
+    /// Submits a request of the native protocol; `kind` is its frame type. Equivalent to
+    /// [`Dispatcher::submit_in`], but avoids moving the request into an [`Op`].
     #[inline]
     pub(crate) fn submit_request(&mut self, envelope: Envelope, kind: u8, request: Request) {
         if self.out.sequencer.is_some() {
@@ -244,8 +251,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Replies with an error to a request that the front end could not decode, and counts it under
-    /// the native frame type `kind`.
+    /// Replies with `error` to a request that the front end could not decode or admit. The metrics
+    /// count the failure under `kind`, the request's type in the native protocol.
     pub(crate) fn reject_frame(&mut self, id: u64, kind: u8, error: Error) {
         if kind == kind::WATCH_OPEN {
             // The client treats an error with the ID of a watch stream as the end of that stream,
@@ -311,14 +318,14 @@ impl<S: ReplySink> Dispatcher<S> {
         self.is_unfinished
     }
 
-    /// Whether reads or watches can be answered right away by [`Dispatcher::process`].
+    /// Returns true if [`Dispatcher::process`] can answer a read or serve a watch right now.
     #[inline]
     pub fn has_ready_work(&self) -> bool {
         self.may_answer_read() || self.may_serve_watch()
     }
 
-    /// Reports the connection's memory and load to the node's budget. `input_bytes` is what the
-    /// front end holds for requests that it has not submitted yet.
+    /// Reports the connection's memory use and load to the node's budget. `input_bytes` is the size
+    /// of the client input that the front end has buffered but not submitted yet.
     pub fn account(&mut self, input_bytes: usize) {
         self.input_bytes = input_bytes;
         let requests = self.inflight.held_bytes() + self.confirmed.bytes + self.out.held_ops().1;
@@ -332,7 +339,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.watch_output.observe(self.out.sink.unwritten_bytes());
     }
 
-    /// The number of unanswered operations, without streams and waiting long polls.
+    /// Returns the number of unanswered operations. Watch streams and long polls that wait for
+    /// changes are not counted.
     pub fn requests(&self) -> usize {
         let waiting = self.inflight.waiting - self.inflight.waiting_watches;
         self.inflight.requests + waiting + self.queued_requests() + self.out.held_ops().0
@@ -344,9 +352,9 @@ impl<S: ReplySink> Dispatcher<S> {
         self.is_logged_out && self.requests() == 0
     }
 
-    /// Handles a stop or failure of the replica. Watches report their progress and then fail, and
-    /// requests that certainly had no effect fail. Linearizable reads that are already confirmed
-    /// are still answered by [`Dispatcher::process`].
+    /// Handles a stop or failure of the replica. Each watch reports its progress and then fails. A
+    /// pending request fails if it certainly had no effect. [`Dispatcher::process`] still answers
+    /// the linearizable reads that are already confirmed.
     pub fn close(&mut self, closing: Closing) {
         assert_ne!(closing, Closing::No);
         self.receive();
@@ -355,7 +363,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.fail_outstanding();
     }
 
-    /// Whether the connection was [closed](Dispatcher::close) and will produce no more output.
+    /// Returns true if the connection was [closed](Dispatcher::close) and will produce no more
+    /// output.
     pub fn is_drained(&self) -> bool {
         self.closing != Closing::No && self.confirmed.is_empty()
     }
@@ -387,8 +396,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.start_request(pending, IfNotLeader::Relay, Request::SessionKeepAlive { session });
     }
 
-    /// Releases the replies of a FIFO connection that are next in order, and starts the operations
-    /// that waited for them. Returns whether anything happened.
+    /// Advances a FIFO connection: sends the replies that are next in order, then starts the
+    /// operations that were waiting for those replies. Returns true if it made progress.
     fn advance_sequence(&mut self) -> bool {
         // Once the replica has stopped, a flush fails the pending requests, which produces replies
         // to release below.
@@ -458,14 +467,15 @@ impl<S: ReplySink> Dispatcher<S> {
         requests.done(self.registration.client.0, pending.kind, pending.since);
     }
 
-    /// The size of the output that the client has not read, including replies that wait for values
-    /// from disk.
+    /// Returns the size of the output that the client has not read yet. Replies that still need
+    /// values from disk are included.
     fn unwritten_bytes(&self) -> usize {
         self.out.unwritten_bytes() + self.fetching_bytes
     }
 
-    /// Whether the unread output is below its limit. Small output is below either limit, so the
-    /// common case does not read the node's shared budget.
+    /// Returns true if the client's unread output is below its limit. The limit depends on the
+    /// node's free memory, but is at least `SMALL_BYTES`. Small output therefore skips the check of
+    /// the shared budget.
     #[inline]
     fn has_output_room(&self) -> bool {
         let bytes = self.unwritten_bytes();
@@ -476,8 +486,8 @@ impl<S: ReplySink> Dispatcher<S> {
         if self.share.is_nearly_full() { SMALL_BYTES } else { UNWRITTEN_BYTES_MAX }
     }
 
-    /// Whether the node has so many reads or writes queued, as `work` selects, that another one
-    /// would wait too long.
+    /// Returns true if the node's queue is full, so that another request would wait too long.
+    /// `work` selects the read queue or the write queue.
     fn is_overloaded(&self, work: Work) -> bool {
         let waiting = match work {
             Work::Read => self.inflight.reads + self.unconfirmed.len(),
@@ -486,7 +496,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.share.is_queue_full(work, waiting)
     }
 
-    /// Fails if the connection has no room for another request that may wait indefinitely.
+    /// Fails if the connection has reached its limit on blocking lock acquisitions and waiting
+    /// watches. `bytes` is the size of the new request.
     fn check_waiting(&self, bytes: u64) -> Result<(), Error> {
         let (limits, waiting) = (&self.service.limits, self.inflight.waiting);
         if waiting < limits.inflight_requests_max as usize

@@ -19,9 +19,9 @@ use crate::service::Service;
 
 /// One client connection. Dropping it ends its watch streams, but not its sessions.
 ///
-/// Operations make progress only while [`Handle::next`] is being polled. A front end stops reading
-/// from its client while [`Handle::has_capacity`] is false, and stops calling `next` while its
-/// client does not read.
+/// Operations make progress only while [`Handle::next`] is being polled. A front end applies
+/// backpressure in two ways. It stops reading from its client while [`Handle::has_capacity`] is
+/// false. It stops calling `next` while the client is not reading its output.
 pub struct Handle {
     dispatcher: Dispatcher<OutputQueue>,
     closing: watch::Receiver<Closing>,
@@ -132,8 +132,8 @@ impl Handle {
         Ok(sessions.collect())
     }
 
-    /// Lists the ranges that watches on this node wait for, each with its number of watches.
-    /// Requires administrator permissions.
+    /// Lists the key ranges of the waiting watches on this node, with the number of watches on each
+    /// range. Requires administrator permissions.
     pub fn watched_ranges(&mut self) -> Result<Vec<(KeyRange, usize)>, Error> {
         self.dispatcher.check_admin()?;
         Ok(self.dispatcher.service().clients.watches.ranges())

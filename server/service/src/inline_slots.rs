@@ -1,16 +1,16 @@
-//! Permits (inline slots) that let a few connections of the native protocol run on the replica's
-//! thread.
+//! A small pool of permits, called inline slots. A native-protocol connection that holds one may
+//! run on the replica's thread.
 //!
-//! A client that sends one small request at a time mostly waits for threads to wake up. On the
-//! replica's thread, its requests and replies need no wake-up.
+//! For a client that sends one small request at a time, thread wake-ups dominate the latency.
+//! Running the connection on the replica's thread avoids those wake-ups.
 
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The number of connections that may run on the replica's thread. While a node has more requests
-/// in flight than this, no connection runs there.
+/// The maximum number of connections that may run on the replica's thread. If the node has more
+/// requests in flight than this, all connections run on the I/O threads.
 pub(crate) const INLINE_SLOTS: u8 = 4;
 
 /// The permits that let connections run on one replica's thread. The default value has no permits.

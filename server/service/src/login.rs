@@ -10,13 +10,14 @@ use tokio::time::sleep;
 use crate::authenticator::{Caller, REJECTION_DELAY, permissions_changed, users_not_loaded};
 use crate::service::Service;
 
-/// How long a rejected login waits for this node to catch up with the leader.
+/// How long the node tries to catch up with the leader before it rejects a login.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 const NO_USER_NAME: &str = "the client certificate contains no user name: the name must be a subject \
     alternative name (DNS, email or URI); the common name is ignored";
 
-/// What a client has presented. The default is an anonymous client without TLS.
+/// The credentials that a client presented when it connected. The default is an anonymous client
+/// without TLS.
 #[derive(Debug, Default)]
 pub struct Credentials {
     /// A password or a token. If present, it takes precedence over the client certificate.
@@ -70,9 +71,9 @@ impl Service {
         }
     }
 
-    /// Returns the error for a credential that this node does not know. Clients do not retry
-    /// `rejection`, so it is returned only if the node is current: a lagging node may lack a user
-    /// or a token that the leader has already acknowledged.
+    /// Chooses the error for a credential that this node does not recognize. Returns `rejection`,
+    /// which clients do not retry, only if this node is up to date with the leader. Otherwise
+    /// returns a retryable error, because a lagging node may lack a new user or token.
     pub(crate) async fn confirm_rejection(&self, rejection: Error) -> Error {
         let version = || self.replica.permissions_version.load(Ordering::Acquire);
         let before = version();

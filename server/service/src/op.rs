@@ -25,8 +25,8 @@ pub enum Op {
         /// The ID of the stream.
         stream: u64,
     },
-    /// Requests a watch progress report: a linearizable revision up to which all watch streams that
-    /// this connection opened earlier have delivered their events.
+    /// Requests a watch progress report. The reply is a linearizable revision. All previously
+    /// opened watch streams of this connection have delivered their events up to that revision.
     Progress,
 }
 
@@ -36,12 +36,12 @@ pub enum Order {
     /// Operations run concurrently and are answered as they complete.
     #[default]
     Any,
-    /// Operations take effect and are answered in the order of submission, and a reply follows the
-    /// connection's events up to the reply's revision.
+    /// Operations take effect and are answered in submission order. Before each reply, the
+    /// connection delivers its watch events up to the reply's revision.
     ///
     /// Consecutive writes are pipelined, and so are consecutive linearizable reads. A write that
-    /// fails with an unknown outcome may still take effect after later operations. A blocking
-    /// acquire or a long poll holds up everything behind it.
+    /// fails with an unknown outcome may still take effect after later operations. A blocking lock
+    /// acquisition or a long poll delays all later operations.
     Fifo,
 }
 

@@ -16,8 +16,8 @@ pub enum Output {
     Reply {
         /// The ID of the operation.
         id: u64,
-        /// A revision of this node that includes everything that the reply shows. It never
-        /// decreases on a connection.
+        /// A revision that this node has applied. The reply reflects no change newer than this
+        /// revision. Within a connection, the value never decreases.
         revision: u64,
         /// The operation's response, or its error.
         result: Result<Response, Error>,
@@ -47,16 +47,15 @@ pub enum Output {
     Progress {
         /// The ID of the operation.
         id: u64,
-        /// The connection's watch streams have delivered all events up to this revision before this
-        /// output.
+        /// All watch events up to this revision were delivered earlier in this connection's output.
         revision: u64,
     },
     /// The result of one batch of [`Handle::touch`](crate::Handle::touch) calls for a session.
     KeptAlive {
         /// The ID of the session that was kept alive.
         session: u64,
-        /// The session's TTL in milliseconds, counted from the first `touch` call that this
-        /// keep-alive covers, or an error.
+        /// The session's TTL in milliseconds, or the error if the keep-alive failed. The TTL counts
+        /// from the first `touch` call in the batch.
         ttl_ms: Result<u64, Error>,
     },
     /// The connection has ended, and no other output follows. The error's `certainty` states

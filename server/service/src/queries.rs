@@ -28,8 +28,8 @@ pub use page::Fetch;
 use page::Page;
 pub use transaction::TxnRecord;
 
-/// Limit on the versions, changes and skipped keys that a query visits under one state lock: a few
-/// milliseconds of work.
+/// Limit on the work that a query does while it holds the state lock, counted in visited versions,
+/// changes and skipped keys. It amounts to a few milliseconds.
 const STEP_COST_MAX: usize = 8_192;
 
 const QUARANTINED: &str = "this node's in-memory state failed verification and is being reloaded";
@@ -327,7 +327,8 @@ enum ScanEnd {
     Exhausted,
     /// The callback declined a key because the page is full.
     Full,
-    /// The scan reached the limit on work under one state lock after this key.
+    /// The scan stopped after this key, because it had done the maximum work allowed while holding
+    /// the state lock.
     CostLimit(Vec<u8>),
 }
 

@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct WatchKey(pub(crate) u64);
 
-/// Tells a connection that one of its watches has stopped waiting in the node's watch hub and needs
-/// attention.
+/// Tells a connection that one of its waiting watches needs attention, for example because a
+/// watched key has changed.
 #[derive(Debug)]
 pub(crate) struct Wakeup {
     pub(crate) key: WatchKey,
@@ -23,17 +23,17 @@ pub(crate) struct Wakeup {
     pub(crate) reason: WakeReason,
 }
 
-/// Why the watch hub woke a waiting watch.
+/// The reason for waking a watch that was waiting for changes.
 #[derive(Debug)]
 pub(crate) enum WakeReason {
-    /// The watch may have events up to revision `until`. Watches that are woken together read up to
-    /// the same revision, so that identical watches reach the same position and share their next
-    /// page.
+    /// The watch may have events up to revision `until`. All watches woken together get the same
+    /// `until`. Identical watches therefore reach the same position and can share their next page
+    /// of events.
     Changed { until: u64 },
     /// The watch has had no events for a long time, and must report linearizable progress.
     Idle,
-    /// Compaction is approaching the position from which the client would resume, so the watch must
-    /// report its progress.
+    /// The client's resume position may soon be compacted, so the watch must report its progress to
+    /// the client.
     Compaction,
     /// This node no longer serves watches.
     Unavailable(Box<Error>),

@@ -38,7 +38,8 @@ pub enum Plan {
         room: SpaceNeed,
         /// The wait parameters, if the command is a lock acquire.
         wait: Option<AcquireWait>,
-        /// The cluster feature level that the command requires, so that every member can apply it.
+        /// The minimum cluster feature level (format version) for this command. At a lower level,
+        /// some members might be unable to apply it.
         level: u16,
         /// The operations, if the command is a transaction. They are needed to build the reply.
         operations: Option<Arc<[Operation]>>,
@@ -250,9 +251,9 @@ struct CommandWriter<'a> {
     bytes: &'a mut BytesMut,
 }
 
-/// Plans a watch. A watch that waits for changes after a position needs no read-index confirmation,
-/// because an applied change is committed. Any other watch reports the current revision, and must
-/// be linearizable.
+/// Plans a watch and chooses its consistency. A watch that waits for changes after a given position
+/// needs no read-index confirmation, because applied changes are always committed. Any other watch
+/// reports the current revision, so it must be linearizable.
 fn plan_watch(watch: &Watch) -> Plan {
     // Copy the keys: a slice would keep the whole receive buffer alive while the watch waits.
     let end = watch.range.end.as_deref().map(Bytes::copy_from_slice);
@@ -309,8 +310,8 @@ fn plan_acquire(
         protocol::Wait::Millis(wait_ms) => (Wait::Queue, wait_ms),
         protocol::Wait::Forever => (Wait::Queue, u64::MAX),
     };
-    // Waiting for a lock and holding one both use disk space. Withdrawing from the wait queue must
-    // succeed on a full disk, or the lock would be granted to a client that has stopped waiting.
+    // Waiting for a lock and holding one both use disk space. Leaving the wait queue must succeed
+    // even on a full disk. Otherwise the lock could be granted to a client that no longer wants it.
     let room = if wait == protocol::Wait::NO_LONGER { SpaceNeed::Frees } else { SpaceNeed::Needs };
     let (name, others) = names.split_first().expect("the protocol requires at least one name");
     let others = encode_lock_names(others.iter().map(Bytes::as_ref));
@@ -347,8 +348,8 @@ pub fn reply_for(outcome: Outcome) -> Response {
         Outcome::CompareAndSet { revision, swapped, mod_revision } => {
             Response::CompareAndSet { revision, swapped, mod_revision }
         }
-        // A transaction's reply is built by a query. This outcome arrives here only if another kind
-        // of request reused the transaction's sequence number.
+        // A transaction's reply is normally built by a query instead. This arm runs only if another
+        // kind of request reused the transaction's sequence number.
         Outcome::Transaction { .. } => reply_for(Outcome::SequenceReused),
         Outcome::TransactionUndone { operation, why, .. } => abort_reply(operation, why),
         Outcome::Compacted { revision } => Response::Compacted { revision },

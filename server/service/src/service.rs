@@ -1,5 +1,4 @@
-//! The [`Service`] type, which holds the resources that all client connections of a serving node
-//! share.
+//! The [`Service`] type, which holds the resources shared by a node's client connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -57,7 +56,7 @@ impl ReplicaView {
     }
 }
 
-/// What the process that hosts a replica supplies to its [`Service`].
+/// The queues, limits and identifiers needed to create a [`Service`].
 pub struct ServiceOptions {
     /// The queue that the replica's event loop empties.
     pub inbox: Arc<Inbox>,
@@ -65,8 +64,8 @@ pub struct ServiceOptions {
     pub clients: Arc<Clients>,
     /// The memory budget of all client connections of the process.
     pub budget: Arc<Budget>,
-    /// The node's membership state, which supplies the peers' addresses and the nodes that wait to
-    /// join.
+    /// The node's membership state. It supplies the peers' addresses and lists the nodes that are
+    /// waiting to join.
     pub gate: Arc<Mutex<MembershipGate>>,
     /// Lets a few native connections run on the replica's thread.
     pub inline_slots: InlineSlots,
@@ -78,7 +77,7 @@ pub struct ServiceOptions {
     pub node: u64,
 }
 
-/// The identity and the progress of a node, as front ends report them to their clients.
+/// A node's identity, leader, term and revision. Protocol front ends report these to their clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct NodeView {
@@ -96,9 +95,9 @@ pub struct NodeView {
 
 /// The entry point for protocol front ends: see [`Service::connect`] and [`Service::open`].
 ///
-/// A service lives as long as one run of the replica. The hosting process must also drive the watch
-/// hub, which matches changes to waiting watches, with [`Service::run_watch_hub`] or
-/// [`Service::match_watches`].
+/// A service lives until its replica stops. The hosting process must also call
+/// [`Service::run_watch_hub`] or [`Service::match_watches`], which match new changes against the
+/// waiting watches.
 pub struct Service {
     pub(crate) replica: ReplicaView,
     pub(crate) inbox: Arc<Inbox>,
@@ -212,8 +211,8 @@ impl Service {
         self.replica.state.read().revision()
     }
 
-    /// Whether the state has applied everything that the log held at startup, and so has all users
-    /// that this node can know of.
+    /// Returns true if `state` has applied the log that this node had at startup. Until then, the
+    /// state may lack recently created users.
     pub(crate) fn has_loaded_users(&self, state: &State) -> bool {
         state.applied_index() >= self.replica.known_from.load(Ordering::Relaxed)
     }
@@ -231,7 +230,8 @@ impl Service {
     }
 }
 
-/// Gives the simulator and tests access to the parts that front ends must not touch.
+/// Gives the simulator and tests direct access to the replicated state, the replica's input queue
+/// and the connection table. Protocol front ends must not use these.
 #[cfg(feature = "simulated")]
 impl Service {
     /// The replicated state.

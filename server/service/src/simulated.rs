@@ -27,10 +27,10 @@ pub const STEP_US: u64 = 1_000;
 pub struct Cluster {
     nodes: BTreeMap<u64, (Node<Network>, Arc<Service>)>,
     now_us: u64,
-    /// The nodes that can exchange no messages with others.
+    /// The partitioned nodes. All messages to and from them are dropped.
     isolated: BTreeSet<u64>,
-    /// The link ID that all current peer connections share. A reconnect replaces the connections of
-    /// all nodes and increments the ID.
+    /// The ID shared by all current peer connections. A reconnect replaces every connection and
+    /// increments this ID.
     link: Link,
     is_hub_paused: bool,
     snapshots_sent: u64,

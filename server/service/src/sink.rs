@@ -29,8 +29,8 @@ pub trait ReplySink {
         self.reply(request_id, &Response::Get { revision, item: item.map(to_owned) });
     }
 
-    /// Writes a [`Response::Range`] without values. `list` passes each key to its argument and
-    /// returns whether more keys follow. If it returns `None`, nothing must be written.
+    /// Writes a [`Response::Range`] without values. `list` calls the given callback for each key,
+    /// and returns whether more keys follow. If `list` returns `None`, the sink must write nothing.
     fn keys(
         &mut self,
         request_id: u64,

@@ -20,13 +20,14 @@ pub fn prepare(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keep_alive)
 }
 
-/// Limit on unsent bytes in the kernel's socket buffer. Urgent messages cannot overtake these
-/// bytes, and the kernel sends them even after the process dies, so on a slow link a dead node
-/// would appear alive for seconds.
+/// Limit on unsent bytes in the kernel's socket buffer.
+///
+/// Urgent messages cannot overtake these bytes. The kernel also keeps sending them after the
+/// process dies, so without a limit a dead node on a slow link would appear alive for seconds.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
-/// Limits the kernel's unsent data, so that the backlog stays in this process, without reducing
-/// throughput.
+/// Limits the unsent data in the kernel's socket buffer, so that any backlog stays in this process.
+/// The limit does not reduce throughput.
 pub fn limit_unsent_bytes(stream: &TcpStream) {
     // Some sandboxes do not support the option, and the connection works without it.
     SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX).ok();

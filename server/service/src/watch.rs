@@ -1,10 +1,10 @@
-//! The node-wide half of watches: the hub that matches changes to waiting watches, and the pages of
-//! events that equal watches share.
+//! The watch machinery that all connections of a node share. The *hub* matches changes against
+//! waiting watches. A page cache lets identical watches share pages of events.
 //!
-//! A watch is a cursor into the state's change list, owned by its connection. No events are queued
+//! A watch is a position in the state's change list, owned by its connection. No events are queued
 //! for it, so a slow client overflows nothing and delays no other client. A watch that has
-//! delivered all its events is *parked* in the hub. The hub wakes it when a change may concern it,
-//! and the connection then reads the events when its client has room for them.
+//! delivered all its events is *parked* in the hub. The hub wakes it when a change may match. The
+//! connection then reads the events as soon as its output buffer has room.
 
 mod hub;
 mod page;

@@ -1,5 +1,5 @@
-//! Checks every kind of query against every grant, on both sides of each bound of the grant's
-//! range.
+//! Tests the authorization of every kind of query against every kind of grant. The test keys lie
+//! just inside and just outside the granted range.
 
 use bytes::Bytes;
 use protocol::{Scan, Watch};
@@ -69,8 +69,8 @@ fn authorizer_with((verb, over): Scope) -> Authorizer {
     }
 }
 
-/// Returns transactions that contain `operation` at the top level and in each branch of one and of
-/// two nested `if`s, always after a put.
+/// Returns transactions that place `operation` at the top level, in each branch of an `if`, and in
+/// each branch of a nested `if`. A put always precedes `operation`.
 fn transactions_with(operation: Operation) -> Vec<Vec<Operation>> {
     let after_put = |operation: Operation| vec![Operation::put("x", ""), operation];
     let branches = |inner: &Operation| {

@@ -1,8 +1,8 @@
 //! Request counts and latencies, recorded by the connections.
 //!
 //! The counters are sharded by client to avoid contention, and summed when read. Recording reads no
-//! clock: a latency runs from the start of the replica's turn (event-loop iteration) in which the
-//! request arrived to the start of the turn that answered it.
+//! clock. It uses the start times of the replica's event-loop iterations (turns): a latency is the
+//! time between the turn that received the request and the turn that answered it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,7 +15,7 @@ use crate::budget::Work;
 /// Number of counter shards; usually more than the number of I/O threads.
 const SHARDS: usize = 8;
 
-/// Exclusive upper bound of the request kinds on the wire.
+/// All request kind codes of the wire protocol are below this value.
 const KINDS_MAX: usize = 128;
 
 /// A group of request kinds that share a latency histogram.
@@ -25,7 +25,8 @@ pub enum LatencyClass {
     Read,
     /// Writes of keys.
     Write,
-    /// Lock acquires, including the time spent waiting for the holder, and releases.
+    /// Lock acquisitions and releases. The latency of an acquisition includes the wait for the
+    /// current holder.
     Lock,
 }
 

@@ -17,8 +17,8 @@ use crate::service::shutting_down;
 use crate::sink::ReplySink;
 
 impl<S: ReplySink> Dispatcher<S> {
-    /// Takes the replica's answers and the wakeups for waiting watches from the connection's queue,
-    /// and handles them.
+    /// Drains the connection's queue and handles its messages: answers from the replica, and
+    /// wakeups for waiting watches.
     pub fn receive(&mut self) {
         let mut messages = std::mem::take(&mut self.messages);
         self.registration.queue.take_messages(&mut messages);
@@ -63,8 +63,8 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Some(Slot::Reads(reads)) => self.confirm_reads(reads, to.since, &answer),
             Some(Slot::Fetch { pending, fetch }) => {
-                // A read that needed no read-index confirmation first reached the replica with this
-                // disk fetch, so measure its latency from the fetch.
+                // If the read skipped the read-index confirmation, this disk fetch was its first
+                // contact with the replica. Measure its latency from the fetch.
                 let pending = if pending.since.0 == 0 { pending.since(to.since) } else { pending };
                 self.log_slow_fetch(pending, to.since);
                 let reply = self.finish_fetch(*fetch, answer);
@@ -117,8 +117,9 @@ impl<S: ReplySink> Dispatcher<S> {
         self.confirmed.push(Read { pending, query: Query::Transaction(record) });
     }
 
-    /// Fails a request that this node's permissions denied, once the node has caught up with the
-    /// leader. If the permissions changed in the meantime, the error is retryable instead.
+    /// Completes a request that was denied locally, now that this node has caught up with the
+    /// leader. The denial stands if the permissions are unchanged. Otherwise the client gets a
+    /// retryable error.
     fn complete_denial(
         &mut self,
         pending: PendingRequest,

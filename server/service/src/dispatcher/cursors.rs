@@ -1,12 +1,17 @@
-//! The watches of one connection: their positions, their queues, and the barriers that hold back a
-//! progress reply until the watches have delivered their earlier events.
+//! Tracks the watches of one connection. A cursor holds the position of one watch. A barrier delays
+//! a reply until the watch streams have delivered their earlier events.
 //!
-//! A watch stream and a long poll are the same kind of cursor; a long poll ends with its first page
-//! of events.
+//! Watch streams and long polls use the same cursor type. A long poll ends with its first page of
+//! events.
 //!
-//! Invariant: a cursor is in exactly one state. It awaits a read-index confirmation, is ready to be
-//! read, awaits values from disk, or is parked: registered with the node's watch hub to wait for
-//! changes. The queues may also hold keys of cursors that have been removed.
+//! Invariant: a cursor is in exactly one of these states:
+//!
+//! - waiting for a read-index confirmation;
+//! - ready to read events;
+//! - waiting for values from disk;
+//! - parked: registered with the node's watch hub, which wakes it on a matching change.
+//!
+//! The queues may also hold keys of cursors that have been removed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,18 +27,18 @@ use crate::watch::Parked;
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Cursor {
     pub(super) pending: PendingRequest,
-    /// The parameters for the next read of events. `after` is the position that the client knows,
-    /// and `wait` is false if the read must deliver a page even without events.
+    /// The parameters for the next read of events. `after` is the last position that the client
+    /// knows of. If `wait` is false, the read must deliver a page even if there are no events.
     pub(super) watch: Watch,
     /// The watch has no events between `watch.after` and this position.
     pub(super) matched: Option<ChangePosition>,
     /// The watch's next read of events stops after this revision.
     pub(super) until: u64,
     /// Whether the watch counts against the connection's limit on waiting requests. A stream always
-    /// does, and a long poll does once it has begun to wait for changes.
+    /// counts. A long poll counts once it starts to wait for changes.
     pub(super) is_waiting: bool,
-    /// Whether the client accepts an empty page that only reports progress, without a read-index
-    /// confirmation.
+    /// Whether the watch may be sent an empty page to report progress. Such a page needs no
+    /// read-index confirmation.
     pub(super) accepts_progress: bool,
     /// Whether the client has received a page of events for this watch.
     pub(super) is_answered: bool,
@@ -74,19 +79,20 @@ impl Cursor {
         Watch { after: self.position(), ..self.watch.clone() }
     }
 
-    /// The position to report as progress, if it is newer than the one that the client knows.
+    /// Returns the position to report as the watch's progress. Returns `None` if the client already
+    /// knows that position or does not accept progress reports.
     pub(super) fn unreported_progress(&self) -> Option<ChangePosition> {
         self.matched.filter(|matched| self.accepts_progress && Some(*matched) > self.watch.after)
     }
 }
 
-/// A revision up to which events must be delivered, and the set of watch streams that must deliver
-/// them.
+/// A delivery target: every watch stream that was open when the mark was set must deliver its
+/// events up to `revision`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mark {
     revision: u64,
-    /// Only streams with a lower key are covered, because later streams were opened after this mark
-    /// was set.
+    /// The mark applies only to watch streams with a key below this one. The other streams were
+    /// opened after the mark was set.
     next_key: WatchKey,
 }
 
@@ -101,8 +107,8 @@ impl Mark {
 #[derive(Debug)]
 struct Barrier {
     mark: Mark,
-    /// The progress request to answer when the barrier completes; `None` if the barrier holds back
-    /// a reply of a FIFO connection instead.
+    /// The client's watch progress request, which is answered once the streams have caught up.
+    /// `None` if the delayed reply is an ordinary reply on a FIFO connection.
     request: Option<PendingRequest>,
 }
 
@@ -110,34 +116,37 @@ struct Barrier {
 #[derive(Debug, Default)]
 pub(super) struct Cursors {
     by_key: BTreeMap<WatchKey, Cursor>,
-    /// The internal key of each watch stream, by the stream ID that the client chose.
+    /// Maps the client-chosen ID of each watch stream to its internal key.
     streams: BTreeMap<u64, WatchKey>,
     next_key: WatchKey,
     /// The [`WatchKey`] of the most recently opened watch stream.
     newest_stream: WatchKey,
-    /// The number of cursors that wait for changes, whether in the watch hub or still in `to_park`.
+    /// The number of watches that are waiting for new changes. This includes those in `to_park`,
+    /// which are not yet registered with the node's watch hub.
     parked: usize,
     unconfirmed: Vec<WatchKey>,
     ready: VecDeque<WatchKey>,
-    /// Watches that have caught up. They are handed to the node's watch hub in one batch once the
-    /// state is unlocked.
+    /// Watches that have caught up and must now wait for changes. Once the state is unlocked, they
+    /// are registered in one batch with the watch hub, the node's table of waiting watches.
     to_park: Vec<Parked>,
-    /// The barriers that still wait for watch streams to deliver their events, in revision order.
+    /// Pending barriers, in revision order. Each one delays a reply until the watch streams have
+    /// delivered their events up to a revision.
     barriers: VecDeque<Barrier>,
-    /// The revision and the streams of the last completed barrier: those streams have delivered all
-    /// events up to that revision.
+    /// The latest delivery target that was met: the watch streams covered by this mark have
+    /// delivered all events up to its revision.
     reached: Mark,
 }
 
 impl Cursors {
-    /// Whether no watch is ready to be read or handed to the watch hub, and no progress barrier is
-    /// pending.
+    /// Returns true if there is no watch work to do. Work is a watch that is ready to read events,
+    /// a watch that must be registered to wait for changes, or a reply that waits for events to be
+    /// delivered.
     #[inline]
     pub(super) fn is_idle(&self) -> bool {
         self.ready.is_empty() && self.to_park.is_empty() && self.barriers.is_empty()
     }
 
-    /// The number of cursors that are ready to be read.
+    /// Returns the number of watches that are ready to read events.
     #[inline]
     pub(super) fn ready(&self) -> usize {
         self.ready.len()
@@ -160,7 +169,7 @@ impl Cursors {
         self.by_key.get_mut(&key)
     }
 
-    /// Adds a cursor and returns its key. The caller must then queue the key with `push_ready` or
+    /// Adds a watch and returns its key. The caller must then queue the key with `push_ready` or
     /// `push_unconfirmed`.
     pub(super) fn insert(&mut self, cursor: Cursor) -> WatchKey {
         let key = self.next_key;
@@ -203,9 +212,8 @@ impl Cursors {
         self.ready.pop_front()
     }
 
-    /// Makes a cursor that has finished its read wait for new changes. If a pending progress
-    /// barrier needs events beyond the cursor's position, queues the cursor for another read
-    /// instead.
+    /// Makes a watch wait for new changes after it has read its events. If a delayed reply needs
+    /// the stream to reach a later revision, queues the stream for another read instead.
     pub(super) fn park(&mut self, key: WatchKey) {
         let goal = self.barriers.back().map_or(0, |barrier| barrier.mark.revision_for(key));
         let cursor = self.by_key.get_mut(&key).expect("the cursor has just been read");
@@ -222,38 +230,39 @@ impl Cursors {
         self.to_park.push(Parked { key, range, kind, delivered, matched });
     }
 
-    /// The watches that have caught up and must be handed to the node's watch hub to wait for
-    /// changes.
+    /// Returns the watches that have caught up. The caller must register them with the node's watch
+    /// hub, which wakes them on new changes.
     pub(super) fn parking_mut(&mut self) -> &mut Vec<Parked> {
         &mut self.to_park
     }
 
-    /// Takes a waiting cursor back from the watch hub, which found no events for it up to
-    /// `matched`. The caller must then queue the cursor.
+    /// Marks a watch as no longer waiting for changes. The watch is known to have no events up to
+    /// `matched`. The caller must then queue the watch.
     pub(super) fn unpark(&mut self, key: WatchKey, matched: ChangePosition) -> Option<&mut Cursor> {
         let cursor = self.by_key.get_mut(&key)?;
         assert!(std::mem::take(&mut cursor.is_parked), "only a parked cursor is woken");
         self.parked -= 1;
-        // A progress reply may have moved the client's position up to the last barrier's revision,
-        // so the cursor must not be behind that revision.
+        // A progress reply may have told the client that this stream has reached a later revision.
+        // Advance the stream's position to at least that revision.
         let reached = if cursor.is_stream() { self.reached.revision_for(key) } else { 0 };
         cursor.matched = cursor.matched.max(Some(matched.max(reached.into())));
         Some(cursor)
     }
 
-    /// Adds a barrier that completes when all open streams have delivered their events up to
-    /// `revision`.
+    /// Adds a barrier, which delays a reply until all open watch streams have delivered their
+    /// events up to `revision`.
     ///
-    /// Before the next [`Cursors::pop_barrier`], the caller must wake every stream in the watch hub
-    /// that has an undelivered event up to `revision`.
+    /// Some waiting streams may have undelivered events up to `revision`. The caller must wake
+    /// those streams before the next [`Cursors::pop_barrier`].
     pub(super) fn add_barrier(&mut self, revision: u64, request: Option<PendingRequest>) {
         let earlier = self.barriers.back().map_or(self.reached, |barrier| barrier.mark);
         let mark = Mark { revision: revision.max(earlier.revision), next_key: self.next_key };
         self.barriers.push_back(Barrier { mark, request });
     }
 
-    /// Removes the oldest barrier if all its streams have delivered their events. Returns the
-    /// barrier's revision and the progress request to answer, if any.
+    /// Removes the oldest barrier if its watch streams have delivered all events up to its
+    /// revision. Returns that revision, and the progress request (if any) that the barrier was
+    /// delaying.
     pub(super) fn pop_barrier(&mut self) -> Option<(u64, Option<PendingRequest>)> {
         let mark = self.barriers.front()?.mark;
         let has_passed = |(_, cursor): (_, &Cursor)| {
@@ -274,7 +283,8 @@ impl Cursors {
         self.streams.is_empty() || self.reached.revision_for(self.newest_stream) >= revision
     }
 
-    /// Whether a pending barrier will make [`Cursors::have_reached`] true for `revision`.
+    /// Returns true if the connection is already waiting for its watch streams to reach `revision`.
+    /// When that wait ends, [`Cursors::have_reached`] will be true for `revision`.
     pub(super) fn will_reach(&self, revision: u64) -> bool {
         let last = self.barriers.back();
         last.is_some_and(|barrier| barrier.mark.revision_for(self.newest_stream) >= revision)

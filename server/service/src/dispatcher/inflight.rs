@@ -1,4 +1,4 @@
-//! The requests of one connection that have no reply yet.
+//! Tracks the unanswered requests of one connection.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(super) enum Route {
     Touch,
 }
 
-/// What a connection remembers of a request until it is answered.
+/// The bookkeeping for one unanswered request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingRequest {
     pub(super) id: u64,
@@ -53,7 +53,7 @@ impl PendingRequest {
 /// replica's answer.
 #[derive(Debug)]
 pub(super) enum Slot {
-    /// An unused slot in the free list.
+    /// An unused table entry. `next` links to the next entry of the free list.
     Free { next: usize },
     /// A request whose reply follows directly from the replica's answer.
     One(PendingRequest),
@@ -61,21 +61,21 @@ pub(super) enum Slot {
     Reads(Vec<Read>),
     /// A transaction, with the operations from which its reply is built.
     Transaction { pending: PendingRequest, operations: Arc<[Operation]> },
-    /// A request that this node's copy of the permissions denies. The denial is final only if the
-    /// permissions are unchanged when the node has caught up with the leader.
+    /// A request that this node denied with possibly stale permissions. The node first catches up
+    /// with the leader. The denial is final only if the permissions are then unchanged.
     Denial {
         pending: PendingRequest,
         error: Box<Error>,
         /// The version of the permissions that denied the request.
         generation: Option<u64>,
     },
-    /// An acquire that may wait for its lock.
+    /// A lock acquisition that may block until the lock is free.
     Acquire(PendingRequest),
     /// A read whose values come from disk.
     Fetch { pending: PendingRequest, fetch: Box<Fetch> },
     /// A watch progress request that awaits its read-index confirmation.
     Progress(PendingRequest),
-    /// Watches that share one read-index confirmation.
+    /// A read-index confirmation that is shared by several watches.
     Watches(Vec<WatchKey>),
     /// A page of events whose values come from disk.
     WatchFetch { key: WatchKey, fetch: Box<Fetch> },
@@ -153,27 +153,29 @@ impl Confirmed {
     }
 }
 
-/// The requests of one connection that the replica has not answered, and the totals that the
-/// connection's limits apply to. A request's index in the table is its slot number.
+/// The table of one connection's requests that await an answer from the replica. A request is
+/// identified by its index in the table (its slot number). The struct also keeps the totals for
+/// enforcing the connection's limits.
 #[derive(Debug, Default)]
 pub(super) struct Inflight {
     slots: Vec<Slot>,
     /// The first slot of the free list; `slots.len()` if the list is empty.
     free: usize,
-    /// The number of requests at the replica that are answered in bounded time, which excludes
-    /// blocking lock acquires and waiting watches.
+    /// The number of requests that await an answer from the replica. Blocking lock acquisitions and
+    /// waiting watches are excluded, because they may wait indefinitely.
     pub(super) requests: usize,
-    /// The reads among `requests`.
+    /// How many of the requests counted in `requests` are reads.
     pub(super) reads: usize,
-    /// The number of long polls that have not begun to wait for changes, and of confirmed progress
-    /// requests. A slow client can hold these up, so they do not count as load on the node.
+    /// The number of requests that wait inside the connection instead of at the replica. These are
+    /// long polls that are not yet waiting for changes, and confirmed watch progress requests. A
+    /// slow client can delay them, so they do not count as load on the node.
     pub(super) local: usize,
     /// The total size of the requests counted in `requests` and `local`.
     pub(super) bytes: u64,
     /// The number of blocking lock acquires, watch streams and waiting long polls. They may wait
     /// indefinitely, so they have a separate limit.
     pub(super) waiting: usize,
-    /// The streams and long polls among `waiting`.
+    /// How many of the requests counted in `waiting` are watch streams or long polls.
     pub(super) waiting_watches: usize,
     /// The total size of the requests counted in `waiting`.
     pub(super) waiting_bytes: u64,
@@ -262,8 +264,8 @@ impl Inflight {
         self.bytes + self.waiting_bytes
     }
 
-    /// Returns the slot numbers of the requests that certainly had no effect, given that the
-    /// replica has stopped or failed as `closing` states.
+    /// Returns the table indexes of the requests that certainly had no effect when the replica
+    /// ended. `closing` states whether the replica stopped cleanly or failed.
     pub(super) fn without_effect(&self, closing: Closing) -> Vec<u64> {
         let is_certain = |slot: &Slot| match slot {
             Slot::Free { .. } => false,

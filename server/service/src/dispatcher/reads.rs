@@ -23,8 +23,8 @@ pub(super) const LOCKED_BYTES: usize = 64 << 10;
 const PREFETCHED_GETS: usize = 64;
 
 impl<S: ReplySink> Dispatcher<S> {
-    /// Requests one read-index confirmation for all linearizable reads since the last call, and one
-    /// for all watches that need a confirmation.
+    /// Requests the pending read-index confirmations. All linearizable reads since the last call
+    /// share one confirmation, and all unconfirmed watches share another.
     #[inline]
     pub(super) fn request_confirmation(&mut self) {
         if self.cursors.has_unconfirmed() {
@@ -35,7 +35,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Queues a linearizable read. The only voter needs no read-index confirmation.
+    /// Queues a linearizable read. If this node is the only voter, the read can skip the read-index
+    /// confirmation.
     #[inline]
     pub(super) fn queue_read(&mut self, read: Read) {
         // On a FIFO connection, a read must not overtake one that still waits for its confirmation.
@@ -78,8 +79,9 @@ impl<S: ReplySink> Dispatcher<S> {
         if self.confirmed.is_empty() {
             return false;
         }
-        // A FIFO connection buffers replies until earlier ones are sent. Even if those replies fill
-        // the buffer, the earlier read that they wait for must be answered.
+        // A FIFO connection buffers later replies until the oldest request is answered. If that
+        // request is a read, answer it even when the buffer is full, or the connection would
+        // deadlock.
         let is_awaited = || {
             let is_needed = |id| self.confirmed.contains(id) || self.closing != Closing::No;
             self.out.awaited_id().is_some_and(is_needed)
@@ -93,7 +95,8 @@ impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn answer_reads(&mut self) {
         while !self.is_unfinished && self.may_answer_read() {
             self.answer_batch();
-            // Small output can wait for the front end's own call of `account`.
+            // Report large output to the memory budget now. Small output can wait until the front
+            // end calls `account`.
             if self.unwritten_bytes() >= SMALL_BYTES {
                 self.account(self.input_bytes);
             }
@@ -114,9 +117,11 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Answers a stale read from the state that this node has applied. After a restart without a
-    /// quorum, that state may be older than before the restart. In that case only a get of an
-    /// existing key succeeds, so that no key is wrongly reported as absent.
+    /// Answers a stale read from this node's applied state.
+    ///
+    /// After a restart without a quorum, that state may be older than it was before the restart.
+    /// The node then answers only gets of existing keys, so that it never wrongly reports a key as
+    /// absent.
     pub(super) fn answer_stale(&mut self, read: &Read) {
         let service = Arc::clone(&self.service);
         let state = service.replica.state.read();

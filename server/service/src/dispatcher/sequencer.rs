@@ -1,9 +1,10 @@
-//! The order of a FIFO connection: which operation may start, and which reply may leave.
+//! Enforces request order on a FIFO connection: decides when an operation may start and when a
+//! reply may be sent.
 //!
-//! Operations start in runs. Consecutive writes form a run, because the log keeps their order, and
-//! so do consecutive linearizable reads, because they see states that never go back. A run starts
-//! when all replies of the previous run have left. So a read sees all earlier writes of its
-//! connection and no later one.
+//! Operations start in groups called runs. Consecutive writes form one run, because the log
+//! preserves their order. Consecutive linearizable reads form one run, because each sees a state at
+//! least as new as the previous one saw. A run starts only after all replies of the previous run
+//! have been sent. A read therefore sees all earlier writes of its connection and no later write.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::requests::{Access, access_of};
 use crate::sink::{ReplySink, reply_bytes};
 use crate::watch::EventPage;
 
-/// An operation that has started and whose reply has not left.
+/// An operation that has started, but whose reply has not been sent yet.
 #[derive(Debug)]
 struct Started {
     id: u64,
@@ -30,8 +31,8 @@ pub(super) struct Sequencer {
     held_bytes: u64,
     /// The operations that have started and whose replies have not been sent, in submission order.
     run: VecDeque<Started>,
-    /// Whether the started operations are all writes or all linearizable reads; `None` for an
-    /// operation that must run alone.
+    /// The kind of the running operations: all are writes, or all are linearizable reads. `None`
+    /// for an operation that must run alone.
     access: Option<Access>,
     /// The revisions assigned to the oldest replies in `run`. A reply gets its revision when it and
     /// all earlier replies are complete, so revisions never decrease.
@@ -68,8 +69,9 @@ impl ReplySink for Sequencer {
     }
 }
 
-/// A connection's sink, behind a [`Sequencer`] if the connection is FIFO. Events, progress and
-/// keep-alive results are never held back.
+/// The output path of a connection. On a FIFO connection, replies pass through a [`Sequencer`]
+/// before they reach the sink. Watch events, progress reports and keep-alive results always go
+/// directly to the sink.
 #[derive(Debug)]
 pub(super) struct Outlet<S> {
     pub(super) sink: S,
@@ -81,8 +83,9 @@ impl<S: ReplySink> Outlet<S> {
         Outlet { sink, sequencer: (order == Order::Fifo).then(Box::default) }
     }
 
-    /// For a FIFO connection, returns the number of operations that wait to start plus replies that
-    /// wait to be sent, and the size of the operations that wait to start.
+    /// Returns the backlog of a FIFO connection as a count and a size in bytes. The count covers
+    /// unstarted operations and replies that are ready to send. The size covers only the unstarted
+    /// operations.
     #[inline]
     pub(super) fn held_ops(&self) -> (usize, u64) {
         let sequencer = self.sequencer.as_ref();
@@ -104,9 +107,9 @@ impl<S: ReplySink> Outlet<S> {
         Some((envelope, op))
     }
 
-    /// Assigns a revision to each reply of a FIFO connection that is complete and follows only
-    /// complete replies. Returns the revisions of the first and the last such reply, if there is
-    /// one.
+    /// Assigns the current revision to the newly sendable replies of a FIFO connection. A reply is
+    /// sendable once it and all earlier replies are complete. Returns the revisions of the first
+    /// and last sendable reply, or `None` if no reply is sendable.
     pub(super) fn stamp_replies(&mut self, revision: impl FnOnce() -> u64) -> Option<(u64, u64)> {
         let sequencer = self.sequencer.as_mut()?;
         let stamped = sequencer.revisions.len();
@@ -131,8 +134,9 @@ impl<S: ReplySink> Outlet<S> {
         self.sink.ordered_reply(id, revision, reply);
     }
 
-    /// Returns the ID of a FIFO connection's oldest operation, if it has no reply yet and the
-    /// client has read all earlier output.
+    /// Returns the ID of the operation that blocks a FIFO connection's output, if any. The oldest
+    /// operation blocks the output when it is unanswered and the client has read everything before
+    /// it.
     pub(super) fn awaited_id(&self) -> Option<u64> {
         let first = self.sequencer.as_ref()?.run.front()?;
         (first.reply.is_none() && self.sink.unwritten_bytes() == 0).then_some(first.id)

@@ -99,7 +99,7 @@ fn node_within(
     Service::new(replica, options)
 }
 
-/// Returns the membership gate of a single-node cluster.
+/// Returns the membership and bootstrap state of a single-node cluster.
 fn gate() -> Arc<Mutex<MembershipGate>> {
     let me = Member { id: NodeId(1), incarnation: 1 };
     let local = LocalNode { me, address: String::new(), listed: BTreeMap::new(), joins: false };
@@ -121,8 +121,8 @@ fn confirm(connection: &mut Dispatcher<impl ReplySink>) {
     connection.receive();
 }
 
-/// In an index of 50,000 keys or more, puts and gets look up their keys in batches, and then rely
-/// on the index positions (hints) that the lookup found.
+/// In an index of 50,000 keys or more, keys are looked up in batches. Each put or get then reuses
+/// the index position (hint) from that lookup.
 #[test]
 fn hinted_puts_and_gets_in_a_large_index_find_the_right_values() {
     let key = |number: usize| format!("{number:06}").into_bytes();
@@ -403,16 +403,17 @@ fn change(connection: &Dispatcher<impl ReplySink>, key: &[u8], count: u64) {
     }
 }
 
-/// Applies the entry that raises a new cluster's feature level so that it keeps MVCC history.
+/// Applies the log entry that enables MVCC history in a new cluster, by raising the cluster's
+/// feature level.
 fn begin_history(connection: &Dispatcher<impl ReplySink>) {
     let (location, raise) = (engine::Location::new(0, 1 << 16), encode_raise(1, HISTORY_LEVEL));
     let mut state = connection.service.state().write();
     state.apply(2, &raise, location, &LoadedValues::new(), &mut Vec::new()).unwrap();
 }
 
-/// Regression test: all nodes restarted during a watch. The first node that the client reached had
-/// not replayed its log, saw history as disabled, and ended the watch with an error that a member
-/// was too old.
+/// Regression test: all nodes restarted during a watch, and the client reached a node that had not
+/// replayed its log. That node saw history as disabled and failed the watch, wrongly reporting that
+/// a member was too old.
 #[test]
 fn watch_waits_until_a_restarted_node_has_applied_its_history_level() {
     let mut connection = connection(10);
@@ -426,8 +427,8 @@ fn watch_waits_until_a_restarted_node_has_applied_its_history_level() {
     assert_eq!(connection.dispatcher.service.clients.watches.stat().value, 1);
 }
 
-/// Regression test: watch progress requests that waited for their own slow client counted as load
-/// on the node, which then rejected the reads of all other clients.
+/// Regression test: watch progress requests counted as load on the node even while a slow client
+/// delayed them. The node then rejected the reads of all other clients.
 #[test]
 fn progress_requests_that_wait_for_their_client_are_no_load_on_the_node() {
     let service = node_after([(b"k".to_vec(), Vec::new())]);

@@ -1,15 +1,14 @@
 //! Shares a connection's output buffer between watch events and replies.
 //!
-//! Watches may fill only part of the buffer, so that a stream that is catching up leaves room for
-//! the replies to requests, such as the stream's cancellation. Replies must not crowd watches out
-//! either. So for every two bytes that the client reads, of any kind, watches may write one more
-//! byte.
+//! Watch events may fill only part of the buffer. A stream that is catching up thus leaves room for
+//! replies, such as the reply to its own cancellation. Replies must not starve watches either: for
+//! every two bytes of output that the client reads, watches may write one more byte.
 
 /// Watch events fill at most `1 / OUTPUT_DIVISOR` of a connection's limit on unread output, plus
 /// one page.
 const OUTPUT_DIVISOR: usize = 4;
 
-/// The part of a connection's output that is attributed to its watches.
+/// Tracks how much of a connection's output buffer is used by watch events.
 #[derive(Debug, Default)]
 pub(super) struct WatchOutput {
     /// The estimated size of the event pages that the client has not read.
@@ -21,8 +20,8 @@ pub(super) struct WatchOutput {
 }
 
 impl WatchOutput {
-    /// Records the size of all the connection's unread output. A decrease means that the client has
-    /// read that many bytes, and half of them are credited to the watches.
+    /// Records the total size of the connection's unread output. A decrease means that the client
+    /// has read that many bytes. Watch events may then use half of the freed space.
     #[inline]
     pub(super) fn observe(&mut self, output_bytes: usize) {
         let read_bytes = self.last_output_size.saturating_sub(output_bytes);

@@ -1,8 +1,8 @@
-//! Serves watch streams and long polls: reads their events and delivers them. A watch that has
-//! caught up is parked in the node's watch hub until a change wakes it.
+//! Serves watch streams and long polls by reading and delivering their events. A watch that has
+//! caught up is parked: it waits in the node's watch hub, which wakes it on a matching change.
 //!
-//! Events and progress replies go to the same sink in order, and a progress reply waits until the
-//! streams have passed its revision. So progress never overtakes an event.
+//! A progress reply never overtakes an event. Both go to the same sink in order, and the reply
+//! waits until all streams have delivered their events up to its revision.
 
 use std::sync::Arc;
 
@@ -21,9 +21,9 @@ use crate::requests::hide_reserved_keys;
 use crate::sink::ReplySink;
 use crate::watch::EventPage;
 
-/// A watch that lags by more than this many revisions keeps reading instead of waiting in the
-/// node's watch hub. The hub would have to match those old changes again, which delays all other
-/// watches.
+/// A watch that lags by more than this many revisions keeps reading instead of waiting for new
+/// changes. Otherwise the node's shared watch matcher (the hub) would have to rescan old changes,
+/// which would delay all other watches.
 const PARKED_LAG_MAX: u64 = 1_024;
 
 impl<S: ReplySink> Dispatcher<S> {
@@ -125,7 +125,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Reads and delivers events for the ready watches, round-robin, while the output buffer has
-    /// room. Hands the watches that have caught up to the watch hub.
+    /// room. Watches that have caught up are then registered to wait for new changes.
     pub(super) fn serve_watches(&mut self) {
         // A long read on this connection does not hold up its watches.
         let was_unfinished = std::mem::take(&mut self.is_unfinished);
@@ -141,23 +141,24 @@ impl<S: ReplySink> Dispatcher<S> {
         self.finish_barriers();
     }
 
-    /// Makes all open watch streams deliver their events up to `revision`, which this node has
-    /// applied. The progress `request`, if any, is answered once they have.
+    /// Makes all open watch streams deliver their events up to `revision`, and then answers the
+    /// progress `request`, if any. This node must already have applied `revision`.
     pub(super) fn begin_barrier(&mut self, revision: u64, request: Option<PendingRequest>) {
         let is_matched = self.cursors.have_reached(revision) || self.cursors.will_reach(revision);
         if let Some(request) = request {
             self.inflight.add_untracked(request.bytes, false);
         }
         self.cursors.add_barrier(revision, request);
-        // The barrier is added before the waiting streams are woken, so that a stream below its
-        // revision reads on instead of returning to the watch hub.
+        // Record the target revision before waking the waiting streams. A woken stream then keeps
+        // reading up to that revision instead of going back to waiting.
         if !is_matched {
             self.match_parked(revision);
         }
         self.finish_barriers();
     }
 
-    /// Answers the progress requests whose streams have caught up.
+    /// Answers each pending watch progress request once the streams have delivered all events up to
+    /// its revision.
     pub(super) fn finish_barriers(&mut self) {
         while let Some((revision, request)) = self.cursors.pop_barrier() {
             if let Some(request) = request {
@@ -251,9 +252,9 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Returns the watch's cursor if it exists and the permissions in `state` allow the watch;
-    /// otherwise fails the watch. Permissions can change while a stream is open, so every read
-    /// checks them again.
+    /// Checks a watch against the permissions in `state`, and fails the watch if it is denied.
+    /// Returns the watch's cursor, or `None` if the watch was denied or no longer exists.
+    /// Permissions can change while a stream is open, so every read repeats this check.
     fn authorize_watch(&mut self, key: WatchKey, state: &State) -> Option<&mut Cursor> {
         self.authorizer.refresh_from(state);
         let range = &mut self.cursors.get_mut(key)?.watch.range;
@@ -269,8 +270,8 @@ impl<S: ReplySink> Dispatcher<S> {
 
     fn deliver(&mut self, key: WatchKey, page: &Arc<EventPage>) {
         if let Some(cursor) = self.send_page(key, page) {
-            // A page shared by another watch may end before revision `until`, which this cursor
-            // must reach. In that case the cursor reads again.
+            // The page may have been built for another watch, and may end before this watch's
+            // target revision `until`. In that case, read again.
             let until = cursor.until;
             if page.more() || until != u64::MAX && page.upto().revision < until {
                 self.cursors.push_ready(key);
@@ -322,15 +323,16 @@ impl<S: ReplySink> Dispatcher<S> {
         self.cursors.get_mut(key)
     }
 
-    /// Ends a watch with `error` after reporting its progress, so that the client can resume on
-    /// another node. A long poll with new progress gets only the progress, and the client's next
-    /// request gets the error.
+    /// Reports a watch's progress and then ends the watch with `error`, so that the client can
+    /// resume on another node. A long poll has only one reply: if there is progress to report, the
+    /// client gets the error on its next request.
     fn interrupt_watch(&mut self, key: WatchKey, error: Error) {
         self.report_progress(key);
         self.fail_watch(key, error);
     }
 
-    /// Sends an empty page if the cursor is ahead of the position that the client knows.
+    /// Reports a watch's progress with an empty page, if the watch has advanced past the client's
+    /// last known position.
     fn report_progress(&mut self, key: WatchKey) {
         let service = Arc::clone(&self.service);
         let Some(cursor) = self.cursors.get_mut(key) else { return };
@@ -360,8 +362,7 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Wakes every watch of this connection that waits in the watch hub and has events up to
-    /// `revision`.
+    /// Wakes each waiting watch of this connection that has events up to `revision`.
     fn match_parked(&mut self, revision: u64) {
         self.hand_to_hub();
         self.service.clients.watches.match_through(revision, &self.service.replica.state);
@@ -370,8 +371,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Withdraws a watch from the node's watch hub, if it is waiting there. Call this before
-    /// removing the watch.
+    /// Unregisters a watch from the node's table of waiting watches (the hub), if it is there. Call
+    /// this before removing the watch.
     fn recall(&mut self, key: WatchKey) {
         self.hand_to_hub();
         let Some(cursor) = self.cursors.get_mut(key).filter(|it| it.is_parked()) else { return };

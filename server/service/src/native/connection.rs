@@ -77,13 +77,14 @@ impl Connection {
         self.intake.buffer.extend_from_slice(bytes);
     }
 
-    /// Handles the replica's answers and the wakeups for waiting watches; see
+    /// Handles queued answers from the replica and wakeups for waiting watches; see
     /// [`Dispatcher::receive`].
     pub fn take_answers(&mut self) {
         self.dispatcher.receive();
     }
 
-    /// Takes the bytes for the client. [`Connection::work`] may then have room for more.
+    /// Takes the output that must be sent to the client. This frees buffer space, so
+    /// [`Connection::work`] may then produce more output.
     pub fn take_output(&mut self) -> BytesMut {
         self.output().split()
     }
@@ -131,6 +132,8 @@ impl Connection {
         if self.dispatcher.has_capacity() { self.parse_frames() } else { Ok(()) }
     }
 
+    /// Parses and submits the buffered request frames.
+    ///
     /// Requires: the connection has capacity for at least one request.
     fn parse_frames(&mut self) -> Result<(), FrameError> {
         let limits = self.dispatcher.service().limits();
@@ -193,13 +196,14 @@ impl Connection {
         self.dispatcher.sink().unwritten_bytes() > 0 || self.is_unflushed
     }
 
-    /// Whether the node waits for the client to read its replies or to finish a request.
+    /// Returns true if the node is waiting for the client, either to read its replies or to send
+    /// the rest of a request.
     pub(crate) fn is_client_awaited(&self) -> bool {
         self.has_unsent_output() || self.is_request_awaited()
     }
 
-    /// Runs the periodic stall check. Fails if the client has been too slow, for too many checks,
-    /// to finish a request or to read its replies.
+    /// Runs the periodic check for a stalled client. Fails after too many consecutive checks in
+    /// which the client was too slow to send its request or to read its replies.
     pub(crate) fn check_stall(&mut self) -> Result<(), Error> {
         let activity = if self.is_request_awaited() && !self.sending.check() {
             "sending its request"

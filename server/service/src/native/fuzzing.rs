@@ -25,8 +25,8 @@ const TURN_US: u64 = 10_000;
 /// Simulated duration of one event-loop iteration of a busy replica, which runs many iterations per
 /// clock tick.
 const BUSY_TURN_US: u64 = 50;
-/// Number of the replica's event-loop iterations within which every request must be answered,
-/// unless it waits for a lock or a change.
+/// Every request must be answered within this many iterations of the replica's event loop. Requests
+/// that wait for a lock or a key change are exempt.
 const TURNS_MAX: usize = 50;
 
 /// Runs one connection from its first byte until it closes.
@@ -61,8 +61,8 @@ pub fn client_frames(data: &[u8]) {
     }
 }
 
-/// The size of one chunk of the fuzzed client's byte stream, and what the replica and the client do
-/// after the chunk is sent.
+/// One step of the fuzzed client: how many bytes it sends, and what the replica and the client do
+/// afterwards.
 #[derive(Clone, Copy)]
 struct Chunk {
     bytes: usize,

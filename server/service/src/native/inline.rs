@@ -12,8 +12,8 @@ use crate::inline_slots::{INLINE_SLOTS, InlineSlot, InlineSlots};
 /// A connection that holds more bytes of requests and replies than this is too busy to run on the
 /// replica's thread.
 const LIGHT_BYTES_MAX: usize = 16 << 10;
-/// A connection moves to the replica's thread only after this many consecutive waits for the
-/// replica, because the move itself costs several system calls.
+/// A connection moves to the replica's thread only after it has waited for the replica this many
+/// times in a row. The move costs several system calls, so it must be likely to pay off.
 const WAITS_MIN: u32 = 32;
 /// A connection leaves the replica's thread after this time, so that an idle client does not keep
 /// one of the few permits to run there.
@@ -38,8 +38,9 @@ pub(super) enum Move {
 }
 
 impl Placement {
-    /// Returns the thread change that a connection with this load must make, if any: to the
-    /// replica's thread when its load is light, and back when its load grows.
+    /// Decides whether a connection must change threads. A lightly loaded connection moves to the
+    /// replica's thread, and moves back when its load grows. Returns `None` if the connection
+    /// stays.
     pub(super) fn review(&mut self, load: Load, slots: &InlineSlots) -> Option<Move> {
         let is_light =
             load.bytes <= LIGHT_BYTES_MAX && !load.has_more && load.requests <= INLINE_SLOTS.into();

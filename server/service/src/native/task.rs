@@ -22,7 +22,8 @@ use super::inline::{INLINE_TERM, Move, Placement};
 use crate::clients::{Closing, closed};
 use crate::service::shutting_down;
 
-/// How often a client that the node waits for is checked for progress.
+/// Interval between checks for a stalled client. The checks run only while the node is waiting for
+/// the client.
 const STALL_CHECK: Duration = Duration::from_secs(10);
 /// How long a client may take to read the last replies of a connection.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,7 +37,8 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// Serves the connection to its end, on a client thread or on the replica's thread.
+    /// Serves the connection until it closes. The connection may move between the I/O threads and
+    /// the replica's thread.
     pub(super) async fn run(mut self: Box<Self>) -> io::Result<()> {
         while let Move::Inline(slot) = self.serve(Placement::ClientThread { waits: 0 }).await? {
             // Spawn through a `JoinSet`, which aborts the spawned task if this task is aborted, as
@@ -145,7 +147,8 @@ async fn serve(
     }
 }
 
-/// Writes every reply that is still possible after the replica has ended, and closes the output.
+/// Writes the remaining replies after the replica has stopped or failed, and then closes the
+/// sending side of the connection.
 async fn write_last_replies(
     connection: &mut Connection,
     write: &mut (impl AsyncWrite + Unpin),
@@ -160,7 +163,7 @@ async fn write_last_replies(
         }
     }
     if closing == Closing::Stopped {
-        // The final error tells the client that the requests which the node has not read had no
+        // This final error tells the client that any request still unread by the node had no
         // effect.
         connection.write_error(shutting_down());
         write.write_all_buf(connection.output()).await?;

@@ -69,8 +69,8 @@ pub(super) fn event_sizes(state: &State, watch: &Watch) -> impl Iterator<Item = 
         .map(|change| event_bytes(state, watch, &change))
 }
 
-/// The newest revision up to which the next page of a watch has at most `bytes_max` bytes of events.
-/// Returns `None` if the first revision with events already exceeds that size.
+/// Returns the last revision that the watch's next page can include without exceeding `bytes_max`
+/// bytes of events. Returns `None` if even the first revision with events is too large.
 pub(crate) fn last_revision_within(state: &State, watch: &Watch, bytes_max: usize) -> Option<u64> {
     let changes = watch.after.and_then(|after| changes_after(state, after, u64::MAX).ok());
     let changes = changes.into_iter().flatten().take(STEP_COST_MAX);

@@ -12,8 +12,8 @@ use super::{Page, View};
 /// Page size limit, which only a page's first lock may exceed. A page is small enough to send when
 /// memory is short, and takes under a millisecond to build.
 const PAGE_BYTES_MAX: usize = 64 << 10;
-/// Encoded size of a lock without its name. `CLAIM_BYTES` is the size of one holder or waiter
-/// without its label.
+/// Encoded size of a lock, excluding its name. `CLAIM_BYTES` is the size of one holder or waiter,
+/// excluding its label.
 const LOCK_BYTES: usize = 24;
 const CLAIM_BYTES: usize = 40;
 

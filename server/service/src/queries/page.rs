@@ -94,8 +94,8 @@ impl Page {
     /// Returns `reply`, or a fetch if values must be read from disk. `reply` must contain the
     /// recorded items in order.
     ///
-    /// Requires: the state is still locked, so that the log files that hold the values cannot be
-    /// reused before they are pinned.
+    /// Requires: the state is still locked. Otherwise the values' log files could be reused before
+    /// this method pins them.
     pub(super) fn finish(self, reply: Response, reader: &Reader) -> QueryStep {
         if self.missing.is_empty() {
             return QueryStep::Found(reply);
@@ -120,14 +120,13 @@ pub struct Fetch {
     /// Indexes of the reply items whose values are missing.
     item_indexes: Vec<usize>,
     bytes: usize,
-    /// The values to read from disk, and the pin that keeps the log files that hold them from being
-    /// reused.
+    /// The pending disk reads, and a pin that prevents reuse of the values' log files.
     requests: Option<(Vec<ValueRequest>, Pin)>,
 }
 
 impl Fetch {
-    /// Takes the values to read from disk, and the pin that keeps the log files that hold them from
-    /// being reused. Panics if called twice.
+    /// Takes the pending disk reads, together with a pin that prevents reuse of the values' log
+    /// files. Panics if called twice.
     pub fn take_requests(&mut self) -> (Vec<ValueRequest>, Pin) {
         self.requests.take().expect("the values of a read are fetched once")
     }

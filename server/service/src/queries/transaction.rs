@@ -1,8 +1,9 @@
 //! Builds the reply to an applied transaction.
 //!
 //! The state records only that a transaction was applied, and which branch each `if` took. The
-//! replying node derives the rest. Delete counts and counter values come from the changes of the
-//! transaction's revision, and each read is evaluated on the state between two of those changes.
+//! replying node derives the other results. It takes delete counts and counter values from the
+//! changes in the transaction's revision. It evaluates each read on the state at that point of the
+//! transaction.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -33,8 +34,8 @@ pub struct TxnRecord {
 }
 
 impl TxnRecord {
-    /// Returns the result of an operation that does not depend on the change list. The name of a
-    /// sequential key follows from the revision.
+    /// Returns an operation's result without looking at the transaction's changes. For a sequential
+    /// put, the result is the created key, which is derived from the revision.
     fn static_result(&self, operation: &Operation) -> OperationResult {
         let Operation::PutSequential { prefix, .. } = operation else {
             return OperationResult::Done;
@@ -43,7 +44,8 @@ impl TxnRecord {
     }
 }
 
-/// Returns the maximum encoded size of the results, excluding the items that reads return.
+/// Returns the maximum encoded size of the operations' results. Items returned by read operations
+/// are not counted.
 fn results_bytes(operations: &[Operation]) -> usize {
     let bytes = |operation: &Operation| match operation {
         Operation::If { then, otherwise, .. } => {
@@ -69,7 +71,7 @@ struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
     consumed: u64,
     /// Index of the transaction's next `if` operation, which is its bit in [`TxnRecord::branches`].
     branch: u32,
-    /// The reply size limit that all reads of the transaction share.
+    /// Tracks the size of the reply. All read operations of the transaction share one size limit.
     page: Page,
     /// Total scan cost of the transaction's reads.
     cost: usize,
@@ -88,7 +90,8 @@ impl View<'_> {
         }
     }
 
-    /// Returns the result of each operation, and the page that the reads have filled.
+    /// Returns the result of each operation. The returned `Page` tracks the reply's size and the
+    /// values that must be read from disk.
     fn transaction_results(
         &self,
         record: &TxnRecord,
@@ -138,16 +141,16 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
             Operation::Add { .. } => {
                 let after = self.next_change_if(|_| true).and_then(|change| change.after);
                 let number = after.and_then(|item| item.number());
-                // The number is missing only if the client reused a session sequence number, so
-                // that the recorded outcome belongs to a different request.
+                // The counter's value is missing only if the client reused a session sequence
+                // number. The recorded outcome then belongs to a different request.
                 number.map_or(OperationResult::Done, OperationResult::Added)
             }
             Operation::PutSequential { .. } => {
                 self.next_change_if(|_| true);
                 self.record.static_result(operation)
             }
-            // Consecutive deletions in the range all belong to this operation: a later delete finds
-            // the range empty unless a put comes first.
+            // Attribute all consecutive deletions in this range to this operation. A later delete
+            // operation can remove a key in the range only after a put has recreated it.
             Operation::Delete(range) => {
                 let is_in_range =
                     |change: &ChangeRef<'_>| change.after.is_none() && range.contains(change.key);

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use protocol::{Condition, KeyRange, Operation, Request};
 use state::RESERVED_KEYS;
 
-/// Truncates each range in `request` that starts before the reserved keys and extends into them.
+/// Truncates the key ranges in `request` so that they exclude the reserved keys, which store users
+/// and roles. A range that starts among the reserved keys is left unchanged.
 #[inline]
 pub(super) fn hide_in_request(request: &mut Request) {
     match request {

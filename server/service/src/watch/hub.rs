@@ -1,12 +1,13 @@
-//! The watch hub, which decides when changes are matched against the parked watches: those that
-//! have delivered all their events and wait for more.
+//! The watch hub, which schedules the matching of changes against parked watches. A parked watch
+//! has delivered all its events and waits for more.
 //!
 //! The hub runs on one of the threads that serve clients. The replica only sends it notices, which
 //! need no hub lock.
 //!
-//! While a watch is parked, only this node knows that the watched keys have not changed. The hub
-//! therefore reports that progress before the node rejects the watch, and when compaction
-//! approaches the client's position. Otherwise the client could not resume on another connection.
+//! While a watch is parked, only this node knows that the watched keys have not changed. Without
+//! that knowledge, the client might be unable to resume on another connection. The hub therefore
+//! reports the watch's progress before the node fails the watch, and when compaction approaches the
+//! client's position.
 //!
 //! Lock order: the hub, then the state, then the notices. A connection must not hold the state lock
 //! when it calls the hub.
@@ -25,36 +26,37 @@ use super::page::PageCache;
 use super::registry::{Parked, Registry};
 use crate::queue::{ClientQueue, WakeReason, WatchKey};
 
-/// How often the hub looks for idle watches and empties the page cache.
+/// Interval at which idle watches are detected and the cache of event pages is emptied.
 const SWEEP_US: u64 = 1_000_000;
-/// The next matching pass is delayed by this much for each connection that a pass has woken. Waking
-/// a connection costs the node and the client several system calls, and the delay lets more changes
-/// be sent in one batch.
+/// Delay between passes that match changes against watches, per connection woken by the previous
+/// pass. Waking a connection costs the node and the client several system calls. The delay lets
+/// more changes be sent in one batch.
 const PAUSE_US: u64 = 500;
 const PAUSE_US_MAX: u64 = 50_000;
-/// After the last compaction that a client requested, waiting watches report their progress only
-/// after this delay. Another such compaction may follow and remove the entire history. A watch that
-/// is still waiting in the hub survives that, but a long poll that its client is just resending
-/// does not.
+/// How long waiting watches delay their progress reports after a client-requested compaction.
+///
+/// A second compaction may follow and remove the entire history. A watch survives that only while
+/// it is waiting. A progress report ends a long poll, so the poll would fail if the client were
+/// resending it at that moment.
 const REQUESTED_COMPACTION_US: u64 = 500_000;
-/// The maximum number of changes that one pass matches against the waiting watches: about a
-/// millisecond of work.
+/// The maximum number of changes to match against the waiting watches in one pass. It amounts to
+/// about a millisecond of work.
 const PASS_CHANGES_MAX: usize = 8_192;
 
 /// The result of one pass that matches new changes against a node's waiting watches.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct MatchPass {
-    /// When the next matching pass is due. An applied entry or a newly waiting watch may require
-    /// one earlier.
+    /// When changes must next be matched against the watches. Matching may be needed sooner if an
+    /// entry is applied or a watch starts to wait.
     pub due: Micros,
     /// The connections that must call [`Dispatcher::receive`](crate::Dispatcher::receive). Their
     /// queues have been woken.
     pub woken: Vec<Arc<ClientQueue>>,
 }
 
-/// Matches changes to a node's parked watches: those that have delivered all their events and wait
-/// for more.
+/// Matches changes against a node's waiting watches, and wakes the affected ones. A watch waits
+/// here (is parked) once it has delivered all its events.
 #[derive(Debug, Default)]
 pub(crate) struct WatchHub {
     inner: Mutex<Inner>,
@@ -67,8 +69,8 @@ pub(crate) struct WatchHub {
     /// The number of watches that wait in the hub. The replica's thread reads this count without
     /// the hub's lock.
     parked: AtomicU64,
-    /// Whether a timer will start the next matching pass, so that the replica need not wake the hub
-    /// when it applies entries.
+    /// Whether matching is paused until a timer fires. While it is, the replica does not need to
+    /// wake the matching task after applying entries.
     is_paused: AtomicBool,
     notified: Notify,
     pub(crate) pages: PageCache,
@@ -107,8 +109,8 @@ impl WatchHub {
         self.notified.notify_one();
     }
 
-    /// Waits until a notice or a newly waiting watch may require a matching pass before the
-    /// scheduled time.
+    /// Waits until watch matching may need to run ahead of schedule, because the replica has sent a
+    /// notice or a watch has started to wait.
     pub(crate) async fn notified(&self) {
         self.notified.notified().await;
     }
@@ -136,9 +138,9 @@ impl WatchHub {
         for watch in watches.drain(..) {
             inner.registry.park(queue, watch);
         }
-        // Wake the hub only if no watch was waiting, a new watch starts before the matched
-        // position, or watches must fail. In all other cases, the replica has already notified the
-        // hub of every unmatched change.
+        // The replica already wakes the matching task for new changes. Wake it here only if these
+        // are the first waiting watches, if a watch starts before the matched position, or if the
+        // watches must fail.
         let needs_pass =
             was_empty || inner.registry.cursor() < cursor || inner.unavailable.is_some();
         self.unlock(inner);
@@ -160,9 +162,9 @@ impl WatchHub {
         progress
     }
 
-    /// Matches changes up to `revision` against all waiting watches now, even if the next pass is
-    /// delayed. Afterwards, each of those watches either has a wakeup in its connection's queue, or
-    /// has no events up to that revision.
+    /// Matches changes up to `revision` against all waiting watches immediately, even if matching
+    /// is paused. Every waiting watch with events up to `revision` then has a wakeup in its
+    /// connection's queue.
     ///
     /// Requires: the state has applied `revision`.
     pub(crate) fn match_through(&self, revision: u64, state: &RwLock<State>) {
@@ -172,24 +174,24 @@ impl WatchHub {
                 .match_changes(&mut inner, PASS_CHANGES_MAX, state)
                 .is_some_and(|it| it.is_behind)
         {}
-        // This call may have handled notices that need a follow-up pass. The hub's task runs that
-        // pass, because each notice also woke the task.
+        // Some of the notices handled above may need follow-up work. Each notice also woke the
+        // background matching task, which does that work.
         self.unlock(inner);
     }
 
     /// Handles the replica's notices, matches new changes, and runs the timers.
     pub(crate) fn run_pass(&self, now: Micros, state: &RwLock<State>) -> MatchPass {
         let mut inner = self.inner.lock();
-        // Clear the flag before reading the state. Every applied entry is then either seen by this
-        // pass or wakes the hub again.
+        // Clear the pause flag before reading the state, so that no applied entry is missed. Either
+        // this pass sees the entry, or the replica wakes the matching task again.
         self.is_paused.store(false, Ordering::SeqCst);
         let was_paused = now < inner.paused_until && inner.unavailable.is_none();
         let changes_max = if was_paused { 0 } else { PASS_CHANGES_MAX };
         let matched = self.match_changes(&mut inner, changes_max, state).unwrap_or_default();
         let is_behind = matched.is_behind;
         if matched.has_advanced {
-            // Delay the next pass even if no connection was woken, because each pass costs a thread
-            // wake-up. The exception is a hub that has more changes to match.
+            // Delay the next matching pass even if no connection was woken, because each pass costs
+            // a thread wake-up. Skip that minimum delay if more changes remain to be matched.
             let pauses = inner.registry.woken().max(usize::from(!is_behind)) as u64;
             inner.paused_until = Micros(now.0 + (pauses * PAUSE_US).min(PAUSE_US_MAX));
         }
@@ -223,9 +225,9 @@ impl WatchHub {
             inner.handle(std::mem::take(&mut *self.notices.lock()));
             return None;
         }
-        // Before a compaction, the replica sends the changes that it will remove in a notice, with
-        // the state locked. So every change is either in one of the notices taken here or still in
-        // the state.
+        // Before a compaction removes changes, the replica copies them into a notice while it holds
+        // the state lock. Every change is therefore either in a notice taken here or still in the
+        // state.
         let state = state.read();
         let notices = std::mem::take(&mut *self.notices.lock());
         let changes = state.change_slice(inner.cursor_after(&notices), changes_max);
@@ -239,8 +241,8 @@ impl WatchHub {
         })
     }
 
-    /// Publishes how far changes have been matched, releases the hub's lock, and wakes the
-    /// connections whose watches were woken.
+    /// Publishes the matched revision and the number of waiting watches, and releases the lock.
+    /// Then notifies and returns the connections that have new watch wakeups.
     fn unlock(&self, mut inner: MutexGuard<'_, Inner>) -> Vec<Arc<ClientQueue>> {
         let registry = &mut inner.registry;
         let next = registry.cursor().revision.saturating_add(1);
@@ -256,8 +258,8 @@ impl WatchHub {
 }
 
 impl Inner {
-    /// Returns the position up to which changes will have been matched once the compaction notices
-    /// in `notices` are handled.
+    /// Returns the position at which matching will continue after `notices` are handled. A
+    /// compaction notice carries changes, so handling it advances the position.
     fn cursor_after(&self, notices: &[Notice]) -> ChangePosition {
         let ends = notices.iter().filter_map(|notice| {
             let Notice::Compacting { changes, .. } = notice else { return None };
@@ -280,8 +282,8 @@ impl Inner {
         }
     }
 
-    /// After a compaction, reports progress to the clients whose position is not in the newer half
-    /// of the history.
+    /// After a compaction, reports watch progress to clients that would resume from the older half
+    /// of the history. A later compaction could otherwise remove their position.
     fn report_progress(&mut self, now: Micros, state: &RwLock<State>) {
         for compaction in self.compactions.drain(..) {
             self.report_at = Some(match compaction {

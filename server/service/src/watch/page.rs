@@ -1,7 +1,7 @@
-//! Pages of watch events, and the cache through which watches with the same parameters share them.
+//! Pages of watch events, and a cache that lets identical watches share a page.
 //!
 //! The events between two positions never change. So when many clients watch the same keys, one
-//! connection reads the page and encodes it, and the others only copy the encoding.
+//! connection reads and encodes the page, and the others only copy the encoding.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -94,9 +94,9 @@ impl PageCache {
         is_shareable(watch).then(|| self.0.lock().find(watch))?
     }
 
-    /// Caches the page that was read for `watch`, and returns the page to deliver. If another
-    /// connection has already cached a page for an identical watch, returns that page, so that both
-    /// watches reach the same position.
+    /// Caches the page that was read for `watch`, and returns the page to deliver. If an identical
+    /// watch has already cached a page, returns that earlier page instead. Both watches then reach
+    /// the same position.
     pub(crate) fn share(&self, watch: &Watch, page: Arc<EventPage>) -> Arc<EventPage> {
         if !is_shareable(watch) {
             return page;
@@ -120,8 +120,8 @@ impl PageCache {
     }
 }
 
-/// Whether `watch` may use a cached page. A watch that does not wait for events, or has no start
-/// position, needs a page that reaches the current revision.
+/// Returns true if `watch` may use a cached page: it has a start position and waits for events. Any
+/// other watch needs a page that reaches the current revision.
 fn is_shareable(watch: &Watch) -> bool {
     watch.wait && watch.after.is_some()
 }

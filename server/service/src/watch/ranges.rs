@@ -10,8 +10,8 @@ use protocol::KeyRange;
 
 /// Capacity of the unsorted buffer, which every lookup scans linearly.
 const BUFFERED_MAX: usize = 64;
-/// Ranges without values are dropped before the next [`Ranges::compact`] once the index has more
-/// than two ranges per value plus this many.
+/// Slack for empty ranges in the index. If the index has more than twice as many ranges as values,
+/// plus this number, it drops the empty ranges without waiting for [`Ranges::compact`].
 const EMPTY_MAX: usize = 1_024;
 
 /// A multimap from key ranges to values.
@@ -19,8 +19,8 @@ const EMPTY_MAX: usize = 1_024;
 pub(super) struct Ranges<T> {
     /// The entries sorted by range, without duplicates.
     sorted: Vec<Entry<T>>,
-    /// For the root of each implicit subtree, the index of the subtree's entry with the highest
-    /// end.
+    /// The search metadata of the implicit binary tree over `sorted`. Element `i` is the index of
+    /// the entry with the highest range end in the subtree rooted at `i`.
     max_ends: Vec<usize>,
     /// Recent entries in arbitrary order. None of their ranges is in `sorted`.
     buffered: Vec<Entry<T>>,
@@ -68,7 +68,8 @@ impl<T> Ranges<T> {
         }
     }
 
-    /// Moves to `taken` the values whose range contains `key` and that `is_taken` selects.
+    /// Moves matching values to `taken`. A value matches if its range contains `key` and `is_taken`
+    /// returns true for it.
     pub(super) fn take_containing(
         &mut self,
         key: &[u8],
@@ -211,8 +212,9 @@ mod tests {
             let mut numbered: Vec<(usize, &KeyRange)> = ranges.iter().enumerate().collect();
             let first = first.min(numbered.len());
             for later in [numbered.split_off(first), numbered] {
-                // Compact between the two rounds of inserts, so that the first round's ranges are
-                // in the sorted vector and most of the second round's are in the unsorted buffer.
+                // Compact between the two rounds of inserts. The first round's ranges are then in
+                // the sorted vector, and most of the second round's ranges are in the unsorted
+                // buffer.
                 index.compact();
                 for (number, range) in &later {
                     index.insert(range, *number);

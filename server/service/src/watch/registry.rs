@@ -1,5 +1,5 @@
-//! The parked watches of a node, which wait for changes, and how far changes have been matched
-//! against each of them.
+//! The table of a node's parked watches, which wait for changes. It also tracks how far changes
+//! have been matched against each watch.
 //!
 //! Invariant: a parked watch has no undelivered event up to its [progress](Coverage::progress).
 
@@ -14,12 +14,11 @@ use state::mutant::{self, Mutant};
 use super::ranges::Ranges;
 use crate::queue::{ClientQueue, WakeReason, Wakeup, WatchKey};
 
-/// An idle watch reports progress this long after the hub's once-a-second scan first sees it, so
-/// within 31 s.
+/// How long a watch may stay idle before it must report progress. The timer starts at the next
+/// once-a-second scan of the waiting watches, so the report comes within 31 s.
 const IDLE_US: u64 = 29_000_000;
 
-/// A watch that has delivered all its events, and that its connection hands to the watch hub to
-/// wait for changes.
+/// A watch that has delivered all its events and is waiting for new changes.
 #[derive(Debug)]
 pub(crate) struct Parked {
     pub(crate) key: WatchKey,
@@ -51,12 +50,12 @@ struct Coverage {
     /// Changes up to this position have been matched against all waiting watches. The position
     /// moves back when a watch with an older position is added.
     cursor: ChangePosition,
-    /// The highest revision that `cursor` has reached. Watches that were waiting at that time keep
-    /// this progress when `cursor` moves back, so that one lagging watch does not make them fail
+    /// The highest revision that `cursor` has ever reached. When a lagging watch moves `cursor`
+    /// back, the watches that were already waiting keep this progress. Otherwise they could fail
     /// with `compacted`.
     high_water: u64,
-    /// Changes up to `high_water` have been matched against every watch whose `Waiter::sequence` is
-    /// below this value.
+    /// Identifies the watches to which `high_water` applies: those with a `Waiter::sequence` below
+    /// this value.
     high_water_sequence: u64,
 }
 
@@ -75,8 +74,7 @@ pub(super) struct Registry {
     waiters: Ranges<Waiter>,
     coverage: Coverage,
     next_sequence: u64,
-    /// The connections that have watch wakeups in their queues, but whose tasks have not been
-    /// notified yet.
+    /// The connections that must be notified because watch wakeups were added to their queues.
     woken: Vec<Arc<ClientQueue>>,
 }
 
@@ -127,8 +125,8 @@ impl Registry {
         self.wake_concerned(changes);
         let coverage = &mut self.coverage;
         coverage.cursor = coverage.cursor.max(changes.end());
-        // Cap the revision at the state's. The cursor is ahead of this node's state if every
-        // waiting watch starts at a later revision.
+        // Cap the matched revision at the state's revision. The matched position can be ahead of
+        // the state if every waiting watch starts at a future revision.
         let revision = coverage.cursor.revision.min(changes.revision());
         if revision >= coverage.high_water {
             coverage.high_water = revision;
@@ -139,8 +137,8 @@ impl Registry {
     fn wake_concerned(&mut self, changes: &ChangeSlice) {
         let (coverage, until) = (self.coverage, changes.revision());
         if changes.start() > coverage.cursor {
-            // Compaction has removed the changes between the cursor and this slice. Wake the
-            // watches that needed those changes, so that their next read fails with `compacted`.
+            // Compaction has removed changes that were never matched. Wake the watches that needed
+            // those changes, so that their next read fails with `compacted`.
             let has_gap = |it: &Waiter| coverage.progress(it) < changes.start();
             self.wake_where(has_gap, || WakeReason::Changed { until });
         }
@@ -158,8 +156,8 @@ impl Registry {
         }
     }
 
-    /// Wakes the watches whose clients would resume from below `revision` and that have newer
-    /// progress to report.
+    /// Wakes watches so that they report progress. A watch is woken if its client would resume from
+    /// below `revision` and it has a newer position to report.
     pub(super) fn wake_below(&mut self, revision: u64) {
         let coverage = self.coverage;
         self.wake_where(
@@ -188,7 +186,8 @@ impl Registry {
         }
     }
 
-    /// The number of connections that [`Registry::take_woken`] would return.
+    /// Returns the number of connections that have new watch wakeups and have not been notified
+    /// yet.
     pub(super) fn woken(&self) -> usize {
         self.woken.len()
     }

@@ -29,8 +29,8 @@ impl Client {
         self.last_id
     }
 
-    /// Opens a watch stream on `prefix` after `revision`, and processes it once, so that a stream
-    /// without events starts to wait in the watch hub. Returns the stream's ID.
+    /// Opens a watch stream on `prefix`, starting after `revision`, and returns its ID. Processes
+    /// the connection once, so that a stream without events starts to wait for changes.
     pub(crate) fn watch(&mut self, prefix: &'static str, revision: u64) -> u64 {
         let id = self.submit(Op::Watch(Watch::after(KeyRange::prefix(prefix), revision)));
         self.dispatcher.process();

@@ -15,7 +15,7 @@ use crate::client::{Client, catch_up, execute, get, put};
 /// What the test expects of the reply to one pipelined operation.
 struct Expected {
     id: u64,
-    /// For a read, the size of the value that the connection wrote last.
+    /// For a read, the expected value size: the size of this connection's latest write.
     value_bytes: Option<usize>,
 }
 
@@ -28,8 +28,8 @@ fn run(node_count: u64, order: Order, script: &[u8]) -> Result<(), String> {
     catch_up(&mut cluster, follower, start);
     let mut other = Client::of(&cluster, cluster.leader());
     let mut client = Client::with_order(&cluster, cluster.follower(), order);
-    // Every revision has exactly one event, so the revision of a stream's last event is the
-    // stream's position.
+    // Every revision has exactly one event, so a stream's position is simply the revision of its
+    // last event.
     let mut streams = BTreeMap::from([(client.watch("", start), start)]);
     let (mut expected, mut written) = (VecDeque::new(), 0);
     for (number, choice) in (1..).zip(script) {

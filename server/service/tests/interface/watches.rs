@@ -118,7 +118,7 @@ fn hub_matches_a_revision_that_exceeds_one_pass() {
     assert_eq!(keys(&client.page(&mut cluster)), ["b/8999"]);
 }
 
-/// After a watch has read one change, and before it waits again, the watch hub matches a second
+/// A watch has read one change but is not yet waiting again. In that gap, the node matches a second
 /// change on behalf of another watch. The first watch must still receive the second change.
 #[test]
 fn change_before_a_late_parking_is_delivered() {
@@ -364,14 +364,14 @@ fn quiet_stream_survives_changes_that_are_compacted_before_the_hub_runs() {
     assert_eq!(busy.failure(&mut cluster).code, ErrorCode::Compacted);
 }
 
-/// Regression test: when one watch began to wait at a position that was already compacted, all
-/// other watches of the node failed too.
+/// Regression test: one watch started to wait at an already compacted position, and all other
+/// watches of the node failed too.
 #[test]
 fn watch_that_is_parked_behind_a_compaction_does_not_end_the_others() {
     let (mut cluster, mut late, before) = single();
     late.watch("late", before);
-    // The event's value must be read from disk, so the watch is not waiting in the watch hub when
-    // the compaction happens.
+    // The event's value must be read from disk. The watch is therefore busy, not waiting for
+    // changes, when the compaction happens.
     execute(&mut cluster, [put("late", 100)]);
     (0..10).for_each(|_| cluster.step());
     assert!(late.dispatcher.poll().is_none());
@@ -408,9 +408,9 @@ fn stream_misses_nothing_when_its_node_installs_a_snapshot() {
     assert!(cluster.snapshots_sent() > 0);
 }
 
-/// Regression test: the state gained many revisions while a watch stream waited for its slow
-/// client. The stream then returned to the watch hub at its old position, and the hub matched all
-/// those revisions again before any new one.
+/// Regression test: a watch stream fell many revisions behind because of its slow client, and then
+/// waited for changes at its old position. The node matched all those revisions again, which
+/// delayed new events for all watches.
 #[test]
 fn stream_that_is_far_behind_reads_on_instead_of_rewinding_the_hub() {
     let (mut cluster, mut slow, revision) = single();
