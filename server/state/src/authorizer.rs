@@ -10,7 +10,7 @@ use crate::rbac::{ADMINISTRATOR, AccessControl, Denial};
 use crate::session::Sessions;
 use crate::store::Store;
 
-/// A borrowed view of the parts of the state that authorization reads.
+/// Authorizes commands as they are applied. It borrows the state's key-value store and sessions.
 #[derive(Clone, Copy)]
 pub(crate) struct Authorizer<'a> {
     level: u16,
@@ -23,8 +23,9 @@ impl<'a> Authorizer<'a> {
         Authorizer { level, store, sessions }
     }
 
-    /// Checks that the command's sender is a user with a valid credential who may use the command's
-    /// session. Returns the denial if not.
+    /// Checks the sender of a command. The sender must be an existing user, have a valid
+    /// credential, and be allowed to use the command's session. Returns the denial if a check
+    /// fails.
     pub(crate) fn sender_denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
         let access_control = self.applicable_access_control(decoded)?;
         let DecodedCommand { user, credential, command, origin, .. } = *decoded;
@@ -45,7 +46,8 @@ impl<'a> Authorizer<'a> {
             .then_some(Denial::Session)
     }
 
-    /// Returns the first permission that the command needs and its sender lacks.
+    /// Checks the permissions that the command needs. Returns the denial for the first one that the
+    /// sender lacks.
     pub(crate) fn denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
         let access_control = self.applicable_access_control(decoded)?;
         let DecodedCommand { user, command, .. } = *decoded;

@@ -13,8 +13,8 @@ use crate::keys::DeleteSet;
 use crate::outcome::Applied;
 use crate::store::Store;
 
-/// The work allowed in one apply step, counted in keys that deletes and transactions remove or
-/// visit. The other costs of a command are small.
+/// The work allowed in one apply step. It is counted in keys removed or visited by deletes and
+/// transactions. The other costs of a command are small.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApplyBudget {
     keys_max: u64,
@@ -38,7 +38,8 @@ impl ApplyBudget {
         self.keys >= self.keys_max
     }
 
-    /// Returns whether an unspent budget suffices to delete `keys` keys in one apply step.
+    /// Returns true if deleting `keys` keys fits in the full budget of one apply step, ignoring
+    /// what is already spent.
     pub(crate) fn covers(&self, keys: u64) -> bool {
         keys <= self.keys_max
     }

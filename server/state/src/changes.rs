@@ -16,8 +16,8 @@ use triomphe::Arc;
 use crate::item::{Item, ItemRef};
 use crate::key::Key;
 
-/// Changes per chunk. Cloning the list copies one pointer per chunk, and the next append copies one
-/// chunk.
+/// The number of changes per chunk of the change list. Cloning the list copies one pointer per
+/// chunk. The first append after a clone copies the last chunk.
 const CHUNK_CHANGES: usize = 128;
 
 /// A put or delete of one key.
@@ -134,7 +134,8 @@ impl Changes {
         self.first_of(revision).saturating_add(after.changes).min(next_revision)
     }
 
-    /// Returns up to `len_max` changes after `start` and up to `revision`.
+    /// Returns a slice of at most `len_max` changes. It begins after `start` and contains no change
+    /// newer than `revision`.
     pub(crate) fn slice(
         &self,
         start: ChangePosition,
@@ -249,8 +250,8 @@ impl Changes {
         (self.first_in_chunks + (chunk * CHUNK_CHANGES + offset) as u64).max(self.first)
     }
 
-    /// Returns the sequential number of the change that produced `item` for `key`, considering only
-    /// numbers below `end`.
+    /// Returns the sequential number of the change that wrote `item` to `key`. Only changes with a
+    /// number below `end` are searched.
     ///
     /// Requires: that change is in the list.
     pub(crate) fn find(&self, key: &[u8], item: &Item, end: u64) -> u64 {
@@ -271,8 +272,8 @@ impl Changes {
         found.expect("the change that produced the item is retained")
     }
 
-    /// Returns whether change `number` can belong to `revision`, judging only by its chunk's first
-    /// revision.
+    /// Returns true if the chunk that holds change `number` starts at or before `revision`. This is
+    /// a cheap test of whether the change might belong to `revision`.
     fn begins_before(&self, number: u64, revision: u64) -> bool {
         self.chunks.get(self.locate(number).0).is_some_and(|chunk| chunk.revision <= revision)
     }

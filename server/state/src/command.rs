@@ -15,11 +15,11 @@ pub const CONSUMER_NAME_BYTES_MAX: usize = 255;
 pub const SESSION_TTL_MS_MIN: u64 = 1_000;
 /// The maximum TTL of a session, in milliseconds. A longer requested TTL is lowered to it.
 pub const SESSION_TTL_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
-/// The highest target of a [revision bump](Command::JumpAhead). Counters that start there cannot
-/// overflow in practice.
+/// The highest value to which a [revision bump](Command::JumpAhead) may raise the counters.
+/// Counters that start there cannot overflow in practice.
 pub const NUMBER_MAX: u64 = 1 << 62;
-/// The size of a session's deduplication window: the number of usable sequence numbers, starting at
-/// the lowest unanswered one.
+/// The size of a session's deduplication window. A client may use this many sequence numbers,
+/// starting at its lowest unanswered one.
 pub const SESSION_WINDOW: u64 = 1_024;
 
 /// The alignment of commands within an entry, and of operations within a transaction.
@@ -36,8 +36,9 @@ pub struct Origin {
     pub session: u64,
     /// The sequence number of the request within its session, starting at 1.
     pub sequence: u64,
-    /// The lowest sequence number for which the client has no response, at most `sequence`. The
-    /// state machine discards cached responses and withdraws queued acquires below it.
+    /// The lowest sequence number that the client still awaits a response for; at most `sequence`.
+    /// For all lower numbers, the state machine discards cached responses and withdraws queued lock
+    /// acquisitions.
     pub lowest_unanswered: u64,
 }
 
@@ -57,7 +58,7 @@ pub enum Expect<B = Bytes> {
     Revision(u64),
 }
 
-/// The behavior of an acquire when the lock is not available.
+/// What a lock acquisition does if the lock is not available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {
     /// Fail immediately with [`NotAcquired`](super::Outcome::NotAcquired).
@@ -66,7 +67,7 @@ pub enum Wait {
     Queue,
 }
 
-/// The mode and lock delay of an acquire.
+/// The options of a lock acquisition: its mode and its lock delay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LockTerms {
     /// The lock mode: exclusive, shared or semaphore.
@@ -97,7 +98,7 @@ impl LockTerms {
     }
 }
 
-/// The names of the locks of one acquire, in ascending order. Each name in `others` has a `u16`
+/// The lock names in one acquire request, in ascending order. Each name in `others` has a `u16`
 /// length prefix.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockNames<'a> {
@@ -184,12 +185,12 @@ pub enum Command<B = Bytes> {
     Compact {
         /// The oldest revision that stays readable.
         revision: u64,
-        /// Whether the leader sent the command to enforce retention. The leader may name the next
-        /// revision, which keeps only the current versions.
+        /// Whether the leader sent this command to enforce the retention limits. Only the leader
+        /// may compact up to the current revision plus one, which keeps just the current versions.
         by_leader: bool,
     },
-    /// Bumps the counters of a state without keys and locks, so that it issues no revision, fencing
-    /// token or session ID up to `number`. Earlier revisions become unreadable.
+    /// Raises the revision, fencing token and session ID counters, so that all new values are above
+    /// `number`. The state must have no keys or locks. Earlier revisions become unreadable.
     JumpAhead {
         /// The value to which the revision, fencing token and session ID counters are raised, at
         /// most [`NUMBER_MAX`].
@@ -203,11 +204,11 @@ pub enum Command<B = Bytes> {
         /// The last revision that the consumer has read completely; 0 deletes the consumer.
         revision: u64,
     },
-    /// Deletes the keys whose TTL has passed at the entry's time, and ends the lock delays that are
-    /// due. Only the leader sends it.
+    /// Deletes the keys whose TTL has expired by the entry's timestamp, and ends the lock delays
+    /// that are due. Only the leader sends this command.
     Expire,
-    /// Opens a session, or returns the live session that an earlier attempt with the same nonce
-    /// opened.
+    /// Opens a session. If an earlier attempt with the same nonce has opened a session that is
+    /// still live, returns that session instead.
     SessionOpen {
         /// The requested TTL in milliseconds. The outcome reports the effective TTL.
         ttl_ms: u64,
@@ -313,7 +314,7 @@ pub enum CommandError {
 }
 
 impl Command {
-    /// Creates an acquire of one exclusive lock without a lock delay.
+    /// Creates a command that acquires one exclusive lock without a lock delay.
     pub fn acquire(name: Bytes, wait: Wait) -> Command {
         Command::LockAcquire { name, others: Bytes::new(), terms: LockTerms::PLAIN, wait }
     }
@@ -391,8 +392,8 @@ impl<'a> CommandRef<'a> {
         }
     }
 
-    /// Returns the lowest cluster feature level (format version that all members support) at which
-    /// the log may contain this command.
+    /// Returns the minimum cluster feature level at which this command may be written to the log. A
+    /// feature level is a format version that all members support.
     pub fn level(&self) -> u16 {
         match self {
             CommandRef::LockAcquire { others, terms, .. }

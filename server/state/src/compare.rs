@@ -1,9 +1,9 @@
-//! Evaluates the value comparisons of transactions and compare-and-sets, and determines which
+//! Evaluates the value comparisons of transactions and compare-and-sets. Also determines which
 //! values must be loaded from the log before an entry is applied.
 //!
-//! The state before the entry determines which values those are. A value that an earlier command of
-//! the entry writes is in the entry itself, and a transaction that compares the values of a range
-//! is always the first command.
+//! The state before the entry is enough to determine those values, for two reasons. A value written
+//! by an earlier command of the entry is in the entry itself. A transaction that compares the
+//! values of a range is always the entry's first command.
 
 use engine::ValueRequest;
 use protocol::{
@@ -17,8 +17,8 @@ use crate::operation::ConditionRef;
 use crate::source::EntrySource;
 use crate::value::ValueRef;
 
-/// Whether the values to load include those of conditions that compare a whole key range. A few
-/// bytes of a command can refer to a thousand such values.
+/// Selects whether to load values for conditions that compare a whole key range. Such a condition
+/// takes only a few bytes, but can refer to a thousand values.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ranges {
     With,
@@ -60,8 +60,9 @@ fn add_values_to_load(
     }
 }
 
-/// Counts the keys in the ranges whose values `conditions` compare. Returns `None` if they exceed
-/// the count or byte limit. The result does not depend on where values are stored.
+/// Counts the keys covered by the range value comparisons in `conditions`. Returns `None` if the
+/// keys exceed the count limit or their values exceed the byte limit. The result does not depend on
+/// where values are stored.
 pub(crate) fn count_in_ranges<'a>(
     keys: &Keys,
     conditions: impl Iterator<Item = ConditionRef<'a>>,

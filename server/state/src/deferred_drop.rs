@@ -1,5 +1,5 @@
-//! Frees large trees, such as those of a finished checkpoint or a replaced state, in steps, because
-//! dropping one at once would stall the replica.
+//! Frees large trees in steps, because dropping one at once would stall the replica. Examples are
+//! the trees of a finished checkpoint or a replaced state.
 
 use std::fmt;
 
@@ -7,8 +7,8 @@ use engine::tree::Tree;
 
 use crate::changes::Changes;
 
-/// A closure that frees at most the given number of nodes of one data structure, and returns
-/// whether that structure is completely freed.
+/// A closure that frees one data structure in steps. Each call frees at most the given number of
+/// nodes, and returns true once nothing is left.
 type Part = Box<dyn FnMut(usize) -> bool + Send>;
 
 /// Data structures that remain to be freed in steps.

@@ -1,7 +1,7 @@
 //! The expiry index: the keys that have a TTL or belong to a session, ordered by expiry.
 //!
 //! Ephemeral keys are deleted when their session ends. Keys with a TTL are deleted by a command
-//! from the leader, whose entry carries the time, so all members delete the same keys.
+//! from the leader. That command's log entry carries the time, so all members delete the same keys.
 
 use engine::tree::Tree;
 use protocol::Expiry;

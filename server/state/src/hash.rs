@@ -38,7 +38,7 @@ pub(crate) enum Domain {
     Credential = 12,
 }
 
-/// An incremental hasher. It is `Copy`, so that a prefix that two items share is absorbed only
+/// An incremental hasher. It is `Copy`, so two items with a common prefix can hash that prefix only
 /// once.
 #[derive(Clone, Copy)]
 pub(crate) struct ItemHash {
@@ -63,7 +63,7 @@ impl ItemHash {
         words.into_iter().fold(self, ItemHash::word)
     }
 
-    /// Absorbs the length and then the bytes, eight at a time, the last ones padded with zeros.
+    /// Hashes the length and then the bytes, in 8-byte words. The last word is padded with zeros.
     pub(crate) fn bytes(self, bytes: &[u8]) -> ItemHash {
         let (chunks, tail) = bytes.as_chunks::<8>();
         let mut hash = self.word(bytes.len() as u64);

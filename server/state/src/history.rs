@@ -1,9 +1,9 @@
-//! MVCC history: enough to read every key at any revision since the floor, the oldest readable
-//! revision.
+//! MVCC history: the data needed to read any key at a past revision. The oldest readable revision
+//! is called the floor.
 //!
 //! A read walks backwards from the key's current version, change by change, until it reaches the
 //! requested revision. A compaction command raises the floor. Compacted changes are freed later, in
-//! steps; reads cannot observe that, because they are checked against the floor first.
+//! steps. Reads cannot observe the delay, because they are checked against the floor first.
 //!
 //! Invariants:
 //! - `kept_from` is the floor or the revision after it. All changes from that revision on are
@@ -41,8 +41,8 @@ pub(crate) struct History {
 /// Tombstones of deleted keys.
 pub(crate) type Tombstones = Tree<Item>;
 
-/// The resolution of revision times: consecutive revisions of one user within this interval share a
-/// record.
+/// The resolution of revision timestamps. Consecutive revisions by the same user within this
+/// interval share one timestamp.
 const TIME_STEP_MS: u64 = 100;
 
 /// The time of a revision and the user who caused it.
@@ -73,7 +73,8 @@ pub struct Retention {
     pub since_ms: u64,
     /// The maximum number of retained changes.
     pub changes: u64,
-    /// The maximum size of the values that only old revisions reference, in bytes.
+    /// The maximum total size, in bytes, of the overwritten and deleted values that the history
+    /// retains.
     pub value_bytes: u64,
 }
 
@@ -88,15 +89,15 @@ pub(crate) struct MetaRun {
     pub(crate) meta: RevisionMeta,
 }
 
-/// Size totals of the values in the log that only old revisions reference.
+/// Size totals of the overwritten and deleted values that the history keeps in the log.
 #[derive(Clone, Default)]
 struct Superseded {
     /// The bytes that overwritten and deleted values occupy in each log slot (log file).
     slots: SlotBytes,
     /// The bytes that overwritten and deleted values occupy in all log files: the sum over `slots`.
     slot_bytes: u64,
-    /// The bytes that overwritten and deleted values add to a snapshot, which embeds values where a
-    /// checkpoint stores only their log locations.
+    /// The extra bytes that overwritten and deleted values need in a snapshot, compared with a
+    /// checkpoint. A snapshot embeds the values; a checkpoint stores only their log locations.
     located_bytes: u64,
 }
 
@@ -188,8 +189,9 @@ impl History {
         self.encoded_bytes
     }
 
-    /// Returns the bytes that overwritten and deleted values add to a snapshot, which embeds values
-    /// where a checkpoint stores only their log locations.
+    /// Returns the extra bytes that overwritten and deleted values need in a snapshot, compared
+    /// with a checkpoint. A snapshot embeds the values; a checkpoint stores only their log
+    /// locations.
     pub(crate) fn located_bytes(&self) -> u64 {
         self.superseded.located_bytes
     }
@@ -206,8 +208,8 @@ impl History {
     /// Returns the revision to compact to so that the history meets the retention limits, or `None`
     /// if it already does. `next` is the current revision plus one.
     pub(crate) fn compactable(&self, keep: &Retention, next: u64) -> Option<u64> {
-        // The state at `since_ms` must stay readable; it is the revision before the first later
-        // one.
+        // The state at time `since_ms` must stay readable. Keep the last revision that was created
+        // before that time.
         let later = self.meta_runs.partition_point(|run| run.meta.ms < keep.since_ms);
         let by_age = self.meta_runs.get(later).map_or(next, |run| run.revision - 1);
         let by_count = match self.len().saturating_sub(keep.changes) {
@@ -259,8 +261,8 @@ impl History {
         (key, None)
     }
 
-    /// Removes and returns the tombstone of a key that is being created. If the delete is
-    /// compacted, the key counts as never having existed.
+    /// Removes and returns the tombstone of a key that is being created. If the key's deletion has
+    /// been compacted, the key is treated as if it had never existed.
     fn take_tombstone(&mut self, key: &Key) -> Item {
         let tombstones =
             if self.tombstones.is_empty() { None } else { self.tombstones.remove(key.as_slice()) };
@@ -272,8 +274,9 @@ impl History {
     /// Records the time and user of a revision, unless the latest record has the same user and a
     /// time within [`TIME_STEP_MS`].
     pub(crate) fn record_meta(&mut self, run: MetaRun) {
-        // The first retained revision always gets its own record, so that the records do not depend
-        // on how many compacted changes this node has freed.
+        // The first retained revision always gets its own time and user record. Otherwise the
+        // records would differ between nodes that have freed different numbers of compacted
+        // changes.
         let is_first = run.revision <= self.kept_from;
         let RevisionMeta { ms, user } = run.meta;
         let is_other = |MetaRun { meta: last, .. }: &MetaRun| {
@@ -324,7 +327,8 @@ impl History {
         }
     }
 
-    /// Updates the value location in the change that produced the key's current item.
+    /// Updates the history after a key's current value has moved in the log. The change that wrote
+    /// the value gets the new location.
     pub(crate) fn relocated(&mut self, key: &[u8], item: &Item) {
         if item.mod_revision < self.kept_from {
             return;
@@ -334,12 +338,12 @@ impl History {
         change.after.value = item.value.clone();
     }
 
-    /// Returns the item of a key at a readable position, given its current item `newest`, and the
-    /// number of versions and changes visited.
+    /// Returns a key's item as of the readable position `at`, and the number of versions and
+    /// changes visited. `newest` is the key's current item.
     ///
-    /// The search runs from both ends: backwards over the key's versions, which is fast for a key
-    /// that rarely changes, and forwards over all changes to the key's next one, which is fast for
-    /// a key that changes often.
+    /// The search runs from both ends. It walks backwards over the key's versions, which is fast
+    /// for a key that rarely changes. It also walks forwards from `at` to the key's next change,
+    /// which is fast for a key that changes often.
     pub(crate) fn as_of<'a>(
         &'a self,
         key: &[u8],
@@ -425,8 +429,8 @@ pub(crate) struct Versions<'a, 'k> {
     newest: Option<&'a Item>,
     /// The most recently yielded item.
     last: Option<&'a Item>,
-    /// An exclusive bound on the change numbers still to search: the key's latest change below it
-    /// produced `last`.
+    /// The search for the next version covers only changes numbered below this bound. The key's
+    /// latest change below the bound is the one that wrote `last`.
     end: u64,
 }
 
@@ -444,8 +448,8 @@ impl<'a> Iterator for Versions<'a, '_> {
             }
         };
         self.last = Some(item);
-        // If the key's delete is compacted, the key counts as never having existed, so its
-        // tombstone is not yielded.
+        // Skip a tombstone whose deletion has been compacted. The key is then treated as if it had
+        // never existed.
         Some(item).filter(|item| !item.is_absent() || item.mod_revision >= *kept_from)
     }
 }

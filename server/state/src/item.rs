@@ -184,8 +184,8 @@ impl Item {
         version(self) == version(other)
     }
 
-    /// Returns whether the item came from a snapshot's history record that omits the value, which
-    /// must then be taken from the key's current item.
+    /// Returns true if the item's value still has to be filled in during a restore. A snapshot's
+    /// history record may omit a value, which is then copied from the key's current item.
     pub(crate) fn lacks_value(&self) -> bool {
         matches!(self.value, Stored::Missing(_)) && self.value.bytes() > 0
     }
@@ -207,8 +207,8 @@ impl Item {
         value_footprint(key.len(), self.value.bytes() as usize) as u64
     }
 
-    /// Returns whether the value has the length and checksum of `expected`. If so, only comparing
-    /// the bytes can decide equality.
+    /// Returns true if the value has the same length and checksum as `expected`. The caller must
+    /// then compare the bytes to be sure that they are equal.
     pub(crate) fn may_equal(&self, expected: &[u8]) -> bool {
         self.value.bytes() as usize == expected.len()
             && self.value.checksum() == crc32fast::hash(expected)

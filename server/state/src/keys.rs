@@ -53,8 +53,8 @@ struct Totals {
     hash: u128,
     /// The size of the items in a checkpoint, in bytes.
     encoded_bytes: u64,
-    /// The bytes that values stored in the log add to a snapshot, which embeds values where a
-    /// checkpoint stores only their locations.
+    /// The extra bytes that log-stored values need in a snapshot, compared with a checkpoint. A
+    /// snapshot embeds the values; a checkpoint stores only their log locations.
     located_bytes: u64,
     /// The bytes that current keys and values occupy in each log slot (log file).
     live: SlotBytes,
@@ -140,8 +140,8 @@ impl Totals {
     }
 }
 
-/// The current keys, with their totals, their expiry index, and the progress of the memory
-/// self-check over them.
+/// The index of current keys. It also holds their size and hash totals, their expiry index, and the
+/// progress of the background check for memory corruption.
 #[derive(Clone)]
 pub(crate) struct Keys {
     tree: Tree<Item>,
@@ -289,7 +289,7 @@ impl Keys {
         }
     }
 
-    /// Returns the first `keys_max` keys of a delete set, each with its expiry.
+    /// Returns the first `keys_max` keys that `delete_set` selects, each with its expiry.
     pub(crate) fn delete_set(
         &self,
         delete_set: DeleteSet<'_>,

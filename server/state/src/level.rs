@@ -1,7 +1,7 @@
 //! Feature levels: the versions of the replicated formats and semantics that a cluster may use.
 
-/// The initial feature level. At this level, entries and snapshots have the format of the first
-/// release.
+/// The initial feature level (format version). At this level, entries and snapshots have the format
+/// of the first release.
 pub const FIRST_LEVEL: u16 = 0;
 
 /// The feature level that enables revision history and the detection of reused sequence numbers.

@@ -61,8 +61,8 @@ pub struct Claim {
 pub struct Lock {
     /// The holders, in the order of their grants.
     pub holders: SmallVec<[Holder; 1]>,
-    /// The waiters and the lock delay. Boxed and optional because most locks have neither, and a
-    /// million locks should take little memory.
+    /// The waiters and the lock delay. Most locks have neither, so the field is an optional box to
+    /// save memory.
     queue: Option<Box<Queue>>,
 }
 
@@ -104,18 +104,18 @@ pub struct Waiter {
     pub since_ms: u64,
 }
 
-/// The grant of its locks to an acquire request that was waiting.
+/// A lock grant to a waiting acquire request, with its fencing token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LockGrant {
     pub(crate) claim: Claim,
     pub(crate) token: u64,
 }
 
-/// The effects of a session's end on locks, in the order of the session's acquires.
+/// The lock changes caused by ending a session, in the order of the session's acquire requests.
 pub(crate) struct SessionEndEffects {
     /// The session's waiting acquires, which were removed from their queues.
     pub(crate) withdrawn: Vec<Claim>,
-    /// The grants to other sessions' waiters that the ended session had blocked.
+    /// The locks granted to waiters of other sessions as a result.
     pub(crate) grants: Vec<LockGrant>,
 }
 
@@ -138,7 +138,7 @@ enum ClaimStatus {
     Waits(u64),
 }
 
-/// The locks of one acquire request, each with whether it is held or awaited, ordered by lock name.
+/// The locks of one acquire request, ordered by name. Each is marked as held or awaited.
 #[derive(Clone)]
 enum ClaimLocks {
     /// The acquire covers one lock. This common case is stored inline, so that a million acquires
@@ -357,9 +357,9 @@ impl Locks {
         Outcome::Queued
     }
 
-    /// Releases all locks that were granted with `token`. Returns the holder's session and the
-    /// resulting grants. Fails if `name` is not held with that token, or if `session` is given and
-    /// is not the holder.
+    /// Releases all locks that were granted with `token`. Returns the holder's session, and the new
+    /// grants to waiters. Fails if the lock `name` is not held with that token. If `session` is
+    /// given, also fails unless that session is the holder.
     pub(crate) fn release(
         &mut self,
         name: &[u8],
@@ -376,8 +376,9 @@ impl Locks {
         Ok((claim.session, self.grant_waiters(left, now_ms)))
     }
 
-    /// Removes the waiting acquire `claim` from all of its queues and returns the resulting grants.
-    /// Returns `None` if it does not wait for the lock `name`.
+    /// Removes the waiting acquire request `claim` from all of its lock queues, and returns the
+    /// resulting grants to other waiters. Returns `None` if the request is not waiting for the lock
+    /// `name`.
     pub(crate) fn withdraw(
         &mut self,
         name: &[u8],
@@ -391,8 +392,8 @@ impl Locks {
         locks.iter().any(waits).then(|| self.withdraw_all([claim], now_ms))
     }
 
-    /// Removes the waiting acquires `claims` from their queues, and only then grants locks to the
-    /// waiters that they blocked.
+    /// Removes the waiting acquire requests `claims` from their lock queues. Once all are removed,
+    /// grants locks to the waiters that are no longer blocked.
     ///
     /// Requires: all `claims` are queued.
     pub(crate) fn withdraw_all(
@@ -404,8 +405,8 @@ impl Locks {
         self.grant_waiters(left, now_ms)
     }
 
-    /// Releases all locks of a session and withdraws its waiting acquires. Grants follow only after
-    /// all of them are removed, so that no lock passes to the ending session.
+    /// Releases all locks of a session and withdraws its waiting acquire requests. Locks are
+    /// granted to waiters only afterwards, so that no lock passes to the ending session.
     pub(crate) fn end_session(
         &mut self,
         session: u64,
@@ -473,8 +474,8 @@ impl Locks {
         self.table.add(name, lock);
     }
 
-    /// Returns the fencing token of a granted acquire, 0 for a waiting one, or `None` for an
-    /// unknown one. Consults only the acquire's first lock.
+    /// Returns the fencing token of the acquire request `claim`. Returns `Some(0)` if the request
+    /// is still waiting, and `None` if it is unknown. Only the request's first lock is consulted.
     pub(crate) fn token_of(&self, claim: Claim) -> Option<u64> {
         let (_, status) = self.claims.get(&claim)?.as_slice().first()?;
         Some(if let ClaimStatus::Holds(token) = status { *token } else { 0 })
@@ -501,7 +502,8 @@ impl Locks {
         grants
     }
 
-    /// Returns the first waiter of a lock if all of the waiter's locks can be granted to it now.
+    /// Returns the first waiter in a lock's queue, if its request can be granted now. For a
+    /// multi-lock request, all of its locks must be available.
     fn grantable_waiter(&self, name: &[u8]) -> Option<Claim> {
         let Waiter { claim, terms, .. } = *self.table.get(name)?.queue().waiters.front()?;
         let is_next = |name: &[u8]| {
@@ -517,11 +519,13 @@ impl Locks {
     }
 }
 
-/// Mutations of a single lock that keep the hash sum up to date.
+/// Operations that modify a single lock. Each keeps the lock table's hash sum up to date.
 impl Locks {
-    /// Applies `change` to a lock and updates the hash sum. `change` returns the hash difference of
-    /// the holders and waiters that [`hash_lock`] does not cover. Creates the lock if it is
+    /// Applies `change` to a lock and updates the table's hash sum. Creates the lock if it is
     /// missing, and removes it if it becomes idle.
+    ///
+    /// [`hash_lock`] covers only the lock and its first holder. `change` must return the hash
+    /// difference for the other holders and the waiters.
     fn change(&mut self, name: &[u8], change: impl FnOnce(&mut Lock) -> u128) {
         let own = |lock: &Lock| if lock.is_idle() { 0 } else { hash_lock(name, lock) };
         let changed = |lock: &mut Lock| {
@@ -556,11 +560,11 @@ impl Locks {
         });
     }
 
-    /// Removes the acquire `claim` from all locks that it holds or awaits, and returns those that
-    /// have waiters. If `expired_ms` is not 0, the holder's session expired at that time and its
-    /// lock delay starts.
+    /// Removes the acquire request `claim` from all locks that it holds or awaits. Returns the
+    /// names of those locks that still have waiters. A nonzero `expired_ms` is the time at which
+    /// the holder's session expired; the lock delay starts then.
     ///
-    /// Requires: the acquire exists.
+    /// Requires: the request exists.
     fn end(&mut self, claim: Claim, expired_ms: u64) -> Names {
         let locks = self.claims.remove(&claim).expect("the claim exists");
         let mut left = Names::new();
@@ -582,8 +586,9 @@ impl Locks {
         self.change(name, |lock| {
             let at = lock.holders.binary_search_by_key(&token, |holder| holder.token);
             let at = at.expect("a granted claim is among the lock's holders");
-            // The first holder is hashed with the lock. If it leaves, the second holder loses its
-            // separate hash.
+            // The first holder is hashed together with the lock, and every other holder separately.
+            // If the first holder leaves, the second takes its place, so subtract the second
+            // holder's separate hash.
             let separate_hash = lock
                 .holders
                 .get(at.max(1))

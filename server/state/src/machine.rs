@@ -38,13 +38,15 @@ pub struct State {
     /// Progress within the entry that is partially applied, if any.
     partial_entry: Option<PartialEntry>,
     incremental_delete: Option<Box<IncrementalDelete>>,
-    /// The store as it was before the last delete that took several apply steps. It is kept so that
-    /// it can be freed in steps.
+    /// The old key-value store, left over after a large delete replaced it with an edited copy. It
+    /// is kept so that it can be freed in steps.
     replaced_store: Option<Box<Store>>,
-    /// Outcomes of queued acquires that the current command has resolved. Empty between commands.
+    /// Outcomes of the waiting lock acquisitions that the current command has granted or ended.
+    /// Empty between commands.
     resolved: Vec<Applied>,
-    /// Sequence numbers of queued lock acquires that the client has abandoned, because the current
-    /// command advanced its session's deduplication window past them. Empty between commands.
+    /// Sequence numbers of waiting lock acquisitions that the current command has abandoned. A
+    /// client abandons them by advancing its session's deduplication window past them. Empty
+    /// between commands.
     withdrawn: Vec<u64>,
 }
 

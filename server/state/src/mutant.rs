@@ -1,5 +1,5 @@
 //! Mutation testing: deliberate one-line bugs in the state machine, the replica and the network
-//! layer, each of which the simulator or a test must catch.
+//! layer. The simulator or a test must catch each one.
 //!
 //! With the feature `mutants`, `Mutant::choose` or the environment variable
 //! `HOLDFAST_SERVER_MUTANT` enables one mutant for the whole process. Without the feature, every
@@ -26,8 +26,8 @@ pub enum Mutant {
     RequirementIgnored,
     /// The state machine skips all permission checks.
     RightsIgnored,
-    /// A fencing register, the key that stores the highest fencing token seen, accepts a lower
-    /// token (P43).
+    /// A fencing register accepts a lower token than the one it holds (P43). A fencing register is
+    /// a key that stores the highest fencing token seen.
     RegisterFalls,
     /// A node-local log location leaks into the replicated state (P41).
     LocalPlaceInState,
@@ -73,16 +73,16 @@ pub enum Mutant {
     DeadlinesForgotten,
     /// A keep-alive is acknowledged but does not extend the session's deadline (P42).
     KeepAliveNotCounted,
-    /// A node that cannot serve a read does not reject it (P38).
+    /// A node leaves a read unanswered when it cannot serve it, instead of returning an error
+    /// (P38).
     ReadNotRefused,
-    /// A node that restarts with an empty disk is accepted as the same member that it was before
-    /// losing its data (P26).
+    /// A node that has lost its disk rejoins under its old member identity (P26).
     WipedAccepted,
     /// A newly added member stops when it replays a membership that predates its admission.
     AdmissionForgotten,
     /// A learner is promoted to voter while it is still recovering from possible log loss (P25).
     DoubtfulPromoted,
-    /// A removed member that does not receive the log stays connected and never learns of its
+    /// A removed member is not disconnected. If it does not receive the log, it never learns of its
     /// removal.
     RemovedNotTold,
     /// A replaced member stays connected, and its messages are attributed to its successor (P26).
@@ -101,7 +101,8 @@ pub enum Mutant {
     /// A node keeps using an in-memory state that has failed verification against the state hash
     /// (P52).
     WrongStateKept,
-    /// A new watch misses the changes that were applied since the client's cursor (P49).
+    /// A new watch misses the changes that were applied between its start position and its
+    /// registration (P49).
     WaiterArmedLate,
     /// A page of changes that ends within a revision reports the whole revision as delivered (P49).
     RestOfRevisionSkipped,

@@ -98,16 +98,17 @@ pub enum Operation<'a> {
     PutSequential {
         /// The part of the key before the revision.
         prefix: &'a [u8],
-        /// The value. It must be short enough to be stored inline in the index, because reading a
-        /// value from the log requires the complete key before it.
+        /// The value, which must be short enough to be stored inline in the index. It cannot be
+        /// read from the log, because that requires the complete key and the log holds only the
+        /// prefix.
         value: &'a [u8],
         /// The new key's lifetime.
         life: Lifetime,
         /// The position of the operation in the client's request.
         number: u32,
     },
-    /// Raises a fencing register, a key that stores the highest fencing token seen, to `token`.
-    /// Aborts the transaction if the register is already higher.
+    /// Raises a fencing register to `token`, or aborts the transaction if the register is already
+    /// higher. A fencing register is a key that stores the highest fencing token seen.
     Advance {
         /// The key that stores the highest fencing token seen.
         key: &'a [u8],
@@ -309,7 +310,8 @@ struct Parts<'a> {
     variant: u8,
     key: &'a [u8],
     value: &'a [u8],
-    /// The end key of a range whose values are compared. `arguments[0]` holds its length.
+    /// For a condition that compares the values of a key range, the end key of that range.
+    /// `arguments[0]` holds its length.
     appendix: &'a [u8],
     arguments: [u64; 2],
 }

@@ -9,15 +9,15 @@ pub struct Applied {
     pub session: u64,
     /// The command's sequence number within its session.
     pub sequence: u64,
-    /// The position of the command in its entry, from 0, or [`RESOLVED`] if this outcome resolves
-    /// an acquire that an earlier command queued.
+    /// The zero-based position of the command in its entry. It is [`RESOLVED`] for the deferred
+    /// outcome of a lock acquisition that had to wait.
     pub position: u32,
     /// The result of the command.
     pub outcome: Outcome,
 }
 
-/// The [`Applied::position`] of a queued acquire's deferred outcome. Only the session and sequence
-/// number identify such a request.
+/// The value of [`Applied::position`] for the deferred outcome of a lock acquisition that had to
+/// wait. Such a request is identified only by its session and sequence number.
 pub const RESOLVED: u32 = u32::MAX;
 
 /// The result of a command, or the reason why it was not executed.
@@ -38,7 +38,7 @@ pub enum Outcome {
         /// The number of deleted keys.
         deleted: u64,
     },
-    /// The precondition was evaluated, and the key was changed if it held.
+    /// A compare-and-set was executed. The key was changed if the precondition held.
     CompareAndSet {
         /// The store's revision after the command.
         revision: u64,
@@ -115,12 +115,14 @@ pub enum Outcome {
         /// The fencing token of this grant, greater than every earlier token of any lock.
         token: u64,
     },
-    /// The lock was not available, and the acquire did not wait or was withdrawn.
+    /// The lock was not acquired. It was unavailable, and the request either did not wait or was
+    /// withdrawn from the queue.
     NotAcquired,
     /// The acquire was rejected because the lock's holders or waiters use a different semaphore
     /// limit.
     LimitDiffers,
-    /// The acquire is queued. Its final outcome follows with position [`RESOLVED`].
+    /// The lock acquisition is waiting in the lock's queue. Its final outcome is reported later,
+    /// with the position [`RESOLVED`].
     Queued,
     /// The lock was released.
     Released,
@@ -133,7 +135,7 @@ pub enum Outcome {
     NotHolder,
     /// The result of cancelling a queued acquire.
     Cancelled {
-        /// Whether the acquire was still queued, so that this command withdrew it.
+        /// Whether the lock acquisition was still waiting. If so, this command withdrew it.
         existed: bool,
     },
     /// The session does not exist or has ended, and the command was not executed.
@@ -143,8 +145,9 @@ pub enum Outcome {
     /// The sequence number is below the session's deduplication window, so it is no longer known
     /// whether the command was executed.
     SequenceStale,
-    /// The sequence number is at least [`SESSION_WINDOW`](super::SESSION_WINDOW) above the lowest
-    /// unanswered one, and the command was not executed.
+    /// The sequence number is too far ahead, so the command was not executed. It is at least
+    /// [`SESSION_WINDOW`](super::SESSION_WINDOW) above the session's lowest unanswered sequence
+    /// number.
     SequenceTooFar,
     /// The session has already used the sequence number for a different request, and this one was
     /// not executed.
@@ -171,8 +174,8 @@ pub enum AbortReason {
     SessionUnknown = 5,
     /// The sequential key already exists.
     KeyExists = 6,
-    /// The fencing register, the key that stores the highest fencing token seen, already holds a
-    /// higher token.
+    /// The fencing register already holds a higher token. A fencing register is a key that stores
+    /// the highest fencing token seen.
     TokenPassed = 7,
     /// The compared ranges contain more than [`protocol::TRANSACTION_RANGE_VALUES_MAX`] values, or
     /// too many bytes.
@@ -195,9 +198,9 @@ impl AbortReason {
 }
 
 impl Outcome {
-    /// Encodes the outcome, for caching in a session's deduplication window, as a 32-bit tag and
-    /// two words. Returns `None` for outcomes that are never cached: those of rejected commands and
-    /// of commands that are not deduplicated.
+    /// Encodes the outcome as a 32-bit tag and two words, for a session's response cache. Returns
+    /// `None` if the outcome is never cached, because the command was rejected or is not
+    /// deduplicated.
     pub(crate) fn to_words(self) -> Option<[u64; 3]> {
         match self {
             Outcome::Put { revision } => Some([1, revision, 0]),

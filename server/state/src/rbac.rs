@@ -41,9 +41,11 @@ pub struct AccessControl {
     is_preparing: bool,
     /// The passwords and tokens that are valid.
     credentials: BTreeSet<Credential>,
-    /// Whether any key in the reserved range is a [`Record`].
+    /// Whether any key in the reserved range is a valid access control [`Record`], such as a user
+    /// or a role.
     has_records: bool,
-    /// Whether any key in the reserved range is an application's key.
+    /// Whether the reserved key range contains application keys, meaning keys that are not access
+    /// control records.
     has_application_keys: bool,
 }
 
@@ -95,8 +97,8 @@ impl AccessControl {
             };
             let permissions = Arc::make_mut(permissions);
             permissions.is_admin |= role == ADMIN_ROLE;
-            // The preparation key postpones enforcement. Once a user has the admin role, a leftover
-            // one must not disable access control.
+            // Ignore the preparation key, which postpones enforcement, once a user has the admin
+            // role. A leftover key must not disable access control.
             rights.is_preparing &= role != ADMIN_ROLE;
             grants.get(role).into_iter().flatten().for_each(|grant| permissions.add(grant));
         }
@@ -104,7 +106,8 @@ impl AccessControl {
         rights
     }
 
-    /// Adds the passwords and tokens among the reserved keys, each with its `mod_revision`.
+    /// Adds the passwords and tokens that the reserved keys define. `keys` yields each key with its
+    /// `mod_revision`.
     #[must_use]
     pub fn with_credentials<'a>(
         mut self,
@@ -120,7 +123,8 @@ impl AccessControl {
         credential == Credential::CERTIFICATE || self.credentials.contains(&credential)
     }
 
-    /// Returns whether ranges that start below the reserved keys must end before them.
+    /// Returns true if range requests must exclude the reserved keys, which store users and roles.
+    /// This applies to ranges that start below the reserved keys.
     ///
     /// Release 0.1.0 reserved no keys. If an application has stored keys in that range, range
     /// requests keep including them until the first user or role is created.
@@ -133,8 +137,8 @@ impl AccessControl {
         !self.users.is_empty() && !self.is_preparing
     }
 
-    /// Returns what [`AccessControl::is_enforced`] would for the table of these reserved keys,
-    /// without building the table.
+    /// Returns true if access control is enforced, given the reserved keys. Equivalent to
+    /// [`AccessControl::is_enforced`], but does not build the table.
     pub(crate) fn is_enforced_by<'a, I: Iterator<Item = &'a [u8]>>(keys: impl Fn() -> I) -> bool {
         let records = || keys().filter_map(Record::of);
         let is_admin = |record: Record<'_>| {

@@ -37,8 +37,8 @@ pub(crate) fn change_bytes_max(change: &Change) -> u64 {
     (PREFIXES_BYTES + bytes(&change.before) + bytes(&change.after)) as u64
 }
 
-/// Returns how many bytes a record grows when a snapshot for a peer replaces the value's log
-/// location with the value itself.
+/// Returns the extra bytes that a value's record needs in a snapshot, compared with a checkpoint. A
+/// snapshot embeds the value; a checkpoint stores only its log location.
 pub(crate) fn located_bytes(value_bytes: u32) -> u64 {
     const _: () = assert!(INLINE_BYTES_MAX >= LOCATION_BYTES);
     u64::from(value_bytes) - LOCATION_BYTES as u64

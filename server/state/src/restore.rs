@@ -1,13 +1,14 @@
 //! Restores a state from untrusted snapshot bytes that arrive in pieces of any size.
 //!
-//! A record is decoded once it is complete, and memory grows with the bytes received, never with a
-//! declared length. The restorer validates everything that the state machine relies on: order,
-//! limits, value checksums, that every lock holder and waiter has a session, and finally the state
+//! A record is decoded once it is complete. Memory grows with the bytes received, never with a
+//! declared length. The restorer validates everything that the state machine relies on: record
+//! order, limits, value checksums, the sessions of lock holders and waiters, and finally the state
 //! hash.
 //!
 //! A local checkpoint contains the locations of its large values. A peer's snapshot contains the
-//! values themselves. The restorer collects them into batches, which the caller writes to this
-//! node's value segments, and adds an item once its batch has a location.
+//! values themselves. The restorer collects those values into batches, and the caller writes each
+//! batch to this node's value segments. An item is added to the state once its batch has a
+//! location.
 #![deny(clippy::indexing_slicing)]
 
 use engine::{Location, ValueBatch};
@@ -120,7 +121,8 @@ pub enum RestoreError {
     },
 }
 
-/// The limit for restored counters. No real counter reaches it, and a higher one could overflow.
+/// Upper limit on the counters in a snapshot. Real counters never reach it, and a higher value
+/// could overflow later.
 const COUNTER_MAX: u64 = 1 << 63;
 
 /// Builds a state from a snapshot.
@@ -196,16 +198,16 @@ impl Restorer {
         }
     }
 
-    /// Sets whether the next bytes replay what [`Restorer::received`] returned before a restart,
-    /// instead of coming from the peer.
+    /// Switches between replaying a saved download and receiving from the peer. While `is_resuming`
+    /// is true, the input must be the bytes that [`Restorer::received`] returned before a restart.
     pub fn set_resuming(&mut self, is_resuming: bool) {
         if let InputKind::Peer(batcher) = &mut self.input_kind {
             batcher.is_resuming = is_resuming;
         }
     }
 
-    /// Returns the part of a peer's snapshot that is received and stored, or `None` when restoring
-    /// a checkpoint.
+    /// Returns the download progress of a peer's snapshot: the part that has been received and
+    /// stored. Returns `None` when restoring a checkpoint.
     pub fn received(&mut self) -> Option<&mut ReceivedPrefix> {
         match &mut self.input_kind {
             InputKind::Checkpoint => None,
@@ -213,8 +215,8 @@ impl Restorer {
         }
     }
 
-    /// Records bytes of the snapshot stream for resumption without decoding them, such as bytes
-    /// that precede the state.
+    /// Adds bytes to the saved download progress without decoding them. Use this for parts of the
+    /// snapshot stream that are not state, such as the bytes that precede it.
     pub fn record_raw(&mut self, bytes: &[u8]) {
         if let Some(received) = self.received() {
             received.add(bytes);
@@ -229,8 +231,8 @@ impl Restorer {
         }
     }
 
-    /// Reports the log location at which the caller wrote the oldest batch of values from
-    /// [`Restorer::take_batch`] that has no location yet.
+    /// Reports the log location at which the caller wrote a batch of values. Call this once for
+    /// each batch from [`Restorer::take_batch`], in the same order.
     pub fn set_batch_location(&mut self, place: Location) {
         if let InputKind::Peer(batcher) = &mut self.input_kind {
             batcher.set_batch_location(place);
@@ -516,7 +518,8 @@ impl Restorer {
         }
     }
 
-    /// Adds to the state the queued records whose large values have been written to local storage.
+    /// Adds queued records to the state. A record is added once its large value, if any, has been
+    /// written to local storage.
     fn add_ready(&mut self) -> Result<(), Problem> {
         let framing = self.header.map_or(Framing::Unprefixed, |header| header.framing());
         while let InputKind::Peer(batcher) = &mut self.input_kind

@@ -25,10 +25,11 @@ pub enum CheckStatus {
     Rotten,
 }
 
-/// A verification pass, which recomputes the hash sum of one table.
+/// One pass of the memory self-check, which recomputes the hash sum of one table to detect
+/// corruption.
 ///
-/// Invariant: `sum` is the sum of the items below `next` as the pass saw them, adjusted by every
-/// later mutation of those items.
+/// Invariant: `sum` covers the items below `next`. It is the sum of their hashes when they were
+/// visited, plus the effect of every later mutation of those items.
 #[derive(Clone, Default)]
 pub(crate) struct Pass {
     /// The first key that the pass has not visited. Empty before the first step.

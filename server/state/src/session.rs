@@ -28,8 +28,8 @@ use crate::self_check::{CheckStatus, Sum};
 pub struct SessionView<'a> {
     /// The session ID.
     pub session: u64,
-    /// The session's generation, which a retried open increments. An expiry command takes effect
-    /// only if it names the current generation.
+    /// The session's generation, which increases each time the client retries opening the session.
+    /// An expiry command takes effect only if it names the current generation.
     pub generation: u64,
     /// The session's TTL, in milliseconds.
     pub ttl_ms: u64,
@@ -54,8 +54,8 @@ pub(crate) struct Session {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CachedResponse {
     pub(crate) outcome: Outcome,
-    /// A hash of the request, which detects a reused sequence number. It is 0 if unknown, as at the
-    /// first feature level.
+    /// A hash of the request, used to detect a reused sequence number. It is 0 if unknown; the
+    /// initial format version (`FIRST_LEVEL`) stores no hash.
     pub(crate) fingerprint: u32,
 }
 
@@ -104,9 +104,9 @@ impl Session {
         sum.wrapping_add(hash_lowest(id, self.lowest))
     }
 
-    /// Advances the session's deduplication window to `origin.lowest_unanswered`, which discards
-    /// older cached responses. Appends the sequence numbers of discarded queued acquires to
-    /// `withdrawn`, and returns the change in the state hash.
+    /// Advances the session's deduplication window to `origin.lowest_unanswered`, and discards
+    /// older cached responses. If a discarded response belongs to a waiting lock acquisition,
+    /// appends its sequence number to `withdrawn`. Returns the change in the state hash.
     fn advance(&mut self, origin: Origin, withdrawn: &mut Vec<u64>) -> u128 {
         let Origin { session: id, lowest_unanswered, .. } = origin;
         let mut moved =
@@ -279,7 +279,8 @@ impl Sessions {
     }
 
     /// Advances the session's deduplication window, and decides whether the command is new or a
-    /// retry. Appends the sequence numbers of queued acquires that leave the window to `withdrawn`.
+    /// retry. Waiting lock acquisitions may drop out of the window; their sequence numbers are
+    /// appended to `withdrawn`.
     pub(crate) fn admit(
         &mut self,
         (origin, hint): (Origin, Hint),

@@ -42,8 +42,8 @@ pub enum ViewProgress {
     Done,
 }
 
-/// A point-in-time copy of the state from which a checkpoint is written, and the position up to
-/// which it has been written.
+/// A point-in-time copy of the state that is being written as a checkpoint. It also tracks how much
+/// has been written.
 #[derive(Clone)]
 pub(crate) struct View {
     stage: Stage,
@@ -53,17 +53,17 @@ pub(crate) struct View {
     locks: Tree<Lock>,
     keys: Tree<Item>,
     changes: ChangesView,
-    /// The log slots (log files) that store the values that the checkpoint refers to.
+    /// The log files (slots) that hold the checkpoint's large values.
     slots: Vec<u32>,
-    /// The expected hash sum of the items that are not yet streamed. It ends at 0 unless an item is
-    /// corrupt.
+    /// The expected hash sum of the items that have not been written yet. Each written item's hash
+    /// is subtracted, so the sum ends at 0 unless an item is corrupt.
     left: u128,
     /// Whether a streamed inline value did not match its checksum.
     is_corrupt: bool,
     /// The key at which streaming of the current table resumes.
     next_key: Vec<u8>,
-    /// Encoded bytes that exceeded the size limit of the last call to `next`. The first `spilled`
-    /// of them have since been returned.
+    /// Encoded bytes that did not fit in the output of an earlier call to `next`. `spilled` counts
+    /// how many of them have been returned since.
     spill: Vec<u8>,
     spilled: usize,
 }
@@ -222,9 +222,9 @@ impl View {
     }
 }
 
-/// Passes the items from `next_key` on to `emit` until it returns `false`, and stores the resume
-/// position in `next_key`. Returns `Continue` at the end of the tree, with `next_key` reset for the
-/// next tree.
+/// Calls `emit` for each item of `tree`, starting at `next_key`. If `emit` returns `false`, stores
+/// the resume position in `next_key` and returns `Break`. At the end of the tree, clears `next_key`
+/// and returns `Continue`.
 fn stream<V: Clone>(
     tree: &Tree<V>,
     next_key: &mut Vec<u8>,

@@ -6,7 +6,8 @@ use protocol::Expiry;
 
 use crate::item::{LoadedValues, NewValue};
 
-/// An entry to apply, with the location and loaded values that applying it needs.
+/// The inputs for applying one log entry: its payload, its location in the log, and the stored
+/// values that it compares.
 #[derive(Clone, Copy, Debug)]
 pub struct EntrySource<'a> {
     /// The encoded entry.
@@ -29,8 +30,8 @@ impl<'a> EntrySource<'a> {
         NewValue { bytes, checksum, place, end: Some(Expiry::Never) }
     }
 
-    /// Returns the value that is stored after `key` at `location`, from the entry itself or from
-    /// the loaded values.
+    /// Returns the bytes of a log-stored value. `location` points to `key`, and the value follows
+    /// the key. The bytes come from the entry being applied or from the preloaded values.
     pub(crate) fn value_at(&self, key: &[u8], location: Location, value_bytes: u32) -> &'a [u8] {
         let loaded = || self.loaded.get(&location).map(Bytes::as_ref);
         let value = self.own_value_at(key, location, value_bytes).or_else(loaded);

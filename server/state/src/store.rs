@@ -165,7 +165,8 @@ impl Store {
         Ok(changes.from(changes.first_after(after)))
     }
 
-    /// Returns up to `len_max` retained changes after a position and up to `revision`.
+    /// Returns at most `len_max` retained changes. They follow the position `after`, and none is
+    /// newer than `revision`.
     pub(crate) fn change_slice(
         &self,
         after: ChangePosition,
@@ -301,7 +302,8 @@ impl Edit<'_> {
         true
     }
 
-    /// Deletes up to `keys_max` keys of a delete set and returns their number.
+    /// Deletes up to `keys_max` of the keys that `delete_set` selects. Returns how many were
+    /// deleted.
     pub(crate) fn delete_first(&mut self, delete_set: DeleteSet<'_>, keys_max: u64) -> u64 {
         let keys = self.store.keys.delete_set(delete_set, keys_max);
         for (end, key) in &keys {

@@ -51,9 +51,11 @@ impl EntryBuilder {
         self.ordered += operations_of(encoded_command).map_or(0, ordered_compares);
     }
 
-    /// Returns whether the command may join this entry. An entry must not load more values than one
-    /// transaction may. A transaction that compares the values of a range must be first, so that
-    /// the values to load are known before the entry is applied.
+    /// Returns true if the command may be added to this entry. Two rules apply:
+    ///
+    /// - An entry must not load more values than a single transaction may load.
+    /// - A transaction that compares the values of a range must be the first command. This lets the
+    ///   node determine the values to load before it applies the entry.
     pub fn accepts(&self, encoded_command: &[u8]) -> bool {
         let Some(operations) = operations_of(encoded_command) else { return true };
         self.ordered + ordered_compares(operations) <= TRANSACTION_ORDERED_MAX
@@ -83,10 +85,10 @@ impl EntryBuilder {
     }
 }
 
-/// Encodes an entry that raises the [feature level](crate::State::level). Releases that support
-/// only the first level reject it.
+/// Encodes an entry that raises the cluster's [feature level](crate::State::level) (format version)
+/// to `level`. A release that supports only the initial level rejects this entry.
 ///
-/// Requires: `level` is above the first level.
+/// Requires: `level` is above the initial level.
 pub fn encode_raise(now_ms: u64, level: u16) -> Bytes {
     assert!(level > FIRST_LEVEL, "the new level must be above the first");
     let mut out = BytesMut::with_capacity(ENTRY_HEADER_BYTES);

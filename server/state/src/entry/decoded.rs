@@ -96,8 +96,8 @@ impl<'a> DecodedCommand<'a> {
     }
 }
 
-/// Decodes and validates a single command that [`encode_command`](super::encode_command) has
-/// encoded, such as one forwarded by a peer.
+/// Decodes and validates one command in the format of [`encode_command`](super::encode_command),
+/// for example a command forwarded by a peer.
 pub fn open_command(encoded: &[u8]) -> Result<DecodedCommand<'_>, EntryError> {
     let mut reader = Cursor::new(encoded);
     let decoded = check_command(&mut reader, 0, 0)?;

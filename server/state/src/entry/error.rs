@@ -23,7 +23,7 @@ pub enum EntryError {
         /// The length of the entry.
         bytes: usize,
     },
-    /// The header declares zero commands and raises no feature level.
+    /// The entry contains no commands, and is not an entry that raises the cluster's feature level.
     #[error("the entry contains no command")]
     Empty,
     /// Bytes follow the last command.
@@ -38,7 +38,7 @@ pub enum EntryError {
         /// The position of the command in the entry.
         position: u32,
     },
-    /// A command has an unknown kind or variant, or uses a field that its kind reserves.
+    /// A command has an unknown kind or variant, or sets a field that must be empty for its kind.
     #[error("command {position} has an unknown type (kind {kind}, variant {variant})")]
     Form {
         /// The position of the command in the entry.
@@ -48,7 +48,7 @@ pub enum EntryError {
         /// The variant byte of the command.
         variant: u8,
     },
-    /// A command requires a higher feature level than the state has.
+    /// A command requires a newer format version (feature level) than the cluster has enabled.
     #[error("command {position} requires a feature level that the cluster has not reached")]
     TooEarly {
         /// The position of the command in the entry.

@@ -1,4 +1,5 @@
-//! The byte layout of a command: the encoder, and the reader of raw fields that is its inverse.
+//! The byte layout of a command. This module encodes a command, and parses the encoding back into
+//! raw fields.
 
 use std::borrow::Cow;
 
@@ -98,8 +99,8 @@ pub fn set_principal(user: u64, credential: Credential, command: &mut BytesMut) 
     *after.first_mut().expect("an encoded command has a kind byte") |= HAS_PRINCIPAL;
 }
 
-/// Returns the command without its credential, as it must be written below
-/// [`CREDENTIAL_LEVEL`](crate::CREDENTIAL_LEVEL).
+/// Returns the command with its credential cleared. A cluster below
+/// [`CREDENTIAL_LEVEL`](crate::CREDENTIAL_LEVEL) must not have credentials in its log.
 ///
 /// Requires: `command` is one valid encoded command.
 pub fn strip_credential(command: &[u8]) -> Cow<'_, [u8]> {
@@ -274,8 +275,8 @@ impl<'a> Parts<'a> {
         Some(command)
     }
 
-    /// Returns whether encoding `command` reproduces these fields, which proves that unused fields
-    /// are empty.
+    /// Returns true if re-encoding `command` reproduces these raw fields. That proves that all
+    /// unused fields are empty.
     pub(super) fn is_canonical(&self, command: &CommandRef<'a>) -> bool {
         let mut number = [0; 16];
         let again = Parts::of(command, &mut number);

@@ -62,7 +62,8 @@ impl<'a> EntryReader<'a> {
         }
     }
 
-    /// Returns the payload offset of the key of the command at `reader`'s position.
+    /// Returns the payload offset of the next command's key. `reader` must be at the start of that
+    /// command.
     fn next_key_offset(&self, reader: Cursor<'_>) -> usize {
         ENTRY_HEADER_BYTES + self.commands.len() - reader.remaining() + COMMAND_HEADER_BYTES
     }
@@ -124,8 +125,8 @@ impl<'a> EntryReader<'a> {
         first.map(length_u32)
     }
 
-    /// Iterates over the commands of an unvalidated entry that may compare values. Stops at
-    /// malformed bytes, which applying the entry will report.
+    /// Iterates over the commands that may compare values. The entry does not need to be validated:
+    /// iteration stops at malformed bytes, and applying the entry reports the error.
     pub(crate) fn comparing(
         payload: &'a [u8],
     ) -> impl Iterator<Item = DecodedCommand<'a>> + use<'a> {
@@ -133,7 +134,8 @@ impl<'a> EntryReader<'a> {
         EntryReader::select(payload, may_compare)
     }
 
-    /// Whether an entry compacts the history, and if so, whether a client requested that.
+    /// Returns who initiated the entry's history compaction, or `None` if the entry contains no
+    /// compaction. If both the leader and a client did, returns `Requested`.
     pub fn compaction(payload: &'a [u8]) -> Option<Compaction> {
         let compactions = EntryReader::select(payload, |kind, _| kind == COMPACT);
         let kind = |decoded: DecodedCommand<'_>| {
@@ -146,8 +148,9 @@ impl<'a> EntryReader<'a> {
         compactions.map(kind).max()
     }
 
-    /// Iterates over the key sets that an unvalidated entry deletes outside of transactions.
-    /// `time_ms` is the cluster time before the entry. Stops at malformed bytes.
+    /// Iterates over the sets of keys that an entry deletes by range delete, TTL expiry or session
+    /// end. Deletes inside transactions are skipped. `time_ms` is the cluster time before the
+    /// entry. The entry does not need to be validated: iteration stops at malformed bytes.
     pub(crate) fn delete_set(
         payload: &'a [u8],
         time_ms: u64,

@@ -45,8 +45,9 @@ pub struct ApplyError {
 }
 
 impl State {
-    /// Returns the values that must be loaded from the log before the next entry is applied,
-    /// because its conditions compare them. Values that the entry itself writes need no loading.
+    /// Returns the values that the next entry's conditions compare and that are stored in the log.
+    /// The caller must load them before applying the entry. Values written by the entry itself need
+    /// no loading.
     pub fn values_to_load(&self, payload: &[u8]) -> Vec<ValueRequest> {
         // Only the first command of an entry may compare the values of a range.
         let is_past_first =
@@ -69,9 +70,10 @@ impl State {
             .covers(delete_set.map(|delete_set| self.store.keys.count_delete_set(delete_set)).sum())
     }
 
-    /// Applies one entry whose payload is stored at `place` in this node's log. Appends the
-    /// outcomes to `out` in command order, each followed by the outcomes of the queued acquires
-    /// that the command resolved.
+    /// Applies one entry. `place` is the location of its payload in this node's log.
+    ///
+    /// Appends the outcomes to `out` in command order. If a command grants or ends waiting lock
+    /// acquisitions, their outcomes follow that command's outcome.
     ///
     /// Requires: `index` is [`State::applied_index`] plus one, and `loaded` contains the values
     /// that [`State::values_to_load`] returns.
@@ -140,9 +142,9 @@ impl State {
         self.partial_entry.is_some()
     }
 
-    /// Prefetches the index nodes for the keys of a batch of `requests` into the CPU cache. Returns
-    /// each key's probable index position, or an empty vector if the batch or the index is too
-    /// small to benefit.
+    /// Prefetches the index nodes for `keys` into the CPU cache. `requests` is the number of
+    /// requests in the batch. Returns each key's probable index position, or an empty vector if the
+    /// batch or the index is too small to benefit.
     pub fn prefetch<'a>(&self, requests: usize, keys: impl Iterator<Item = &'a [u8]>) -> Vec<Hint> {
         if requests < PREFETCH_REQUESTS_MIN || self.store.keys.len() < PREFETCH_KEYS_MIN {
             return Vec::new();

@@ -23,12 +23,14 @@ use crate::session::{Admission, CachedResponse};
 use crate::source::EntrySource;
 use crate::transaction;
 
-/// The minimum amount by which a restore advances a counter. 2^40 exceeds what the lost cluster can
-/// have issued since the backup: a million numbers per second for twelve days.
+/// The minimum amount by which a restore advances a counter. It must exceed the number of values
+/// that the original cluster issued after the backup. 2^40 covers a million values per second for
+/// twelve days.
 const BUMP_MIN: u64 = 1 << 40;
 
-/// Each second since 1970 reserves 2^20 numbers, so that clusters restored from one backup at
-/// different times start from different numbers.
+/// After a restore, each counter is at least the Unix time in seconds, shifted left by this many
+/// bits. Clusters restored from one backup at different times therefore start from different
+/// numbers.
 const PER_SECOND_BITS: u32 = 20;
 
 /// Prefetched index positions of a command's key and session.
@@ -124,8 +126,8 @@ impl State {
                 None => self.perform(decoded, hints.key, source, budget),
             };
         }
-        // Request fingerprints detect reused sequence numbers. The format of the first feature
-        // level does not store them, so use 0 there.
+        // Request fingerprints detect reused sequence numbers. The initial format version
+        // (`FIRST_LEVEL`) does not store them, so use 0 there.
         let is_compared = self.level > FIRST_LEVEL && !mutant::is(Mutant::SequenceNotCompared);
         let fingerprint = if is_compared { decoded.fingerprint() } else { 0 };
         let admission =
@@ -271,8 +273,8 @@ impl State {
         Outcome::Compacted { revision: oldest.unwrap_or(newest) }
     }
 
-    /// Returns the time to record in locks. It is 0 at the first feature level, whose snapshots
-    /// store no lock times.
+    /// Returns the timestamp to record in locks. It is 0 at the initial format version
+    /// (`FIRST_LEVEL`), whose snapshots store no lock times.
     fn lock_ms(&self) -> u64 {
         if self.level > FIRST_LEVEL { self.time_ms } else { 0 }
     }
@@ -322,8 +324,8 @@ impl State {
         Some(Outcome::SessionClosed { session, existed })
     }
 
-    /// Withdraws the queued lock acquires that the client has abandoned by advancing its session's
-    /// deduplication window past their sequence numbers.
+    /// Withdraws the waiting lock acquisitions that a client has abandoned. The client abandons
+    /// them by advancing its session's deduplication window past their sequence numbers.
     fn withdraw_evicted(&mut self, session: u64) {
         let sequences = mem::take(&mut self.withdrawn);
         if sequences.is_empty() {
@@ -348,15 +350,15 @@ impl State {
     }
 }
 
-/// Returns the value at which a counter continues after a restore. It exceeds every value that the
-/// original cluster can have issued since the backup recorded `number`.
+/// Returns a counter's new value after a restore. `number` is the counter's value in the backup.
+/// The result exceeds every value that the original cluster could have issued since then.
 pub fn bump_counter(number: u64, unix_seconds: u64) -> u64 {
     number.saturating_add(BUMP_MIN).max(unix_seconds << PER_SECOND_BITS)
 }
 
 impl State {
-    /// Advances the revision, the fencing token and the session ID beyond all values that the
-    /// original cluster can have issued after this state was saved.
+    /// Advances the revision, fencing token and session ID counters after a restore. The new values
+    /// exceed any that the original cluster could have issued after this state was saved.
     pub fn bump_revision(&mut self, unix_seconds: u64) {
         for number in self.counters() {
             *number = bump_counter(*number, unix_seconds);

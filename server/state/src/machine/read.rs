@@ -22,8 +22,9 @@ impl State {
         self.applied_index
     }
 
-    /// Returns the feature level, which all members support and which determines the formats that
-    /// may be written. A binary that supports only a lower level must not use this state.
+    /// Returns the cluster's feature level: a format version that all members support. It
+    /// determines which formats may be written. A binary that supports only a lower level must not
+    /// use this state.
     pub fn level(&self) -> u16 {
         self.level
     }

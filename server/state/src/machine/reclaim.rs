@@ -16,9 +16,11 @@ impl State {
         self.store.history.as_ref()?.compactable(keep, self.store.revision + 1)
     }
 
-    /// Like [`State::compactable`], but also retains the revisions that change feed consumers and a
-    /// paginated scan at revision `scan` still need. This protection ends when old versions
-    /// outnumber the keys or old values take more space than the current ones.
+    /// Like [`State::compactable`], but also keeps the revisions that readers still need. The
+    /// readers are the change feed consumers, and a paginated scan at revision `scan`.
+    ///
+    /// This protection ends when old versions outnumber the keys, or when old values take more
+    /// space than the current ones.
     pub fn compactable_with_pins(&self, scan: Option<u64>, keep: &Retention) -> Option<u64> {
         let upto = self.compactable(keep)?;
         // Ignore a consumer or scan whose revision is already compacted: retaining more history
@@ -44,16 +46,16 @@ impl State {
         self.store.history.as_ref().map_or(0, History::untrimmed)
     }
 
-    /// Frees up to `changes_max` compacted changes. The progress of trimming affects neither reads
-    /// nor the hash.
+    /// Frees the memory of up to `changes_max` compacted changes. Neither reads nor the state hash
+    /// depend on how many have been freed.
     pub fn trim(&mut self, changes_max: u64) {
         if let Some(history) = &mut self.store.history {
             history.trim(changes_max);
         }
     }
 
-    /// Takes the old store that a delete of many keys has replaced with a copy, so that the caller
-    /// can free it in steps.
+    /// Takes the old key-value store that is left over after a large delete, so that the caller can
+    /// free it in steps. A large delete edits a copy of the store and then replaces the original.
     pub fn take_deferred_drop(&mut self) -> Option<DeferredDrop> {
         self.replaced_store.take().map(|replaced_store| replaced_store.dismantle())
     }

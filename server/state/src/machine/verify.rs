@@ -53,7 +53,8 @@ impl State {
     fn hash_scalars(&self) -> u128 {
         let words = [self.time_ms, self.store.revision, self.locks.grants, self.sessions.opened];
         let scalars = ItemHash::new(Domain::Scalars).words(words);
-        // At the first feature level, the hash must equal the one that the first release computes.
+        // At the initial format version (`FIRST_LEVEL`), the hash must match the hash that the
+        // first release computes.
         let Some(history) = &self.store.history else { return scalars.finish() };
         let scalars = scalars.words([self.level.into(), history.floor(), history.kept_from()]);
         scalars.finish().wrapping_add(self.consumers.sum())

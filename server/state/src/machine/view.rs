@@ -10,8 +10,8 @@ use crate::snapshot::records::{Counts, Header, HistoryBounds};
 use crate::snapshot::{View, ViewProgress, records};
 
 impl State {
-    /// Opens a view, a point-in-time copy of the state for writing a checkpoint, at the current
-    /// applied index. The view uses memory only for data that changes while it is open.
+    /// Opens a view at the current applied index. A view is a point-in-time copy of the state, used
+    /// to write a checkpoint. It uses memory only for data that changes while it is open.
     ///
     /// Requires: no view is open, all compacted changes are [freed](State::untrimmed), and no entry
     /// is [partially applied](State::is_within_entry).
@@ -31,8 +31,8 @@ impl State {
         self.view.as_ref().expect("a view is open").slots()
     }
 
-    /// Appends up to `bytes_max` further bytes of the checkpoint being written to `out`. The last
-    /// piece may be empty.
+    /// Appends the next piece of the checkpoint to `out`, at most `bytes_max` bytes. The last piece
+    /// may be empty.
     ///
     /// Requires: [`State::view_begin`] has opened a view, and `bytes_max` is not 0.
     pub fn view_next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {
@@ -47,9 +47,9 @@ impl State {
         self.view.as_ref().expect("a view is open").is_valid()
     }
 
-    /// Takes the checkpoint's copy of the sessions and locks once they are written, so that the
-    /// caller can free it in steps. They change often, and releasing the copy early avoids
-    /// copy-on-write costs.
+    /// Takes the checkpoint's copy of the session and lock tables once they have been written, so
+    /// that the caller can free it in steps. These tables change often, so releasing the copy early
+    /// avoids copy-on-write costs.
     pub fn view_release_streamed(&mut self) -> Option<DeferredDrop> {
         self.view.as_mut()?.release_streamed()
     }
@@ -61,8 +61,8 @@ impl State {
         self.view.take().map(View::into_deferred_drop)
     }
 
-    /// Returns an upper bound on the size of a checkpoint taken now, which is exact without
-    /// history. Scans the sessions and locks, but not the keys.
+    /// Returns an upper bound on the size of a checkpoint taken now. The bound is exact if the
+    /// state keeps no history. Scans the sessions and locks, but not the keys.
     pub fn view_bytes_estimate(&self) -> u64 {
         let sessions =
             self.sessions.table.iter().map(|(_, session)| records::session_bytes(session));

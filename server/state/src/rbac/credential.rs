@@ -12,8 +12,9 @@ use crate::hash::{Domain, ItemHash, low_word};
 pub struct Credential(pub u64);
 
 impl Credential {
-    /// The credential of unauthenticated commands, of an administrator's certificate, and of all
-    /// commands below [`CREDENTIAL_LEVEL`](crate::CREDENTIAL_LEVEL).
+    /// No credential. It is used for unauthenticated commands and for clients with an administrator
+    /// certificate. All commands use it while the cluster is below
+    /// [`CREDENTIAL_LEVEL`](crate::CREDENTIAL_LEVEL).
     pub const NONE: Credential = Credential(0);
     /// A user's certificate, which is valid as long as the user exists.
     pub const CERTIFICATE: Credential = Credential(1);

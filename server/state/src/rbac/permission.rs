@@ -94,7 +94,8 @@ impl<'a> Permission<'a> {
 }
 
 impl<'a> CommandRef<'a> {
-    /// Returns the first required permission that `permits` denies.
+    /// Tests each permission that the command requires with `permits`. Returns the denial for the
+    /// first one that fails.
     pub fn first_denial(&self, permits: impl Fn(&Permission<'_>) -> bool) -> Option<Denial> {
         let denial =
             |permission: Permission<'_>| (!permits(&permission)).then(|| Denial::of(&permission));
@@ -150,9 +151,10 @@ impl<'a> CommandRef<'a> {
 /// The reason why access was denied, without the names of the keys or locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Denial {
-    /// The user lacks this verb on the keys or on the cluster.
+    /// The user may not perform this action on the requested keys or, for a cluster-wide action, on
+    /// the cluster.
     Keys(Verb),
-    /// The user lacks this verb on the lock.
+    /// The user may not perform this action on the requested lock.
     Lock(Verb),
     /// The session belongs to another user.
     Session,
@@ -213,8 +215,8 @@ fn of_operation(
             .or_else(|| denial(Permission::key(Verb::Read, key))),
         Operation::Delete { start, end } => denial(Permission::keys(Verb::Write, start, end)),
         Operation::PutSequential { prefix, .. } => {
-            // The new key is the prefix followed by decimal digits, so require write permission on
-            // all keys that continue the prefix with a digit.
+            // The new key is the prefix followed by decimal digits. Require write permission on
+            // every key that starts with the prefix and a digit.
             let [first, end] = [b'0', b'9' + 1].map(|digit| [prefix, &[digit]].concat());
             denial(Permission::keys(Verb::Write, &first, Some(&end)))
         }

@@ -87,8 +87,8 @@ fn check(rights: &AccessControl, grants: &[GrantSpec<'_>], over: ResourceKind) {
     }
 }
 
-/// Returns whether a grant of `verb` is unbounded. Key grants never are, because they end before
-/// the reserved keys.
+/// Returns true if some grant of `verb` has no upper bound. Only lock grants can be unbounded,
+/// because key grants always end before the reserved keys.
 fn has_no_end(grants: &[GrantSpec<'_>], verb: Verb, over: ResourceKind) -> bool {
     over == ResourceKind::Locks
         && grants.iter().any(|(granted, _, _, end)| *granted == verb && end.is_none())

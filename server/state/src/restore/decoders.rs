@@ -28,7 +28,7 @@ struct Job {
     bytes: Vec<u8>,
 }
 
-/// The revisions from the header that decoding a key needs.
+/// The revision bounds from the snapshot header. They are needed to validate each decoded key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     /// The store's revision, which no item may exceed.

@@ -18,22 +18,22 @@ pub(super) struct HistoryBuilder {
     revision: u64,
     /// The time and user of the next change, if they differ from those of the previous change.
     meta: Option<RevisionMeta>,
-    /// The item that the next change replaces, if that change is the first of its key in the
-    /// history.
+    /// The key and item from a pending "previous version" record. Such a record precedes a key's
+    /// first change in the history, and holds the item that the change replaces.
     previous: Option<(Key, Item)>,
     /// The keys for which a change has been restored so far. The table is never iterated, so its
     /// random order cannot affect the result.
     seen: HashTable<ChangedKey>,
     hasher: RandomState,
-    /// The number of changes that produced a key's current item.
+    /// The number of restored changes that wrote their key's current item.
     newest: u64,
-    /// The number of keys whose latest restored change does not match the key's current item. It
-    /// must be 0 at the end.
+    /// The number of keys whose restored history does not yet end at their current item. It must be
+    /// 0 when the restore finishes.
     open: u64,
 }
 
-/// A key for which a change has been restored. The key's bytes are not stored here, but in its
-/// latest change.
+/// Tracks one key that has at least one restored change. The key's bytes are not stored here; they
+/// are in its latest change.
 struct ChangedKey {
     hash: u64,
     /// The number of the key's latest change so far.
@@ -117,8 +117,9 @@ impl HistoryBuilder {
         Ok(())
     }
 
-    /// Records change `number` as the latest of its key. Returns the number of the key's previous
-    /// change and [`ChangedKey::newest_revision`].
+    /// Records change `number` as the latest change of `key`. Returns the number of the key's
+    /// previous change, and the `mod_revision` of its current item
+    /// ([`ChangedKey::newest_revision`]).
     fn record_change(&mut self, keys: &Keys, key: &Key, number: u64) -> (Option<u64>, Option<u64>) {
         let (hash, changes) = (self.hasher.hash_one(key.as_slice()), self.history.changes());
         let is_it = |seen: &ChangedKey| {
@@ -134,8 +135,9 @@ impl HistoryBuilder {
         (None, newest_revision)
     }
 
-    /// Checks that the change that produced `after` directly follows the last restored change, by
-    /// revision and by position within the revision. Returns the change's number in the list.
+    /// Checks that the next change is in order, and returns its number in the change list. `after`
+    /// is the item that the change wrote. It must follow the last restored change, both by revision
+    /// and by position within the revision.
     fn check_position(&self, after: &Item) -> Result<u64, Problem> {
         let changes = self.history.changes();
         let (number, revision) = (changes.end(), after.mod_revision);

@@ -19,13 +19,14 @@ use crate::snapshot::records::{
 };
 use crate::value::{Digest, Stored, ValueRef};
 
-/// The limit for restored versions. No real key reaches it, and a higher version could overflow its
-/// 48 bits.
+/// Upper limit on the key versions in a snapshot. Real keys never reach it, and a higher version
+/// could overflow its 48 bits.
 const VERSION_MAX: u64 = 1 << 47;
 
 pub(super) const LENGTH_MISMATCH: Problem = "its fields do not match its declared length";
 
-/// An upper bound on the numbers of log slots (log files), which no data directory reaches.
+/// Upper limit on log file (slot) numbers in a checkpoint. No real data directory has this many log
+/// files.
 const SLOTS_MAX: u32 = 1 << 22;
 
 /// Checks that an item's version and revisions are possible in a store at `revision`.
@@ -104,7 +105,7 @@ fn read_response(reader: &mut Cursor<'_>) -> Option<(u64, [u64; 3])> {
     Some((reader.u64()?, [reader.u64()?, reader.u64()?, reader.u64()?]))
 }
 
-/// Decodes the time and user that a series of consecutive revisions shares.
+/// Decodes the timestamp and user ID shared by a run of consecutive revisions.
 pub(super) fn decode_revision_meta(record: &[u8]) -> Result<RevisionMeta, Problem> {
     let mut reader = Cursor::new(record);
     let ms = reader.u64().ok_or(LENGTH_MISMATCH)?;
@@ -136,8 +137,8 @@ pub(super) enum Values {
 /// A decoded item record.
 pub(super) struct DecodedItem<'a> {
     pub(super) key: &'a [u8],
-    /// The item. Its value is missing if the record embeds a large value or refers to the key's
-    /// current value.
+    /// The decoded item. It has no value yet if the record embeds a large value, or if the record
+    /// refers to the key's current value.
     pub(super) item: Item,
     /// The value if the record embeds it, otherwise empty.
     pub(super) value: &'a [u8],

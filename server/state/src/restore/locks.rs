@@ -84,8 +84,8 @@ fn read_v2_header<'a>(reader: &mut Cursor<'a>) -> Option<Header<'a>> {
     })
 }
 
-/// Reads one holder or waiter: its acquire request, its fencing token or queue ticket, its lock
-/// mode and delay, and the time at which it was granted or queued.
+/// Reads one lock holder or waiter. Returns, in order: the request's ID, the fencing token or queue
+/// ticket, the lock mode and delay, and the time of the grant or of queueing.
 fn read_claim(reader: &mut Cursor<'_>, framing: Framing) -> Option<(Claim, u64, LockTerms, u64)> {
     let claim = Claim { session: reader.u64()?, sequence: reader.u64()? };
     let number = reader.u64()?;
@@ -134,8 +134,8 @@ pub(super) fn check_claims(lock: &Lock, locks: &Locks, sessions: &Sessions) -> R
     if !claims.iter().all(|(.., terms)| agree(terms)) {
         return Err("its holders and waiters have invalid or conflicting modes");
     }
-    // A multi-lock acquire may already be known from a previously restored lock, and must have the
-    // same token there.
+    // A multi-lock request may also appear in a lock that was restored earlier. It must have the
+    // same token in both.
     let elsewhere = |(claim, token, _): &(Claim, u64, LockTerms)| {
         locks.token_of(*claim).is_none_or(|known| known == *token)
     };

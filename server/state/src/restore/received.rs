@@ -1,5 +1,5 @@
-//! The received and stored prefix of a peer's snapshot, in checkpoint format. A node that persists
-//! it can resume the download after a restart.
+//! Tracks the part of a peer's snapshot that has been received and stored, in checkpoint format. A
+//! node that persists this part can resume the download after a restart.
 #![deny(clippy::indexing_slicing)]
 
 use std::collections::BTreeSet;
@@ -47,8 +47,8 @@ impl ReceivedPrefix {
         }
     }
 
-    /// Takes the records received since the last call, with the log files of their values, for the
-    /// caller to persist. `upto` keeps its value.
+    /// Takes the progress since the last call, for the caller to persist. The result holds the new
+    /// records and the log files that store their values. `upto` is not reset.
     #[must_use]
     pub fn take(&mut self) -> ReceivedPrefix {
         let upto = self.upto;

@@ -1,7 +1,7 @@
 //! Batches the large values of a peer's snapshot for writing to this node's value segments.
 //!
-//! All records after an item whose value has no location yet are queued behind it, so records are
-//! added in the order of their arrival.
+//! An item must wait until its value has been written. All later records queue behind it, so
+//! records are added to the state in arrival order.
 
 use std::collections::VecDeque;
 
@@ -24,16 +24,16 @@ pub(super) struct ValueBatcher {
     pub(super) full: VecDeque<ValueBatch>,
     /// The number of value batches that the caller has written to the log.
     placed: u64,
-    /// The queued records in order, starting with the first whose value has not been written to the
-    /// log yet.
+    /// The records that are not yet added to the state, in arrival order. The first one is waiting
+    /// for its value to be written to the log.
     waiting: VecDeque<Waiting>,
     pub(super) received: ReceivedPrefix,
     /// Whether the current input replays records that were received before a restart.
     pub(super) is_resuming: bool,
 }
 
-/// A snapshot record. It is added to the state once its value, and those of all earlier records,
-/// have been written to the log.
+/// A decoded snapshot record. It is added to the state once its value and all earlier values have
+/// been written to the log.
 pub(super) enum Ready {
     Item(Kind, Key, Item),
     /// The time and user of the changes that follow.
@@ -42,8 +42,8 @@ pub(super) enum Ready {
 
 struct Waiting {
     ready: Ready,
-    /// The number of the batch that holds the record's value, and the offset in that batch. `None`
-    /// if the value is inline or the batch has been written to the log.
+    /// Where the record's value is buffered, as a batch number and an offset in that batch. `None`
+    /// if the value is inline or has already been written to the log.
     value: Option<(u64, usize)>,
 }
 

@@ -10,7 +10,8 @@ use crate::changes::{Change, Changes};
 use crate::history::{History, MetaRun, MetaRuns};
 use crate::item::Item;
 
-/// A point-in-time copy of the history, and the position of the stream in it.
+/// A point-in-time copy of the history that is being written to a checkpoint. It also tracks how
+/// much has been written.
 #[derive(Clone, Default)]
 pub(super) struct ChangesView {
     kept_from: u64,
@@ -25,10 +26,11 @@ pub(super) struct ChangesView {
     latest: LatestRevisions,
 }
 
-/// A bitmap of the retained revisions that are the `mod_revision` of a current key.
+/// A bitmap with one bit per retained revision. A bit is set if some current key was last modified
+/// at that revision.
 ///
-/// The encoder must know for each change whether it is its key's latest. Looking up every key would
-/// cost about as much as the original writes.
+/// The encoder must know whether each change is the latest one of its key. The bitmap avoids most
+/// key lookups, which would cost about as much as the original writes.
 #[derive(Clone, Default)]
 struct LatestRevisions(Vec<u64>);
 

@@ -19,7 +19,7 @@ use crate::value::ValueRef;
 
 /// The format version of a snapshot with history.
 pub const SNAPSHOT_VERSION: u32 = 3;
-/// The format version at the first feature level, which has no history.
+/// The snapshot format version at the cluster's initial feature level, where no history is kept.
 pub(crate) const SNAPSHOT_VERSION_MIN: u32 = 2;
 
 pub(crate) const MAGIC: [u8; 8] = *b"hfstate\0";
@@ -42,7 +42,8 @@ pub(crate) const CONSUMER_HEADER_BYTES: usize = 8;
 pub(crate) const VALUE_EMBEDDED: u32 = 0;
 /// Value encoding in an item record: the value's location follows the key.
 pub(crate) const VALUE_LOCATED: u32 = 1;
-/// Value encoding in a change record: the value is that of the key's current item.
+/// Value encoding in a change record: the value is omitted, because it equals the key's current
+/// value.
 pub(crate) const VALUE_NEWEST: u32 = 2;
 
 /// The type of a record.
@@ -52,7 +53,7 @@ pub(crate) enum Kind {
     Lock = 2,
     /// The current item of a key.
     Key = 3,
-    /// The item that a key had before its first retained change. The record of that change follows.
+    /// The item of a key before its first retained change. The record for that change comes next.
     Previous = 4,
     /// The item or tombstone that a change produced.
     Change = 5,
@@ -117,7 +118,7 @@ pub(crate) struct Header {
     /// large values.
     pub(crate) located_bytes: u64,
     pub(crate) hash: u128,
-    /// The bounds of the history; `None` at the first feature level.
+    /// The bounds of the retained history; `None` if the cluster does not keep history yet.
     pub(crate) history_bounds: Option<HistoryBounds>,
 }
 
@@ -459,7 +460,8 @@ pub(crate) fn encode_item(key: &[u8], item: &Item, out: &mut Vec<u8>) {
     }
 }
 
-/// Encodes a change without its value, which is in the record of the key's current item.
+/// Encodes a change without its value. The value is the key's current one, so the key's own record
+/// already holds it.
 pub(crate) fn encode_newest(key: &[u8], item: &Item, out: &mut Vec<u8>) {
     put_item_header(key, item, VALUE_NEWEST, out);
 }

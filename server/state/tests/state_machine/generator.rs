@@ -78,8 +78,8 @@ pub(crate) struct Clients {
     held: Vec<(u64, Bytes, u64)>,
     /// The store's revision, for commands that name a revision.
     revision: u64,
-    /// Whether the cluster's feature level allows transactions and the other commands of
-    /// `HISTORY_LEVEL`.
+    /// Whether the cluster has reached `HISTORY_LEVEL`, which allows transactions and other newer
+    /// commands.
     has_history: bool,
 }
 

@@ -40,7 +40,8 @@ pub(crate) fn one_put() -> Bytes {
     entry(1_700_000_000_000, &[(origin, put("key", "value"))])
 }
 
-/// Returns interacting commands that cover every kind and variant of the first feature level.
+/// Returns a sequence of interacting commands. It covers every command kind and variant of the
+/// initial format version (`FIRST_LEVEL`).
 pub(crate) fn every_command() -> Vec<(Origin, Command)> {
     let open = |nonce| Command::SessionOpen { ttl_ms: 10_000, nonce, label: bytes("golden") };
     let range = |start, end: Option<&str>| Command::DeleteRange {

@@ -24,14 +24,14 @@ pub(crate) fn entry(now_ms: u64, commands: &[(Origin, Command)]) -> Bytes {
     builder.finish()
 }
 
-/// Returns the session and sequence numbers of a request whose client has received all responses
-/// before `sequence`.
+/// Returns the origin (session and sequence numbers) of a request. The client has received all
+/// responses before `sequence`.
 pub(crate) fn from(session: u64, sequence: u64) -> Origin {
     Origin { session, sequence, lowest_unanswered: sequence }
 }
 
-/// Returns the session and sequence numbers of a request whose client still waits for the responses
-/// from `lowest_unanswered` on.
+/// Returns the origin (session and sequence numbers) of a request. The client still awaits the
+/// responses from `lowest_unanswered` onward.
 pub(crate) fn waiting_from(session: u64, sequence: u64, lowest_unanswered: u64) -> Origin {
     Origin { session, sequence, lowest_unanswered }
 }
@@ -163,7 +163,7 @@ impl Node {
         }
     }
 
-    /// Raises the feature level.
+    /// Applies an entry that raises the cluster's feature level (format version) to `level`.
     pub(crate) fn raise(&mut self, level: u16) {
         let index = self.state.applied_index() + 1;
         self.apply_payload(index, &encode_raise(1_000 + index, level), &mut Vec::new()).unwrap();

@@ -47,7 +47,7 @@ fn read_of_later_revision_mutant_is_caught() {
         .assert_caught_by("history::key_can_be_read_at_every_revision");
 }
 
-/// Revisions from before the feature level was raised have no history.
+/// Revisions created before history was enabled cannot be read afterwards, except the latest one.
 #[test]
 fn history_starts_when_the_feature_level_is_raised() {
     let mut node = Node::new();
@@ -92,9 +92,9 @@ fn watch_from_revision_1_works_until_a_change_is_compacted() {
     assert_eq!(revisions(&node), Err(RevisionError::Compacted { revision: 1, oldest: 3 }));
 }
 
-/// Regression test: a replica restored from a snapshot recorded a different time for the next
-/// change than replicas that had not yet freed their compacted changes, so their snapshots
-/// differed.
+/// Regression test: snapshots differed between replicas. A replica restored from a snapshot
+/// recorded one timestamp for the next change. Replicas that had not yet freed their compacted
+/// changes recorded another.
 #[test]
 fn snapshots_do_not_depend_on_untrimmed_changes() {
     let mut node = node();

@@ -263,8 +263,8 @@ fn multi_lock_acquire_is_atomic() {
     assert_eq!((holder(&node, "x"), holder(&node, "y")), (Some((c, 4)), None));
 }
 
-/// The lock delay gives a holder that cannot use fencing tokens time to notice that it has lost the
-/// lock.
+/// A lock holder may be unable to use fencing tokens. The lock delay gives such a holder time to
+/// notice that it has lost the lock.
 #[test]
 fn lock_delay_applies_after_session_expiry() {
     let (mut node, [a, b, c, ..]) = five();
@@ -310,8 +310,9 @@ fn lock_mutants_are_caught() {
         .assert_caught_by("locks::lock_delay_applies_after_session_expiry");
 }
 
-/// Regression test: a client abandoned two queued acquires at once. Withdrawing the first granted
-/// the lock to the second, which the session no longer recorded, and every node panicked.
+/// Regression test: a client abandoned two waiting lock acquisitions at once. Withdrawing the first
+/// one granted the lock to the second. The session no longer recorded the second, so every node
+/// panicked.
 #[test]
 fn abandoned_acquires_are_all_withdrawn_before_any_grant() {
     let (mut node, [a, b, ..]) = five();
@@ -327,8 +328,8 @@ fn abandoned_acquires_are_all_withdrawn_before_any_grant() {
     );
 }
 
-/// Compatibility with the first release: the counter that numbers a lock's waiters is not reset
-/// when the lock passes to its last waiter.
+/// Each lock numbers its waiters with a counter. For compatibility with the first release, that
+/// counter is not reset when the lock passes to its last waiter.
 #[test]
 fn ticket_counter_survives_a_lock_handoff() {
     let mut node = Node::new();

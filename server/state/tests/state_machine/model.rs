@@ -36,7 +36,8 @@ struct ModelSession {
 struct Answer {
     sequence: u64,
     outcome: Outcome,
-    /// The original command, stored at feature levels that detect reused sequence numbers.
+    /// The original command, for detecting a reused sequence number. `None` if history was not yet
+    /// enabled when the command ran.
     command: Option<Command>,
 }
 
@@ -47,7 +48,7 @@ pub(crate) struct Model {
     pub(crate) time_ms: u64,
     pub(crate) keys: BTreeMap<Bytes, ModelItem>,
     pub(crate) locks: ModelLocks,
-    /// The oldest readable revision; `None` at the first feature level.
+    /// The oldest readable revision; `None` until history is enabled.
     pub(crate) floor: Option<u64>,
     /// The first revision whose changes are retained.
     kept_from: u64,
@@ -55,8 +56,8 @@ pub(crate) struct Model {
     pub(crate) past: BTreeMap<u64, BTreeMap<Bytes, ModelItem>>,
     /// Every delete as (revision, key), including keys that the same revision created.
     removed: BTreeSet<(u64, Bytes)>,
-    /// The revision and the keys before the most recently applied entry, and after each of its
-    /// commands.
+    /// The model's state (revision and keys) at each step of the latest entry: before the entry,
+    /// and after each command.
     pub(crate) steps: Vec<Step>,
     sessions: Vec<ModelSession>,
     opened: u64,
@@ -100,7 +101,7 @@ impl Model {
         out
     }
 
-    /// Raises the feature level above the first, which starts the history.
+    /// Enables history, as raising the cluster's feature level does.
     pub(crate) fn begin_history(&mut self) {
         if self.floor.is_none() {
             self.floor = Some(self.revision);

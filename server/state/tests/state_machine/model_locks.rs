@@ -53,8 +53,8 @@ impl ModelLocks {
         names.into_iter().map(see).collect()
     }
 
-    /// Returns whether the acquire `claim` can be granted: each of its locks has only compatible
-    /// holders, no earlier waiter and no lock delay.
+    /// Returns true if the acquire request `claim` can be granted. Each of its locks must have only
+    /// compatible holders, no earlier waiter and no lock delay.
     fn is_free(&self, claim: &ModelClaim, earlier: &[ModelClaim]) -> bool {
         claim.names.iter().all(|name| {
             let asks = |other: &&ModelClaim| other.names.contains(name);
@@ -133,8 +133,8 @@ impl ModelLocks {
         self.pass_on(names)
     }
 
-    /// Ends a session that expired at `died_ms`, or was closed if that is `None`. Returns its
-    /// withdrawn acquires and the resulting grants.
+    /// Ends a session. `died_ms` is the time at which it expired, or `None` if it was closed.
+    /// Returns its withdrawn acquire requests and the resulting grants.
     pub(crate) fn end_session(&mut self, id: u64, died_ms: Option<u64>) -> (Vec<Claim>, Grants) {
         let (mut ended, others) =
             self.claims.drain(..).partition::<Vec<_>, _>(|claim| claim.claim.0 == id);

@@ -92,9 +92,9 @@ fn one(key: &str) -> KeyRange {
     KeyRange::key(bytes(key))
 }
 
-/// Regression test: the length limit of a session record omitted the user ID, so a checkpoint could
-/// not be loaded if it held an authenticated session with the longest label and a full window of
-/// cached responses.
+/// Regression test: the length limit of a session record did not allow for the user ID. A
+/// checkpoint therefore failed to load if it held the largest possible authenticated session: one
+/// with the longest label and a full response cache.
 #[test]
 fn largest_authenticated_session_is_restored() {
     let (mut node, user) = node(&[(WRITE, KEYS, "missing")]);
@@ -208,7 +208,8 @@ fn operations() -> Vec<(Operation, Vec<Need>)> {
     operations
 }
 
-/// Returns the operation alone, and nested in each branch of one and of two `if` operations.
+/// Returns variants of `operation`: on its own, in each branch of an `if`, and in each branch of a
+/// nested `if`.
 fn placed(operation: Operation) -> Vec<Operation> {
     let branches = |inner: &Operation| {
         [(vec![inner.clone()], vec![]), (vec![], vec![inner.clone()])]
@@ -219,7 +220,7 @@ fn placed(operation: Operation) -> Vec<Operation> {
     [operation].into_iter().chain(once).chain(twice).collect()
 }
 
-/// Returns every command that clients send with its required permissions.
+/// Returns every kind of client command, each with its required permissions.
 fn commands() -> Vec<(Command, Vec<Need>)> {
     let mut commands: Vec<(Command, Vec<Need>)> = Vec::new();
     for (operation, needs) in operations() {

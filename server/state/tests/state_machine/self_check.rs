@@ -6,8 +6,8 @@ use crate::harness::{Node, acquire, delete, from, put, waiting_from};
 
 const FLIPS: [BitFlip; 4] = [BitFlip::Key, BitFlip::Value, BitFlip::Session, BitFlip::Lock];
 
-/// Creates a state with up to 100 keys and five sessions, of which one holds a lock and the others
-/// wait for it.
+/// Creates a state with up to 100 keys and five sessions. One session holds a lock, and the other
+/// four wait for it.
 fn filled() -> Node {
     let mut node = Node::new();
     for number in 0..100 {
@@ -21,8 +21,8 @@ fn filled() -> Node {
     node
 }
 
-/// Puts or deletes one of 100 keys, in a scattered order that hits both keys that the self-check
-/// has already verified and keys that it has not.
+/// Puts or deletes one of 100 keys. The order is scattered, so that writes hit keys both behind and
+/// ahead of the running memory self-check.
 fn change(node: &mut Node, number: u64) {
     let key = format!("{:02}", number * 37 % 100);
     let command = if number % 7 == 6 { delete(&key) } else { put(&key, "a value") };

@@ -136,8 +136,8 @@ fn reused_sequence_number_is_rejected() {
     // A retried acquire may have a different wait mode.
     let waiting = node.outcome(from(session, 2), acquire("lock", Wait::Queue));
     assert_eq!(node.outcome(from(session, 2), acquire("lock", Wait::Try)), waiting);
-    // A response that was cached at the first feature level has no request fingerprint, so it is
-    // returned for any request with its sequence number.
+    // A response cached before the upgrade to `HISTORY_LEVEL` has no request fingerprint. It is
+    // therefore returned for any request with its sequence number.
     let mut node = Node::new();
     let session = node.open(1);
     let first = node.outcome(from(session, 1), put("a", "1"));

@@ -98,8 +98,9 @@ fn range_value_condition_needs_a_nonempty_range_of_matching_values() {
     }
 }
 
-/// Compared values are loaded before the entry is applied, so the limit on their number and size
-/// applies to the state before the transaction, even if the transaction first deletes keys.
+/// Compared values are loaded before the entry is applied. The limit on their number and size
+/// therefore applies to the state before the transaction, even if the transaction first deletes
+/// keys.
 #[test]
 fn transaction_comparing_too_many_values_aborts_without_loading() {
     let mut node = node();
@@ -138,8 +139,8 @@ fn range_values_are_loaded_only_when_their_transaction_is_next() {
     assert_eq!(node.state.values_to_load(&payload), []);
 }
 
-/// An earlier delete in the entry could shrink a range that was too large to load, and the
-/// comparison would then lack its values.
+/// If another command came first, it could shrink a range that was too large to load. The
+/// comparison would then run without its values.
 #[test]
 fn transaction_that_compares_the_values_of_a_range_is_the_first_of_its_entry() {
     let compare = (Origin::NONE, transaction(&[require_values("j/", Relation::Less, "v")]));

@@ -1,5 +1,6 @@
-//! Runs a node, a replica that is occasionally restored from the node's snapshots and checkpoints,
-//! and the reference model. All three must agree after every entry.
+//! A differential test of three state machines: a node, a replica and the reference model. The
+//! replica is occasionally restored from the node's snapshots and checkpoints. All three must agree
+//! after every entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +65,7 @@ impl Trial {
         expected
     }
 
-    /// Raises the feature level so that history is kept. The level may already be raised.
+    /// Enables history on the model and both state machines. History may already be enabled.
     fn raise(&mut self) {
         self.model.begin_history();
         for node in [&mut self.node, &mut self.replica] {
