@@ -44,8 +44,8 @@ const CONNECTIONS_MAX: usize = 64;
 /// Timeout for the TLS handshake.
 const TLS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Backoff after a failed accept. A process that is out of file descriptors recovers only when
-/// connections close.
+/// Backoff after a failed accept. If the process has run out of file descriptors, an immediate
+/// retry would fail too.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The HTTP port on which a request arrived.
@@ -70,7 +70,8 @@ impl AdminPort {
 /// State shared by the handlers of the admin and metrics ports.
 pub struct Admin {
     phase: Arc<RwLock<Phase>>,
-    /// The clock that also times the replica's event loop.
+    /// The process's clock. The replica's event loop uses the same clock, so the liveness probe can
+    /// measure stalls.
     clock: Clock,
     node: metrics::Node,
     /// This node's id.
@@ -80,8 +81,8 @@ pub struct Admin {
     /// Host names that the admin port accepts in a `Host` header.
     names: Vec<String>,
     history: Mutex<History>,
-    /// Ensures that only one task samples into `history`, even if the admin port has several
-    /// listeners.
+    /// Starts the task that records the console's metric history. Only one such task runs, even if
+    /// the admin port has several listeners.
     sampler: Once,
 }
 

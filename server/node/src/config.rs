@@ -217,8 +217,8 @@ pub struct TlsConfig {
 }
 
 impl TlsConfig {
-    /// The certificate files that this node presents. CA files are excluded: a node trusts a CA
-    /// regardless of its validity period, so an expired CA breaks no connection.
+    /// The certificate files that this node presents to clients and peers. CA files are not listed:
+    /// a node trusts a CA regardless of its validity period, so an expired CA breaks no connection.
     pub fn presented_files(&self) -> Vec<PathBuf> {
         let mut files = vec![self.identity.cert.clone(), self.peer_identity.cert.clone()];
         files.dedup();

@@ -5,8 +5,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// A quarter of the limit on open files is reserved for the log, peers and rejected connections,
-/// clamped to `RESERVE_MIN..=RESERVE_MAX`.
+/// The minimum number of file descriptors reserved for the log, peers and rejected connections. The
+/// reserve is a quarter of the limit on open files, clamped to `RESERVE_MIN..=RESERVE_MAX`.
 const RESERVE_MIN: u64 = 256;
 const RESERVE_MAX: u64 = 4096;
 
@@ -26,8 +26,8 @@ pub(crate) fn connections_max(wanted: usize) -> usize {
     allowed
 }
 
-/// The connection limit that a node would get with this process's resource limits, and the hard
-/// limit on open files, if any. Changes no limit and logs nothing.
+/// Predicts the client connection limit of a node that runs with this process's resource limits.
+/// Also returns the hard limit on open files, if there is one. Changes no limit and logs nothing.
 pub fn connections_allowed(wanted: usize) -> (usize, Option<u64>) {
     let limit = getrlimit(Resource::Nofile).maximum;
     (limit.map_or(wanted, |limit| client_share(limit).min(wanted)), limit)

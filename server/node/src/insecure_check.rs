@@ -1,15 +1,18 @@
 //! Checks whether a node would be reachable from other machines without TLS.
 //!
-//! Such a node starts only with `--insecure`. Two cases get a warning instead: a data directory
-//! created by a release without TLS, and a node that joins an existing cluster, whose operator has
-//! already chosen to run without TLS.
+//! Such a node starts only with `--insecure`. In two cases it starts without that flag and logs a
+//! warning:
+//!
+//! - A release without TLS support created its data directory.
+//! - It joins an existing cluster, whose operator has already chosen to run without TLS.
 
 use engine::disk::offline::OfflineDisk;
 use replica::membership::LocalMembership;
 
 use crate::config::{NodeConfig, is_local};
 
-/// Whether a node may start, given which of its ports are reachable without TLS.
+/// The result of the check for ports that are reachable without TLS. It decides whether the node
+/// may start.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// Every port that needs protection is on loopback or requires TLS.
@@ -50,8 +53,9 @@ pub fn check(config: &NodeConfig) -> Verdict {
     }
 }
 
-/// Whether the data directory belongs to a cluster that was exempt from the TLS requirement, and
-/// has never enforced TLS.
+/// Whether the data directory allows running without TLS and without `--insecure`. This applies if
+/// the directory predates TLS support, or if its node joined a cluster without TLS. The exemption
+/// ends once the node has required TLS.
 fn is_exempt_from_tls(config: &NodeConfig) -> bool {
     let Ok(disk) = OfflineDisk::open(&config.data, |_| {}) else { return false };
     let Ok(meta) = engine::read_meta(disk, &config.data) else { return false };

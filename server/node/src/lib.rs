@@ -1,7 +1,7 @@
 //! A holdfast node as a process: configuration, threads, listeners, peer links and the admin port.
 //!
 //! This crate supplies the sockets, threads and clocks that the `replica` and `service` crates
-//! leave out. It does not know the command line.
+//! need. It does not parse the command line.
 
 pub mod admin;
 #[doc(hidden)]

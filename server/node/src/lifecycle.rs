@@ -178,8 +178,8 @@ mod tests {
         join(node).unwrap();
     }
 
-    /// Waits until the node serves clients from an in-memory state that has not failed
-    /// verification.
+    /// Waits until the node serves clients from a valid in-memory state. A state that has failed
+    /// verification does not count.
     fn serving(phase: &RwLock<Phase>) -> Arc<Service> {
         loop {
             if let Phase::Serving(service) = &*phase.read()
@@ -230,8 +230,8 @@ mod tests {
         join(node).unwrap();
     }
 
-    /// Regression test: a node without an address for a member started normally and never contacted
-    /// that member.
+    /// Regression test: a node had no address for one of the members. It started normally and never
+    /// contacted that member.
     #[test]
     fn member_does_not_start_if_peers_differ_from_the_membership() {
         let data = tempfile::tempdir().unwrap();

@@ -2,8 +2,8 @@
 //!
 //! A write to stderr can block: on a pipe whose reader hangs, a terminal after ctrl-S, or a file on
 //! a dead mount. That would stall any thread that logs, including the replica. So lines that do not
-//! fit in the queue are dropped and counted. When writes resume, a notice with the count appears
-//! where the lines are missing.
+//! fit in the queue are dropped and counted. When output resumes, a notice with the count replaces
+//! the missing lines.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::borrow::Cow;
@@ -40,7 +40,7 @@ pub struct LogOutput(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// The format of the messages that this module generates itself.
+    /// The log format for messages that bypass `tracing`, such as the notice about dropped lines.
     format: LogFormat,
     /// Whether the output is the systemd journal.
     is_journal: bool,
@@ -143,9 +143,8 @@ impl Write for EventWriter {
 impl Write for LogOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut queue = self.0.queue.lock();
-        // After one dropped line, drop all further lines until the writer thread has taken the
-        // count of dropped lines. The notice about them then appears exactly where they are
-        // missing.
+        // Once a line has been dropped, keep dropping lines until the writer thread empties the
+        // queue. The notice about the dropped lines then appears exactly at the gap.
         if queue.dropped > 0 || queue.lines.len() + line.len() > QUEUE_BYTES_MAX {
             queue.dropped += 1;
         } else {

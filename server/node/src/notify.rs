@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// Bounds the delay from a service manager that does not read its socket.
+/// Timeout for sending a notification, in case the service manager does not read its socket.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The lifecycle stage that a node reports.
@@ -19,7 +19,8 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) enum Stage {
     /// The node is starting, and the service manager is still waiting for it.
     Starting,
-    /// The node responds to requests.
+    /// The node has opened its log, so the service manager can stop waiting. The node may not serve
+    /// clients yet.
     Ready,
     /// A shutdown was requested.
     Stopping,

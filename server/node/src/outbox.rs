@@ -13,11 +13,13 @@ use service::outbox::ClientOutbox;
 
 use crate::peer::{Links, PeerQueue};
 
-/// Routes messages to peer links and answers to client connections.
+/// The replica's outbox in a real node. Routes peer messages to peer links, and replies to client
+/// connections.
 pub struct NetworkOutbox {
     clients: ClientOutbox,
     links: Arc<Links>,
-    /// Caches the queues of `links`, so that a send takes no lock to find one.
+    /// A cache of the per-peer message queues in `links`, so that sending needs no lock to find a
+    /// queue.
     peers: BTreeMap<NodeId, Arc<PeerQueue>>,
     touched_peers: Vec<Arc<PeerQueue>>,
 }

@@ -1,7 +1,7 @@
 //! The tokio driver for peer links: sockets, TLS, name resolution, timers and logging.
 //!
-//! [`replica::link`] makes all protocol decisions. This module carries them out, with one task per
-//! inbound connection and one per dialled peer.
+//! [`replica::link`] makes all protocol decisions, and this module executes them. It runs one task
+//! per inbound connection and one per dialled peer.
 
 mod outages;
 mod queue;
@@ -67,7 +67,7 @@ pub struct Links {
     pub founder: Arc<Mutex<MembershipGate>>,
     /// The address that this node advertises to clients.
     pub advertise: String,
-    /// Receives the messages for the replica.
+    /// The replica's inbox, which receives the messages from peers.
     pub inbox: Arc<Inbox>,
     /// The replica's outgoing messages.
     pub queues: PeerQueues,
@@ -76,8 +76,8 @@ pub struct Links {
     port: Port,
     dialler: Dialler,
     resolver: Resolver,
-    /// The link protocol's state. Lock it before `founder`. Traffic on an established link never
-    /// takes this lock.
+    /// The state of the peer link protocol. If both locks are needed, lock this mutex before
+    /// `founder`. Traffic on an established link never takes this lock.
     manager: Mutex<LinkManager>,
     epoch: Epoch,
     outages: Mutex<Outages>,
@@ -118,8 +118,9 @@ impl Links {
         self.changed.notify_one();
     }
 
-    /// Passes the committed and the latest member tables to [`MembershipGate::members`], and wakes
-    /// the task that schedules dials.
+    /// Updates the known membership through [`MembershipGate::members`], then wakes the task that
+    /// dials peers. `committed` is the newest committed membership, as of `index`. `latest` may be
+    /// uncommitted.
     pub fn members(&self, index: LogIndex, committed: &MemberTable, latest: MemberTable) {
         self.founder.lock().members(index, committed, latest);
         self.changed.notify_one();
@@ -165,7 +166,7 @@ impl Links {
         self.manager.lock().retire(peer, link, self.epoch.now());
         let queue = self.queues.to(peer);
         queue.close(link);
-        // Wake the link's task, which then sees that its link was closed, and closes its socket.
+        // Wake the link's task, so that it notices the closed queue and closes the socket.
         queue.wake();
     }
 
@@ -173,8 +174,8 @@ impl Links {
         call(&mut self.manager.lock(), &mut self.founder.lock())
     }
 
-    /// Dials one peer, and redials after each failure or disconnect, until the link manager no
-    /// longer wants a connection to that peer.
+    /// Maintains the outbound connection to one peer, and redials after each failure or disconnect.
+    /// Returns when this node no longer needs to dial the peer.
     async fn dial(self: Arc<Links>, ScheduledDial { peer, mut at }: ScheduledDial) {
         loop {
             if at > self.epoch.now() {
@@ -282,7 +283,8 @@ impl Links {
         result
     }
 
-    /// Makes the connection the current link to its peer, in the manager and in the peer's queue.
+    /// Registers a connection as the current link to its peer, after a successful handshake.
+    /// Updates both the link manager and the peer's message queue.
     fn establish(&self, connection: &mut Connection, hello: Hello) -> (NodeId, Established) {
         let (peer, now) = (hello.from.id, self.epoch.now());
         let established =
@@ -320,7 +322,8 @@ impl Links {
         Err(reason)
     }
 
-    /// Announces a link to the replica, then reads and writes until one direction fails.
+    /// Tells the replica that the peer is connected, then reads and writes messages until one
+    /// direction fails.
     async fn exchange(
         &self,
         (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
@@ -335,8 +338,8 @@ impl Links {
         }
     }
 
-    /// Logs the end of a connection, and notifies the replica or the startup code if needed.
-    /// Returns the next dial, if any.
+    /// Logs the end of a connection, and notifies the replica or the startup code if needed. For an
+    /// outbound connection, returns when to dial the peer again.
     fn close(&self, connection: Connection, error: &LinkError) -> Option<ScheduledDial> {
         let Closed { input, event, redial } =
             self.with(|manager, gate| manager.close(gate, connection, error, self.epoch.now()));
@@ -392,8 +395,8 @@ impl From<HandshakeEvent> for PeerEvent {
     }
 }
 
-/// Verifies that the peer's certificate, if it presented one, is valid for the host of one of
-/// `addresses`.
+/// Verifies that the peer's certificate is valid for at least one host in `addresses`. A connection
+/// without a certificate passes.
 fn check_certificate(stream: &Stream, peer: NodeId, addresses: &[String]) -> Result<(), LinkError> {
     let Some(certificate) = stream.certificate() else { return Ok(()) };
     let hosts: Vec<String> = addresses.iter().map(|address| host_of(address).to_owned()).collect();

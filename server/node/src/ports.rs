@@ -32,7 +32,8 @@ pub struct Dialler {
 }
 
 impl Ports {
-    /// Loads and verifies the certificates of a node. Without any, every port is plain TCP.
+    /// Loads and verifies the certificates of a node. If TLS is not configured, every port is plain
+    /// TCP.
     pub fn load(config: &NodeConfig) -> Result<Ports, FileError> {
         let Some(tls) = &config.tls else { return Ok(Ports::default()) };
         let host = |address: &String| host_of(address).to_owned();
@@ -69,7 +70,8 @@ impl Dialler {
         let Some(tls) = &self.tls else { return Ok(Some(Stream::Plain(stream))) };
         match tls.connect(host_of(address), stream).await {
             Ok(stream) => Ok(Some(stream)),
-            // A node without TLS closes the connection, because a TLS hello is not a valid frame.
+            // A peer without TLS closes the connection, because it cannot parse the TLS handshake
+            // as a peer message.
             Err(error) if self.takes_both && is_closed_by_peer(&error) => Ok(None),
             Err(error) => Err(error),
         }

@@ -44,8 +44,8 @@ pub(crate) fn leadership_lost() -> protocol::Error {
     )
 }
 
-/// The error for a waiting lock acquire that the client has since retried. The retry gets the
-/// response.
+/// The error for a queued lock acquire after the client has retried it. The outcome is sent to the
+/// retry instead.
 pub(crate) fn acquire_retried() -> protocol::Error {
     protocol::Error::unknown(
         ErrorCode::Unavailable,

@@ -1,9 +1,9 @@
-//! Applies committed entries to the state. An entry waits until the stored values that its commands
-//! compare against are loaded from disk.
+//! Applies committed entries to the state. Some commands compare against stored values, as a
+//! compare-and-set does. Their entry waits until those values are loaded from disk.
 //!
-//! An entry that deletes many keys takes several turns (event-loop iterations), so that messages,
-//! ticks and reads are not delayed. A partly applied entry has no external effect: no reply, state
-//! hash, checkpoint or report to the Raft core.
+//! An entry that deletes many keys is applied over several event-loop iterations (turns), so that
+//! it does not delay messages, ticks and reads. A partly applied entry has no external effect: no
+//! reply, state hash, checkpoint or report to the Raft core.
 
 use std::collections::VecDeque;
 
@@ -15,18 +15,18 @@ use crate::context::Context;
 use crate::error::ReplicaError;
 use crate::input::Outbox;
 
-/// Approximate limit on the entry bytes applied per event-loop turn. The limit keeps turns short,
-/// because heartbeats are sent, and replayed entries are read, only between turns.
+/// Approximate limit on the entry bytes applied per event-loop turn. Turns must stay short, because
+/// the node can send heartbeats and read further log entries only between turns.
 const TURN_APPLY_BYTES: u64 = 1 << 20;
 
 /// Approximate limit on the keys deleted per event-loop turn: a few milliseconds of work.
 const TURN_KEYS: u64 = 4_096;
 
-/// How long a leader waits for an unreadable value, which the next entry compares against, before
-/// it transfers leadership.
+/// A leader transfers leadership after an unreadable value has blocked it from applying entries for
+/// this long.
 const BLOCKED_TIMEOUT_US: u64 = 1_000_000;
-/// Minimum time between two leadership transfers by a leader that cannot apply entries because a
-/// value is unreadable.
+/// Minimum time between two leadership transfers that an unreadable value causes. Such a value
+/// blocks the leader from applying entries.
 const TRANSFER_RETRY_US: u64 = 5_000_000;
 
 /// The queue of committed entries, the applied position, and the work budget of the current
@@ -39,8 +39,8 @@ pub(crate) struct Applier {
     replay_upto: LogIndex,
     /// Whether the last event-loop turn made progress on replaying the log after startup.
     has_replayed: bool,
-    /// Committed entries that are not applied yet. They wait for their location in the log, for a
-    /// value that they compare against, or for the next event-loop turn's work budget.
+    /// Committed entries that are not applied yet. An entry may be waiting for its disk location,
+    /// for a stored value to load, or for the next event-loop turn.
     committed: VecDeque<Batch>,
     /// How many more keys may be deleted in this event-loop turn.
     budget: ApplyBudget,
@@ -50,8 +50,8 @@ pub(crate) struct Applier {
     turn_bytes: u64,
     /// The outcomes of the commands in the entry that is being applied.
     outcomes: Vec<Applied>,
-    /// The earliest time at which a leader that is blocked on an unreadable value may transfer
-    /// leadership again.
+    /// The earliest time for another leadership transfer while an unreadable value blocks this node
+    /// from applying entries.
     transfer_from: Micros,
 }
 
@@ -119,7 +119,8 @@ impl Applier {
         &self.budget
     }
 
-    /// Whether the last event-loop turn may have left entries that can be applied immediately.
+    /// Whether the next event-loop turn should start immediately, because more entries may be ready
+    /// to apply.
     pub(crate) fn is_busy(&self) -> bool {
         self.has_replayed || self.budget.is_spent() || self.turn_bytes >= TURN_APPLY_BYTES
     }
@@ -141,8 +142,8 @@ impl Applier {
         self.committed.front().filter(|_| self.turn_bytes < TURN_APPLY_BYTES).cloned()
     }
 
-    /// Dequeues `batch`, the result of [`Applier::next_batch`], if all of its entries are applied.
-    /// Returns whether they are.
+    /// Removes `batch` from the queue if all of its entries are applied, and returns whether it was
+    /// removed. `batch` must be the result of [`Applier::next_batch`].
     pub(crate) fn finish_batch(&mut self, batch: &Batch) -> bool {
         let is_applied = self.applied.index >= batch.last();
         if is_applied {
@@ -152,8 +153,8 @@ impl Applier {
         is_applied
     }
 
-    /// Applies as many commands of the entry at `index` as this event-loop turn's work budget
-    /// allows. Returns whether the entry is complete.
+    /// Applies the commands of the entry at `index` until the work budget of this event-loop turn
+    /// is spent. Returns whether all commands have been applied.
     pub(crate) fn apply_commands(
         &mut self,
         state: &mut State,
@@ -188,8 +189,8 @@ impl Applier {
         self.outcomes.drain(..)
     }
 
-    /// Transfers leadership if applying is blocked on a missing value. A blocked leader serves no
-    /// client, and another member may have the value.
+    /// Transfers leadership if an unreadable value has blocked this node from applying entries for
+    /// too long. A blocked leader serves no client, and another member may have the value.
     pub(crate) fn transfer_if_blocked(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

@@ -1,6 +1,6 @@
-//! Cluster bootstrap and peer admission, decided without I/O from the hello messages that nodes
-//! exchange. A node is identified by its ID and its incarnation, a random number that changes when
-//! its data directory is wiped.
+//! Cluster bootstrap and peer admission. All decisions are based on the hello (handshake) messages
+//! that nodes exchange; this module does no I/O. A node is identified by its ID and its
+//! incarnation, a random number that changes when its data directory is wiped.
 //!
 //! A node that is not yet a member collects the (ID, incarnation) of every configured peer. Once
 //! all peers have replied that they are not members either, the sorted list becomes the initial
@@ -8,13 +8,14 @@
 //! itself in that membership adopts it. A node started with `--join` never bootstraps a cluster: it
 //! waits until a membership includes it.
 //!
-//! When two members connect, both are checked against the newer of their two memberships. A node
-//! that is absent from that membership under its current incarnation was removed or lost its disk,
-//! and must not vote again (pitfall P26). The exception is a node that was admitted after that
-//! membership. The exception is safe even if the peer does not know the new node or confuses it
-//! with the previous holder of its ID: a newly admitted node starts in recovery, and counts toward
-//! no quorum until it receives a barrier entry from its leader. See section 9 of
-//! `docs/internals/raft.md`.
+//! When two members connect, both are checked against the newer of their two memberships. That
+//! membership must list each node with its current incarnation. Otherwise the node was removed or
+//! lost its disk, and must not vote again (pitfall P26).
+//!
+//! A node that was admitted after that membership is exempt from the check. The peer may not know
+//! such a node, or may confuse it with the previous holder of its ID. This is safe, because a newly
+//! admitted node starts in recovery: it counts toward no quorum until it receives a barrier entry
+//! from its leader. See section 9 of `docs/internals/raft.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,12 +44,14 @@ pub enum HelloOutcome {
     Found(LocalMembership),
 }
 
-/// Which nodes a member dials in addition to the members with a larger ID.
+/// Selects additional peers to dial. A member always dials the members with a larger ID than its
+/// own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DialScope {
     /// Dial no additional nodes, because this node follows a leader.
     Nobody,
-    /// Dial all members, because a leader must also reach members that have lost its address.
+    /// Dial all members, because this node is the leader. A member may have lost the leader's
+    /// address, and then cannot dial it.
     Members,
     /// Dial all known nodes, because this node has had no leader for a while and may have missed a
     /// membership change.
@@ -131,7 +134,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether this refusal means that `node` must exit, as opposed to only closing the link.
+    /// Whether this rejection means that `node` must exit. Otherwise only the connection is closed.
     pub fn is_fatal_for(&self, node: NodeId) -> bool {
         match self {
             Refusal::Wiped { id }
@@ -162,14 +165,15 @@ pub struct LocalNode {
 #[derive(Clone, Debug)]
 pub struct MembershipGate {
     local: LocalNode,
-    /// The incarnation (data directory identity) of each configured peer that has replied that it
-    /// is not a member yet. These peers become the initial members.
+    /// The future initial members: configured peers that have reported that they are not members
+    /// yet. Maps each ID to the peer's incarnation, the random number that identifies its data
+    /// directory.
     candidates: BTreeMap<NodeId, u128>,
     view: Option<ClusterView>,
     /// The newest membership in this node's log, committed or not. Supplies peer addresses.
     latest: MemberTable,
-    /// The cluster membership as reported by the peer that told this node of its admission. Needed
-    /// because a new member's log is empty until the leader replicates to it.
+    /// The membership that a peer reported when it told this node of its admission. A new member
+    /// needs this copy, because its own log is empty until the leader replicates to it.
     admitted_by: Option<ClusterView>,
     /// The address at which each peer was last reached.
     reached: BTreeMap<NodeId, String>,
@@ -178,7 +182,8 @@ pub struct MembershipGate {
 }
 
 impl MembershipGate {
-    /// Creates the gate. `record` is the persisted membership record, if this node has one.
+    /// Creates the bootstrap and admission state of a node. `record` is the node's persisted
+    /// membership record, if it has one.
     pub fn new(local: LocalNode, record: Option<&LocalMembership>) -> MembershipGate {
         let mut gate = MembershipGate {
             local,
@@ -205,7 +210,8 @@ impl MembershipGate {
         self.view.as_ref()
     }
 
-    /// The configured peers whose hello this node still needs before it can bootstrap the cluster.
+    /// The configured peers that have not completed a handshake yet. This node needs all of them to
+    /// bootstrap the cluster.
     pub fn missing_peers(&self) -> Vec<NodeId> {
         self.others().map(|(id, _)| *id).filter(|id| !self.candidates.contains_key(id)).collect()
     }
@@ -252,8 +258,9 @@ impl MembershipGate {
         addresses.next()
     }
 
-    /// Records that a member was reached at `address`. If the membership lists a different address,
-    /// returns that stale address, but only the first time, so that the caller warns once.
+    /// Records that a member was reached at `address`. If the membership lists a different address
+    /// for the member, returns that stale address. Repeated calls with the same `address` return
+    /// `None`, so that the caller warns once.
     pub fn record_address(&mut self, id: NodeId, address: &str) -> Option<String> {
         let before = self.reached.insert(id, address.to_owned());
         let elsewhere = self.address_of_member(id).filter(|of_member| *of_member != address)?;
@@ -270,11 +277,12 @@ impl MembershipGate {
         KnownNodes { addresses, joining: self.joining.values().cloned().collect() }
     }
 
-    /// The nodes that this node dials.
+    /// Returns the nodes that this node should dial.
     ///
-    /// Of two members, the one with the smaller ID dials. A joining node dials every node it knows,
-    /// since none of them knows it. `search` adds nodes with smaller IDs unless they are already
-    /// linked: two nodes that dialed each other would replace each other's links forever.
+    /// Between two members, the one with the smaller ID dials. A joining node dials every node that
+    /// it knows, because none of them knows it. `search` adds nodes with smaller IDs, unless they
+    /// are already connected. If two nodes kept dialing each other, each new link would replace the
+    /// previous one forever.
     pub fn dial_targets(
         &self,
         search: DialScope,
@@ -327,8 +335,8 @@ impl MembershipGate {
         if let Some(known) = known {
             let is_newer = index > known.index;
             (known.index, known.roster) = (index, roster.clone());
-            // Forget the join requests of nodes that are now members. The request of a different
-            // node with a member's ID is dropped too; that node will dial again.
+            // Forget the join requests of nodes that are now members. This also drops a request
+            // from a different node that uses a member's ID; that node will dial again.
             self.joining.retain(|id, _| !is_newer || known.roster.get(*id).is_none());
         }
     }
@@ -359,7 +367,7 @@ impl MembershipGate {
                 check_members((ours, self.local.me), (theirs, hello.from))?;
                 self.observe_membership(theirs.index, &theirs.roster);
                 if self.local.listed.get(&hello.from.id) == Some(&hello.address) {
-                    // The peer advertises the address that `--peers` gives for it, so prefer that
+                    // The peer's advertised address matches its entry in `--peers`, so prefer that
                     // address from now on.
                     self.reached.insert(hello.from.id, hello.address.clone());
                 }
@@ -384,8 +392,8 @@ impl MembershipGate {
         }
     }
 
-    /// Handles the hello of a non-member: an initial member that has not learned of the bootstrap
-    /// yet, or a node that wants to join.
+    /// Handles the handshake of a peer that does not consider itself a member. The peer either
+    /// wants to join, or has not yet learned that it is a member.
     fn handle_non_member(
         &mut self,
         hello: &Hello,
@@ -393,7 +401,8 @@ impl MembershipGate {
     ) -> Result<HelloOutcome, Refusal> {
         let Member { id, .. } = hello.from;
         match check_member {
-            // This node's hello tells the peer that the peer is a member.
+            // The peer is already in the membership, and will learn that from this node's handshake
+            // reply.
             Ok(()) => Ok(HelloOutcome::Later),
             Err(_) if hello.joins => {
                 if self.joining.len() >= JOINING_MAX && !self.joining.contains_key(&id) {
@@ -436,8 +445,8 @@ impl MembershipGate {
         if !self.local.listed.contains_key(&peer.id) {
             return Err(Refusal::NotListed { id: peer.id, here: self.local.me.id });
         }
-        // Keep the peer's latest incarnation: the peer may be wiped and restarted before the
-        // bootstrap completes.
+        // Overwrite any incarnation recorded earlier. The peer's data directory may have been
+        // wiped, which changes its incarnation, before the bootstrap completes.
         self.candidates.insert(peer.id, peer.incarnation);
         Ok(self.complete().map_or(HelloOutcome::Later, HelloOutcome::Found))
     }
@@ -457,15 +466,18 @@ impl MembershipGate {
     }
 }
 
-/// The recovery ID of a newly admitted node. Such a node starts in recovery, without a vote,
-/// because peers that have not seen its admission may confuse it with the previous holder of its
-/// ID, and rely on that node's votes and acknowledgements.
+/// Derives the recovery ID of a newly admitted node.
+///
+/// Such a node starts in recovery and cannot vote yet. A peer that has not seen the admission may
+/// confuse the node with the previous holder of its ID. That peer would then rely on votes and
+/// acknowledgements that the new node never gave.
 fn recovery_id(me: Member) -> RecoveryId {
     let half = u64::try_from(me.incarnation >> 64).expect("the upper half of a u128 fits in a u64");
     RecoveryId(half | 1)
 }
 
-/// Checks two members against the newer of their two memberships.
+/// Checks that this node and a peer belong to the same cluster, and that neither was removed or
+/// replaced. Uses the newer of their two memberships.
 fn check_members(
     (ours, me): (&ClusterView, Member),
     (theirs, peer): (&ClusterView, Member),
@@ -483,8 +495,8 @@ fn check_members(
     check_member(newest, me, Some(ours.admitted))
 }
 
-/// Checks that `member` is in the membership of `known`, or that the entry at `admitted` added it
-/// after that membership.
+/// Checks that `member` was neither removed nor replaced. The membership in `known` must list it,
+/// unless its admission index `admitted` is newer than that membership.
 fn check_member(
     known: &ClusterView,
     member: Member,

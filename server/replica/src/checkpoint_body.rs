@@ -31,7 +31,8 @@ pub enum BodyError {
         /// The number of bytes received.
         bytes: usize,
     },
-    /// The log index in the body differs from the index that its file or snapshot offer specifies.
+    /// The body was captured at a different log index than the checkpoint file or the snapshot
+    /// offer specifies.
     #[error("the state was captured at index {found}, but its file specifies index {wanted}")]
     OtherPosition {
         /// The index in the body.
@@ -65,7 +66,7 @@ impl BodyReader {
         self.restorer.take_batch()
     }
 
-    /// Reports where on disk the oldest pending batch of values was written; see
+    /// Records the disk location of the oldest batch of values that has no location yet; see
     /// [`Restorer::set_batch_location`].
     pub fn placed(&mut self, place: Location) {
         self.restorer.set_batch_location(place);
@@ -82,8 +83,8 @@ impl BodyReader {
         self.restorer.received()
     }
 
-    /// Sets whether the next bytes replay a partial download from before a restart; see
-    /// [`Restorer::set_resuming`].
+    /// Sets whether the following bytes come from a partial download that was saved before a
+    /// restart; see [`Restorer::set_resuming`].
     pub fn resumes(&mut self, is_resuming: bool) {
         self.restorer.set_resuming(is_resuming);
     }
@@ -148,9 +149,9 @@ enum Reading {
 
 /// Checkpoint bytes passed to the decoding thread at a time.
 const PIECE_BYTES: usize = 1 << 20;
-/// Maximum number of buffers queued for the decoding thread. The queue lets log recovery run during
-/// decoding, which takes about as long. At startup the caches are still empty, so the memory is
-/// available.
+/// Maximum number of checkpoint buffers queued for the decoding thread. A long queue lets log
+/// recovery proceed while the checkpoint is being decoded; both take about as long. The memory is
+/// available because the caches are still empty at startup.
 const PIECES_MAX: usize = 128;
 
 impl Loader {

@@ -1,8 +1,8 @@
 //! Decides when to checkpoint the state, and writes checkpoints while entries are being applied.
 //!
-//! A checkpoint is written from a view: a frozen image of the state at one applied index. It starts
-//! when enough log has accumulated, and is streamed in small steps. It never covers an index that
-//! is not locally durable: the file is opened only once the view's index is durable.
+//! A checkpoint starts when enough log has accumulated. It is streamed in small steps from a view:
+//! a frozen image of the state at one applied index. The file is opened only once that index is
+//! durable in the local log, so a checkpoint is never ahead of the log.
 //!
 //! A checkpoint that is not urgent is rate-limited; see [`RateLimiter`].
 
@@ -26,20 +26,22 @@ const RETRY_US: u64 = 1_000_000;
 /// Checkpoint bytes streamed per event-loop turn: a few tenths of a millisecond of work.
 const TURN_BYTES_MAX: usize = 128 << 10;
 
-/// Tree nodes of an obsolete copy of the state that are freed per event-loop turn: a few tenths of
-/// a millisecond of work.
+/// Limits how many tree nodes of an obsolete state copy are freed per event-loop turn. This takes a
+/// few tenths of a millisecond.
 const TURN_NODES_MAX: usize = 64;
 
-/// At shutdown, a final checkpoint is taken if the log has grown by the checkpoint interval divided
-/// by this. With less log between two checkpoints, a slightly lagging peer would need a snapshot.
+/// At shutdown, the checkpoint interval is divided by this number to decide whether a final
+/// checkpoint is due. A still shorter interval would retain so little log that a slightly lagging
+/// peer would need a snapshot.
 const LAST_INTERVAL_DIVISOR: u64 = 16;
 
 #[derive(Debug, Default)]
 enum Phase {
     #[default]
     Idle,
-    /// A frozen view of the state is open, but its log index is not durable yet. Holds the view's
-    /// position, the log files that store its values, and an upper bound on its size in bytes.
+    /// The state to checkpoint is frozen, but the log is not durable up to its index yet. The
+    /// fields are the state's log position, the log files that store its values, and an upper bound
+    /// on its size in bytes.
     Viewing(SnapshotMeta, ValueSlots, u64),
     /// The frozen view of the state is being streamed into the checkpoint file.
     Streaming,
@@ -57,15 +59,16 @@ pub(crate) enum Streamed {
     Corrupt,
 }
 
-/// The circumstances outside the checkpointer that decide whether a checkpoint may start.
+/// The parts of the replica's status that decide whether a checkpoint may start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Conditions {
     /// The last applied entry.
     pub(crate) applied: LogId,
-    /// Whether the log is being replayed. Then a checkpoint starts only if space is low.
+    /// Whether the node is replaying its log after startup. During the replay, a checkpoint starts
+    /// only if disk space is low.
     pub(crate) is_replaying: bool,
-    /// Whether the state has failed verification (is quarantined) or is about to be replaced by a
-    /// snapshot.
+    /// Whether checkpoints are forbidden, because the state has failed verification or a snapshot
+    /// is about to replace it.
     pub(crate) is_blocked: bool,
 }
 
@@ -84,14 +87,14 @@ pub(crate) struct Checkpointer {
     /// No checkpoint starts before this monotonic time.
     retry_at: Micros,
     buffer: Vec<u8>,
-    /// In-memory trees of finished checkpoint views and replaced states. They are freed in steps,
-    /// so that a large drop does not stall the event loop.
+    /// Obsolete in-memory trees, left by finished checkpoints, replaced states and large deletes.
+    /// They are freed in steps, so that a large drop does not stall the event loop.
     deferred: Vec<DeferredDrop>,
 }
 
 impl Checkpointer {
-    /// Checkpoints every `interval_bytes` of log, or after twice the last checkpoint's size if that
-    /// is larger.
+    /// Creates a checkpointer that takes a checkpoint after every `interval_bytes` of log. If twice
+    /// the size of the last checkpoint is larger, that is the interval.
     pub(crate) fn new(interval_bytes: u64) -> Checkpointer {
         let (phase, retry_at) = (Phase::Idle, Micros(0));
         let (buffer, deferred) = (Vec::new(), Vec::new());
@@ -118,13 +121,14 @@ impl Checkpointer {
         self.needs_space = needs_space;
     }
 
-    /// Prepares for shutdown: the next checkpoint is due sooner, and none is rate-limited.
+    /// Prepares for shutdown. Lowers the log size at which the next checkpoint is due, and lifts
+    /// the rate limit.
     pub(crate) fn request_last(&mut self) {
         self.is_last_requested = true;
     }
 
-    /// Withdraws the request for a final checkpoint, because the node has stopped accepting
-    /// requests and no longer waits for one.
+    /// Withdraws the request for a final checkpoint. Called when the shutdown proceeds and no
+    /// longer waits for that checkpoint.
     pub(crate) fn cancel_last(&mut self) {
         self.is_last_requested = false;
     }
@@ -149,7 +153,8 @@ impl Checkpointer {
         engine.checkpoint_room(CheckpointOrigin::Local).min(TURN_BYTES_MAX)
     }
 
-    /// The log size at which the next checkpoint is due. A checkpoint should cost less than the
+    /// Returns how many bytes of log since the last checkpoint make the next checkpoint due. The
+    /// threshold grows with the checkpoint size, so that a checkpoint costs less than the log
     /// replay that it saves.
     fn due_bytes<D: Disk>(&self, engine: &Engine<D>) -> u64 {
         let last_bytes = engine.checkpoints().first().map_or(0, |info| info.body_bytes);
@@ -180,8 +185,8 @@ impl Checkpointer {
     ) {
         assert!(matches!(self.phase, Phase::Idle));
         assert_eq!(state.applied_index(), meta.last.index.0);
-        // Freeing all compacted history here is cheap, because every event-loop turn already frees
-        // part of it.
+        // Free all remaining compacted history before the checkpoint. This is cheap, because every
+        // event-loop turn has already freed a part.
         state.trim(u64::MAX);
         let bytes = state.view_bytes_estimate();
         let began = (now, engine.log_bytes_since_checkpoint());
@@ -232,12 +237,14 @@ impl Checkpointer {
         }
     }
 
-    /// Whether [`Checkpointer::work`] needs the state now.
+    /// Whether [`Checkpointer::work`] has anything to do now. If not, the caller need not lock the
+    /// state.
     fn is_active<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
         matches!(self.phase, Phase::Viewing(..)) || self.streamable_bytes(engine, now) > 0
     }
 
-    /// Does one event-loop turn's share of the running checkpoint.
+    /// Advances the running checkpoint by one step: opens its file if necessary, then writes a
+    /// limited number of bytes.
     fn work<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -312,7 +319,8 @@ impl Checkpointer {
         self.phase = Phase::Idle;
     }
 
-    /// Starts a checkpoint if one is due, and does one event-loop turn's share of the work.
+    /// Starts a checkpoint if one is due, and advances the running checkpoint by one step. Called
+    /// once per event-loop turn.
     pub(crate) fn step(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -334,7 +342,8 @@ impl Checkpointer {
         }
     }
 
-    /// Whether a checkpoint is running, or the final checkpoint before shutdown is about to start.
+    /// Whether a shutdown should wait, because a checkpoint is running or the final checkpoint is
+    /// about to start.
     pub(crate) fn delays_shutdown(
         &self,
         cx: &Context<'_, impl Disk, impl Outbox>,

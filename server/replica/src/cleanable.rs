@@ -15,8 +15,9 @@ use crate::log_store::kind_of;
 pub struct Cleanable<'a>(pub &'a mut State);
 
 impl ValueIndex for Cleanable<'_> {
-    /// Counts only current values. Values of old revisions are not moved: their log file is freed
-    /// once they are compacted.
+    /// Returns the bytes of current values in the log file `slot`. Values of old revisions do not
+    /// count, because garbage collection does not move them. Their log file is freed once they are
+    /// compacted.
     fn live_bytes(&self, slot: u32) -> u64 {
         self.0.live_bytes(slot)
     }

@@ -1,6 +1,7 @@
-//! The times that one turn (event-loop iteration) of the replica works with. All are derived from
-//! the monotonic and wall clock readings that the caller passes to each turn; this module reads no
-//! clock.
+//! Time within one iteration (turn) of the replica's event loop.
+//!
+//! This module reads no clock. The caller passes the monotonic time and the wall clock time to each
+//! turn, and all other times are derived from those two.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -17,12 +18,12 @@ pub(crate) struct TurnClock {
     next_tick: Micros,
     /// When the most recent event-loop turn started.
     turn_start: Micros,
-    /// The arrival time assumed for this event-loop turn's inputs, which may have queued during the
-    /// previous turn.
+    /// The estimated arrival time of the current inputs. If the event loop was busy, they may have
+    /// been queued since the start of the previous iteration.
     arrived: Micros,
     /// Whether the event loop has been idle since the previous turn.
     has_waited: bool,
-    /// The cluster time for entries that are proposed in this event-loop turn.
+    /// The timestamp, in Unix milliseconds, for entries that are proposed in this event-loop turn.
     timestamp_ms: u64,
     time: ClusterTime,
 }
@@ -49,8 +50,7 @@ impl TurnClock {
         self.timestamp_ms = self.time.at(now, wall_ms);
     }
 
-    /// Records that the event loop has found its inbox empty, so the next inputs will not have
-    /// queued.
+    /// Records that the event loop is idle. The next inputs then count as having just arrived.
     pub(crate) fn set_idle(&mut self) {
         self.has_waited = true;
     }
@@ -79,7 +79,7 @@ impl TurnClock {
         self.arrived
     }
 
-    /// The cluster time for entries that are proposed in this event-loop turn.
+    /// The timestamp, in Unix milliseconds, for entries that are proposed in this event-loop turn.
     pub(crate) fn timestamp_ms(&self) -> u64 {
         self.timestamp_ms
     }

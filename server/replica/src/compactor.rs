@@ -23,8 +23,8 @@ const CHECK_INTERVAL_US: u64 = 1_000_000;
 /// Minimum number of compacted changes freed per event-loop turn: a few hundredths of a millisecond
 /// of work.
 const TURN_CHANGES: u64 = 512;
-/// Each event-loop turn frees at least the backlog of compacted changes divided by this, to keep up
-/// with writers.
+/// Each event-loop turn frees at least this fraction (1/N) of the compacted changes that are still
+/// in memory. Freeing thus keeps up with heavy write load.
 const TURN_BACKLOG_DIVISOR: u64 = 16;
 
 /// Limits on the history that is retained.
@@ -34,7 +34,8 @@ pub struct HistoryLimits {
     pub age_ms: u64,
     /// Maximum number of changes.
     pub changes: u64,
-    /// Maximum bytes of values that only old revisions reference.
+    /// Maximum total size, in bytes, of the overwritten and deleted values that the history
+    /// retains.
     pub value_bytes: u64,
 }
 
@@ -61,7 +62,8 @@ impl Compactor {
         Compactor { limits, pins: RevisionPins::default(), next_check: Micros(0), is_trimmed: true }
     }
 
-    /// Protects a revision that a client is paging through from compaction.
+    /// Prevents the compaction of `revision` for a while, because a client is reading it page by
+    /// page.
     pub(crate) fn pin(&mut self, revision: u64) {
         self.pins.note(revision);
     }
@@ -71,8 +73,9 @@ impl Compactor {
         !self.is_trimmed
     }
 
-    /// Tells the leader the oldest revision that this node's clients are paging through, so that
-    /// the leader does not compact it. A lost report is replaced by the report for the next page.
+    /// Tells the leader the oldest revision that this node's clients are reading page by page. The
+    /// leader then does not compact that revision. A lost report is harmless, because the next page
+    /// triggers another.
     pub(crate) fn report_pins(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         if let Some(revision) = self.pins.take_unreported()
             && let Some((leader, link)) = cx.peers.leader_supporting(cx.raft, CREDENTIAL_LEVEL)
@@ -82,8 +85,8 @@ impl Compactor {
         }
     }
 
-    /// On the leader, returns the command that compacts the history beyond the retention limits, if
-    /// one is due.
+    /// Returns a compaction command if this node is the leader and the history exceeds the
+    /// retention limits. Low disk space tightens those limits.
     pub(crate) fn due_compaction(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,

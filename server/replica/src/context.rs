@@ -1,7 +1,7 @@
-//! What the components of the replica borrow for the duration of one call.
+//! The shared resources that a replica component borrows for one call.
 //!
-//! The context holds only shared infrastructure. It gives no access to any component: a component
-//! that needs another one receives it as an explicit argument.
+//! The context gives no access to other components. If one component needs another, the caller
+//! passes it as an explicit argument.
 
 use engine::Engine;
 use engine::disk::Disk;
@@ -40,7 +40,7 @@ pub(crate) struct Requester {
 }
 
 impl<D: Disk, O: Outbox> Context<'_, D, O> {
-    /// Whether the replica accepts new requests, because no shutdown has begun.
+    /// Whether the replica still accepts new requests. Returns `false` once a shutdown has begun.
     pub(crate) fn is_running(&self) -> bool {
         self.stop == Stop::No
     }
@@ -55,7 +55,8 @@ impl<D: Disk, O: Outbox> Context<'_, D, O> {
         self.out.answer(reply_to, Answer::Error(error));
     }
 
-    /// Whether a reply sent now is slow enough to need a latency breakdown.
+    /// Whether the request has taken long enough to count as slow. The reply to a slow request
+    /// comes with a latency breakdown.
     pub(crate) fn is_slow(&self, reply_to: ReplyTo) -> bool {
         self.now.0 - reply_to.since.0 >= self.out.slow_us() && reply_to.since.0 > 0
     }

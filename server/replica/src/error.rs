@@ -25,7 +25,7 @@ pub enum ReplicaError {
         /// The decoding error.
         source: Malformed,
     },
-    /// The cluster's feature level is higher than this release supports.
+    /// The cluster uses a newer data format (feature level) than this release supports.
     #[error(
         "the cluster has feature level {level}, and this release supports levels up to {supported}: start this node with the release that the other members run"
     )]
@@ -49,7 +49,8 @@ pub enum ReplicaError {
         /// The state machine's error.
         source: ApplyError,
     },
-    /// A stored value that an entry compares against is unreadable on every member.
+    /// An entry cannot be applied, because it compares against a stored value that no member can
+    /// read.
     #[error(
         "cannot apply entry {index}: it compares a value that this node cannot read and no other \
          member still has: {source}; if the other members are healthy, run `holdfast member \
@@ -67,7 +68,8 @@ pub enum ReplicaError {
     Quarantined {
         /// How the corruption was detected.
         finding: Finding,
-        /// The record of state reloads in this process, to pass to the next replica.
+        /// The updated count of state reloads in this process. The caller passes it to the next
+        /// replica.
         renewals: StateReloads,
     },
     /// This node's state differs from that of a majority of the members, even after a reload from
@@ -134,13 +136,13 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The record of how often a process has reloaded its in-memory state from disk after a failed
-/// self-check. The process carries it from one replica to the next.
+/// Tracks how often this process has reloaded its in-memory state from disk after a failed
+/// self-check. Each reload starts a new replica, which receives this record from the previous one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StateReloads {
     /// How often this process has reloaded its in-memory state after a failed self-check.
     pub count: u64,
-    /// Whether the last reload from disk was caused by a state hash that differed from other
-    /// members', and no majority has confirmed the state since.
+    /// Whether the last reload was caused by a state hash mismatch with other members. The flag is
+    /// cleared once a majority agrees with the reloaded state.
     pub is_disputed: bool,
 }

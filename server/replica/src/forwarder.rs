@@ -1,9 +1,9 @@
 //! Forwards the requests of a follower's clients to the leader.
 //!
 //! A command is forwarded unchanged, and the leader returns only its position in the log. The
-//! follower replies once it has applied that entry, with the outcome that it computed itself, so
-//! the client reads its own writes there. The position may arrive after the entry was applied, so
-//! outcomes are retained while any command lacks a position.
+//! follower applies that entry, computes the outcome itself, and then replies. The client can
+//! therefore read its own writes on the follower. The position may arrive after the entry was
+//! applied, so outcomes are retained while any command lacks a position.
 //!
 //! Nothing is sent twice. If the leader is lost or too slow, the outcome is unknown, and the client
 //! decides whether to retry.
@@ -26,18 +26,18 @@ use crate::latency::StageTimes;
 use crate::peer_message::{Forward, ForwardReply, PeerMessage};
 use crate::waiters::{Waiter, Waiters};
 
-/// Timeout for the leader's response to a forwarded request and for the entry's commit, as long as
-/// the leader does not change.
+/// Timeout for a forwarded request while the leader stays the same. It covers the leader's response
+/// and the replication of the command's entry.
 const TIMEOUT_US: u64 = 5_000_000;
-/// The shorter timeout for a forwarded request once the node that it was sent to is no longer the
-/// leader. A response that is in flight may still arrive.
+/// The timeout for a forwarded request after a leader change. It is shorter than `TIMEOUT_US`, but
+/// still lets a response from the former leader arrive.
 const LEADER_LOST_TIMEOUT_US: u64 = 1_000_000;
-/// Limit on the bytes of forwarded commands in flight, because Raft append responses queue behind
-/// them on the link to the leader.
+/// Limit on the total size of the forwarded commands in flight. Raft append responses share the
+/// link to the leader, and would be delayed by a long queue of commands.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 const IN_FLIGHT_MAX: usize = 65_536;
-/// Maximum number of outcomes retained for forwarded commands whose log position the leader has not
-/// reported yet.
+/// Maximum number of retained command outcomes. A follower retains outcomes because it may apply a
+/// forwarded command before the leader reports the command's log position.
 const OUTCOMES_MAX: usize = 65_536;
 /// The retry delay suggested to a client when too many requests are in flight.
 const RETRY_AFTER_MS: u32 = 20;
@@ -55,7 +55,8 @@ struct InFlight {
     bytes: usize,
 }
 
-/// An entry that holds commands that this node forwarded.
+/// A log entry that contains commands forwarded by this node. Their clients wait until this node
+/// applies the entry.
 #[derive(Debug)]
 struct Awaited {
     entry: LogId,
@@ -71,17 +72,17 @@ pub(crate) struct Forwarder {
     in_flight_bytes: usize,
     /// Entries with forwarded commands, in the order in which the leader reported them.
     awaited: VecDeque<Awaited>,
-    /// The command outcomes of the most recently applied entries, without gaps. Kept only while the
-    /// leader has not reported the log position of some forwarded command.
+    /// The command outcomes of the most recently applied entries, without gaps. They are kept only
+    /// while a forwarded command is waiting for the leader to report its log position.
     outcomes: VecDeque<(LogId, Vec<Applied>)>,
     outcomes_count: usize,
-    /// The size limit of an entry, which bounds the command positions within an entry that a leader
-    /// can report.
+    /// The maximum size of an entry. Used to reject an impossibly large command position in the
+    /// leader's response.
     entry_bytes_max: usize,
 }
 
-/// The result of a forwarded command whose entry was applied before the leader reported the
-/// command's log position.
+/// The result of looking up a forwarded command among the entries that are already applied. The
+/// lookup is needed when the leader's response arrives after the entry.
 #[derive(Debug)]
 enum PastOutcome {
     Applied(Applied),
@@ -132,8 +133,9 @@ impl Forwarder {
         over.into_iter().filter_map(|id| self.take(id)?.reply_to).collect()
     }
 
-    /// Returns the clients whose requests timed out. The requests still count toward the limits, so
-    /// that a slow link is not loaded further.
+    /// Marks the requests that match `is_late` as timed out, and returns their clients. The
+    /// requests still count toward the in-flight limits, so that a slow link gets no additional
+    /// load.
     fn late(&mut self, is_late: impl Fn(&InFlight) -> bool) -> Vec<ReplyTo> {
         let late = self.in_flight.values_mut().filter(|in_flight| is_late(in_flight));
         late.filter_map(|in_flight| in_flight.reply_to.take()).collect()
@@ -144,7 +146,8 @@ impl Forwarder {
         self.take_if(|_| true)
     }
 
-    /// Retains an entry's outcomes, for forwarded commands whose position is not known yet.
+    /// Retains the outcomes of an applied entry while forwarded commands are in flight. The leader
+    /// may report later that one of those commands was in this entry.
     pub(crate) fn applied(&mut self, entry: LogId, outcomes: &[Applied]) {
         if self.in_flight_bytes == 0 {
             return;
@@ -158,7 +161,8 @@ impl Forwarder {
         }
     }
 
-    /// Discards the retained outcomes, because entries were skipped or no request needs them.
+    /// Discards the retained outcomes of applied entries. Called when no forwarded command needs
+    /// them, or when they have become incomplete or invalid.
     pub(crate) fn forget_outcomes(&mut self) {
         self.outcomes.clear();
         self.outcomes_count = 0;
@@ -261,8 +265,8 @@ impl Forwarder {
                 self.complete(cx, id, Answer::Reply(Box::new(Response::Members(members))));
             }
             ForwardReply::Refused { code, retry_after_ms, message } => {
-                // `NotLeader` and `ShuttingDown` describe the remote node, but the client would
-                // attribute them to this node.
+                // Report `NotLeader` and `ShuttingDown` as `Unavailable`. Both codes describe the
+                // remote node, but the client would attribute them to this node.
                 let is_about_sender =
                     matches!(code, ErrorCode::NotLeader | ErrorCode::ShuttingDown);
                 let code = if is_about_sender { ErrorCode::Unavailable } else { code };
@@ -273,7 +277,8 @@ impl Forwarder {
         }
     }
 
-    /// Fails the forwarded requests of a closed link with an unknown outcome.
+    /// Fails the requests that were forwarded over a link that has now closed. Their outcome is
+    /// reported as unknown.
     pub(crate) fn fail_link(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -299,8 +304,8 @@ impl Forwarder {
         let is_over = |since: Micros, leader| now >= since.0 + timeout_us(leader, current_leader);
         let mut late = self.late(|in_flight| is_over(in_flight.since, in_flight.leader));
         self.awaited.retain(|Awaited { entry, leader, since }| {
-            // An entry in the local log does not time out while its leader remains, because a large
-            // delete can delay the entries after it.
+            // Do not time out an entry that is already in the local log, as long as the leader is
+            // unchanged. The entry may only be waiting for a large delete to be applied.
             let known =
                 if current_leader == Some(*leader) { committed.max(last) } else { committed };
             let is_late = entry.index > known && is_over(*since, *leader);
@@ -314,7 +319,8 @@ impl Forwarder {
         }
     }
 
-    /// Sends a request to the leader, which must support feature level `level`.
+    /// Forwards a request to the leader. The request fails if the leader is unreachable, if its
+    /// release does not support feature level `level`, or if too many requests are in flight.
     fn send(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -346,8 +352,9 @@ impl Forwarder {
         }
     }
 
-    /// Handles the log position that the leader reported for a forwarded command. The client gets
-    /// the outcome that this node computes, or has computed, for that position.
+    /// Handles the leader's response that gives the log position of a forwarded command. If that
+    /// entry is already applied, replies to the client now. Otherwise the client waits until the
+    /// entry is applied.
     fn handle_position(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -388,7 +395,8 @@ fn timeout_us(sent_to: NodeId, current_leader: Option<NodeId>) -> u64 {
     if current_leader == Some(sent_to) { TIMEOUT_US } else { LEADER_LOST_TIMEOUT_US }
 }
 
-/// Returns the leader and its link, if the leader is connected and supports `level`.
+/// Returns the leader and the link to it. Fails unless the leader is connected and its release
+/// supports feature level `level`.
 fn connected_leader(
     cx: &Context<'_, impl Disk, impl Outbox>,
     level: u16,
@@ -398,8 +406,8 @@ fn connected_leader(
         let message = format!("the leader, node {leader}, is unreachable from this node");
         return Err(protocol::Error::not_done(ErrorCode::Unavailable, message));
     }
-    // A leader whose release does not support the feature level would reject the request as
-    // malformed.
+    // A leader of an older release might reject the request as malformed, so check that it supports
+    // the required feature level.
     cx.peers.leader_supporting(cx.raft, level.max(HISTORY_LEVEL)).ok_or_else(|| cx.not_leader())
 }
 
@@ -410,7 +418,8 @@ mod tests {
     use super::*;
     use crate::testing::{Fixture, LINK, reply_to};
 
-    /// Returns a follower of node 2 that has forwarded client request 1 under ID 1.
+    /// Returns a follower whose leader is node 2. The follower has forwarded client request 1 with
+    /// the forwarding ID 1.
     fn with_request() -> (Fixture, Forwarder) {
         let (mut node, mut forwarder) = (Fixture::follower(), Forwarder::new(1 << 20));
         forwarder.forward_keep_alive(&mut node.cx(), reply_to(1), 5);

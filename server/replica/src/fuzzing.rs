@@ -19,7 +19,8 @@ use crate::{Answer, ClientId, Input, Outbox, Proposal, ReplyTo, SpaceNeed};
 /// Fuzz inputs are truncated to this length, because longer ones reach no additional code.
 const BYTES_MAX: usize = 8_192;
 
-/// Runs one fuzz input. Its first byte selects the state of the link.
+/// Runs one fuzz input. The first byte selects the target: the frame decoder, the handshake, or an
+/// established link.
 pub fn peer_frames(data: &[u8]) {
     let Some((how, bytes)) = data.split_first() else { return };
     let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
@@ -30,7 +31,8 @@ pub fn peer_frames(data: &[u8]) {
     }
 }
 
-/// Decodes frames up to the first error, and checks that each encodes to its original bytes.
+/// Decodes peer messages up to the first error. Checks that encoding each message reproduces its
+/// original bytes.
 fn read_wire(bytes: &[u8]) {
     for bytes_max in [HELLO_BYTES_MAX, BODY_BYTES_MAX] {
         let mut wire = BytesMut::from(bytes);
@@ -150,8 +152,8 @@ impl Linked {
     /// Runs until the input ends or the node fails. An error is acceptable, a panic is not.
     fn run(&mut self, mut records: &[u8]) {
         while let Some((kind, body)) = next_record(&mut records) {
-            // The upper two bits of `kind` select the sender, and whether the message's term is
-            // derived from this node's term.
+            // The upper two bits of `kind` are flags. Bit 6 selects the sender. Bit 7 makes the
+            // message's term relative to this node's term.
             let from = NodeId(2 + u64::from(kind >> 6 & 1));
             let mut turn_us = 1_000;
             match kind & 63 {
@@ -175,8 +177,8 @@ impl Linked {
         }
     }
 
-    /// Replaces the first byte of `body` with a term: the node's current term plus the value of
-    /// that byte.
+    /// Replaces the first byte of `body` with an encoded Raft term. That term is the node's current
+    /// term plus the value of the byte.
     fn in_term(&self, body: &[u8]) -> Vec<u8> {
         let Some((ahead, rest)) = body.split_first() else { return Vec::new() };
         let term = self.node.replica.raft().term().0.saturating_add(u64::from(*ahead));

@@ -67,14 +67,15 @@ pub enum Input {
         /// The session ID.
         session: u64,
     },
-    /// Reads values from disk for a read that found only their locations in the state.
+    /// Reads values from disk for a client request. The in-memory state holds only the disk
+    /// locations of these values.
     Fetch {
         /// The destination of the reply.
         reply_to: ReplyTo,
         /// The values to read.
         wanted: Vec<ValueRequest>,
-        /// Keeps the log files that store the values from being reused. Must be taken before the
-        /// locations are looked up.
+        /// Prevents the engine from reusing the log files that store the values. The caller must
+        /// take the pin before it looks up the locations.
         pin: Pin,
     },
     /// Requests this node's status.
@@ -99,7 +100,7 @@ pub enum Input {
     PeerUp {
         /// The peer's ID.
         peer: NodeId,
-        /// The incarnation of the peer's data directory.
+        /// The peer's incarnation: the random number that identifies its data directory.
         incarnation: u128,
         /// The cluster membership that the peer reported in its handshake.
         known: Option<ClusterView>,
@@ -220,8 +221,8 @@ pub enum Notice {
     Compacting {
         /// Who requested the compaction.
         compaction: Compaction,
-        /// The changes that waiting watches have not been matched against yet: those after
-        /// [`Outbox::matched_revision`].
+        /// The changes after [`Outbox::matched_revision`]. Waiting watches still need them, and the
+        /// compaction may remove them from the state.
         changes: ChangeSlice,
     },
     /// The node is isolated or shutting down, so its watches must fail with this error.
@@ -244,18 +245,21 @@ pub trait Outbox {
     fn is_there(&self, _client: ClientId) -> bool {
         true
     }
-    /// The latency, in microseconds, from which a reply is preceded by [`Answer::Took`].
+    /// The threshold for slow requests, in microseconds. The replica sends [`Answer::Took`] before
+    /// the reply to a slow request.
     fn slow_us(&self) -> u64 {
         u64::MAX
     }
     /// Reports that the known leader or its client address changed.
     fn leader(&mut self, leader: Option<LeaderHint>);
-    /// Reports the members. `roster` is the newest applied membership, as of `index`; `in_force` is
-    /// the newest one in the log.
+    /// Reports the cluster membership to the peer transport. `roster` is the newest applied
+    /// membership, as of `index`. `in_force` is the newest membership in the log, which may be
+    /// uncommitted.
     fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable);
     /// Passes a notice to the service layer at once, without waiting for a flush.
     fn notify(&mut self, _notice: Notice) {}
-    /// The revision up to which waiting watches have been matched; `None` if no watch is waiting.
+    /// The revision up to which the service layer has checked changes against the waiting watches.
+    /// `None` if no watch is waiting.
     fn matched_revision(&self) -> Option<u64> {
         None
     }

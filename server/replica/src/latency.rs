@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 
 use raft::{LogIndex, Micros};
 
-/// Maximum number of time records kept per stage (proposed, durable, committed). A node that lags
-/// further has already reported slow requests.
+/// Maximum number of timestamps kept for each stage of an entry: proposed, durable and committed.
+/// The oldest are dropped first. A node with such a large backlog has already reported slow
+/// requests.
 const TURNS_MAX: usize = 4_096;
 
 /// The latency of a request by stage, in microseconds.
@@ -83,8 +84,8 @@ impl StageTimes {
         }
     }
 
-    /// The breakdown for a command in the entry at `index` that arrived at `since` and is applied
-    /// `now`.
+    /// Computes the latency breakdown of a command. The command arrived at `since`, is in the entry
+    /// at `index`, and was applied at `now`.
     pub(crate) fn breakdown(
         &self,
         index: LogIndex,
@@ -92,8 +93,8 @@ impl StageTimes {
         now: Micros,
     ) -> LatencyBreakdown {
         let committed = self.committed.when(index).unwrap_or(now);
-        // If another node proposed the entry, the time until the proposal counts as waiting for
-        // peers.
+        // If another node proposed the entry, the proposal time is unknown here. Use the arrival
+        // time, so that no time is attributed to this node's event loop.
         let proposed = self.proposed.when(index).unwrap_or(since);
         // If a quorum committed the entry first, the request did not wait for the local disk.
         let durable = self.durable.when(index).filter(|at| *at <= committed).unwrap_or(proposed);

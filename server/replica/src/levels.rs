@@ -1,10 +1,11 @@
-//! Feature levels: cluster-wide format versions, which ensure that no entry is written that some
-//! member cannot apply.
+//! Feature levels: cluster-wide format versions. They ensure that every member can apply every
+//! entry in the log.
 //!
-//! Every node announces the highest level that it supports; a node that announces none supports
-//! only the first level. When all members support a level above the state's, the leader raises the
-//! level with a log entry. Until then, any node can be rolled back to the previous release.
-//! Afterwards, a node that supports only lower levels exits.
+//! Each node announces the highest level that its release supports. A node that announces nothing
+//! supports only the first level. The cluster's current level is stored in the state machine. When
+//! all members support a higher level, the leader raises the cluster's level with a log entry.
+//! Until then, any node can be rolled back to the previous release. Afterwards, a node that
+//! supports only lower levels exits.
 
 use std::borrow::Cow;
 
@@ -26,17 +27,17 @@ use crate::peer_message::PeerMessage;
 /// idempotent, so a lost proposal is simply repeated.
 const RAISE_RETRY_US: u64 = 1_000_000;
 
-/// Tracks the feature level (cluster-wide format version) of the state, and raises it once all
-/// members support a higher one.
+/// Tracks the cluster's feature level (format version), and raises it once all members support a
+/// higher one.
 #[derive(Debug)]
 pub(crate) struct FeatureLevels {
-    /// The highest level that this release supports.
+    /// The highest feature level (format version) that this release supports.
     supported: u16,
-    /// The highest level that any peer has reported for its state.
+    /// The highest cluster feature level that any peer has reported as being in effect.
     reported: u16,
-    /// The feature level of this node's state, as of the last call of `check`.
+    /// The cluster feature level in this node's state machine, as of the last call of `check`.
     reached: u16,
-    /// When the leader next checks whether the level can be raised.
+    /// When the leader next checks whether it can raise the cluster's feature level.
     next_attempt: Micros,
 }
 
@@ -50,19 +51,22 @@ impl FeatureLevels {
         }
     }
 
-    /// Limits the supported level, to simulate an older release.
+    /// Lowers the highest feature level that this node supports, to simulate an older release.
     pub(crate) fn set_supported(&mut self, level: u16) {
         self.supported = level;
     }
 
-    /// Records the feature level of a peer's state. Also makes the leader check again whether the
-    /// level can be raised, because the peer may have been upgraded.
+    /// Records the cluster feature level that a peer reports from its state machine.
+    ///
+    /// The peer may have just been upgraded. So if this node is the leader, its next `check` tests
+    /// again whether all members support a higher feature level.
     pub(crate) fn observe(&mut self, state: u16) {
         self.reported = self.reported.max(state);
         self.next_attempt = Micros(0);
     }
 
-    /// Announces this node's feature levels over a new link.
+    /// Tells a newly connected peer the feature level in this node's state machine, and the highest
+    /// level that this release supports.
     pub(crate) fn announce(
         &self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -75,8 +79,8 @@ impl FeatureLevels {
         }
     }
 
-    /// Fails if this release is too old for the cluster. On the leader, raises the level when
-    /// possible.
+    /// Fails if this release is too old for the cluster's feature level. On the leader, also
+    /// proposes a higher feature level once all members support it.
     pub(crate) fn check(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -109,7 +113,8 @@ impl FeatureLevels {
         Ok(())
     }
 
-    /// Returns the error for a command that needs a higher `level` than the state has.
+    /// Returns an error if a command needs feature level `level`, and the cluster has not reached
+    /// that level yet.
     pub(crate) fn rejection(
         &self,
         state: &RwLock<State>,

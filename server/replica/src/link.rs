@@ -51,8 +51,8 @@ use crate::peer_message::{Hello, Parts, PeerFrameError, PeerMessage, encode, enc
 /// A link that receives no bytes for this long is closed.
 pub const SILENCE_US_MAX: u64 = 5_000_000;
 
-/// A node that has had no link to a leader for this long dials more peers; see [`DialScope`]. The
-/// driver calls [`LinkManager::schedule_dials`] at least this often.
+/// If a node has had no link to a leader for this long, it dials additional peers; see
+/// [`DialScope`]. The driver must call [`LinkManager::schedule_dials`] at least this often.
 pub const SEARCH_AFTER_US: u64 = 3_000_000;
 const BACKOFF_US_MIN: u64 = 20_000;
 const BACKOFF_US_MAX: u64 = 500_000;
@@ -60,8 +60,8 @@ const BACKOFF_US_MAX: u64 = 500_000;
 /// Tuning parameters that do not affect correctness. The defaults are those of a real node.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkOptions {
-    /// Minimum interval between two [`Input::PeerPart`] notifications on one link, which report
-    /// that a large message is still arriving.
+    /// Minimum interval between two [`Input::PeerPart`] notifications on one link. Each
+    /// notification tells the replica that a large message is still arriving.
     pub progress_interval_us: u64,
     /// The backoff after a peer's first failed dial, as a multiple of the minimum backoff.
     pub first_backoff_factor: u64,
@@ -85,8 +85,8 @@ pub struct ScheduledDial {
 /// The result of [`LinkManager::handshake`].
 #[derive(Debug)]
 pub struct Handshake {
-    /// A frame that the driver must send to the peer before it acts on `result`, even if `result`
-    /// is an error.
+    /// An encoded message to send to the peer. The driver must send it before acting on `result`,
+    /// even if `result` is an error.
     pub reply: Option<Parts>,
     /// The hello to pass to [`LinkManager::establish`], or the reason to close the connection.
     pub result: Result<Hello, LinkError>,
@@ -103,8 +103,8 @@ pub struct Established {
     pub input: Input,
     /// The keep-alive timer for the sending side of the link.
     pub keep_alive: KeepAlive,
-    /// The peer's outdated address in the member list. Set only the first time that the peer is
-    /// reached at a different address.
+    /// The peer's address in the member list, if the peer was reached at a different address. It is
+    /// reported only once, so that the driver logs one warning.
     pub stale_address: Option<String>,
 }
 
@@ -120,7 +120,8 @@ pub struct Closed {
     pub redial: Option<ScheduledDial>,
 }
 
-/// A handshake result that ends a node's wait for its membership.
+/// A handshake result for a node that is waiting to become a member. The node was either admitted
+/// or rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HandshakeEvent {
     /// This node has become a member. Persist the record, then call
@@ -132,8 +133,8 @@ pub enum HandshakeEvent {
 
 /// The state that all peer connections of a node share.
 ///
-/// Methods borrow the [`MembershipGate`] instead of owning it, because the startup code and the
-/// request path also use the gate.
+/// Methods borrow the membership state, a [`MembershipGate`], because the startup code and client
+/// requests use it too.
 #[derive(Debug)]
 pub struct LinkManager {
     options: LinkOptions,
@@ -146,7 +147,8 @@ pub struct LinkManager {
     next_link: u64,
     /// The leader, as far as this node knows.
     leader: Option<NodeId>,
-    /// When this node was last seen to have a link to its leader.
+    /// The last time at which this node had a link to its leader. After a while without such a
+    /// link, the node dials additional peers.
     leader_linked_at: Micros,
 }
 
@@ -186,16 +188,16 @@ impl LinkManager {
         self.leader = leader;
     }
 
-    /// Schedules a dial to every peer that this node should dial and is not dialling yet. The
+    /// Schedules a dial to each required peer, unless one is already scheduled or in flight. The
     /// driver calls this at startup, after each handshake or membership change, and every
     /// [`SEARCH_AFTER_US`].
     pub fn schedule_dials(&mut self, gate: &MembershipGate, now: Micros) -> Vec<ScheduledDial> {
         let mut peers = self.dial_targets(gate, now);
         peers.retain(|peer| !self.dials.contains_key(peer));
         let schedule = |peer: NodeId| {
-            // When two members dial each other, the smaller ID dials first and more often. If both
-            // dialled at once, each could keep the connection that the other dropped, so their
-            // retries must not stay in step.
+            // If two members dial each other at the same time, each may keep the connection that
+            // the other drops. To keep their retries out of step, the node with the smaller ID
+            // dials first and more often.
             let (delay_us, min_us, max_us) = if peer > gate.me().id || gate.is_joining() {
                 (0, BACKOFF_US_MIN, BACKOFF_US_MAX)
             } else {
@@ -239,11 +241,11 @@ impl LinkManager {
         connection.attempt().map(|attempt| self.hello(gate, attempt.peer))
     }
 
-    /// Handles the peer's first message. Returns `None` until the buffer holds all of it.
+    /// Handles the peer's first message. Returns `None` until the whole message has arrived.
     ///
-    /// On an inbound connection, `authenticate` receives the ID that the peer claims and the
-    /// addresses that belong to that ID. It runs before the hello can affect the membership state
-    /// in `gate`.
+    /// On an inbound connection, calls `authenticate` with the peer's claimed ID and the known
+    /// addresses for that ID. The peer's message affects the membership state in `gate` only if
+    /// `authenticate` succeeds.
     pub fn handshake(
         &self,
         gate: &mut MembershipGate,
@@ -265,7 +267,8 @@ impl LinkManager {
         let peer = hello.from.id;
         let mut addresses = gate.addresses(peer);
         if addresses.is_empty() {
-            // A joining node is unknown, so only its own hello can name its address.
+            // This node has no address for a peer that is still joining, so use the address from
+            // the peer's hello message.
             addresses.push(hello.address.clone());
         }
         if let Err(error) = authenticate(peer, &addresses) {
@@ -276,15 +279,15 @@ impl LinkManager {
             Err(error @ LinkError::Refusal(refusal)) if !refusal.is_fatal_for(peer) => {
                 refusal_frame(error)
             }
-            // Send a hello even if the connection will close. The dialler learns from it about the
-            // cluster, including whether it was admitted or removed.
+            // Reply with a hello even if the connection will close. The reply tells the dialling
+            // node about the cluster, including whether that node was admitted or removed.
             _ => self.hello(gate, peer),
         };
         Some(Handshake { reply: Some(reply), result })
     }
 
-    /// Turns a connection into the current link to the sender of `hello`. The buffer may already
-    /// hold messages, so the driver calls [`Connection::receive`] next.
+    /// Registers a connection as the current link to the peer that sent `hello`. The receive buffer
+    /// may already hold messages, so the driver calls [`Connection::receive`] next.
     pub fn establish(
         &mut self,
         gate: &mut MembershipGate,
@@ -306,7 +309,8 @@ impl LinkManager {
         }
     }
 
-    /// Stops treating `link` as the current link to `peer`, before its connection has closed.
+    /// Stops treating `link` as the current link to `peer`. The link's connection may still be
+    /// open.
     pub fn retire(&mut self, peer: NodeId, link: Link, now: Micros) {
         self.observe_leader(now);
         if self.is_current(peer, link) {
@@ -352,15 +356,16 @@ impl LinkManager {
         encode(&PeerMessage::Hello(gate.hello(to, &self.advertise)))
     }
 
-    /// Records the time if this node has a link to its leader. Knowing a leader is not enough: a
-    /// learner never forgets its last leader, even after that leader has removed it.
+    /// Sets `leader_linked_at` to `now` if this node has a link to its leader. Merely knowing a
+    /// leader is not enough: a learner remembers its last leader even after being removed from the
+    /// cluster.
     fn observe_leader(&mut self, now: Micros) {
         if self.leader.is_some_and(|leader| self.links.contains_key(&leader)) {
             self.leader_linked_at = now;
         }
     }
 
-    /// The peers that this node should dial and whose address it knows.
+    /// Returns the peers that this node should dial. Peers without a known address are omitted.
     fn dial_targets(&mut self, gate: &MembershipGate, now: Micros) -> Vec<NodeId> {
         self.observe_leader(now);
         let scope = if now.0 < self.leader_linked_at.0 + SEARCH_AFTER_US {
@@ -377,7 +382,8 @@ impl LinkManager {
 }
 
 impl Backoff {
-    /// Records the end of an attempt, and returns the delay before the next one.
+    /// Records that a dial failed or its connection closed. Returns the delay before the next dial,
+    /// in microseconds.
     fn advance(&mut self, was_linked: bool, lasted_us: u64) -> u64 {
         self.failures = if was_linked { 0 } else { self.failures + 1 };
         // An attempt that lasted longer than the maximum backoff cannot cause a busy loop, so the

@@ -140,8 +140,10 @@ pub fn stored_of(
     })
 }
 
-/// Returns each term with its first index. Terms never decrease along a log, so corrupt entries
-/// between two entries of one term have that term too.
+/// Returns each term in the recovered log with its first index.
+///
+/// The term of a corrupt entry is inferred from its intact neighbours. If both have the same term,
+/// the corrupt entry has it too, because terms never decrease along a log.
 fn known_terms(recovered: &engine::Recovered) -> Result<Vec<(Term, LogIndex)>, StoredError> {
     let mut known: Vec<(Term, LogIndex)> = Vec::new();
     let mut before = recovered.log_start.term;

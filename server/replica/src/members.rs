@@ -20,9 +20,11 @@ mod promotion;
 
 pub(crate) use self::promotion::Promoter;
 
-/// Publishes the membership at the applied `index` to the peer transport. Returns whether that
-/// membership removes this node. `admitted` is the index of the entry that added this node; earlier
-/// memberships do not count as a removal.
+/// Publishes the membership at the applied `index` to the peer transport. Returns whether this node
+/// has been removed.
+///
+/// `admitted` is the index of the entry that added this node. Absence from a membership up to that
+/// index is not a removal.
 pub(crate) fn publish(
     cx: &mut Context<'_, impl Disk, impl Outbox>,
     index: LogIndex,
@@ -40,8 +42,8 @@ pub(crate) fn publish(
     Ok(is_removed)
 }
 
-/// Closes the links to replaced members. A replaced process may keep running, and its messages
-/// must not count for its successor with the same ID.
+/// Closes the links to members that have been replaced. The old process may keep running, and its
+/// messages must not be attributed to the new member with the same ID.
 pub(crate) fn disconnect_replaced(cx: &mut Context<'_, impl Disk, impl Outbox>) {
     let table = MemberTable::from_membership(cx.raft.membership()).unwrap_or_default();
     for (peer, link) in cx.peers.stale_incarnations(&table, cx.raft.membership_index()) {
@@ -50,8 +52,8 @@ pub(crate) fn disconnect_replaced(cx: &mut Context<'_, impl Disk, impl Outbox>) 
     }
 }
 
-/// Closes the links to removed members. A node that missed its removal in the log receives no
-/// more entries, and learns of the removal from its next handshake.
+/// Closes the links to removed members. A removed node receives no more entries, so it may never
+/// see its removal in the log. It learns of the removal from the handshake when it reconnects.
 pub(crate) fn disconnect_removed(cx: &mut Context<'_, impl Disk, impl Outbox>, index: LogIndex) {
     let Some(applied) = cx.raft.membership_at(index) else { return };
     for (peer, link) in cx.peers.removed(applied, index, cx.now) {
@@ -101,8 +103,8 @@ pub(crate) fn handle_request(
 /// The members, with their roles and replication status as the leader sees them.
 pub(crate) fn list(cx: &Context<'_, impl Disk, impl Outbox>, nodes: &KnownNodes) -> Members {
     let membership = cx.raft.membership();
-    // Include members that were just removed, so that their old join requests are not listed as
-    // waiting.
+    // The table may still list members that were just removed. Keep them, so that their old join
+    // requests are not shown as waiting.
     let table = MemberTable::from_membership(membership).unwrap_or_default();
     let me = cx.raft.id();
     let own = protocol::PeerStatus {
@@ -151,7 +153,7 @@ fn transfer_leadership(
     node: Option<u64>,
     deadlines: &Deadlines,
 ) -> Result<Response, protocol::Error> {
-    // This node may have won the requested transfer while the client was retrying.
+    // The client may be retrying a transfer to this node that has already succeeded.
     let NodeId(own) = cx.raft.id();
     if node == Some(own) && cx.raft.transfer_target().is_none() {
         return Ok(Response::Transferring { node: own });
@@ -173,8 +175,8 @@ fn transfer_leadership(
             Ok(Response::Transferring { node: target })
         }
         Err(error) => {
-            // Only an ineligible target or a lack of other voters is final. Other errors are
-            // transient and clients retry them; for example, a voter that has just started is not
+            // Two errors are permanent: the target is not eligible, or there is no other voter.
+            // Clients retry all other errors. For example, a voter that has just started may not be
             // responding yet.
             let is_refused =
                 matches!(error, TransferError::NotEligible { .. } | TransferError::Alone);
@@ -206,8 +208,9 @@ fn propose_change(
     })
 }
 
-/// Checks that the voters of `next` can form a quorum; otherwise the change would leave the
-/// cluster permanently without a leader. This node and `known` count as reachable.
+/// Checks that enough voters of the membership `next` are reachable to form a quorum. Otherwise the
+/// change would leave the cluster permanently without a leader. This node and the node `known`
+/// always count as reachable.
 fn check_reachable(
     cx: &Context<'_, impl Disk, impl Outbox>,
     next: &Membership,
@@ -244,8 +247,8 @@ fn role_of(membership: &Membership, table: &MemberTable, id: NodeId) -> MemberRo
     }
 }
 
-/// The member table of a Raft membership, without the removed nodes that the membership's `context`
-/// field may still list.
+/// Decodes the member table of a Raft membership. The encoded table may still list removed nodes,
+/// which this function drops.
 fn member_table(membership: &Membership, index: LogIndex) -> Result<MemberTable, ReplicaError> {
     let table = MemberTable::from_membership(membership)
         .map_err(|source| ReplicaError::Members { index, source })?;

@@ -1,9 +1,11 @@
 //! The data types that describe nodes, clusters and their members.
 //!
-//! A node is identified by its ID and the random incarnation of its data directory; a cluster by
-//! the sorted list of its initial members. The Raft core knows only node IDs. The member table,
-//! which is stored as the context of each Raft membership, adds each member's incarnation, its peer
-//! address, and whether it is due for promotion.
+//! A node is identified by its ID and its incarnation, a random number that belongs to its data
+//! directory. A cluster is identified by the sorted list of its initial members.
+//!
+//! The Raft core knows only node IDs. The member table adds each member's incarnation, its peer
+//! address, and whether it is due for promotion. The table is stored in the `context` field of each
+//! Raft membership.
 //!
 //! This module only stores and encodes. It does not decide who is a member.
 
@@ -54,7 +56,8 @@ impl InitialMembership {
         &self.members
     }
 
-    /// The incarnation of the initial member `id`.
+    /// The incarnation (data directory identity) of the initial member `id`. `None` if `id` is not
+    /// an initial member.
     pub fn incarnation_of(&self, id: NodeId) -> Option<u128> {
         self.members.iter().find(|member| member.id == id).map(|member| member.incarnation)
     }
@@ -113,14 +116,16 @@ pub struct LocalMembership {
     pub admitted: LogIndex,
     /// Set while this node is recovering: it may have lost votes or acknowledged entries.
     pub doubt: Option<RecoveryId>,
-    /// Whether the data directory was created by a release with TLS support. If so, running without
-    /// TLS must be requested explicitly.
+    /// Whether the startup check for ports without TLS applies to this data directory. It is
+    /// `false` if the directory predates TLS support, or if the node joined a cluster without TLS.
+    /// It becomes `true` once the node requires TLS.
     pub is_guarded: bool,
 }
 
 impl LocalMembership {
-    /// The format version of the record. Older releases stored the number of initial members in
-    /// this field, so every version is larger than any such count.
+    /// The format version, which is the first field of the membership record. In older releases
+    /// that field held the number of initial members. Versions are larger than any member count, so
+    /// the two formats cannot be confused.
     const VERSION: u32 = 3 << 16;
     const UNGUARDED_VERSION: u32 = 2 << 16;
 
@@ -167,14 +172,14 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Maximum length of a peer address. It bounds the member table, which every handshake message
-/// carries.
+/// Maximum length of a peer address. The limit bounds the size of the member table, which members
+/// send in every handshake.
 pub const ADDRESS_BYTES_MAX: usize = 255;
 
 /// One member's entry in the member table.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct MemberInfo {
-    /// The member's ID and the incarnation of its data directory.
+    /// The member's ID and its incarnation, the random number that identifies its data directory.
     pub member: Member,
     /// The member's peer address. Empty for initial members, whose address comes from `--peers`.
     pub address: String,
@@ -199,7 +204,7 @@ impl MemberTable {
         MemberTable { members: founding.members().iter().map(info).collect() }
     }
 
-    /// Decodes the table from the context of a Raft membership.
+    /// Decodes the member table from the `context` field of a Raft membership.
     pub fn from_membership(membership: &Membership) -> Result<MemberTable, Malformed> {
         MemberTable::decode(&mut Reader::new(&membership.context))
     }
@@ -230,8 +235,9 @@ impl MemberTable {
         MemberTable { members: others.cloned().collect() }
     }
 
-    /// Encodes the table as a membership context: the count (u32), then for each member the ID
-    /// (u64), incarnation (u128), promotion flag (u8), address length (u16) and address.
+    /// Encodes the table for the `context` field of a Raft membership. The member count (u32) comes
+    /// first. Each member then has its ID (u64), incarnation (u128), promotion flag (u8), address
+    /// length (u16) and address.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         self.encode_into(&mut out);

@@ -1,5 +1,5 @@
-//! Checks that unit tests catch the deliberately injected bugs (mutants) that the simulator does
-//! not reach.
+//! Mutation tests for bugs that the simulator does not reach. Each deliberately injected bug
+//! (mutant) must make a unit test fail.
 
 use state::mutant::Mutant;
 

@@ -1,8 +1,8 @@
 //! Tells the service layer about the progress and the availability of this replica.
 //!
-//! Watches are matched on another thread, from the state's change list. The replica's part is one
-//! notice per event-loop turn, and a copy of the unmatched changes before a compaction removes
-//! them.
+//! The service layer runs watches on another thread, and reads the changes from the state. The
+//! replica only notifies it when entries have been applied. Before a compaction, the replica also
+//! sends a copy of the changes that watches have not seen yet.
 
 use protocol::Error;
 use raft::{LogIndex, Micros, Term};
@@ -16,7 +16,7 @@ const CHECK_US: u64 = 1_000_000;
 /// leader.
 const ISOLATED_CHECKS: u32 = 2;
 
-/// Remembers what the service layer has been told.
+/// Notifies the service layer when the applied index, the term or the node's availability changes.
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
     applied: LogIndex,
@@ -40,8 +40,8 @@ impl Notifier {
         }
     }
 
-    /// If the entry `payload` is a compaction, gives the service layer a copy of the changes that
-    /// watches still need.
+    /// Preserves changes for watches before a compaction removes them. If the entry `payload` is a
+    /// compaction, sends the service layer a copy of the changes that watches have not seen yet.
     ///
     /// Requires: the state is locked for writing, and the entry has not been applied.
     #[inline]
@@ -54,8 +54,9 @@ impl Notifier {
         }
     }
 
-    /// Fails all watches while this node has no leader, so that their clients move to other nodes.
-    /// Returns whether a check has just found the node isolated.
+    /// Periodically checks whether this node has a leader. After several failed checks, the node
+    /// counts as isolated and fails all watches, so that their clients move to other nodes. Returns
+    /// whether this call ran a check and found the node isolated.
     pub(crate) fn check_leader(
         &mut self,
         now: Micros,
@@ -68,8 +69,8 @@ impl Notifier {
         }
         let was_isolated = self.leaderless_checks >= ISOLATED_CHECKS;
         let Some(error) = no_leader else {
-            // A leader that is known only briefly, between two checks, does not reset the count of
-            // leaderless checks.
+            // Reset the count only at a scheduled check, or when isolation ends. A leader that
+            // appears briefly between two checks does not reset it.
             if is_due || was_isolated {
                 self.leaderless_checks = 0;
             }

@@ -76,7 +76,8 @@ pub enum PeerMessage {
         /// The value, or `None` if the sender does not have it or cannot read it.
         value: Option<Bytes>,
     },
-    /// Asks to retry a `ValuePull`: the sender has not applied the revision yet, or is busy.
+    /// A response to `ValuePull` that asks the requester to retry. The responding node is busy, or
+    /// has not applied the revision yet.
     ValueLater {
         /// The request ID.
         id: u64,
@@ -96,20 +97,21 @@ pub enum PeerMessage {
     Entries {
         /// The request ID.
         id: u64,
-        /// The longest prefix of the requested entries that the sender holds with the requested
-        /// term.
+        /// The requested entries, starting at the first. The list ends early if the sender lacks an
+        /// entry or has it with a different term. It may be empty.
         batches: Vec<Batch>,
     },
     /// Announces feature levels (cluster-wide format versions). A node that never sends this
     /// message supports only the first level.
     Levels {
-        /// The feature level of the sender's state.
+        /// The feature level that is currently in effect in the sender's state machine.
         state: u16,
         /// The highest feature level that the sender supports.
         supported: u16,
     },
-    /// The sender's state hash after an entry, for detecting diverged members. The leader picks the
-    /// entry, and every member then sends its hash to all others.
+    /// The hash of the sender's state machine after it applied a given entry. Members compare these
+    /// hashes to detect divergence. The leader picks the entry, and every member then sends its
+    /// hash to all others.
     StateHash {
         /// Index of the entry after which the state was hashed. Index 0 retracts all hashes that
         /// the sender has sent.
@@ -117,8 +119,8 @@ pub enum PeerMessage {
         /// The state hash.
         hash: u128,
     },
-    /// Forwards a client request to the leader. Sent only to nodes that support feature level
-    /// `HISTORY_LEVEL`.
+    /// Forwards a client request to the leader. Older releases cannot decode this message, so it is
+    /// sent only to nodes that support feature level `HISTORY_LEVEL`.
     Relay {
         /// The request ID, chosen by the sender.
         id: u64,

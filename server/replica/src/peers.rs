@@ -8,7 +8,8 @@ use state::mutant::{self, Mutant};
 
 use crate::membership::{ClusterView, Member, MemberTable};
 
-/// How long a removed node is given to learn of its removal from the log.
+/// How long a removed node's link stays open, so that the node can learn of its removal from the
+/// log.
 const REMOVAL_GRACE_US: u64 = 1_000_000;
 
 #[derive(Debug)]
@@ -17,8 +18,8 @@ struct Peer {
     incarnation: u128,
     /// Index of the entry that admitted the peer; 0 for initial members.
     admitted: LogIndex,
-    /// The newest committed membership that the peer reported in its handshake, and that
-    /// membership's log index.
+    /// The newest committed membership that the peer reported in its handshake, with the index of
+    /// its log entry.
     members: Option<(LogIndex, MemberTable)>,
     /// When this node first noticed that the peer had been removed from the cluster.
     removed: Option<Micros>,
@@ -29,9 +30,10 @@ struct Peer {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     seen: BTreeMap<NodeId, Peer>,
-    /// The feature level that each peer supports, and the link over which it announced that level.
+    /// For each peer, the highest feature level (format version) that it supports. The announcement
+    /// is valid only for the link stored with it.
     levels: BTreeMap<NodeId, (Link, u16)>,
-    /// Whether the last peer that was asked for copies of corrupt log entries had none.
+    /// Whether the most recent request for copies of corrupt log entries got an empty response.
     lacks_entries: bool,
     /// The client address of this node.
     own_address: String,
@@ -59,9 +61,11 @@ impl Peers {
         self.seen.insert(id, Peer { link, incarnation, admitted, members, removed, advertise });
     }
 
-    /// Whether a peer reported a different membership for some index than this node's log has.
-    /// Reports are of committed memberships, so they stay valid after a link closes. Indexes that
-    /// the log no longer covers are ignored.
+    /// Whether any peer has reported a membership that differs from this node's membership at the
+    /// same log index.
+    ///
+    /// Peers report only committed memberships, so a report stays valid after its link closes. A
+    /// report is ignored if `members_at` returns `None` for its index.
     pub(crate) fn reports_other_members(
         &self,
         members_at: impl Fn(LogIndex) -> Option<MemberTable>,
@@ -70,8 +74,9 @@ impl Peers {
         known.any(|(index, theirs)| members_at(*index).is_some_and(|ours| ours != *theirs))
     }
 
-    /// The links to replaced nodes: those whose incarnation (data directory identity) differs from
-    /// the one in `roster`, the membership at `index`. Nodes admitted after `index` are skipped.
+    /// Returns the links to nodes that have been replaced. `roster` is the membership at `index`. A
+    /// node was replaced if `roster` lists its ID with a different incarnation (data directory
+    /// identity). Nodes admitted after `index` are skipped.
     pub(crate) fn stale_incarnations(
         &self,
         roster: &MemberTable,
@@ -88,8 +93,8 @@ impl Peers {
         others.map(|(id, link, _)| (id, link)).collect()
     }
 
-    /// The links to nodes that have been absent for `REMOVAL_GRACE_US` from `membership`, the
-    /// membership at `index`. Nodes admitted after `index` are skipped.
+    /// Returns the links to nodes that were removed at least `REMOVAL_GRACE_US` ago. `membership`
+    /// is the membership at `index`. Nodes admitted after `index` are skipped.
     pub(crate) fn removed(
         &mut self,
         membership: &Membership,
@@ -151,7 +156,8 @@ impl Peers {
         (self.link(peer) == Some(link)).then_some(supported)
     }
 
-    /// The current link to a peer, if the peer announced support for `level` over that link.
+    /// Returns the current link to a peer, if the peer has announced support for feature level
+    /// `level` on that link.
     pub(crate) fn link_supporting(&self, peer: NodeId, level: u16) -> Option<Link> {
         self.link(peer).filter(|_| self.level(peer) >= Some(level))
     }
@@ -162,7 +168,7 @@ impl Peers {
         Some((leader, self.link_supporting(leader, level)?))
     }
 
-    /// Whether the last peer that was asked for corrupt entries did not have them.
+    /// Whether the most recent request for copies of corrupt log entries got an empty response.
     pub(crate) fn lacks_entries(&self) -> bool {
         self.lacks_entries
     }
@@ -209,8 +215,8 @@ mod tests {
         Member { id: NodeId(id), incarnation }
     }
 
-    /// The handshake data of a peer that was admitted at index `admitted` and knows the membership
-    /// at `index`.
+    /// Builds the cluster view that a peer sends in its handshake. The peer was admitted at index
+    /// `admitted`, and knows `members` as of `index`.
     fn known(admitted: u64, index: u64, members: &[Member]) -> ClusterView {
         let founding = InitialMembership::new(vec![member(1, 10)]).unwrap();
         let (admitted, index) = (LogIndex(admitted), LogIndex(index));
@@ -253,8 +259,8 @@ mod tests {
         assert_eq!(peers.stale_incarnations(&roster, index), [(NodeId(2), Link(5))]);
     }
 
-    /// Regression: a replaced node 3 became leader. Lagging nodes knew only the old node 3, and
-    /// kept closing the one link over which they could have caught up.
+    /// Regression: the replacement for node 3 became leader. Lagging nodes knew only the old node
+    /// 3, so they kept closing the link to their leader and never caught up.
     #[test]
     fn replacement_admitted_after_the_known_membership_keeps_its_link() {
         let mut peers = Peers::default();

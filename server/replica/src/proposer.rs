@@ -1,7 +1,7 @@
 //! Batches the commands of one event-loop turn into one entry and proposes it.
 //!
-//! Invariant: the open entry, which is still collecting commands, has exactly one element of
-//! `waiters` per command, in the same order.
+//! Invariant: `waiters` has exactly one element for each command in the entry being built, in the
+//! same order.
 
 use bytes::BytesMut;
 use engine::disk::Disk;
@@ -22,18 +22,20 @@ use crate::waiters::{Waiter, Waiters, clients};
 /// An entry is proposed once it holds this many bytes. Further commands start a new entry.
 const ENTRY_BYTES_TARGET: usize = 256 << 10;
 
-/// Idle time after which the leader proposes an empty entry.
+/// When the leader needs empty entries to free disk space, it proposes one after the log has been
+/// idle for this long.
 const EMPTY_AFTER_US: u64 = 1_000_000;
 
-/// Admits commands on the leader and batches them into the next entry to propose (the open entry).
+/// Accepts or rejects commands on the leader, and batches the accepted ones into the next log
+/// entry.
 pub(crate) struct Proposer {
     entry: EntryBuilder,
     entry_bytes_max: usize,
-    /// For each command in the entry being built, the local client that waits for its outcome, if
-    /// any.
+    /// One element per command in the entry being built. `Some` if this node must track the
+    /// command's outcome, for a local client or for a lock acquire's timeout.
     waiters: Vec<Option<Waiter>>,
-    /// The peers that forwarded commands in the entry being built, each with its command's
-    /// position.
+    /// The forwarded commands in the entry being built. Each element is the command's position in
+    /// the entry and the peer to notify.
     requesters: Vec<(u32, Requester)>,
     /// Bytes of commands that were admitted in this event-loop turn but not yet passed to the
     /// engine.
@@ -55,8 +57,9 @@ impl Proposer {
         }
     }
 
-    /// Returns the error with which a command of `bytes` bytes must be rejected, if any.
-    /// `check_level` checks the command's feature level.
+    /// Decides whether to accept a command of `bytes` bytes. Returns the error for the client, or
+    /// `None` if the command is accepted. `check_level` checks that the cluster's feature level
+    /// allows the command.
     pub(crate) fn rejection(
         &self,
         cx: &Context<'_, impl Disk, impl Outbox>,
@@ -85,8 +88,9 @@ impl Proposer {
         self.entry.bytes() >= ENTRY_BYTES_TARGET
     }
 
-    /// Adds a command to the entry being built. A peer that forwarded the command is told the
-    /// command's position when the entry is proposed.
+    /// Adds a command to the entry being built. If a peer forwarded the command, `requester`
+    /// identifies that peer. The peer receives the command's log position when the entry is
+    /// proposed.
     pub(crate) fn push(
         &mut self,
         clock: &TurnClock,
@@ -112,8 +116,8 @@ impl Proposer {
         self.push(clock, &encoded, None, None);
     }
 
-    /// Proposes the entry being built, if it has commands. Its clients move to `pending`, or fail
-    /// if the Raft core rejects the entry.
+    /// Proposes the entry being built, if it has any commands. On success, the waiting clients are
+    /// registered in `pending`. If the Raft core rejects the entry, their requests fail.
     pub(crate) fn flush(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -155,8 +159,8 @@ impl Proposer {
         self.pending_bytes = 0;
     }
 
-    /// Proposes an empty entry if the log has been idle and this node is a leader that is not
-    /// shutting down.
+    /// Proposes an empty entry if the log has been idle for `EMPTY_AFTER_US`. Does nothing on a
+    /// follower or during shutdown.
     pub(crate) fn propose_empty_if_idle(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         let is_due = cx.now.0 >= self.last_entry.0 + EMPTY_AFTER_US;
         if is_due && cx.is_running() && cx.raft.propose_noop().is_ok() {

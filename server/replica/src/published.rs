@@ -1,5 +1,5 @@
-//! The values that the replica publishes to connections, which read them without waiting for an
-//! event-loop turn.
+//! Values that the replica shares with client connections. A connection can read them without
+//! waiting for the event loop.
 //!
 //! Invariant: the sole-voter flag is cleared before another member can vote, and before the log is
 //! closed.
@@ -18,12 +18,11 @@ mod audit;
 /// The atomics that connections share with the replica.
 #[derive(Debug)]
 pub(crate) struct Published {
-    /// Whether connections may serve linearizable reads without confirming leadership with a
-    /// quorum. This is safe while no other member votes, because nothing can be committed without
-    /// this node.
+    /// Whether this node is the only voter. If so, connections may serve linearizable reads without
+    /// a quorum round trip, because nothing can be committed without this node.
     sole_voter: Arc<AtomicBool>,
-    /// The applied index from which the state has caught up with the log at startup. Before that
-    /// index, an item that is missing from the state may just not be replayed yet.
+    /// The index at which the log replay after startup ends. Until this index is applied, a missing
+    /// key may simply not have been replayed yet.
     known_from: Arc<AtomicU64>,
     /// Incremented when permissions change, so that connections reauthorize.
     permission_changes: Arc<AtomicU64>,
@@ -45,14 +44,14 @@ impl Published {
         }
     }
 
-    /// The flag that lets connections serve linearizable reads without a quorum round trip, because
-    /// this node is the only voter.
+    /// Returns a shared flag that is set while this node is the only voter. Connections may then
+    /// serve linearizable reads without a quorum round trip.
     pub(crate) fn sole_voter(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.sole_voter)
     }
 
-    /// The applied index from which the state has caught up with the log at startup, so that a
-    /// missing item is really absent.
+    /// Returns the shared index at which the log replay after startup ends. Once this index is
+    /// applied, connections can report a missing key as absent.
     pub(crate) fn known_from(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.known_from)
     }
@@ -67,8 +66,9 @@ impl Published {
         self.known_from.store(replay_upto.0.max(1), Ordering::Relaxed);
     }
 
-    /// Updates the flag that lets the only voter serve reads without a quorum round trip. Must run
-    /// before a member that was promoted in this event-loop turn learns of its promotion.
+    /// Updates the sole-voter flag, which lets connections serve reads without a quorum round trip.
+    /// Must run before the Raft core's messages are sent, so that the flag is cleared before a
+    /// promoted member can vote.
     pub(crate) fn update_sole_voter(&self, raft: &Raft, applied: LogId) {
         let is_sole_voter = raft.membership().is_sole_voter(raft.id());
         // After applying an entry of its own term, a leader has applied all earlier commits.
@@ -84,9 +84,9 @@ impl Published {
         state.access_control_version() != self.access_control_version
     }
 
-    /// Makes connections reload the permissions, and writes an audit line if authentication was
-    /// enabled or disabled. A log replay repeats changes that were audited when they happened, so
-    /// `is_replayed` suppresses the audit line.
+    /// Makes connections reload their permissions. Also writes an audit log line if authentication
+    /// was enabled or disabled. `is_replayed` suppresses that line during a log replay, because the
+    /// change was already audited.
     pub(crate) fn publish_permissions(&mut self, state: &State, is_replayed: bool) {
         self.access_control_version = state.access_control_version();
         self.permission_changes.fetch_add(1, Ordering::Release);

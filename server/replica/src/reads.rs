@@ -1,4 +1,5 @@
-//! Linearizable reads. All reads of an event-loop turn share one heartbeat round of the leader.
+//! Linearizable reads. The leader confirms its leadership with one heartbeat round for all reads
+//! that arrive in the same event-loop turn.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +15,15 @@ use crate::latency::LatencyBreakdown;
 use crate::peer_message::ForwardReply;
 use crate::sessions::Deadlines;
 
-/// How long a follower that has a read's index waits for the entries up to that index, while the
-/// leader is reachable.
+/// How long a read on a follower waits for the follower to apply up to the read index. If the
+/// leader is unreachable, the read fails without this wait.
 const ENTRIES_TIMEOUT_US: u64 = 2_000_000;
 
 /// A request that must wait until a heartbeat round has confirmed the leader.
 #[derive(Clone, Copy, Debug)]
 enum Reader {
-    /// A linearizable read, which the client's connection then serves from the state.
+    /// A linearizable read. Once the leader is confirmed, the client's connection serves the read
+    /// from the local state.
     State(ReplyTo),
     /// A session keep-alive. The heartbeat round proves that this node is still the leader.
     KeepAlive(ReplyTo, u64),
@@ -56,7 +58,8 @@ impl Reads {
         self.open.push(Reader::Forwarded(requester, session));
     }
 
-    /// Assigns one token to all new reads, and passes it to the Raft core through `request`.
+    /// Requests one read index for all reads that have arrived since the last call. `request`
+    /// passes the token that identifies this group of reads to the Raft core.
     pub(crate) fn request(&mut self, request: impl FnOnce(ReadToken) -> Result<(), ReadError>) {
         if self.open.is_empty() {
             return;
@@ -81,8 +84,8 @@ impl Reads {
         }
     }
 
-    /// Removes the reads whose index is at most `applied`, and returns them with their confirmation
-    /// times.
+    /// Removes and returns the reads that can be served, because their read index is at most
+    /// `applied`. Each read comes with the time at which it got its read index.
     fn served(&mut self, applied: LogIndex) -> Vec<(Reader, Micros)> {
         let mut served = Vec::new();
         while let Some(first) = self.indexed.first_entry() {
@@ -95,8 +98,8 @@ impl Reads {
         served
     }
 
-    /// Fails the reads that were confirmed at or before `upto` and still wait for entries. Another
-    /// node may be able to serve them.
+    /// Fails the reads that have waited too long for entries to be applied: those that got their
+    /// read index at or before `upto`. Another node may be able to serve them.
     fn fail_confirmed_upto(&mut self, upto: Micros) {
         let late = self.indexed.extract_if(.., |(_, since), _| *since <= upto);
         let error = ReadError::NotLeader { leader: None };
@@ -117,7 +120,8 @@ impl Reads {
         open.chain(unconfirmed).chain(indexed).chain(failed).collect()
     }
 
-    /// Replies to the reads whose index is applied, and to the reads that have failed.
+    /// Replies to every read that is ready or has failed. A read is ready once its read index has
+    /// been applied.
     pub(crate) fn serve(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -176,8 +180,8 @@ fn reply(cx: &mut Context<'_, impl Disk, impl Outbox>, reader: Reader, answer: A
     }
 }
 
-/// Sends the latency breakdown of a read that was confirmed at `confirmed`, if its reply is
-/// slow.
+/// Sends the latency breakdown of a read if the read was slow. `confirmed` is the time at which the
+/// read got its read index.
 fn report_latency(
     cx: &mut Context<'_, impl Disk, impl Outbox>,
     reply_to: ReplyTo,

@@ -1,8 +1,9 @@
-//! Persists the start and end of recovery, during which a node does not count toward quorums.
+//! Persists the start and the end of recovery. A recovering node does not count toward quorums.
 //!
-//! A node starts recovery when it is added or rebuilt, or when the leader's messages show that the
-//! node has lost entries that it had acknowledged. The Raft core decides when recovery may end. The
-//! end is persisted before the node counts again, because peers rely on it across crashes.
+//! A node starts recovery when it is added or rebuilt. It also starts recovery when a message from
+//! the leader shows that the node has lost acknowledged entries. The Raft core decides when
+//! recovery may end. The end is persisted before the node counts toward quorums again, because
+//! peers rely on it even after a crash.
 
 use engine::EngineError;
 use engine::disk::Disk;
@@ -16,7 +17,8 @@ use crate::membership::LocalMembership;
 /// Retry delay after the disk was too full to record the end of recovery.
 const RETRY_US: u64 = 1_000_000;
 
-/// Keeps this node's persisted membership record in step with the Raft core.
+/// Persists whether this node is recovering, and so cannot vote. The status is stored in the node's
+/// membership record.
 #[derive(Debug)]
 pub(crate) struct Recovery {
     /// This node's membership record, as persisted in `META`.
@@ -59,8 +61,8 @@ impl Recovery {
              another process is running on a copy"
         );
         let record = LocalMembership { doubt, ..self.record.clone() };
-        // A full disk is fatal here. Otherwise the node would catch up, restart without its
-        // recovery state, and vote.
+        // A full disk is fatal here. If the node continued without the record, a restart could make
+        // it forget that it is recovering, and it would vote too early.
         cx.engine.set_application_meta(record.encode())?;
         self.record = record;
         Ok(())
@@ -105,8 +107,8 @@ mod tests {
         let (mut node, mut recovery) = (Fixture::follower(), Recovery::new(charter(3)));
         recovery.persist(&mut node.cx()).unwrap();
         assert!(node.engine.meta().application.is_empty());
-        // The leader's heartbeat claims that this node has acknowledged an entry that this node
-        // does not have.
+        // The leader's heartbeat claims that this node has acknowledged entry 1, but the node's log
+        // is empty.
         node.heartbeat(LogIndex(1));
         recovery.persist(&mut node.cx()).unwrap();
         let stored = LocalMembership::decode(&node.engine.meta().application).unwrap();

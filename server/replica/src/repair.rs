@@ -31,18 +31,18 @@ pub(crate) struct Repair {
     log: LogRepair,
     fetches: ValueFetches,
     values: ValueRepair,
-    /// The Raft core's requests to load entries that a follower needs, but that this node cannot
-    /// read.
+    /// Pending log reads of the Raft core that hit corrupt entries. A follower needs those entries,
+    /// and will get a snapshot instead.
     unreadable: Vec<LoadId>,
 }
 
 impl Repair {
-    /// Requests the first run of corrupt entries from a peer, if a request is due.
+    /// Requests the first range of corrupt log entries from a peer, if a request is due.
     pub(crate) fn request_entries(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
         self.log.tick(&cx.raft.faulty(), cx.peers, cx.out, cx.now);
     }
 
-    /// Serves a peer's request for the entries in `run`.
+    /// Serves a peer's request for log entries. `run` is their term, first index and last index.
     pub(crate) fn serve_entries(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -96,9 +96,13 @@ impl Repair {
         Ok(())
     }
 
-    /// Fails the Raft core's requests for unreadable entries once a checkpoint covers the first
-    /// such entry, so that the follower gets a snapshot that reaches past the corruption. The
-    /// checkpoint need not reach the end of the log, whose commit may depend on that follower.
+    /// Switches a follower to a snapshot when this node cannot read the log entries that the
+    /// follower needs.
+    ///
+    /// The snapshot must reach past the corruption. So this function requests a checkpoint, and
+    /// fails the Raft core's read only once a checkpoint covers the first unreadable entry. The
+    /// checkpoint need not reach the end of the log, because committing the last entries may
+    /// require that follower.
     pub(crate) fn check_unreadable(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -117,8 +121,8 @@ impl Repair {
         }
     }
 
-    /// Starts fetching from peers the values that a disk read could not return. Returns the read if
-    /// no peer can be asked.
+    /// Starts fetching the unreadable values of a disk read from peers. Returns `None` if a fetch
+    /// has started. Otherwise returns the read unchanged, for the caller to deliver.
     pub(crate) fn begin_fetch(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -127,8 +131,8 @@ impl Repair {
         self.with_fetches(cx, |fetches, cx| fetches.begin(read, cx))
     }
 
-    /// Handles a peer's response to a value request. Returns the disk read that needed the value,
-    /// if that read is now finished.
+    /// Handles a peer's response to a request for a locally unreadable value. If this completes or
+    /// fails the original disk read, returns that read.
     pub(crate) fn handle_value_reply(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -138,7 +142,8 @@ impl Repair {
         self.with_fetches(cx, |fetches, cx| fetches.answered(request, reply, cx))
     }
 
-    /// Asks the next peer for each overdue value. Returns the reads that fail.
+    /// Retries each overdue value fetch with the next peer. Returns the disk reads that have failed
+    /// permanently.
     pub(crate) fn retry_fetches(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -146,24 +151,27 @@ impl Repair {
         self.with_fetches(cx, ValueFetches::tick)
     }
 
-    /// Abandons all value fetches and returns their reads, for shutdown.
+    /// Abandons all fetches of values from peers, for shutdown. Returns the disk reads that were
+    /// waiting for those values.
     pub(crate) fn abandon_fetches(&mut self) -> Vec<Read> {
         self.fetches.give_up()
     }
 
-    /// The start time of the oldest fetch of a value that an entry compares against. Such a fetch
-    /// blocks applying entries.
+    /// Returns since when an unreadable value has blocked this node from applying entries, or
+    /// `None` if it is not blocked. An entry is blocked while a value that it compares against is
+    /// being fetched from peers.
     pub(crate) fn blocked_since(&self) -> Option<Micros> {
         self.fetches.blocked_since()
     }
 
-    /// Schedules a scan of the live values in a log file (slot) that the scrubber found corrupt.
+    /// Records that the scrubber found corruption in the log file `slot`. The live values in that
+    /// file will be checked and repaired.
     pub(crate) fn add_corrupt_slot(&mut self, slot: u32) {
         self.values.add_corrupt_slot(slot);
     }
 
-    /// Reads the next live values in the log files that the scrubber reported as corrupt, so that
-    /// unreadable ones are repaired.
+    /// Checks the next batch of live values in corrupt log files, by reading them from disk. An
+    /// unreadable value is then repaired from a peer.
     pub(crate) fn scan(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -178,14 +186,14 @@ impl Repair {
         }
     }
 
-    /// Records that a read of values in a corrupt log file has completed. `lost` of them were
-    /// unreadable on every node.
+    /// Records that a batch of values in a corrupt log file has been checked. `lost` is the number
+    /// of values that no node could supply.
     pub(crate) fn scan_completed(&mut self, lost: usize) {
         self.values.read_completed(lost);
     }
 
-    /// If the durable write `id` holds a repaired value, points the state to the value's new
-    /// location. Returns whether the write held such a value.
+    /// Handles a batch of values that has become durable. If batch `id` holds a repaired value,
+    /// updates the value's location in the state and returns `true`.
     pub(crate) fn handle_placed(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -199,7 +207,8 @@ impl Repair {
         is_rewrite
     }
 
-    /// Runs an operation on the value fetches, then rewrites the values that it obtained.
+    /// Calls `operation` on the fetches in progress. Any values that peers have supplied are then
+    /// rewritten to the local disk.
     fn with_fetches<O: Outbox, R>(
         &mut self,
         cx: &mut Context<'_, impl Disk, O>,

@@ -69,8 +69,9 @@ mod turn;
 
 /// One node's replica. The crate documentation describes its event loop.
 pub struct Replica<D: Disk, O: Outbox> {
-    /// The values shared with connections. Dropped first, so that no connection serves a read on
-    /// its own after the log is closed.
+    /// The values shared with client connections. This field is dropped first, which clears the
+    /// sole-voter flag. Connections thus stop serving linearizable reads locally before the log is
+    /// closed.
     published: Published,
     cluster_id: ClusterId,
 
@@ -119,8 +120,8 @@ pub struct Replica<D: Disk, O: Outbox> {
 }
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
-    /// Creates a replica from a recovered log. `loader` must be the checkpoint sink that was passed
-    /// to the engine's open.
+    /// Creates a replica from a recovered log. `loader` must be the same `Loader` that received the
+    /// checkpoint when the engine was opened.
     pub fn new(
         options: ReplicaOptions,
         mut engine: Engine<D>,
@@ -202,15 +203,15 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.clock.published_ms()
     }
 
-    /// The applied index from which a key that is missing from the state can be reported as absent.
-    /// Before that index the node is still replaying its log, or has received no entries, so its
-    /// state may lack committed data.
+    /// Returns the shared index at which the log replay after startup ends; it is at least 1. Until
+    /// this index is applied, the state may lack committed data, so a missing key must not be
+    /// reported as absent.
     pub fn known_from(&self) -> Arc<AtomicU64> {
         self.published.known_from()
     }
 
-    /// Whether this node is the sole voter, so that connections may serve linearizable reads
-    /// without confirming leadership with a quorum.
+    /// Returns a shared flag that is set while this node is the only voter. Connections may then
+    /// serve linearizable reads without a quorum round trip.
     pub fn is_alone(&self) -> Arc<AtomicBool> {
         self.published.sole_voter()
     }
@@ -246,7 +247,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         &mut self.out
     }
 
-    /// Whether the replica still handles peer messages. It stops doing so in the last phase of a
+    /// Whether the replica still handles peer messages. Returns `false` in the last phase of a
     /// shutdown.
     pub fn takes_part(&self) -> bool {
         self.stop != Stop::Settling
@@ -300,7 +301,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         not_leader(&self.raft, &self.peers)
     }
 
-    /// Named statistics that `NodeStatus` has no field for.
+    /// Returns additional statistics as name-value pairs. `NodeStatus` has no fields for them.
     fn figures(&self) -> Vec<Stat> {
         let (retained, token) = {
             let state = self.state.read();

@@ -1,4 +1,4 @@
-//! Verifies that the in-memory state is what the log produces.
+//! Detects corruption of the in-memory state, in two ways:
 //!
 //! - Each tick rehashes some items of the state ([`State::check`](state::State::check)). A pass
 //!   rehashes all items once.
@@ -27,14 +27,14 @@ use crate::peer_message::PeerMessage;
 
 /// Minimum number of items verified per tick: a few hundredths of a millisecond of work.
 const TICK_ITEMS_MIN: usize = 256;
-/// Each tick verifies at least the key count divided by this, so that a pass over the whole state
-/// ends even if the state grows.
+/// Each tick verifies at least this fraction (1/N) of the keys. A pass over the whole state
+/// therefore finishes even if the state keeps growing.
 const TICK_ITEMS_DIVISOR: usize = 50_000;
 
 /// The state hash is recorded at every index that is a multiple of this.
 const HASH_INTERVAL_ENTRIES: u64 = 64;
-/// Maximum number of recorded state hashes. Bounds how old an entry the leader can pick for a hash
-/// comparison.
+/// Maximum number of recorded state hashes. A node cannot join a hash comparison for an entry that
+/// is older than these records.
 const HASHES_MAX: usize = 256;
 
 /// How often the leader starts a hash comparison.
@@ -74,7 +74,7 @@ impl Round {
             *groups.entry(*hash).or_default() += 1;
         }
         let reported = groups.values().sum();
-        // After the timeout, voters that have not reported are excluded.
+        // After the timeout, compute the majority only among the voters that have reported a hash.
         let count = if waits { voters.len() } else { reported };
         match groups.iter().max_by_key(|(_, same)| **same) {
             // A single hash cannot be compared.
@@ -95,8 +95,8 @@ pub(crate) struct SelfCheck {
     /// The last log index for which this node, as leader, started a hash comparison.
     last_started: LogIndex,
     next_round: Micros,
-    /// The log index at which the leader asked to compare state hashes, until this node has
-    /// reported its hash at that index.
+    /// The log index at which the leader has requested this node's state hash. `None` once the hash
+    /// has been reported.
     requested: Option<LogIndex>,
     rounds: BTreeMap<LogIndex, Round>,
     /// How often this node has finished verifying every item of its state.
@@ -130,15 +130,16 @@ impl SelfCheck {
         }
     }
 
-    /// Returns the index and hash that this node must report, once it has applied that index.
+    /// Returns the state hash that the leader has requested, with its log index. Returns `None`
+    /// until this node has applied that index.
     fn take_due_hash(&mut self, applied: LogIndex) -> Option<(LogIndex, u128)> {
         let index = self.requested.take_if(|requested| *requested <= applied)?;
-        // No hash is recorded for an index that is too old or that a snapshot skipped.
+        // The hash may be missing: the index may be too old, or a snapshot may have skipped it.
         Some((index, self.hash_at(index)?))
     }
 
-    /// The numbers of completed verification passes and of state reloads, under their names in
-    /// status output.
+    /// Returns two named statistics for status output: the completed verification passes, and the
+    /// reloads of the state from disk.
     pub(crate) fn figures(&self) -> [(&'static str, u64); 2] {
         [("state_passes", self.passes), ("state_renewals", self.renewals.count)]
     }
@@ -148,7 +149,8 @@ impl SelfCheck {
         self.renewals = renewals;
     }
 
-    /// Returns the error with which the replica ends if its state has failed verification.
+    /// Returns an error if the state has failed verification. The error tells the caller whether to
+    /// reload the state from disk or to exit.
     pub(crate) fn result(&self) -> Result<(), ReplicaError> {
         let StateReloads { count, is_disputed } = self.renewals;
         match self.finding {
@@ -168,8 +170,8 @@ impl SelfCheck {
         self.finding.is_some()
     }
 
-    /// Verifies some items of the state, and sends and compares the state hashes that are due.
-    /// Returns a finding if the state is corrupt and must no longer be used.
+    /// Verifies some items of the state. Also exchanges state hashes with peers and compares them,
+    /// when due. Returns the evidence of corruption if the state must no longer be used.
     pub(crate) fn tick(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -211,8 +213,8 @@ impl SelfCheck {
         }
         self.record(index, from, hash, cx.now);
         if cx.raft.leader() == Some(from) {
-            // The leader's hash asks for this node's hash at the same index. An earlier request
-            // that this node has not answered yet takes priority.
+            // A hash from the leader is also a request for this node's hash at the same index. If
+            // an earlier request is still unanswered, keep that one.
             self.requested.get_or_insert(index);
         }
     }
@@ -233,8 +235,9 @@ impl SelfCheck {
         );
         self.finding = Some(finding);
         if finding == Finding::Rotten {
-            // Retract this node's hashes. Otherwise a healthy peer that finds no majority for its
-            // own hash would needlessly reload its state.
+            // Retract the hashes that this node has sent, because its state is corrupt. Otherwise
+            // they could deny a healthy peer a majority, and that peer would reload its state
+            // needlessly.
             broadcast_hash(cx, LogIndex(0), 0);
         }
         true
@@ -264,7 +267,8 @@ impl SelfCheck {
         broadcast_hash(cx, index, hash);
     }
 
-    /// Compares the reported hashes, newest index first.
+    /// Compares the state hashes that members have reported, newest index first. Returns a finding
+    /// if this node is in the minority or there is no majority.
     fn compare_hashes(&mut self, cx: &Context<'_, impl Disk, impl Outbox>) -> Option<Finding> {
         let (me, now, membership) = (cx.raft.id(), cx.now, cx.raft.membership());
         let verdicts = self.rounds.iter().rev().map(|(index, round)| {

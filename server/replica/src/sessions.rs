@@ -1,8 +1,10 @@
 //! The leader's timers for session expiry and lock acquire timeouts.
 //!
-//! Deadlines are not replicated. Each takes effect only through a committed command that names its
-//! exact target (pitfall P42). Deadlines use a private clock that advances by at most
-//! [`STEP_US_MAX`] per tick, so a process pause delays them instead of expiring every session.
+//! Deadlines are not replicated. When one passes, the leader proposes a command that names the
+//! exact session or acquire (pitfall P42). The deadline takes effect when that command is applied.
+//!
+//! Deadlines use a private clock that advances by at most [`STEP_US_MAX`] per tick. A process pause
+//! therefore delays them instead of expiring every session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +18,12 @@ use state::{Command, Outcome};
 use crate::context::Context;
 use crate::input::{Answer, Outbox};
 
-/// The most that one tick advances the clock for session deadlines, so that a process pause does
-/// not expire every session.
+/// The clock for session deadlines advances by at most this much per tick. A process pause
+/// therefore does not expire every session.
 const STEP_US_MAX: u64 = 100_000;
 
-/// A session expiry or acquire timeout that is not applied within this time is proposed again,
-/// since the log may have been full.
+/// Retry interval for the commands that expire a session or time out a lock acquire. The first
+/// proposal may have been rejected because the log was full.
 const RETRY_US: u64 = 1_000_000;
 
 /// How often the leader checks for expired keys.
@@ -58,15 +60,17 @@ impl Deadlines {
         *self = Deadlines { next_key_check: self.next_key_check, ..Deadlines::default() };
     }
 
-    /// Gives each session its full TTL, when leadership begins. `sessions` yields (ID, generation,
-    /// TTL in milliseconds). Existing acquire deadlines were set in this term and are kept.
+    /// Gives each session its full TTL when this node becomes leader. `sessions` yields (ID,
+    /// generation, TTL in milliseconds). The timeouts of queued lock acquires are kept, because
+    /// they were set in the current term.
     pub(crate) fn begin(&mut self, sessions: impl Iterator<Item = (u64, u64, u64)>) {
         for (session, generation, ttl_ms) in sessions {
             self.open(self.clock_us, (session, generation, ttl_ms));
         }
     }
 
-    /// Whether some session has sent no keep-alive since this node became leader.
+    /// Whether at least one session is still waiting for its first keep-alive since this node
+    /// became leader.
     pub(crate) fn has_unrenewed(&self) -> bool {
         self.sessions.values().any(|deadline| deadline.deadline_us == deadline.lifetime_us)
     }
@@ -76,8 +80,8 @@ impl Deadlines {
         self.open(self.clock_at(now), session);
     }
 
-    /// The time on the private clock for deadlines at `now`. Includes the time since the last tick,
-    /// so that a keep-alive is never dated before it arrived.
+    /// Converts `now` to the private clock that session deadlines use. The result includes the time
+    /// since the last tick. Otherwise a renewed TTL would start before its keep-alive arrived.
     fn clock_at(&self, now: Micros) -> u64 {
         let gap = self.last_tick.map_or(0, |last| now.0.saturating_sub(last.0));
         self.clock_us + gap.min(STEP_US_MAX)
@@ -159,8 +163,8 @@ impl Deadlines {
         propose(Command::LockCancel { name: name.clone(), session, sequence });
     }
 
-    /// Advances the clock on a ready leader, and returns the commands for the sessions, acquires
-    /// and keys that have expired.
+    /// Returns the commands that expire overdue sessions, lock acquires and keys, and advances the
+    /// deadline clock. Returns nothing unless this node is the leader and is ready to serve.
     pub(crate) fn take_due(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
@@ -189,8 +193,9 @@ impl Deadlines {
         state.next_expiry_ms().filter(|ms| *ms <= now_ms).map(|_| Command::Expire)
     }
 
-    /// Tracks opened and closed sessions on the leader. A new leader loads the sessions from the
-    /// state once it is ready.
+    /// Starts or cancels a session's deadline if `outcome` opened or closed the session. Does
+    /// nothing until this node is the leader and is ready to serve; it then loads all sessions from
+    /// the state.
     pub(crate) fn observe(&mut self, cx: &Context<'_, impl Disk, impl Outbox>, outcome: &Outcome) {
         if !cx.raft.is_leader_ready() {
             return;
@@ -203,9 +208,11 @@ impl Deadlines {
         }
     }
 
-    /// Renews a session after a heartbeat round has confirmed leadership. Leadership may end in the
-    /// same event-loop turn and discard all deadlines; the client then gets a not-leader error,
-    /// because the session must not be reported as unknown.
+    /// Renews a session after a heartbeat round has confirmed leadership.
+    ///
+    /// This node may have stepped down since the confirmation, which discards all deadlines. The
+    /// client then gets a not-leader error. Reporting the session as unknown would be wrong,
+    /// because it may still be alive.
     pub(crate) fn renew(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,

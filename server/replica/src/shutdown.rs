@@ -1,8 +1,8 @@
 //! Clean shutdown: first wait for pending proposals, then make queued writes durable.
 //!
 //! If the next start would replay a long log, a checkpoint is written first. A leader transfers
-//! leadership before that checkpoint, and the node keeps serving during it, because an unresponsive
-//! node is worse for clients than an absent one.
+//! leadership before that checkpoint. The node keeps serving during the checkpoint, because an
+//! unresponsive node is worse for clients than a stopped one.
 
 use raft::Micros;
 
@@ -15,7 +15,8 @@ const DRAIN_US: u64 = 500_000;
 /// The phase of a clean shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stop {
-    /// No shutdown was requested, or it is waiting for a checkpoint.
+    /// The node is serving normally. A requested shutdown may still be waiting for its final
+    /// checkpoint.
     No,
     /// New requests are rejected. Pending proposals may complete before `until`.
     Draining { until: Micros },
@@ -34,8 +35,8 @@ impl Stop {
         true
     }
 
-    /// Ends the drain phase, in which pending proposals may complete, once `is_busy` returns
-    /// `false` or the timeout has passed. Returns whether this call ended the phase.
+    /// Ends the wait for pending proposals if `is_busy` returns `false` or the timeout has passed.
+    /// Returns whether this call moved the shutdown to its last phase.
     pub(crate) fn finish_drain(&mut self, now: Micros, is_busy: impl FnOnce() -> bool) -> bool {
         let Stop::Draining { until } = *self else { return false };
         if is_busy() && now < until {
@@ -49,7 +50,8 @@ impl Stop {
 /// The operator's request to shut down. The shutdown may first wait for a final checkpoint.
 #[derive(Debug, Default)]
 pub(crate) struct StopRequest {
-    /// The latest time at which the shutdown begins; `None` if none was requested.
+    /// The deadline for the final checkpoint, after which the shutdown begins anyway. `None` if no
+    /// shutdown was requested.
     begins_by: Option<Micros>,
 }
 
@@ -66,7 +68,7 @@ impl StopRequest {
         self.begins_by.is_some()
     }
 
-    /// Whether the shutdown has waited as long as it may for its final checkpoint.
+    /// Whether the shutdown's wait for its final checkpoint has timed out.
     pub(crate) fn is_overdue(&self, now: Micros) -> bool {
         self.begins_by.is_some_and(|by| now >= by)
     }

@@ -17,12 +17,12 @@ pub struct Node<O: Outbox> {
     now_us: u64,
 }
 
-/// The member with this ID, whose incarnation equals the ID.
+/// Returns the test member with this ID. Its incarnation (data directory identity) equals the ID.
 pub fn member(id: u64) -> Member {
     Member { id: NodeId(id), incarnation: u128::from(id) }
 }
 
-/// The membership record of an initial member of the cluster of nodes 1 to `count`.
+/// Returns the membership record of an initial member. The cluster consists of nodes 1 to `count`.
 pub fn charter(count: u64) -> LocalMembership {
     let founding = InitialMembership::new((1..=count).map(member).collect());
     LocalMembership::initial(founding.expect("the member IDs are unique"))

@@ -1,10 +1,10 @@
 //! Snapshot transfer between peers. The receiver pulls the snapshot chunk by chunk.
 //!
-//! The sender pins its newest checkpoint until the Raft core ends the attempt, and replaces value
-//! locations with the values as it streams. The receiver writes the values to its own disk,
-//! rebuilds the state, and writes it as a checkpoint. No old data is touched before that file is
-//! durable and verified (pitfall P18). If the disk fills up, the receiver discards everything it
-//! has written and retries after a backoff (P17).
+//! The sender pins its newest checkpoint until the Raft core ends the attempt. The checkpoint holds
+//! only the disk locations of large values, so the sender inserts those values as it streams. The
+//! receiver writes the values to its own disk, rebuilds the state, and writes it as a checkpoint.
+//! No old data is touched before that file is durable and verified (pitfall P18). If the disk fills
+//! up, the receiver discards everything it has written and retries after a backoff (P17).
 //!
 //! An interrupted transfer resumes at its offset: the sender keeps the checkpoint pinned for a
 //! while, and the receiver keeps what it has received, even across a restart.
@@ -32,7 +32,8 @@ mod sender;
 
 pub(crate) use self::install::Installed;
 
-/// How long each side of an interrupted transfer waits for it to resume.
+/// How long the sender and the receiver keep an interrupted snapshot transfer, so that it can
+/// resume.
 const RESUME_TIMEOUT_US: u64 = 60_000_000;
 
 /// The size of a chunk, unless a single value is larger.
@@ -42,8 +43,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(crate) struct SnapshotTransfer {
     senders: Senders,
     receiver: Option<Receiver>,
-    /// When a partially received snapshot is discarded if no sender has resumed it. If unset, the
-    /// next tick sets it.
+    /// The deadline for resuming a partially received snapshot, after which the snapshot is
+    /// discarded. The first tick after an interruption sets the deadline.
     resume_until: Option<Micros>,
     /// Backoff after a snapshot install ran out of space.
     backoff: Backoff,
@@ -64,8 +65,8 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Starts or stops sending or installing a snapshot, as the Raft core orders. Requests a
-    /// checkpoint if there is none to send.
+    /// Executes the Raft core's order to start or stop sending or installing a snapshot. If there
+    /// is no checkpoint to send as a snapshot, requests one.
     pub(crate) fn handle_order(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -95,7 +96,7 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Retries the Raft core's orders to send a snapshot that were waiting for a checkpoint.
+    /// Retries the outgoing snapshots that could not start because no usable checkpoint existed.
     pub(crate) fn offer_waiting(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -106,7 +107,8 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Expires interrupted transfers, and retries unreadable checkpoints after their backoff.
+    /// Discards interrupted snapshot transfers that were not resumed in time. Also retries outgoing
+    /// snapshots once the backoff after an unreadable checkpoint has ended.
     pub(crate) fn tick(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

@@ -32,12 +32,13 @@ use crate::peer_message::SpaceNeed;
 /// The largest replication credit: the entry bytes that a node allows its leader to send.
 const CREDIT_BYTES_MAX: u32 = 32 << 20;
 
-/// The entry bytes that a node low on disk space allows its leader to send. Entries that free space
-/// must still get through.
+/// The flow control credit of a follower that is low on disk space: the entry bytes that its leader
+/// may send. The credit is not zero, so that entries that free space still get through.
 const CREDIT_LOW_BYTES: u32 = 64 << 10;
 
-/// The entry bytes that a node with a full disk allows its leader to send when it needs one more
-/// entry to take the checkpoint that frees log files.
+/// The flow control credit of a follower whose disk is full, if the follower needs one more entry.
+/// It can free log files only with a checkpoint, and each checkpoint requires a newly applied
+/// entry.
 const CREDIT_NEXT_BYTES: u32 = 4 << 10;
 
 /// The retry delay suggested to a client whose write waits for a checkpoint.
@@ -46,17 +47,19 @@ const RETRY_AFTER_MS: u32 = 50;
 /// Watches the local disk, and reports its free space and its progress to the Raft core.
 #[derive(Debug, Default)]
 pub(crate) struct DiskMonitor {
-    /// The log growth since the last checkpoint, in quarters of a log file, at which the next
-    /// checkpoint's size was last estimated.
+    /// Records when the size of the next checkpoint was last estimated. The value is the log growth
+    /// since the last checkpoint, counted in quarters of a log file.
     sized_at: Option<u64>,
     /// The disk's progress counter at the last tick.
     progress: u64,
 }
 
 impl DiskMonitor {
-    /// Requests a checkpoint if one is needed to free space, and updates how many bytes the leader
-    /// may send to this node. Returns whether the log needs empty entries, because each checkpoint
-    /// requires a newly applied entry.
+    /// Requests a checkpoint if one is needed to free disk space. Also updates how many entry bytes
+    /// the leader may send to this node.
+    ///
+    /// Returns whether the leader should propose empty entries. Each checkpoint requires a newly
+    /// applied entry, and clients may be unable to write.
     pub(crate) fn check_space(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -94,7 +97,8 @@ impl DiskMonitor {
     }
 }
 
-/// How short of disk space this node or a majority of the nodes is, whichever is worse.
+/// Returns the disk space level that limits writes to the cluster. This is the worse of two levels:
+/// this node's own, and that of a majority of the nodes.
 pub(crate) fn cluster_space_level(raft: &Raft, engine: &Engine<impl Disk>) -> SpaceLevel {
     let own = engine.space_level();
     let majority = match raft.quorum_credit_bytes() {
@@ -133,7 +137,7 @@ pub(crate) fn space_rejection(
     None
 }
 
-/// Logs a change of the local space level.
+/// Logs that this node's disk has become low on space, has become full, or has space again.
 pub(crate) fn log_space_level(room: SpaceLevel) {
     match room {
         SpaceLevel::Low => {
@@ -146,16 +150,17 @@ pub(crate) fn log_space_level(room: SpaceLevel) {
     }
 }
 
-/// Whether free log files are scarce and two checkpoints would free at least one. Unless disk space
-/// is low, the checkpoints must also free more than they write.
+/// Whether it is worth taking checkpoints early to free log files. Free log files must be scarce,
+/// and two checkpoints must be able to free at least one. If the disk still has plenty of space,
+/// the checkpoints must also free at least as many bytes as they write.
 fn would_free(cx: &Context<'_, impl Disk, impl Outbox>, applied: LogIndex) -> bool {
     if !cx.engine.is_short_of_slots() {
         return false;
     }
     let state = cx.state.read();
     let has_room = cx.engine.space_level() == SpaceLevel::Plenty;
-    // When space is low, the leader compacts all history, so overwritten values will not keep their
-    // log files in use for long.
+    // When space is low, ignore the values of old revisions. The leader then compacts all history,
+    // so those values will soon be released.
     let superseded_bytes = |slot| if has_room { state.superseded_bytes(slot) } else { 0 };
     let live_bytes = |slot| state.live_bytes(slot) + superseded_bytes(slot);
     let bytes = cx.engine.freeable_bytes(applied.0, &live_bytes);

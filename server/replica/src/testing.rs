@@ -80,7 +80,7 @@ impl Fixture {
         node
     }
 
-    /// The ready leader of a single-node cluster.
+    /// Returns the leader of a single-node cluster, ready to serve requests.
     pub(crate) fn leader() -> Fixture {
         let (mut node, mut ready) = (Fixture::new(1), Ready::default());
         while !node.raft.is_leader_ready() {
@@ -113,7 +113,8 @@ impl Fixture {
         Context { raft, engine, state, out, peers, now: *now, stop: Stop::No }
     }
 
-    /// Delivers a heartbeat in which node 2 claims that this node holds `match_index`.
+    /// Delivers a heartbeat from node 2. The heartbeat claims that this node has acknowledged the
+    /// entries up to `match_index`.
     pub(crate) fn heartbeat(&mut self, match_index: LogIndex) {
         let (term, commit, round) = (Term(1), LogIndex(0), raft::Round(0));
         let heartbeat = Message::Heartbeat { term, commit, match_index, round, sent_at: self.now };

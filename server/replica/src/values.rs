@@ -1,9 +1,11 @@
 //! Reads values from disk: for comparisons in entries, for clients, and for snapshots.
 //!
-//! The outcome of an entry can depend on a stored value, as in a compare-and-set. Such *compared
-//! values* of single keys are prefetched when the entry is appended, and the entry is applied only
-//! once all of them are loaded. An unreadable value is fetched from a peer. If no member has it,
-//! this node exits rather than risk a different outcome than its peers.
+//! The outcome of an entry can depend on a stored value, as in a compare-and-set. This module calls
+//! it a *compared value*. An entry is applied only once all of its compared values are loaded. For
+//! commands on single keys, they are prefetched when the entry is appended.
+//!
+//! An unreadable value is fetched from a peer. If no member has a compared value, this node exits
+//! rather than risk a different outcome than its peers.
 
 use std::collections::BTreeMap;
 
@@ -23,11 +25,13 @@ mod superseded;
 /// Maximum number of concurrent value reads for peers. Further requests are told to retry.
 const PEER_READS_MAX: usize = 16;
 
-/// A client read of several values with at least this many bytes in total counts as a range scan.
+/// A client read of several values counts as a range scan if it has at least this many bytes. The
+/// values of a range scan are not cached.
 const SCAN_BYTES_MIN: usize = 64 << 10;
 
-/// Memory limit for prefetched values that entries compare against. Beyond it, an entry loads its
-/// values when it is applied (pitfall P39).
+/// Memory limit for the stored values that are prefetched for entries, such as the current value
+/// for a compare-and-set. Above the limit, an entry's values are loaded only when it is applied
+/// (pitfall P39).
 const COMPARED_BYTES_MAX: u64 = 32 << 20;
 
 /// Why values are being read.
@@ -41,14 +45,15 @@ pub(crate) enum Purpose {
     Snapshot(SendId),
     /// The values are in a corrupt log file and are being checked for repair.
     Repair,
-    /// A peer cannot read the value. Holds the peer, its link and its request ID.
+    /// A peer has requested the value, because its own copy is unreadable. The fields are the peer,
+    /// its link and its request ID.
     Peer(NodeId, Link, u64),
 }
 
 impl Purpose {
-    /// The cache policy for a read. Client reads tend to repeat and are cached, except for large
-    /// ranges. Values that an entry compares against are not cached, because they are about to be
-    /// overwritten.
+    /// Chooses whether the values of this read are cached. Client reads are cached because they
+    /// tend to repeat, except for large range scans. No other read is cached; for example, a
+    /// compare-and-set is about to overwrite the value that it reads.
     fn reading(&self, wanted: &[ValueRequest]) -> CachePolicy {
         let bytes: usize = wanted.iter().map(|wanted| wanted.value_bytes as usize).sum();
         match self {
@@ -66,7 +71,8 @@ impl Purpose {
         !matches!(self, Purpose::Peer(..))
     }
 
-    /// Whether this node cannot make progress without the value.
+    /// Whether the value is needed to apply a log entry. The node cannot make progress without such
+    /// a value.
     pub(crate) fn is_needed(&self) -> bool {
         matches!(self, Purpose::Compare(_))
     }
@@ -84,10 +90,11 @@ pub(crate) struct Read {
 #[derive(Debug)]
 struct Compared {
     wanted: ValueRequest,
-    /// The result of the disk read; `None` while the read is in flight. An error matters only if
-    /// the comparing entry is applied, which may never happen.
+    /// The result of the disk read; `None` while the read is in flight. An error is reported only
+    /// when an entry that needs the value is applied, which may never happen.
     value: Option<Result<Bytes, ReadError>>,
-    /// Index of the last entry known to compare the value.
+    /// The highest index of an entry that is known to need this value. The value is released after
+    /// that entry is applied.
     index: u64,
 }
 
@@ -96,10 +103,13 @@ pub(crate) fn is_wanted(wanted: &ValueRequest, value: &[u8]) -> bool {
     wanted.value_bytes as usize == value.len() && wanted.checksum == crc32fast::hash(value)
 }
 
-/// The disk reads of values in flight, and the values loaded for entries that compare against them.
+/// Tracks the disk reads of values that are in flight. Also holds the loaded values that unapplied
+/// entries compare against.
 #[derive(Debug, Default)]
 pub(crate) struct Values {
-    /// The purpose of each read and, if peers may be asked, the requested values.
+    /// The disk reads in flight, by ID. Each has its purpose and its list of values, which is
+    /// needed to fetch unreadable ones from peers. The list is empty if the read itself serves a
+    /// peer.
     reads: BTreeMap<u64, (Purpose, Vec<ValueRequest>)>,
     next: u64,
     compared: BTreeMap<Location, Compared>,
@@ -143,7 +153,8 @@ impl Values {
         self.reads.values().any(|(purpose, _)| matches!(purpose, Purpose::Fetch(_)))
     }
 
-    /// Starts reading the values that the newly appended entry at `index` is expected to compare.
+    /// Starts reading the stored values that a newly appended entry will probably compare against.
+    /// They are then in memory when the entry at `index` is applied.
     fn prefetch<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -158,8 +169,9 @@ impl Values {
         }
     }
 
-    /// Returns the values that the entry at `index` compares. If some are not loaded yet, starts
-    /// reading them and returns `None`.
+    /// Returns the stored values that are needed to apply the entry at `index`, such as the current
+    /// value for a compare-and-set. If some are not loaded yet, starts reading them and returns
+    /// `None`.
     pub(crate) fn loaded<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -184,8 +196,8 @@ impl Values {
         if !is_complete {
             return Ok(None);
         }
-        // An entry that is applied over several event-loop turns records the locations of its
-        // compared values only in the first.
+        // Record the locations of the compared values only once per entry. A large entry is applied
+        // over several event-loop turns, and reaches this code in each of them.
         let is_begun = state.is_within_entry();
         for wanted in all.iter().filter(|_| !is_begun) {
             let revision = state.get(&wanted.key).map_or(0, |item| item.mod_revision);
@@ -194,8 +206,8 @@ impl Values {
         Ok(Some(loaded))
     }
 
-    /// Returns the read request for the value of `key` at `revision`, even if a compare-and-set has
-    /// since overwritten that value.
+    /// Locates the value that `revision` wrote to `key`, and returns a request to read it. The
+    /// value can still be found after a compare-and-set has overwritten it.
     fn of_revision(&self, state: &State, key: &[u8], revision: u64) -> Option<ValueRequest> {
         let is_it = |item: &ItemRef<'_>| item.mod_revision == revision;
         let past = || state.versions(key, revision + 1).next().and_then(|(_, item)| item);
@@ -204,14 +216,14 @@ impl Values {
             .or_else(|| self.superseded.find(key, revision))
     }
 
-    /// Forgets the locations of values that the entries up to `index` overwrote. Every retained
-    /// checkpoint covers those entries, so the locations may be reused.
+    /// Forgets the disk locations of values that were overwritten by entries up to `index`. Every
+    /// retained checkpoint must cover those entries; the engine may then reuse the locations.
     pub(crate) fn kept_from(&mut self, index: u64) {
         self.superseded.forget_upto(index);
     }
 
-    /// Returns a value that the entry at `index` compares against, if the value is loaded.
-    /// Otherwise starts reading it, unless a read is in flight.
+    /// Returns the stored value `wanted`, which the entry at `index` compares against. If the value
+    /// is not loaded yet, returns `None` and ensures that a disk read is in flight.
     fn compare<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -232,8 +244,9 @@ impl Values {
         None
     }
 
-    /// Stores a value that was read for an entry's comparison. The value is dropped if its location
-    /// has been reused since; the newer request has its own read.
+    /// Stores the result of a disk read for an entry that compares against the value. If the
+    /// location has since been reused for another value, the result is dropped. A separate read is
+    /// in flight for that other value.
     pub(crate) fn compare_arrived(&mut self, location: Location, value: Result<Bytes, ReadError>) {
         let is_it = |compared: &Compared| {
             compared.value.is_none()
@@ -246,7 +259,8 @@ impl Values {
         }
     }
 
-    /// Releases the values compared by entries up to `index`.
+    /// Frees the loaded values that are no longer needed, now that the entries up to `index` are
+    /// applied.
     pub(crate) fn applied(&mut self, index: u64) {
         if !self.compared.is_empty() {
             self.compared.retain(|_, compared| compared.index > index || compared.value.is_none());
@@ -255,7 +269,8 @@ impl Values {
         }
     }
 
-    /// Starts reading the values that newly appended entries compare.
+    /// Prefetches the stored values that newly appended entries compare against, such as the
+    /// current value for a compare-and-set.
     pub(crate) fn prefetch_batches(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

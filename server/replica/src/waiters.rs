@@ -1,8 +1,11 @@
-//! Tracks the clients that wait for the outcomes of commands.
+//! Tracks the clients that wait for the outcomes of commands. This includes commands that this node
+//! forwarded to the leader.
 //!
-//! Every proposal gets exactly one reply (pitfall P38): its outcome, "not executed" if another
-//! leader's entry took its index, or "unknown" if leadership was lost first. Commands that this
-//! node forwarded to the leader are tracked here too.
+//! Every proposal gets exactly one of three replies (pitfall P38):
+//!
+//! - Its outcome, if its entry was applied.
+//! - "Not executed", if another leader's entry took its index.
+//! - "Unknown", if leadership was lost first.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +32,8 @@ pub(crate) struct Waiter {
 /// The clients that waited for a log index that is now committed.
 #[derive(Debug, Default)]
 struct Decided {
-    /// The waiters of the committed entry, by position. `None` for commands without a waiter.
+    /// The clients of the committed entry, indexed by command position. An element is `None` if
+    /// this node does not track that command.
     applied: Vec<Option<Waiter>>,
     /// Clients whose entry was replaced, so that their commands were definitely not executed.
     replaced: Vec<ReplyTo>,
@@ -38,10 +42,11 @@ struct Decided {
 /// All clients that wait for the outcome of a command.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
-    /// The waiters of each entry. The key includes the term, because different leaders may propose
-    /// entries at the same index.
+    /// The waiting clients of each unapplied entry. The key includes the term, because different
+    /// leaders may propose entries at the same index.
     pending: BTreeMap<(LogIndex, Term), Vec<Option<Waiter>>>,
-    /// Acquires that were applied and are in a lock's queue, by (session, sequence).
+    /// The clients whose lock acquires are waiting in a lock's queue. The key is the acquire's
+    /// session and sequence number.
     queued: BTreeMap<(u64, u64), ReplyTo>,
 }
 
@@ -51,10 +56,10 @@ impl Waiters {
         self.pending.insert((id.index, id.term), waiters);
     }
 
-    /// Registers the waiter of a forwarded command, which the leader has placed at `position` in
-    /// entry `id`.
+    /// Registers the client of a forwarded command. The leader has reported that the command is at
+    /// `position` in the entry `id`.
     ///
-    /// The caller must have checked that an entry can hold that many commands.
+    /// The caller must have checked that `position` is within the size limit of an entry.
     pub(crate) fn placed(&mut self, id: LogId, position: u32, waiter: Waiter) {
         let waiters = self.pending.entry((id.index, id.term)).or_default();
         let at = position as usize;
@@ -62,7 +67,8 @@ impl Waiters {
         waiters[at] = Some(waiter);
     }
 
-    /// Removes the waiters up to the committed entry `id`.
+    /// Removes the clients of all entries up to the index of the committed entry `id`. The result
+    /// separates the clients of `id` from those whose entries were replaced.
     fn committed(&mut self, id: LogId) -> Decided {
         let mut decided = Decided::default();
         while let Some(first) = self.pending.first_entry()
@@ -96,14 +102,15 @@ impl Waiters {
         self.queued.remove(&(session, sequence))
     }
 
-    /// Removes the clients of the entries from `first` on, whose commit is unknown after leadership
-    /// was lost.
+    /// Removes and returns the clients of all entries from index `first` on. Called when this node
+    /// can no longer learn whether those entries commit.
     pub(crate) fn lost(&mut self, first: LogIndex) -> Vec<ReplyTo> {
         let lost = self.pending.split_off(&(first, Term(0)));
         lost.into_values().flat_map(clients).collect()
     }
 
-    /// Removes the clients of the entries up to `last`, which a snapshot has replaced.
+    /// Removes and returns the clients of all entries up to index `last`. Called after a snapshot
+    /// install, because this node never applies those entries.
     pub(crate) fn skipped(&mut self, last: LogIndex) -> Vec<ReplyTo> {
         let later = self.pending.split_off(&(last.next(), Term(0)));
         let skipped = std::mem::replace(&mut self.pending, later).into_values().flat_map(clients);
@@ -120,8 +127,9 @@ impl Waiters {
         std::mem::take(&mut self.queued).into_values().collect()
     }
 
-    /// Replies to the clients of the commands in an applied entry, and to the clients whose queued
-    /// acquires the entry resolved. Returns the number of commands.
+    /// Sends the replies for an applied entry, and returns the number of commands in it. The entry
+    /// may also grant or cancel lock acquires that were queued earlier; their clients get a reply
+    /// too.
     pub(crate) fn complete_entry(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -161,8 +169,8 @@ impl Waiters {
                 deadlines.wait(session, sequence, name, wait_ms);
             }
         }
-        // A waiter that is left was given a command position that the entry does not have, so its
-        // outcome is unknown.
+        // For any remaining client, the leader reported a command position that this entry does not
+        // have. The outcome of that client's command is unknown.
         for reply_to in clients(waiters) {
             cx.fail(reply_to, forward_outcome_unknown());
         }
@@ -172,8 +180,10 @@ impl Waiters {
         commands
     }
 
-    /// Replies to a client with its command's outcome, or keeps it waiting if its acquire was
-    /// queued. Returns whether the acquire is queued under the leader that proposed it.
+    /// Replies to a client with its command's outcome. If the command is a lock acquire that was
+    /// queued, the client keeps waiting instead.
+    ///
+    /// Returns `true` if the acquire was queued and the leader that proposed it is still in office.
     pub(crate) fn complete_command(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -218,8 +228,9 @@ pub(crate) fn clients(waiters: Vec<Option<Waiter>>) -> impl Iterator<Item = Repl
     waiters.into_iter().flatten().filter_map(|waiter| waiter.reply_to)
 }
 
-/// Logs forced lock releases, since their holders are not notified. `revoked` lists the position of
-/// each such command, in order, and the holder's session.
+/// Logs the forced lock releases in an entry, because the former holders are not notified. Each
+/// element of `revoked` is the position of such a command and the holder's session, in position
+/// order.
 fn log_revocations(payload: &[u8], revoked: &[(u32, u64)]) {
     let Ok(entry) = EntryReader::open(payload) else { return };
     let mut revoked = revoked.iter().peekable();

@@ -15,13 +15,14 @@ use crate::clock::Clock;
 /// How often an idle node checks for renewed certificate files and updates the expiry metric.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The URI scheme that prefixes a user name in a certificate's subject alternative names.
+/// The URI scheme that marks a subject alternative name in a certificate as a holdfast user name.
 pub const USER_SCHEME: &str = "holdfast:";
 
 /// The fields of an X.509 certificate that holdfast uses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
-    /// The subject alternative names: the host names and addresses of a node, or a user.
+    /// The subject alternative names. A node certificate lists host names and addresses; a client
+    /// certificate names a user.
     pub names: Vec<String>,
     /// The distinguished name of the issuer.
     pub issuer: String,
@@ -59,8 +60,8 @@ impl Certificate {
         }
     }
 
-    /// When the certificate should be renewed, in Unix seconds. The margin scales with the
-    /// lifetime, which ranges from hours to years.
+    /// When the certificate should be renewed, in Unix seconds: 14 days before it expires, or in
+    /// the last fifth of a shorter lifetime.
     fn renewal_due(&self) -> i64 {
         self.ends - RENEWAL_MARGIN_SECONDS.min((self.ends - self.begins) / 5)
     }
@@ -136,8 +137,9 @@ impl EarliestExpiry {
     }
 }
 
-/// Reloads changed certificate files, publishes when the certificates in use expire, and warns once
-/// a day about those that expire soon.
+/// Monitors a node's certificates until the runtime stops. Reloads changed certificate files and
+/// publishes the expiry times in `earliest`. Warns once a day if a certificate is invalid or
+/// expires soon.
 pub async fn monitor(credentials: Vec<Credentials>, earliest: EarliestExpiry, clock: Clock) {
     let mut warned_on = None;
     while !credentials.is_empty() {
@@ -164,8 +166,9 @@ pub async fn monitor(credentials: Vec<Credentials>, earliest: EarliestExpiry, cl
     }
 }
 
-/// The certificates that TLS handshakes currently use, each with its file and its position in the
-/// chain. If the node rejected a changed file, they differ from what the files contain.
+/// Returns the certificates that TLS handshakes currently use. Each comes with its file and its
+/// position in the chain. A file may now contain a different certificate, if the node rejected the
+/// new one.
 pub fn in_use(credentials: &[Credentials]) -> Vec<(&Path, usize, Certificate)> {
     let mut all = Vec::new();
     for credentials in credentials {

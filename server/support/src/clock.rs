@@ -25,9 +25,9 @@ impl Clock {
         Micros(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// The wall clock, in Unix milliseconds. It affects replicated state only through the
-    /// timestamps in entries, which are used for display, history retention, key TTLs and lock
-    /// delays.
+    /// The wall clock, in Unix milliseconds. It affects the replicated state only through the
+    /// timestamps in entries. Those timestamps are used for display, history retention, key TTLs
+    /// and lock delays.
     #[expect(
         clippy::disallowed_methods,
         reason = "this is the only place that reads the wall clock"

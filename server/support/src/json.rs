@@ -8,7 +8,8 @@ use protocol::{
 };
 use serde_json::{Map, Value, json};
 
-/// The node statistics that the status object includes under their own names.
+/// The named statistics that are copied into a node's JSON status object, each as a field of the
+/// same name.
 const STAT_NAMES: [&str; 5] =
     ["history_revision", "history_ms", "history_changes", "state_passes", "state_renewals"];
 
@@ -94,8 +95,8 @@ pub fn claim_json(claim: &LockClaimant) -> Map<String, Value> {
     object
 }
 
-/// A node's status as JSON, or the reason why the node is unreachable. The `reachable` field
-/// determines which other fields exist. `lag` is null; the caller fills it in if it has the
+/// Converts a node's status to JSON. For an unreachable node, `reachable` is false and `error`
+/// replaces the status fields. The `lag` field is null; the caller fills it in if it has the
 /// leader's status.
 pub fn node_json(
     (id, address): (Option<u64>, &str),

@@ -4,7 +4,7 @@ use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
 
-/// An Argon2id password hash, as stored in the value of the user's key.
+/// An Argon2id password hash with its salt and parameters, as the cluster stores it for a user.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PasswordHash {
     memory_kib: u32,
@@ -40,8 +40,8 @@ impl PasswordHash {
         let (passes, rest) = rest.split_first()?;
         let (salt, rest) = rest.split_first_chunk()?;
         let memory_kib = u32::from_le_bytes(*memory);
-        // Bound the parameters, or a user who can write the hash could make a node compute for
-        // hours.
+        // Limit the cost parameters. Otherwise a user with write access to the stored hash could
+        // make a node compute for hours.
         let is_valid = *version == Self::VERSION && memory_kib <= 1 << 20 && *passes <= 16;
         let (passes, salt, hash) = (*passes, *salt, rest.try_into().ok()?);
         is_valid.then_some(PasswordHash { memory_kib, passes, salt, hash })

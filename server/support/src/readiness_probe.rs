@@ -1,4 +1,4 @@
-//! The constants that `holdfast status --ready` and a node agree on for a readiness probe.
+//! Constants for readiness probes, shared by `holdfast status --ready` and the node.
 
 use bytes::Bytes;
 use protocol::{Expect, Origin, Request};

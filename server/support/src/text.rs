@@ -25,8 +25,8 @@ pub enum TextError {
 
 /// Decodes UTF-8, or UTF-16 as written by `>` in Windows PowerShell. A byte order mark is optional.
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
-    // Without a byte order mark, assume that the file starts with an ASCII character. The position
-    // of its zero byte gives the UTF-16 byte order.
+    // If there is no byte order mark, assume that the file starts with an ASCII character. In
+    // UTF-16, that character has one zero byte, whose position gives the byte order.
     match bytes {
         [0xEF, 0xBB, 0xBF, rest @ ..] => decode_utf8(rest),
         [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),

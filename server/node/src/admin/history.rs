@@ -17,8 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of samples that the history keeps: four minutes at one sample per second.
 const SAMPLES_MAX: usize = 240;
 
-/// The names of the plotted series: the request classes in the order of [`LatencyClass::ALL`], then
-/// durable log writes.
+/// The names of the series that the console plots. The first three are the request classes, in the
+/// order of [`LatencyClass::ALL`]. The last is for durable log writes.
 const SERIES: [&str; 4] = ["read", "write", "lock", "disk"];
 
 /// The cumulative latency histogram of each series. The `disk` histogram is `None` while the
@@ -29,8 +29,8 @@ type Totals = [Option<Latencies>; SERIES.len()];
 #[derive(Debug, Default)]
 pub(super) struct History {
     samples: VecDeque<Sample>,
-    /// The start time of the next sample, in microseconds, and the cumulative histograms at that
-    /// time.
+    /// The baseline for the next sample: its start time in microseconds, and the cumulative
+    /// histograms at that time.
     start: Option<(u64, Totals)>,
 }
 

@@ -36,8 +36,8 @@ const HEADERS_MAX: usize = 64;
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Serves one request and closes the connection. Monitoring systems poll every few seconds, and
-/// must not occupy a connection slot in between. The caller only logs an error.
+/// Serves one HTTP request and closes the connection. Keep-alive is disabled, so that a monitoring
+/// system does not hold a connection between polls. The caller only logs a returned error.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     (transport, certificate): (Transport, Option<Certificate>),

@@ -18,8 +18,8 @@ use super::page::Page;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
-    /// Serves `/console/members`. It needs no login, because `/status` shows the same lag on the
-    /// leader.
+    /// Serves `/console/members`. The page needs no login, because the leader's `/status` page
+    /// already shows the replication lag without one.
     pub(super) async fn members(&self) -> Page {
         if let Ok(Some(members)) = timeout(LEADER_TIMEOUT, self.members_from_leader()).await {
             return Page::json(StatusCode::OK, &leader_view(&members));
@@ -65,7 +65,8 @@ fn leader_view(members: &Members) -> Value {
     json!({ "source": "leader", "members": members.members.iter().map(member).collect::<Vec<_>>() })
 }
 
-/// The member list without the leader's data. `connected` refers to this node's own connections.
+/// Builds the member list from this node's own status, for when the leader does not respond. The
+/// list has no replication lag, and `connected` refers to this node's own connections.
 fn local_view(status: &NodeStatus, address: &str) -> Value {
     let leader = status.leader.as_ref().map(|leader| leader.node);
     let peers = status.peers.iter().map(|peer| {

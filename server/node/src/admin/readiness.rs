@@ -1,8 +1,8 @@
 //! Readiness: whether this node can serve linearizable requests, as a list of named checks.
 //!
-//! A follower cannot tell from its own state that it lags, because a heartbeat carries no commit
-//! index beyond the entries that the follower has. So the `state` check also runs a read barrier:
-//! the leader names its commit index, and this node must apply up to that index in time.
+//! A follower cannot detect its own lag from heartbeats, because their commit index never exceeds
+//! the follower's log. So the `state` check also runs a read barrier: this node asks the leader for
+//! the commit index, and must apply up to that index before a timeout.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use replica::{Check, Report};
 use super::Admin;
 use super::page::{Page, TEXT};
 
-/// Timeout for the read barrier of the readiness check. A node that needs longer to apply what the
-/// leader has committed is lagging.
+/// Timeout for the readiness check to catch up with the leader's commit index. A node that takes
+/// longer is reported as lagging.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
-    /// Returns the replica's status report, if available, and the result of every readiness check
-    /// that applies in the node's current startup phase.
+    /// Runs the readiness checks for the node's current startup phase. Returns the replica's status
+    /// report, if available, and the result of each check.
     pub(super) async fn readiness(&self) -> (Option<Box<Report>>, Vec<Check>) {
         let mut checks = self.phase.read().checks();
         if checks.iter().any(|check| check.problem.is_some()) {
@@ -34,8 +34,9 @@ impl Admin {
             }
         };
         checks.extend(report.checks.iter().cloned());
-        // Reads need no disk space, so a failed `disk` check does not skip the barrier. Any other
-        // failure already explains why the node is not ready.
+        // Test a linearizable read even if the `disk` check failed, because reads need no disk
+        // space. Skip the test after any other failure, which already explains why the node is not
+        // ready.
         let can_read = checks.iter().all(|check| check.problem.is_none() || check.name == "disk");
         if can_read && !self.passes_read_barrier().await {
             let (name, problem) = if report.status.role == Role::Leader {
@@ -60,8 +61,8 @@ impl Admin {
     }
 }
 
-/// The `/readyz` page: one line per failed check, or per check with `verbose`. Each `exclude=NAME`
-/// in the query leaves one check out.
+/// Renders the `/readyz` page, with one line per failed check. The query parameter `verbose` also
+/// lists the checks that passed, and `exclude=NAME` ignores the named check.
 pub(super) fn page(checks: &[Check], query: &str) -> Page {
     let parameters = || query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     let is_verbose = parameters().any(|(name, _)| name == "verbose");

@@ -15,8 +15,8 @@ use crate::metrics::{self, Snapshot};
 /// A replica that takes longer than this to produce a status report is considered unresponsive.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The event loop runs at least once per Raft tick, which is at most 1 s. A loop that has not run
-/// for this long is considered hung.
+/// The liveness probe fails if the event loop has not run for this long. A healthy loop runs at
+/// least once per Raft tick, and a tick is at most 1 s.
 const STALL_US_MAX: u64 = 10_000_000;
 
 impl Admin {
@@ -54,8 +54,8 @@ impl Admin {
         }
     }
 
-    /// The liveness probe. It fails only if the event loop hangs, because a restart does not help a
-    /// node that is opening its log or waiting for peers.
+    /// Serves the liveness probe, which fails only if the event loop hangs. A node that is opening
+    /// its log or waiting for peers counts as live, because a restart would not help it.
     fn livez(&self) -> Page {
         let last = self.node.counters.requests.last_turn();
         let stalled_us = self.clock.now().0.saturating_sub(last.0);

@@ -58,8 +58,8 @@ impl Loaded {
         settings.filter_map(pair).collect::<Vec<_>>().join(" ")
     }
 
-    /// A setting's value in flag syntax. `None` if the setting is unset and its default, such as
-    /// "disabled", cannot be written as a value.
+    /// A setting's value, written as on the command line. Returns `None` for an unset setting whose
+    /// default is only a description, such as "disabled".
     fn value_text(&self, setting: &Setting) -> Option<String> {
         let given = self.given.get(setting.flag).map(|given| given.value.clone());
         given.or_else(|| default_value_text(&self.config, setting.flag))
@@ -76,8 +76,8 @@ fn put(text: &mut String, line: &str, origin: &str) {
     writeln!(text, "{line}{mark}{origin}").expect("writing to a string cannot fail");
 }
 
-/// The effective value of an unset setting, in flag syntax. `None` for a setting that is not listed
-/// here; the caller then shows the default from the help text.
+/// The effective value of an unset setting, written as on the command line. Returns `None` if this
+/// function has no case for `flag`; the caller then shows the default from the help text.
 fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
     Some(match flag {
         "id" => config.id.to_string(),
@@ -182,8 +182,8 @@ mod tests {
         }
     }
 
-    /// A setting that is missing from `default_value_text` would be rendered as a comment, without
-    /// its value.
+    /// Guards against a setting that is missing from `default_value_text`. The rendered file would
+    /// show such a setting as a comment, without its value.
     #[test]
     fn every_default_is_rendered_as_a_value() {
         let (_, loaded) = load("", &[], &[]);

@@ -12,7 +12,8 @@ pub enum ConfigError {
     /// A setting has an invalid value.
     #[error("{origin}: `{}` is not {allowed}", visible(value))]
     Value {
-        /// The flag, the environment variable, or the key with its file and line.
+        /// Where the value was set: a flag, an environment variable, or a key in the configuration
+        /// file with its line number.
         origin: String,
         /// The invalid value.
         value: String,
@@ -28,7 +29,8 @@ pub enum ConfigError {
         line: usize,
         /// The unknown key.
         key: String,
-        /// The most similar valid key. `None` if the unknown key is a section header.
+        /// The most similar valid key, suggested to the user. `None` if the unknown key is a
+        /// section header.
         meant: Option<String>,
     },
     /// A setting appears after `[peers]`, so TOML treats it as part of that table.

@@ -12,7 +12,7 @@ use super::settings::{Draft, Setting};
 pub struct ExplicitValue {
     /// Where the value was set.
     pub origin: Origin,
-    /// The value in flag syntax.
+    /// The value, written as on the command line.
     pub value: String,
 }
 
@@ -25,13 +25,15 @@ pub struct Loaded {
     pub given: BTreeMap<&'static str, ExplicitValue>,
 }
 
-/// The result of merging the layers read so far, in increasing precedence.
+/// Accumulates the settings and errors from the configuration file, the environment and the flags.
+/// Each of these layers overrides the previous one.
 #[derive(Default)]
 pub(super) struct Layers {
     draft: Draft,
     given: BTreeMap<&'static str, ExplicitValue>,
     errors: Vec<ConfigError>,
-    /// Settings whose intended value is unknown because of an error.
+    /// Settings that had an invalid value or a misspelled key. Conflicts that involve them are not
+    /// reported, because their intended values are unknown.
     unresolved: BTreeSet<&'static str>,
     /// Whether part of the configuration file could not be read. That part may have contained any
     /// setting.
@@ -112,8 +114,8 @@ fn mentioned_settings(message: &str) -> Vec<&'static Setting> {
     settings
 }
 
-/// A parenthesized list of where `settings` were set, for a conflict message. Settings that were
-/// set by a flag are omitted.
+/// Formats the origins of `settings` as a parenthesized list, to append to a conflict message.
+/// Settings from flags are omitted, because the message already names the flags.
 fn origins(settings: &[&'static Setting], given: &BTreeMap<&'static str, ExplicitValue>) -> String {
     let location = |setting: &&'static Setting| {
         let origin = &given.get(setting.flag)?.origin;

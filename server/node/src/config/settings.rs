@@ -23,9 +23,11 @@ pub struct Setting {
     pub flag: &'static str,
     /// The placeholder for the value in the help. Empty for a switch, which takes no value.
     pub value_name: &'static str,
-    /// The help text, which ends with the default.
+    /// The help text. For a setting that takes a value, the text ends with `[default: ...]`. The
+    /// text of a switch names no default.
     pub help: &'static str,
-    /// Parses a value into the draft. On failure, returns a description of the valid values.
+    /// Parses a value and stores it in the configuration being built. On failure, returns a
+    /// description of the valid values.
     set: fn(&mut Draft, &str) -> Result<(), String>,
 }
 
@@ -60,7 +62,7 @@ impl Setting {
         (self.set)(&mut Draft::default(), value)
     }
 
-    /// The default as the help text describes it.
+    /// The setting's default, as the help text describes it. Returns `off` for a switch.
     pub fn default_text(&self) -> &'static str {
         let default = self.help.split_once(" [default: ");
         default.map_or("off", |(_, default)| default.trim_end_matches(']'))
@@ -139,7 +141,8 @@ impl Draft {
                 "--id is required with --peers: set it to this node's ID, one of {ids}"
             ));
         }
-        // Without `--id`, assume the first peer, so that validation can find further errors.
+        // If `--id` is missing, assume the lowest ID in `--peers`, so that validation can continue
+        // and find further errors.
         let first = config.peers.keys().next().copied();
         config.id = id.or(first).unwrap_or(config.id);
         config.tls = self.tls.finish(conflicts);
@@ -183,7 +186,8 @@ fn slot_bytes_of(data: &Path) -> Option<u64> {
     engine::read_meta(disk, data).ok().map(|meta| meta.slot_bytes)
 }
 
-/// A conflict message if this node's peer address is loopback while another peer is remote.
+/// Returns a conflict message if remote peers could not reach this node, because its peer address
+/// `own` is a loopback address.
 fn loopback_conflict(own: &str, config: &NodeConfig) -> Option<String> {
     let remote = config.peers.iter().find(|(_, address)| !is_local(address));
     let (other, _) = remote.filter(|_| is_local(own))?;
@@ -546,8 +550,9 @@ fn memory(text: &str) -> Result<usize, String> {
     usize::try_from(size(text, 0..=1 << 40)?).map_err(|error| error.to_string())
 }
 
-/// Parses a path, and rejects characters that a shell should have removed or expanded. Such a path
-/// names the wrong directory, where the node would start with an empty store.
+/// Parses a path. Rejects control characters, surrounding quotes and a leading `~` or `$`, which a
+/// shell should have removed or expanded. With such a path, the node would start with an empty
+/// store in the wrong directory.
 fn path(text: &str) -> Result<PathBuf, String> {
     let is_quoted = text.starts_with(['"', '\'']) && text.ends_with(['"', '\'']);
     let expected = if text.is_empty() {

@@ -7,7 +7,7 @@ use support::address::is_wildcard;
 use super::settings::join;
 use super::{MIB, NODES_MAX, NodeConfig};
 
-/// Space that one log write (a frame) needs in addition to the largest value: headers and the
+/// Space that one log write needs in addition to the largest value. It covers the headers and the
 /// largest key.
 const FRAME_SLACK_BYTES: u64 = 64 << 10;
 

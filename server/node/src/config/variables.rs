@@ -6,7 +6,8 @@ use super::settings::SETTINGS;
 
 const PREFIX: &str = "HOLDFAST_";
 
-/// Variables that are not node settings, but that `holdfast` reads or sets for its child processes.
+/// Known `HOLDFAST_*` variables that are not node settings, without the prefix. The `holdfast`
+/// command reads them, or sets them for its child processes.
 const NON_SETTINGS: [&str; 16] = [
     "CONFIG",
     "LOG",

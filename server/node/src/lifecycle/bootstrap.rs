@@ -1,7 +1,7 @@
 //! Makes this node a cluster member at startup, and validates `--peers` against the membership.
 //!
-//! `replica::bootstrap` decides when the node becomes a member, and of which cluster. This module
-//! waits for that decision and makes it durable.
+//! `replica::bootstrap` decides when the node becomes a member and which cluster it belongs to.
+//! This module waits for that decision and makes it durable.
 
 use engine::Engine;
 use engine::disk::open::AnyDisk;
@@ -16,8 +16,8 @@ use super::error::{Ids, NodeError};
 use crate::config::NodeConfig;
 use crate::peer::{Links, PeerEvent};
 
-/// Builds the [`MembershipGate`], which forms the cluster and admits peers, from the configuration
-/// and the stored membership record.
+/// Builds the [`MembershipGate`] from the configuration and the stored membership record. The gate
+/// bootstraps the cluster and admits peers.
 pub(super) fn new_gate(
     config: &NodeConfig,
     engine: &Engine<AnyDisk>,
@@ -52,8 +52,8 @@ pub(super) fn check_peers(
     gate: &MembershipGate,
     membership: &Membership,
 ) -> Result<(), NodeError> {
-    // A node that is recovering from possible log loss may have lost the entries that added later
-    // members.
+    // A recovering node cannot tell whether the membership has changed, because it may have lost
+    // the entries that added later members.
     let is_initial = record.admitted == LogIndex(0) && record.doubt.is_none();
     if *membership == record.founding.membership() && is_initial {
         let mut configured: Vec<u64> = config.peers.keys().copied().collect();
@@ -82,13 +82,15 @@ pub(super) async fn become_member(
     links: &Links,
     event_receiver: &mut mpsc::UnboundedReceiver<PeerEvent>,
 ) -> Result<Option<LocalMembership>, NodeError> {
-    // The record cannot be malformed here, because the `MembershipGate` was built from it.
+    // A decoding error is impossible here, because `new_gate` has already decoded the same
+    // membership record.
     if let Ok(Some(record)) = stored_membership(engine) {
         let is_strict = config.tls.as_ref().is_some_and(|tls| !tls.takes_both);
         if record.is_guarded || !is_strict {
             return Ok(Some(record));
         }
-        // The node now enforces TLS. Record that, so that a start without the TLS flags is refused.
+        // The node now requires TLS. Record that, so that the node refuses a later start without
+        // the TLS flags.
         let record = LocalMembership { is_guarded: true, ..record };
         engine.set_application_meta(record.encode()).map_err(ReplicaError::from)?;
         return Ok(Some(record));
@@ -112,8 +114,8 @@ pub(super) async fn become_member(
             Some(PeerEvent::Stop) | None => return Ok(None),
         },
     };
-    // A node that joins a cluster without TLS inherits that cluster's exemption from the TLS
-    // requirement.
+    // A node that joins a cluster without TLS may keep running without TLS, and does not need
+    // `--insecure`.
     let is_guarded = config.tls.is_some() || !config.join;
     let record = LocalMembership { is_guarded, ..record };
     engine.set_application_meta(record.encode()).map_err(ReplicaError::from)?;

@@ -37,7 +37,7 @@ pub enum NodeError {
         /// The resolver's error.
         source: io::Error,
     },
-    /// A listen address resolves to loopback, so remote peers would silently fail to connect.
+    /// A listen address resolves to a loopback address, which the node's remote peers cannot reach.
     #[error(
         "{flag} {address} resolves to the loopback address {found}, which no other machine can \
          reach"
@@ -84,7 +84,7 @@ pub enum NodeError {
         /// The member's id.
         id: u64,
     },
-    /// `member force-new-cluster` was interrupted and must be run again.
+    /// `member force-new-cluster` was interrupted. The operator must run it again.
     #[error("the conversion of {path} to a single-node cluster was interrupted")]
     CutOff {
         /// The data directory.
@@ -96,7 +96,8 @@ pub enum NodeError {
     /// The replica failed.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// An entry with the largest value does not fit in a quarter of a log file.
+    /// The log files are too small for `--value-bytes-max`. An entry with the largest value must
+    /// fit in a quarter of a log file.
     #[error(
         "values of up to {value_bytes_max} bytes do not fit in log files of {slot_bytes} bytes: \
          set --slot-bytes to more than four times --value-bytes-max, leaving space for headers, or \

@@ -41,7 +41,8 @@ pub(super) async fn drive(
     clock: Clock,
 ) -> (Result<(), NodeError>, Engine<AnyDisk>) {
     let result = run_loop(&mut replica, (&inbox, &counters), completed, spin, clock).await;
-    // Let the links send the last messages first, because dropping a large state is slow.
+    // Yield, so that the peer links can send their last messages before the replica is dropped.
+    // Dropping a large state is slow.
     yield_now().await;
     (result, replica.into_engine())
 }
@@ -61,7 +62,8 @@ async fn run_loop(
     let mut alarm = Alarm::new();
     let (mut inputs, mut next_warning) = (Vec::new(), Micros(0));
     loop {
-        // Clear the disk's readiness: this iteration handles all completions signalled so far.
+        // Clear the readiness of the disk's completion signal, because this iteration handles all
+        // completions so far.
         completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
         inbox.take(&mut inputs);
         let began = clock.now();
@@ -104,8 +106,8 @@ fn warn_if_slow(began: Micros, ended: Micros, next_warning: &mut Micros) {
     }
 }
 
-/// A timer that may fire early. Resetting a timer for every wait costs a system call, whereas a
-/// spurious iteration is nearly free.
+/// The event loop's wake-up timer, which may fire early. An early wake-up is nearly free, whereas
+/// resetting the timer for every wait would cost a system call.
 struct Alarm {
     timer: Pin<Box<Sleep>>,
     set_for: Option<Micros>,

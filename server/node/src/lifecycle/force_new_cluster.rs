@@ -2,16 +2,18 @@
 //! single-node cluster.
 //!
 //! The whole log is applied, including uncommitted entries. Writes that the other members committed
-//! without this node are lost, although clients may have seen them. So revisions, fencing tokens
-//! and session ids jump far ahead, to never be reused, and all sessions are closed.
+//! without this node are lost, although clients may have seen them. So the conversion closes all
+//! sessions. It also advances revisions, fencing tokens and session ids far enough that none is
+//! reused.
 //!
 //! The conversion has three steps. It can be interrupted at any point and run again:
 //!
 //! 1. Read and apply the log in memory. On failure the node keeps its log and its cluster. Its
 //!    files may change as during any start: a repaired half of `META`, a corrupt checkpoint moved
 //!    aside, a new log file.
-//! 2. Write the new cluster to `META`, with this node admitted at the index after its last entry. A
-//!    node that is started in this state does not lead, and [`is_interrupted`] detects why.
+//! 2. Write the new cluster to `META`. The record admits this node at the index after its last
+//!    entry. A node that is started after this step does not lead, and [`is_interrupted`] detects
+//!    why.
 //! 3. Write a checkpoint of the new state at that index. It replaces the log, like a snapshot from
 //!    a peer. The old data is discarded only after the checkpoint is durable.
 
@@ -46,7 +48,8 @@ const READ_BYTES: usize = 4 << 20;
 /// Amount of checkpoint data encoded per step.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Maximum wait between two calls of `Engine::turn`, which must run periodically even without I/O.
+/// Maximum wait between two calls of `Engine::turn`, which drives the storage engine and must run
+/// periodically even without I/O.
 const TURN_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Why the conversion to a single-node cluster failed.
@@ -83,7 +86,8 @@ pub enum ConversionError {
     /// The newest checkpoint cannot be loaded.
     #[error("cannot load the checkpoint: {0}")]
     Checkpoint(#[from] BodyError),
-    /// A log entry, or a stored value that one of its commands compares against, cannot be read.
+    /// A read failed while a log entry was being applied. The unreadable data is either the entry
+    /// or a stored value that the entry compares against.
     #[error("cannot apply log entry {index}: {source}")]
     Read {
         /// The index of the entry.
@@ -141,9 +145,9 @@ pub fn convert(
 /// Whether [`convert`] was interrupted after it wrote the new cluster to `META`, but before it
 /// replaced the log.
 ///
-/// In that state, `record` names this node (`me`) as the only initial member, and admits it at an
-/// index beyond `last`, the end of the log. An empty log does not count: it belongs to a node that
-/// was added or rebuilt and has received nothing yet.
+/// After such an interruption, `record` names this node (`me`) as the only initial member. The
+/// record's admission index is also greater than `last`, the last index of the log. An empty log
+/// does not indicate an interruption: a node that was just added or rebuilt has one too.
 pub fn is_interrupted(record: &LocalMembership, me: Member, last: LogIndex) -> bool {
     record.founding.members() == [me] && last > LogIndex(0) && record.admitted > last
 }
@@ -218,8 +222,8 @@ fn first_missing(faulty: &[FaultyRange], applied: u64) -> Option<(u64, u64)> {
     Some((range.first.max(applied + 1), range.last))
 }
 
-/// Closes all sessions. Their clients may have released locks in writes that only the lost members
-/// stored, and those stale locks would block other clients.
+/// Closes all sessions, which releases their locks. A client may already have released a lock in a
+/// write that was lost with the other members. Such a stale lock would block other clients.
 fn close_sessions(state: &mut State, index: u64) -> Result<(), ApplyError> {
     let (mut entry, mut encoded) = (EntryBuilder::new(), BytesMut::new());
     entry.begin(state.time_ms());
@@ -325,7 +329,8 @@ impl Log {
         Ok(state.apply(*index, payload, place, &loaded, &mut Vec::new())?)
     }
 
-    /// Reads from the log the stored values that an entry's commands compare against.
+    /// Reads the requested values from the log. An entry needs them if its commands compare against
+    /// stored values, as a compare-and-set does.
     fn load(
         &mut self,
         wanted: Vec<ValueRequest>,
@@ -422,8 +427,8 @@ mod tests {
         (Origin::default(), Command::Put { key, value })
     }
 
-    /// Creates the data directory that one member of a three-node cluster leaves after `kill -9`.
-    /// The log has a session that holds a lock, and a value too long to be kept in memory.
+    /// Creates the data directory of a crashed member of a three-node cluster. The log contains a
+    /// session that holds a lock. It also contains a value that is too long to be kept in memory.
     fn member_of_three(dir: &Path) {
         let member = |id| Member { id: NodeId(id), incarnation: u128::from(id) };
         let founding = InitialMembership::new([1, NODE, 3].map(member).to_vec()).unwrap();

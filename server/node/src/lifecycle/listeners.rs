@@ -53,7 +53,8 @@ impl Listeners {
     }
 }
 
-/// The errors that [`Listeners::bind`] would return if no other process used the ports.
+/// Predicts the errors of [`Listeners::bind`] without binding the configured ports. Conflicts with
+/// other processes are not detected.
 pub(super) fn dry_run(config: &NodeConfig, look_up: LookUp<'_>) -> Vec<NodeError> {
     let mut taken: Vec<(&str, SocketAddr)> = Vec::new();
     let mut check = |(flag, address)| {
@@ -65,7 +66,8 @@ pub(super) fn dry_run(config: &NodeConfig, look_up: LookUp<'_>) -> Vec<NodeError
                     format!("{other} uses that port"),
                 ));
             }
-            // Port 0 shows whether the address is local without taking the configured port.
+            // Bind port 0 instead of the configured port. This tests whether the address belongs to
+            // this machine, and leaves the configured port free.
             let mut probe = at;
             probe.set_port(0);
             listen_at(probe).map(|_| at)
@@ -76,7 +78,8 @@ pub(super) fn dry_run(config: &NodeConfig, look_up: LookUp<'_>) -> Vec<NodeError
     config.listeners().into_iter().filter_map(|listener| check(listener).err()).collect()
 }
 
-/// Whether two sockets cannot both be bound. `[::]` covers IPv4 too.
+/// Whether two listen addresses conflict, so that only one of them can be bound. `[::]` covers IPv4
+/// too.
 fn collide(one: SocketAddr, other: SocketAddr) -> bool {
     let covers = |wide: SocketAddr, narrow: SocketAddr| {
         wide.ip() == narrow.ip()
@@ -85,9 +88,10 @@ fn collide(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (covers(one, other) || covers(other, one))
 }
 
-/// Resolves a listen address. Debian and Ubuntu map a host's own name to 127.0.1.1, which other
-/// machines cannot reach. A name that resolves only to loopback is an error if a peer is remote,
-/// and a warning otherwise.
+/// Resolves a listen address, and checks that other machines can reach it.
+///
+/// Debian and Ubuntu map a host's own name to the loopback address 127.0.1.1. If a host name
+/// resolves only to loopback, this function fails when any peer is remote, and warns otherwise.
 fn addresses(
     config: &NodeConfig,
     (address, flag): (&str, &'static str),
@@ -125,9 +129,11 @@ fn addresses(
     }
 }
 
-/// Binds every address of a name, except those that this machine does not have, such as `::1`
-/// where IPv6 is disabled. Fails if none is left, or if a port is in use on any of them: clients
-/// would reach one process or the other, depending on their resolver.
+/// Binds every address that a host name resolved to. Skips addresses that this machine does not
+/// have, such as `::1` where IPv6 is disabled.
+///
+/// Fails if no address can be bound. Also fails if the port is in use on any address, because
+/// clients would then reach different processes depending on their resolver.
 fn bind_all<T>(
     (address, flag): (&str, &'static str),
     addresses: &[SocketAddr],
@@ -225,8 +231,8 @@ mod tests {
         vec![address.parse().unwrap()]
     }
 
-    /// Regression test: every node listened on 127.0.1.1, to which its own host name resolved, so
-    /// no node could reach another, and nothing was logged.
+    /// Regression test: each node's own host name resolved to 127.0.1.1, so the node listened only
+    /// there. No node could reach another, and nothing was logged.
     #[test]
     fn peer_listener_binds_all_interfaces_for_a_host_name() {
         assert_eq!(peers_at("1=debian:7410,2=far:7410", &[]), Ok(at("[::]:7410")));

@@ -29,7 +29,7 @@ pub(super) fn engine_options(config: &NodeConfig) -> io::Result<engine::Options>
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         space_bytes_max: config.space_bytes_max,
         marked_kind: Some(MEMBERSHIP_KIND),
-        // Corrupt entries can be repaired only from peers, so a single node refuses to open its
+        // Only peers can repair corrupt entries, so a node without peers refuses to open a corrupt
         // log.
         on_damage: if config.peers.len() > 1 { OnDamage::HandUp } else { OnDamage::Refuse },
         seed: [u64::from_le_bytes(random()?), u64::from_le_bytes(random()?)],
@@ -43,7 +43,8 @@ pub(super) fn recovery_threads(config: &NodeConfig) -> usize {
     if config.recovery_threads == 0 { cores.min(8) } else { config.recovery_threads }
 }
 
-/// The largest entry that the log accepts. Fails if the largest value does not fit in it.
+/// Returns the maximum size of a log entry. Fails if an entry of that size cannot hold a value of
+/// `--value-bytes-max`.
 pub(super) fn entry_bytes_max(
     config: &NodeConfig,
     options: &engine::Options,

@@ -1,6 +1,6 @@
 //! The checks before a node starts. `serve`, `config check` and `doctor` all call [`check`].
 //!
-//! Certificates are verified by the code that also verifies them at every reload.
+//! Certificates get the same verification here as when a running node reloads them.
 //!
 //! | severity | `serve` | `config check` | `doctor` |
 //! | --- | --- | --- | --- |
@@ -46,7 +46,8 @@ pub struct Issue {
 pub struct Report {
     /// All issues found, without duplicates.
     pub issues: Vec<Issue>,
-    /// The verified certificates. `None` only together with a fatal issue.
+    /// The TLS configuration of the node's ports. `None` if the certificates could not be loaded;
+    /// `issues` then contains a fatal issue.
     pub ports: Option<Ports>,
     is_new: bool,
 }
@@ -107,9 +108,9 @@ pub fn check(config: &NodeConfig) -> Report {
     Report { issues, ports, is_new: !config.data.join("META").exists() }
 }
 
-/// The errors that starting a node on this machine would cause when it binds its addresses and
-/// opens its data directory. The check takes no configured port and changes no file, so it is safe
-/// while a node is running.
+/// Predicts the errors that a node would get when it binds its addresses and opens its data
+/// directory. The check binds no configured port and changes no file, so it is safe while a node is
+/// running.
 pub fn startup_errors(config: &NodeConfig) -> Vec<NodeError> {
     let mut errors = dry_run(config, &look_up);
     errors.extend(directory_mismatch(config).map(NodeError::Open));

@@ -27,8 +27,8 @@ use crate::ports::Ports;
 /// How long a stopping node waits for its connections to write their last responses.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One run of the replica, from startup until shutdown or a state reload: its thread, and the
-/// channels that the main thread shares with it.
+/// One run of the replica, which lasts until shutdown or until the state must be reloaded from
+/// disk. Holds the replica's thread and the main thread's channels to it.
 pub(super) struct ReplicaRun {
     clients: Arc<Clients>,
     inbox: Arc<Inbox>,
@@ -128,8 +128,9 @@ impl ReplicaRun {
 }
 
 impl RunResult {
-    /// If the replica stopped because its in-memory state failed verification, returns the record
-    /// of state reloads to pass to the next run. `None` if the replica is not to be restarted.
+    /// Decides whether the replica restarts. It restarts if its in-memory state failed verification
+    /// and no shutdown was requested. In that case, returns the updated count of state reloads for
+    /// the next run.
     pub(super) fn reloads(&self) -> Option<StateReloads> {
         match &self.result {
             Err(NodeError::Replica(ReplicaError::Quarantined { renewals, .. })) => {
@@ -139,8 +140,9 @@ impl RunResult {
         }
     }
 
-    /// Closes all client connections and joins the replica thread. A state that failed verification
-    /// (quarantined) is not an error, because the next run reloads the state from disk.
+    /// Closes all client connections, joins the replica thread, and returns the replica's result. A
+    /// failed verification of the in-memory state is not returned as an error, because the next run
+    /// reloads the state from disk.
     pub(super) fn close(self, runtime: &Runtime) -> Result<(), NodeError> {
         let result = match self.result {
             Err(NodeError::Replica(ReplicaError::Quarantined { .. })) => Ok(()),

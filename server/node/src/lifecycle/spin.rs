@@ -14,8 +14,8 @@ use tokio::task::yield_now;
 
 /// A yield that takes at least this long means that another thread wants the CPU core.
 const CONTENDED_US: u64 = 300;
-/// After a slow yield, which shows that the core is busy, spinning pauses for this multiple of the
-/// yield's duration, up to `PAUSE_US_MAX`. This bounds the cost of probing a busy core.
+/// A slow yield shows that the CPU core is busy. Spinning then pauses for the yield's duration
+/// times this factor, up to `PAUSE_US_MAX`. The pause bounds the cost of probing a busy core.
 const PAUSE_FACTOR: u64 = 100;
 const PAUSE_US_MAX: u64 = 1_000_000;
 
@@ -44,8 +44,8 @@ impl Spin {
         now < self.until
     }
 
-    /// Keeps the runtime polling its sockets until the spin period ends. Never completes: the
-    /// caller selects on it together with the events that it waits for.
+    /// Keeps the runtime polling its sockets until the spin period ends. The future never
+    /// completes, so the caller must use it as one branch of a `select!`.
     pub(super) async fn run(&mut self, clock: Clock) -> Infallible {
         while let before = clock.now()
             && self.is_active(before)

@@ -40,16 +40,19 @@ use crate::outbox::NetworkOutbox;
 use crate::peer::{Links, PeerEvent};
 use crate::ports::Ports;
 
-/// The log of a stopped replica and the lock on its directory, dropped in that order. The replica
-/// thread drops them last, after clients have their responses, because a hung disk can block the
-/// drop.
+/// Holds the storage engine of a stopped replica and the lock on the data directory. The engine is
+/// dropped before the lock.
+///
+/// The replica thread drops both only after clients have their responses, because a hung disk can
+/// block the drop.
 #[derive(Default)]
 pub(super) struct Directory {
     engine: Option<Engine<AnyDisk>>,
     lock: Option<DirLock>,
 }
 
-/// The parts of the service layer that survive when the replica restarts to reload its state.
+/// The client runtime, memory budget and counters. They survive when the replica restarts to reload
+/// its state from disk.
 #[derive(Clone)]
 pub(super) struct ClientSide {
     /// The tokio runtime whose threads serve clients.
@@ -73,8 +76,8 @@ pub(super) struct Startup {
     pub(super) inbox: Arc<Inbox>,
     /// The largest entry that the log accepts. 0 until the engine's options are computed.
     pub(super) entry_bytes_max: u32,
-    /// How often and how recently this process has reloaded its in-memory state after a failed
-    /// verification.
+    /// How often this process has reloaded its in-memory state after a failed verification, and
+    /// whether peers have confirmed the reloaded state.
     pub(super) reloads: StateReloads,
     /// The process's clock, which keeps running when the replica restarts.
     pub(super) clock: Clock,
@@ -140,8 +143,8 @@ impl Startup {
             self.events.clone(),
         );
         if !self.stop_requested.load(Ordering::Relaxed) {
-            // Each listener's task also starts the tasks that dial peers, but there is at most one
-            // dial task per peer.
+            // Each listener's task also starts the tasks that dial peers. Even with several
+            // listeners, each peer gets at most one dial task.
             for listener in self.peers {
                 tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(listener)?));
             }
@@ -194,8 +197,8 @@ impl Startup {
         *self.phase.write() = Phase::Serving(service);
         notify::report(Stage::Ready, "serving; `holdfast status` shows the cluster");
         let spin = Spin::new(self.config.spin_us);
-        // The event loop is a spawned task, so that the runtime schedules it after the peer link
-        // tasks that have input for it.
+        // Run the event loop as a spawned task. The runtime then schedules the loop after the peer
+        // link tasks that deliver its input.
         let event_loop = tokio::spawn(event_loop::drive(
             Box::new(replica),
             (self.inbox, counters),
@@ -212,7 +215,8 @@ impl Startup {
 
 const LOADING: &str = "loading the state";
 
-/// The status text for the service manager once the log is open: what the node waits for next.
+/// The status text for the service manager once the log is open. The text describes what the node
+/// is waiting for.
 fn waiting_status(gate: &MembershipGate) -> &'static str {
     if gate.view().is_some() {
         LOADING

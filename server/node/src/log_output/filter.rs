@@ -8,8 +8,8 @@ use tracing_subscriber::EnvFilter;
 
 const VARIABLE: &str = "HOLDFAST_LOG";
 
-/// Each log target of release 0.1.2 and earlier, and the targets that now log its messages. A
-/// former target's submodules translate like the target itself.
+/// Maps each log target of release 0.1.2 and earlier to its current targets. A submodule of a
+/// former target is mapped like its parent.
 const FORMER_TARGETS: &[(&str, &[&str])] = &[
     ("server", &["server", "backup", "ctl", "node", "replica", "service", "state", "support"]),
     ("server::admin", &["node::admin"]),
@@ -37,8 +37,8 @@ fn parse(directives: &str) -> Result<EnvFilter, String> {
     builder.parse(translate(directives)).map_err(|error| format!("{VARIABLE}: {error}"))
 }
 
-/// Rewrites the filter directives that name a log target of an earlier release, and keeps all
-/// others.
+/// Replaces the log targets of earlier releases with the current ones in a list of filter
+/// directives. Other directives are kept.
 fn translate(directives: &str) -> String {
     let mut translated = Vec::new();
     for directive in directives.split(',') {
@@ -53,8 +53,9 @@ fn translate(directives: &str) -> String {
             None => translated.push((usize::MAX, directive.to_owned())),
         }
     }
-    // Of two directives for one target, the later one wins. So sort translated directives from
-    // least to most specific original target, and put untranslated directives last.
+    // If two directives name the same target, the later one wins. So sort the translated directives
+    // by their original target, with the most specific last. Untranslated directives go after all
+    // of them.
     translated.sort_by_key(|(specificity, _)| *specificity);
     translated.into_iter().map(|(_, directive)| directive).collect::<Vec<_>>().join(",")
 }

@@ -4,8 +4,8 @@ use std::os::fd::AsFd;
 
 use tracing::Level;
 
-/// Whether `JOURNAL_STREAM` names this file. A child process inherits the variable even if its
-/// stderr is redirected, so the device and inode must match.
+/// Whether `file` is the systemd journal. Its device and inode must match `JOURNAL_STREAM`, because
+/// a child process inherits that variable even if its stderr is redirected.
 pub(super) fn is_journal(file: impl AsFd) -> bool {
     let (Ok(stream), Ok(stat)) = (std::env::var("JOURNAL_STREAM"), rustix::fs::fstat(file)) else {
         return false;

@@ -54,8 +54,8 @@ fn documented_metrics_match_the_code() {
     assert_eq!(listed, table(), "HOLDFAST_REWRITE_GOLDEN=1 regenerates the list");
 }
 
-/// Prometheus conventions derive a metric's unit and type from its name, and a later rename breaks
-/// dashboards.
+/// Metric names must follow the Prometheus conventions for unit and type suffixes. Correcting a
+/// name later would break dashboards.
 #[test]
 fn metric_names_follow_prometheus_conventions() {
     for (at, metric) in METRICS.iter().enumerate() {

@@ -10,7 +10,7 @@ use super::Snapshot;
 
 /// One metric, with one sample per combination of label values.
 pub(crate) struct Metric {
-    /// The metric name, which ends with the unit.
+    /// The metric name, including any unit and `_total` suffix.
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
     /// The label names.
@@ -24,9 +24,9 @@ pub(crate) struct Metric {
 /// The Prometheus metric type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// Only increases during the lifetime of the process.
+    /// A value that only increases during the lifetime of the process.
     Counter,
-    /// Can increase and decrease.
+    /// A value that can increase and decrease.
     Gauge,
     /// Counts observations in buckets.
     Histogram,

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 /// not logged.
 const LOG_AFTER: Duration = Duration::from_secs(5);
 
-/// The peers for which every dial has failed since their last link, or since this node began to
-/// dial them.
+/// The peers that are currently unreachable. An outage begins with a failed dial and ends when a
+/// link is established.
 #[derive(Debug, Default)]
 pub(super) struct Outages(BTreeMap<NodeId, Outage>);
 
@@ -22,8 +22,8 @@ struct Outage {
 }
 
 impl Outages {
-    /// Records a failed dial that started at `began`. Returns the duration of the outage the first
-    /// time it reaches `LOG_AFTER`, so that the caller logs it once.
+    /// Records a failed dial that started at `began`. Returns the duration of the outage if the
+    /// caller should log it. That happens once per outage, after `LOG_AFTER`.
     pub(super) fn failed(&mut self, peer: NodeId, began: Instant) -> Option<Duration> {
         let outage = self.0.entry(peer).or_insert(Outage { since: began, is_logged: false });
         let duration = outage.since.elapsed();

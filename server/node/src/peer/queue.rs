@@ -26,8 +26,7 @@ impl PeerQueue {
     /// Makes `link` the current link, and drops the messages of any older link.
     pub fn open(&self, link: Link) {
         *self.lanes.lock() = Lanes { link: Some(link), ..Lanes::default() };
-        // Wake the task that writes to an older link, so that the task notices that its link was
-        // replaced.
+        // Wake the writer task of any older link, so that it notices the replacement and exits.
         self.ready.notify_waiters();
         self.ready.notify_one();
     }
@@ -100,7 +99,7 @@ impl PeerQueues {
     }
 }
 
-/// The link is no longer the current link to its peer.
+/// An error: the link was closed, or a newer link to the same peer has replaced it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replaced;
 

@@ -149,8 +149,8 @@ mod tests {
         SocketAddr::from(([10, 0, 0, last], 7410))
     }
 
-    /// A resolver whose first lookup takes `first`, and later lookups `later`. Each returns a new
-    /// address.
+    /// Creates a fake resolver and a counter of its lookups. The first lookup takes `first`, and
+    /// each further one takes `later`. Every lookup returns a new address.
     fn resolver(first: Duration, later: Duration) -> (Arc<Resolver>, Arc<AtomicU64>) {
         let lookups = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&lookups);

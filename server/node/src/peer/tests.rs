@@ -22,7 +22,8 @@ async fn listen() -> (TcpListener, String) {
     (listener, address)
 }
 
-/// The links of node `id` in a cluster of nodes 1 and 2, with node 2 configured at `address`.
+/// Creates the peer links of node `id` in a cluster of nodes 1 and 2. Node 2 is configured at
+/// `address`.
 fn links(id: u64, address: &str) -> Arc<Links> {
     let listed = [(NodeId(2), address.to_owned())].into();
     let local = LocalNode { me: member(id), address: String::new(), listed, joins: false };
@@ -42,8 +43,8 @@ async fn inputs(links: &Links) -> Vec<Input> {
     inputs
 }
 
-/// Regression test: all nodes of a cluster had moved, and the member list still had their old
-/// addresses, now used by other hosts.
+/// Regression test: all nodes of a cluster had moved. The member list still had their old
+/// addresses, which other hosts were now using.
 #[tokio::test]
 async fn moved_peer_is_linked_at_its_configured_address_and_receives_messages() {
     let ((old, old_address), (new, address)) = (listen().await, listen().await);

@@ -17,16 +17,16 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::queue::{PeerQueue, Replaced};
 
-/// Delay between connection attempts to the successive addresses of one host name, some of which
-/// may be dead.
+/// If a host name has several addresses, each connection attempt starts this long after the
+/// previous one. A dead address then delays the connection only briefly.
 const HEAD_START: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 256 << 10;
-// The decoder does not copy payloads larger than `COPIED_BYTES_MAX`. Such a payload keeps its whole
-// read buffer alive, so it must be a large fraction of that buffer. A buffer that grew to hold a
-// long frame may be twice as large.
+// The decoder does not copy a payload larger than `COPIED_BYTES_MAX`, so such a payload keeps its
+// whole read buffer alive. To limit the wasted memory, the payload must fill at least half of a
+// normal read buffer. A buffer that grew to hold a long message may be twice as large.
 const _: () = assert!(2 * COPIED_BYTES_MAX >= READ_BYTES);
-/// Maximum number of buffers in one vectored write. Together with `WRITE_BYTES_TARGET`, it keeps
-/// writes short, so that heartbeats can overtake queued bulk data.
+/// Maximum number of buffers in one vectored write. This limit and `WRITE_BYTES_TARGET` keep each
+/// write short, so that heartbeats can overtake queued bulk data.
 const WRITE_PARTS_MAX: usize = 64;
 const WRITE_BYTES_TARGET: usize = 256 << 10;
 
@@ -78,7 +78,8 @@ pub(super) async fn read(
     if read.map_err(|_| LinkError::Silent)?? == 0 { Err(LinkError::Closed) } else { Ok(()) }
 }
 
-/// Delivers a link's messages to the replica, one batch per read, until the link fails.
+/// Reads messages from a peer link and delivers them to the replica, until the link fails. The
+/// messages of one socket read are delivered together.
 pub(super) async fn receive(
     mut reader: impl AsyncRead + Unpin,
     connection: &mut Connection,
@@ -94,7 +95,8 @@ pub(super) async fn receive(
     }
 }
 
-/// Writes a link's queued messages and keep-alives, until the link fails or is replaced.
+/// Sends the queued messages of a peer link, and keep-alives while the link is idle. Returns when
+/// the link fails or is replaced.
 pub(super) async fn send(
     mut writer: impl AsyncWrite + Unpin,
     (queue, link): (&PeerQueue, Link),

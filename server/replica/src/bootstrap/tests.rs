@@ -168,8 +168,8 @@ fn configured_address_is_a_fallback_for_the_membership_address() {
     assert_eq!(b.address(NodeId(2)), Some("n2:1"));
 }
 
-/// Regression: a new node with an empty log knew only the initial members, and its leader had a
-/// larger ID, so neither dialed the other and the node never caught up.
+/// Regression: a new node with an empty log knew only the initial members, so it did not dial its
+/// leader. The leader had a larger ID and did not dial either, so the node never caught up.
 #[test]
 fn new_member_dials_members_that_are_not_in_its_log_yet() {
     let [mut a, b, _] = cluster();
@@ -182,8 +182,8 @@ fn new_member_dials_members_that_are_not_in_its_log_yet() {
     let Ok(HelloOutcome::Found(record)) = hear(&mut four, &a) else {
         panic!("the node should be admitted")
     };
-    // While the new node persists its membership record, two nodes dial it: a member that has not
-    // seen the admission, and a member of another cluster.
+    // Two nodes connect while the new node is persisting its membership record. One is a member
+    // that has not seen the admission, and the other belongs to another cluster.
     let mut foreign = MembershipGate::new(local(member(7), [7], false), None);
     foreign.become_member(&foreign.bootstrap_alone().unwrap());
     for other in [b, foreign] {
@@ -213,9 +213,11 @@ fn removed_node_is_rejected_only_by_peers_that_know_of_the_removal() {
     assert_eq!(hear(&mut b, &c), Ok(HelloOutcome::Linked));
 }
 
-/// Regression: members stayed disconnected when neither side dialed. For example, node 3
-/// restarted after nodes 4 and 5 had replaced 1 and 2; two removed nodes were linked only to
-/// each other; or a new node 1 restarted before it had received any entries.
+/// Regression: members stayed disconnected because neither side dialed. Examples:
+///
+/// - Node 3 restarted after nodes 4 and 5 had replaced nodes 1 and 2.
+/// - Two removed nodes were linked only to each other.
+/// - A new node 1 restarted before it had received any entries.
 #[test]
 fn member_without_a_leader_dials_all_known_nodes() {
     let [mut a, _, c] = cluster();

@@ -1,8 +1,8 @@
 //! Rate limit for checkpoints that are not urgent.
 //!
-//! Streaming is slow enough not to delay requests, but finishes before the next checkpoint is due.
-//! It also finishes within seconds, because data that changes during a checkpoint is held in memory
-//! twice.
+//! A checkpoint is written slowly enough not to delay requests, but finishes before the next one is
+//! due. It also finishes within seconds, because data that changes during a checkpoint is held in
+//! memory twice.
 
 use raft::Micros;
 
@@ -12,8 +12,8 @@ const STREAMING_US_MAX: u64 = 4_000_000;
 /// The minimum rate, 16 MB/s, so that small checkpoints finish sooner.
 const BYTES_PER_US_MIN: u64 = 16;
 
-/// Throttles a checkpoint: the bytes that it may have streamed grow with elapsed time and with log
-/// growth.
+/// Throttles the writing of a checkpoint. The byte allowance grows as time passes and as the log
+/// grows.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RateLimiter {
     bytes: u64,

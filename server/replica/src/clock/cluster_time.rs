@@ -1,12 +1,13 @@
-//! The cluster time: the timestamp that entries carry. Keys with a TTL, tokens and lock delays
-//! expire by it.
+//! The cluster time: the timestamp that entries carry. It determines when keys with a TTL, tokens
+//! and lock delays expire.
 //!
 //! The cluster time is the leader's wall clock, except that it never goes back and never stops. If
 //! the newest entry's timestamp is ahead of the leader's wall clock, the leader advances from that
 //! timestamp with its monotonic clock.
 //!
-//! Invariant: a leader adds only the time that has passed during its own leadership. Time that a
-//! node measured earlier (its uptime, or drift accumulated as a follower) never enters an entry.
+//! Invariant: a leader adds only the time that has passed during its own leadership. An entry never
+//! includes time that the node measured earlier, such as its uptime or its clock drift as a
+//! follower.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use raft::Micros;
 use state::mutant::{self, Mutant};
 
-/// A node logs a warning when the cluster time is further ahead of its wall clock than this.
+/// A node logs a warning when the cluster time is more than this far ahead of the node's wall
+/// clock.
 const AHEAD_MS: u64 = 10_000;
 
 #[derive(Default)]
@@ -39,13 +41,13 @@ impl ClusterTime {
         ClusterTime { applied_ms: time_ms, base_ms: time_ms, ..ClusterTime::default() }
     }
 
-    /// Records the timestamp of an applied entry or an installed snapshot. The copy of the time in
-    /// the in-memory state is not used, because a bit flip in a leader's memory would then spread
-    /// to all members.
+    /// Records the timestamp of an applied entry or an installed snapshot. The timestamp is tracked
+    /// here instead of being read from the state machine. Otherwise a bit flip in the leader's
+    /// state would spread to all members.
     pub(crate) fn observe(&mut self, now: Micros, entry_ms: u64) {
         self.applied_ms = self.applied_ms.max(entry_ms);
-        // A leader does not reset its estimate to its own entries' timestamps, because the cluster
-        // time would then fall behind by the commit latency each time.
+        // A leader keeps its own estimate unless the entry is ahead of it. Resetting the estimate
+        // at every applied entry would set the cluster time back by the commit latency each time.
         if !self.is_leading || entry_ms > self.estimate_ms(now) {
             (self.base_ms, self.base_at) = (self.applied_ms, Some(now));
         }
@@ -97,8 +99,8 @@ mod tests {
         Micros(seconds * 1_000_000)
     }
 
-    /// Regression: a leader whose clock was a day behind its predecessor's stopped the cluster time
-    /// for a day.
+    /// Regression: a new leader's clock was a day behind the previous leader's clock, so the
+    /// cluster time stopped for a day.
     #[test]
     fn time_advances_after_a_leader_with_a_fast_clock() {
         let mut time = ClusterTime::default();
@@ -124,8 +126,8 @@ mod tests {
         assert_eq!(time.at(at(3_602), 53_000), 53_000);
     }
 
-    /// Regression: a follower whose monotonic clock ran fast added the accumulated drift to the
-    /// cluster time when it was elected.
+    /// Regression: a follower's monotonic clock ran fast. When the follower was elected, it added
+    /// the accumulated drift to the cluster time.
     #[test]
     fn new_leader_continues_from_the_last_entry() {
         let mut time = ClusterTime::default();

@@ -7,10 +7,12 @@ use raft::Micros;
 
 /// An idle scan is remembered for at least this long, and at most twice this long.
 const PERIOD_US: u64 = 60_000_000;
-/// How long a new leader waits to hear of scans that started before its election.
+/// A new leader delays compaction for this long. Scans that began before its election need this
+/// time to report their revisions.
 const NEXT_PAGE_US: u64 = 5_000_000;
 
-/// The oldest revisions that were read recently.
+/// Tracks the oldest revision that paginated scans have read recently, so that compaction can
+/// retain it.
 #[derive(Debug, Default)]
 pub(crate) struct RevisionPins {
     /// The oldest revision read in the current period of `PERIOD_US`.
@@ -37,12 +39,14 @@ impl RevisionPins {
         self.unreported.take()
     }
 
-    /// Records that this node is not the leader, and so is not told of other nodes' scans.
+    /// Records that this node is not the leader. Only the leader receives reports of the scans on
+    /// other nodes.
     pub(crate) fn set_not_leading(&mut self, now: Micros) {
         self.leads_since = now;
     }
 
-    /// Whether this node has led for long enough to have heard of every active scan.
+    /// Whether this node has been the leader for long enough that every active scan has reported
+    /// its revision.
     pub(crate) fn are_known(&self, now: Micros) -> bool {
         now.0 >= self.leads_since.0 + NEXT_PAGE_US
     }

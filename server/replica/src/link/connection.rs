@@ -11,7 +11,8 @@ use crate::peer_message::{
     keep_alive,
 };
 
-/// Timeout for setting up the transport, and then again for receiving the peer's hello.
+/// Timeout for each of the two setup stages of a peer connection: opening the transport, and
+/// receiving the peer's hello message.
 pub const HANDSHAKE_TIMEOUT_US: u64 = 5_000_000;
 const KEEP_ALIVE_US: u64 = KEEP_ALIVE_AFTER.as_secs() * 1_000_000;
 
@@ -61,8 +62,9 @@ impl Connection {
         self.linked.as_ref().map(|linked| (linked.peer, linked.link))
     }
 
-    /// When the driver must close the connection with [`LinkError::Silent`]. Only bytes on an
-    /// established link postpone the deadline, so a slow hello cannot hold a connection open.
+    /// The time at which the driver must close the connection with [`LinkError::Silent`]. Received
+    /// bytes postpone the deadline only after the handshake, so a slow handshake cannot keep a
+    /// connection open.
     pub fn deadline(&self) -> Micros {
         self.deadline
     }
@@ -74,8 +76,8 @@ impl Connection {
 
     /// Decodes the buffered messages of an established link into `inputs`.
     ///
-    /// While a large frame arrives slowly, periodic [`Input::PeerPart`] notifications show the
-    /// replica that the peer is alive.
+    /// If a large message is still incomplete, periodically adds an [`Input::PeerPart`] instead.
+    /// That input tells the replica that the peer is alive.
     pub fn receive(&mut self, now: Micros, inputs: &mut Vec<Input>) -> Result<(), LinkError> {
         let linked = self.linked.as_mut().expect("the link is established");
         let (from, link, count) = (linked.peer, linked.link, inputs.len());
@@ -126,8 +128,8 @@ impl Connection {
     }
 }
 
-/// The keep-alive timer of a link's sending side. Followers send each other no other messages, so
-/// their links would otherwise time out.
+/// The keep-alive timer for the sending side of a link. Without keep-alives, a link between two
+/// followers would time out, because followers rarely exchange messages.
 #[derive(Debug)]
 pub struct KeepAlive {
     sent_at: Micros,

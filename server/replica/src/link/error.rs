@@ -18,7 +18,8 @@ pub enum LinkError {
     /// The peer sent an invalid frame, or supports no common protocol version.
     #[error(transparent)]
     Frame(#[from] PeerFrameError),
-    /// This node rejected the peer's hello, or learned from the hello that this node must not run.
+    /// The membership check of the handshake failed. Either this node rejects the peer, or this
+    /// node was itself removed or replaced and must exit.
     #[error(transparent)]
     Refusal(#[from] Refusal),
     /// The peer rejected this node's hello, for the given reason.
@@ -41,7 +42,7 @@ pub enum LinkError {
     WrongCertificate {
         /// The ID that the peer claims.
         peer: NodeId,
-        /// The hosts that belong to the claimed ID.
+        /// The host names or IP addresses that are known for the peer's claimed ID.
         hosts: Vec<String>,
     },
     /// The link is no longer the current link to its peer.
@@ -50,8 +51,8 @@ pub enum LinkError {
     /// At least one of the two nodes is not a member yet.
     #[error("this node or the peer is not a member yet")]
     NotMember,
-    /// The peer's hello made this node a member. This node can link to peers once the membership
-    /// record is durable.
+    /// The handshake has made this node a member. The node can establish links only after its
+    /// membership record is durable.
     #[error("this node or the peer is not a member yet")]
     Admitted(LocalMembership),
 }

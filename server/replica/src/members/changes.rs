@@ -6,8 +6,8 @@ use raft::{Membership, NodeId, Quorums, VOTERS_MAX, Voters};
 
 use crate::membership::{KnownNodes, MemberInfo, MemberTable};
 
-/// Returns the membership after `change`, `None` if the change is already in effect, or the reason
-/// why it is invalid.
+/// Returns the membership that results from `change`, or `None` if the change is already in effect.
+/// If the change is invalid, returns the reason as an error.
 pub(super) fn next_membership(
     current: &Membership,
     table: &MemberTable,
@@ -74,7 +74,8 @@ fn promote(
     Ok(Some(Membership { context, ..current.clone() }))
 }
 
-/// Checks that another voter fits, counting the learners that are already due for promotion.
+/// Checks that the cluster can take another voter without exceeding `VOTERS_MAX`. Learners that
+/// await promotion count as voters.
 fn check_voter_limit(current: &Membership, table: &MemberTable) -> Result<(), String> {
     if current.voters.ids.len() + joining(current, table).count() < VOTERS_MAX {
         return Ok(());
@@ -134,8 +135,8 @@ fn with_quorum(current: &Membership, election: usize) -> Result<Option<Membershi
     Ok((voters != current.voters).then(|| Membership { voters, ..current.clone() }))
 }
 
-/// The nodes that are waiting to join, except those that have already been added but have not
-/// learned of it yet.
+/// The nodes that are waiting to join. A node that has already been added is omitted, even if it
+/// still asks to join.
 pub(super) fn waiting<'a>(
     table: &'a MemberTable,
     nodes: &'a KnownNodes,

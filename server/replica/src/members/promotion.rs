@@ -10,8 +10,9 @@ use crate::context::Context;
 use crate::input::Outbox;
 use crate::membership::MemberTable;
 
-/// A learner has caught up after this many consecutive rounds that each took at most an election
-/// timeout. A round replicates what was committed at its start (Raft thesis, section 4.2.1).
+/// The number of consecutive catch-up rounds that a learner must complete before it is promoted. In
+/// each round, the learner has one election timeout to reach the commit index from the start of the
+/// round (Raft thesis, section 4.2.1).
 const QUICK_ROUNDS: u32 = 5;
 
 /// The catch-up progress of a learner that is to be promoted.
@@ -61,9 +62,9 @@ impl Promoter {
         let round = round.or_else(|| next_learner(&joining, self.catching_up).map(fresh));
         self.catching_up = round;
         let Some(CatchUp { node, target, quick_rounds, .. }) = round else { return };
-        // A learner that is still recovering must first receive the barrier entry that ends its
-        // recovery. If it were a voter and committing the barrier needed its acknowledgement, it
-        // would never recover.
+        // Do not promote a learner that is still recovering. Its recovery ends only when a special
+        // barrier entry is committed. If that commit needed the recovering node's own
+        // acknowledgement, the node would never recover.
         let checks_recovery = !mutant::is(Mutant::DoubtfulPromoted);
         let peer =
             cx.raft.peers().find(|peer| peer.id == node && !(checks_recovery && peer.is_in_doubt));
@@ -76,8 +77,9 @@ impl Promoter {
         }
         let info = table.get(node).expect("a joining learner is in the member table");
         let next = with_voter(membership, &table, info.clone());
-        // With a commit quorum below a majority, a leader may run with fewer voters than the new
-        // membership needs. The promotion would then stop all commits, so it waits.
+        // Postpone the promotion if too few voters are reachable for the new quorum, because it
+        // would stop all commits. This can happen when the current commit quorum is smaller than a
+        // majority.
         if let Err(why) = check_reachable(cx, &next, node) {
             tracing::debug!(%node, why, "promotion postponed");
             self.catching_up = None;
@@ -91,8 +93,8 @@ impl Promoter {
     }
 }
 
-/// Picks the next learner after `last`, round-robin, so that a learner that is slow or out of disk
-/// space does not block the others.
+/// Picks the next learner after `last`, round-robin. A learner that is slow or out of disk space
+/// therefore does not block the promotion of the others.
 fn next_learner(joining: &[NodeId], last: Option<CatchUp>) -> Option<NodeId> {
     let last = last.map_or(NodeId(0), |round| round.node);
     joining.iter().find(|node| **node > last).or(joining.first()).copied()

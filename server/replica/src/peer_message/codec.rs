@@ -14,7 +14,7 @@ use crate::log_store::{kind_code, kind_of};
 use crate::membership::{ADDRESS_BYTES_MAX, ClusterView, InitialMembership, Member, MemberTable};
 
 use bytes::Buf;
-/// Maximum number of batches in a frame. A correct peer never sends more.
+/// Maximum number of entry batches in one peer message. A correct peer never sends more.
 const BATCHES_COUNT_MAX: usize = 65_536;
 
 /// The kind byte in a frame header.
@@ -455,7 +455,8 @@ fn decode_append(frame: &Bytes) -> Result<PeerMessage, Malformed> {
     Ok(PeerMessage::Raft(Message::Append { term, prev, commit, batches }))
 }
 
-/// Decodes the batches that end `frame`. `reader` is positioned at their start.
+/// Decodes the entry batches at the end of a message. `frame` is the message body, and `reader` is
+/// positioned at the batch count.
 fn decode_batches(frame: &Bytes, mut reader: Reader<'_>) -> Result<Vec<Batch>, Malformed> {
     const WHAT: &str = "entries";
     let count = reader.u32(WHAT)? as usize;

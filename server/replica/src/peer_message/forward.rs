@@ -19,7 +19,8 @@ const ALIVE: u8 = 1;
 const REFUSED: u8 = 2;
 const MEMBERS: u8 = 3;
 
-/// Whether a command adds data. Such commands are rejected first when the disk fills up.
+/// Whether a command needs additional disk space. When the disk fills up, commands that need space
+/// are rejected first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SpaceNeed {
     /// The command stores data.
@@ -91,7 +92,8 @@ impl Forward {
         if let Forward::Command { command, .. } = self { command.len() } else { 0 }
     }
 
-    /// Appends the request to `body`, and its command, uncopied, to `tail`.
+    /// Encodes the request into `body`. If the request contains a command, the command's buffer is
+    /// appended to `tail` without being copied.
     pub(super) fn encode_into(&self, body: &mut Vec<u8>, tail: &mut Vec<Bytes>) {
         match self {
             Forward::Command { room, wait_ms, command } => {

@@ -1,9 +1,16 @@
 //! The frames of the peer protocol, and version negotiation.
 //!
-//! A frame has a 16-byte header and a body. The header holds the body length (u32), a CRC-32 of the
-//! rest of the header and the body (u32), the kind (u8), the version (u8), in a hello the sender's
-//! version range (two u8), and zero padding. Entry payloads are never copied: a frame is a list of
-//! shared buffers that one vectored write sends.
+//! A frame has a 16-byte header and a body. The header contains, in order:
+//!
+//! - the body length (u32)
+//! - a CRC-32 of the rest of the header and the body (u32)
+//! - the frame kind (u8)
+//! - the protocol version (u8)
+//! - the sender's oldest and newest version (two u8) in a hello, otherwise zeros
+//! - zero padding
+//!
+//! Encoding never copies entry payloads: a frame is a list of shared buffers, sent with a vectored
+//! write.
 //!
 //! A keep-alive is a frame without a body, which [`decode`] skips. A node sends one after
 //! [`KEEP_ALIVE_AFTER`] without other traffic, so a link that stays silent for longer is dead.
@@ -23,10 +30,10 @@ use super::PeerMessage;
 use super::codec::{FrameKind, decode_body, encode_body};
 use super::fields::put_string;
 
-/// The protocol version that this release writes in frames.
+/// The peer protocol version that this release sends.
 pub const PEER_VERSION: u8 = Versions::SUPPORTED.newest;
-/// The version in the header of hello and refusal frames. It never changes, so that any later
-/// release can decode them.
+/// The protocol version in the header of the handshake messages `Hello` and `Refused`. It never
+/// changes, so that any later release can decode these messages.
 const GREETING_VERSION: u8 = 5;
 /// Maximum size of a frame body before the handshake completes.
 pub const HELLO_BYTES_MAX: usize = 32 << 10;
@@ -36,7 +43,8 @@ pub const BODY_BYTES_MAX: usize = 20 << 20;
 pub const KEEP_ALIVE_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) const HEADER_BYTES: usize = 16;
-/// Frames up to this size are copied out of the receive buffer.
+/// The decoder copies a frame of up to this size out of the receive buffer. A small message
+/// therefore does not keep the whole buffer in memory.
 pub const COPIED_BYTES_MAX: usize = 128 << 10;
 
 /// An inclusive range of peer protocol versions.
@@ -52,7 +60,8 @@ impl Versions {
     /// The versions that this build supports.
     pub const SUPPORTED: Versions = Versions { oldest: 5, newest: 5 };
 
-    /// The newest version that both ranges contain, which a link then uses.
+    /// Returns the newest protocol version that is in both ranges, or `None` if they do not
+    /// overlap. Two peers use this version on their link.
     pub fn common(self, others: Versions) -> Option<u8> {
         let newest = self.newest.min(others.newest);
         (newest >= self.oldest.max(others.oldest)).then_some(newest)
@@ -116,8 +125,9 @@ pub fn encode(message: &PeerMessage) -> Parts {
     encode_frame(kind as u8, &body, tail)
 }
 
-/// Encodes the refusal for a peer that supports only the versions `theirs`. Releases older than
-/// `GREETING_VERSION` can decode it too.
+/// Encodes a message that rejects a peer because it has no protocol version in common with this
+/// node. `theirs` is the peer's version range. A peer older than `GREETING_VERSION` can decode the
+/// message too.
 pub fn encode_refusal(theirs: Versions) -> Parts {
     let ours = Versions::SUPPORTED;
     let reason = format!(
@@ -140,7 +150,8 @@ pub(crate) fn encode_frame(kind: u8, body: &[u8], tail: Vec<Bytes>) -> Parts {
     encode_frame_as([kind, version_of(kind), versions[0], versions[1]], body, tail)
 }
 
-/// The version that frames of this kind carry on a link of [`PEER_VERSION`].
+/// Returns the protocol version to write in the header of a frame of this `kind`. Handshake frames
+/// always use `GREETING_VERSION`. All other frames use [`PEER_VERSION`].
 fn version_of(kind: u8) -> u8 {
     let is_greeting = kind == FrameKind::Hello as u8 || kind == FrameKind::Refused as u8;
     if is_greeting { GREETING_VERSION } else { PEER_VERSION }

@@ -152,7 +152,8 @@ fn truncated_bodies_with_valid_checksums_are_rejected() {
             let crc = crc32fast::hash(&cut[8..]);
             cut[4..8].copy_from_slice(&crc.to_le_bytes());
             let decoded = decode(&mut cut, BODY_BYTES_MAX);
-            // Messages that end with an unsized byte string stay valid when truncated.
+            // Some messages end with a byte string that has no length prefix. They are still valid
+            // after truncation.
             let is_open = matches!(
                 message,
                 PeerMessage::SnapshotChunk { .. }
@@ -176,8 +177,8 @@ fn keep_alives_are_sixteen_bytes_and_are_skipped() {
     assert!(wire.is_empty());
 }
 
-/// Regression: each entry that a follower retained kept its 256 KiB receive buffer alive. One
-/// client's puts used gigabytes, and zeroing that memory took half of the CPU.
+/// Regression: a follower retained entries, and each entry kept its 256 KiB receive buffer alive.
+/// One client's writes used gigabytes of memory, and zeroing that memory took half of the CPU.
 #[test]
 fn small_message_does_not_retain_the_receive_buffer() {
     let message = |bytes| PeerMessage::SnapshotChunk {

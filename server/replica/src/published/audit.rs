@@ -11,8 +11,8 @@ impl AuthenticationAudit {
         AuthenticationAudit { is_required }
     }
 
-    /// Records whether authentication is required. A change is logged only if `revision` is given,
-    /// which it is not during a log replay.
+    /// Records whether authentication is required, and logs a change. During a log replay, the
+    /// caller passes `None` as `revision`, and nothing is logged.
     pub(crate) fn update(&mut self, is_required: bool, revision: Option<u64>) {
         let has_changed = std::mem::replace(&mut self.is_required, is_required) != is_required;
         let Some(revision) = revision.filter(|_| has_changed) else { return };

@@ -1,7 +1,8 @@
-//! Repairs corrupt entries of the local log from peers, and serves such requests for peers.
+//! Repairs corrupt entries of the local log from peers, and serves the same requests for peers.
 //!
-//! One run of entries of a single term is requested at a time, from each peer in turn. Index and
-//! term identify an entry permanently, so neither the nodes' roles nor the commit index matter.
+//! Each request covers a run of consecutive entries with the same term. One run is requested at a
+//! time, and peers are tried round-robin. Index and term identify an entry permanently, so neither
+//! the nodes' roles nor the commit index matter.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use crate::log_store::batches_of;
 use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
 
-/// Delay before the next peer is asked, after a peer did not have the entries.
+/// Delay before asking the next peer, after one peer has responded that it lacks the entries.
 const RETRY_US: u64 = 100_000;
 
 /// Maximum bytes of entries in one response, unless a single entry is larger.
@@ -24,8 +25,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of concurrent disk reads that serve peers' repair requests.
 const PEER_READS_MAX: usize = 4;
 
-/// Set in the IDs of disk reads that serve peers, to distinguish them from the Raft core's reads,
-/// whose IDs count from 1.
+/// A flag in the ID of a disk read that serves a peer. It keeps these IDs apart from the Raft
+/// core's read IDs, which count up from 1.
 const PEER_READ_ID_BIT: u64 = 1 << 63;
 
 /// A run of entries of one term: the term, and the first and last index.
@@ -41,7 +42,8 @@ struct Request {
     until: Micros,
 }
 
-/// The entry requests that this node has sent, and those that it is serving.
+/// The state of log repair: this node's requests for copies of its corrupt entries, and its disk
+/// reads for peers.
 #[derive(Debug, Default)]
 pub(crate) struct LogRepair {
     request: Option<Request>,
@@ -52,8 +54,8 @@ pub(crate) struct LogRepair {
 }
 
 impl LogRepair {
-    /// Requests the first run of corrupt entries in `faulty` from a peer. Moves on to the next peer
-    /// if the previous one timed out.
+    /// Requests the first range of corrupt entries in `faulty` from a peer. If the previous request
+    /// timed out, asks the next peer.
     pub(crate) fn tick(
         &mut self,
         faulty: &[Run],
@@ -83,7 +85,8 @@ impl LogRepair {
         Some((id, peer, link))
     }
 
-    /// Records a peer's response. A response to the current request allows the next request.
+    /// Records a peer's response to a request for entries. If it answers the most recent request,
+    /// schedules the next request.
     pub(crate) fn answered(&mut self, from: NodeId, id: u64, batches: &[Batch]) {
         self.outstanding.answered(from, id);
 
@@ -102,7 +105,8 @@ impl LogRepair {
         };
     }
 
-    /// Serves a peer's request for entries. Responds immediately if there are none to read.
+    /// Serves a peer's request for log entries by starting a disk read. Sends an empty response
+    /// instead if this node lacks the entries or is busy with other peers' requests.
     pub(crate) fn serve<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,

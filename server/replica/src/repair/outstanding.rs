@@ -15,12 +15,14 @@ pub(crate) const RESPONSE_TIMEOUT_US: u64 = 1_000_000;
 /// The requests that peers have not answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct Outstanding {
-    /// Maps (peer, request ID) to the link and the time at which the response is overdue.
+    /// The unanswered requests, by peer and request ID. Each value is the link that carried the
+    /// request, and the deadline for the response.
     requests: BTreeMap<(NodeId, u64), (Link, Micros)>,
 }
 
 impl Outstanding {
-    /// Whether request `id` may be sent to the peer over this link.
+    /// Whether request `id` may be sent to the peer over this link. Returns `false` if the same
+    /// request is already outstanding on the link, or if any response on the link is overdue.
     pub(crate) fn is_free(&self, (peer, link): (NodeId, Link), id: u64, now: Micros) -> bool {
         let mut outstanding = self.requests.range((peer, 0)..=(peer, u64::MAX));
         let is_blocked = outstanding.any(|((_, sent_id), (sent_on, overdue_at))| {

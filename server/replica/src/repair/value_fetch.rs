@@ -1,12 +1,13 @@
 //! Fetches locally unreadable values from peers.
 //!
-//! A value is requested by its key and the revision that wrote it, so a peer returns that exact
-//! value or none, whatever it has applied since. If a peer is slow, others are asked too and the
-//! first response wins. The read fails when no peer is left or a client has waited too long.
+//! A request names the key and the revision that wrote the value. A peer therefore returns either
+//! that exact value or nothing, even if it has applied later writes. If a peer is slow, others are
+//! asked too, and the first response wins. The read fails when no peer is left or a client has
+//! waited too long.
 //!
-//! A value that a log entry compares against, as in a compare-and-set, is required for progress.
-//! Its read fails only after every other member has refused; until then, this node waits for
-//! lagging and disconnected members.
+//! Some log entries compare against a stored value, as a compare-and-set does, and cannot be
+//! applied without it. The read of such a value fails only after every other member has refused.
+//! Until then, this node waits for lagging and disconnected members.
 //!
 //! Invariants:
 //! - An accepted value has the length, checksum and revision that the local state records.
@@ -25,15 +26,15 @@ use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
 use crate::values::{Purpose, Read, is_wanted};
 
-/// How long a client read or an outgoing snapshot waits for peers to supply all of its locally
-/// unreadable values.
+/// Timeout for fetching all unreadable values of one disk read from peers. It applies to client
+/// reads and outgoing snapshots.
 const READ_TIMEOUT_US: u64 = 5_000_000;
 
 /// Retry delay when no peer could be asked for a value.
 const RETRY_US: u64 = 100_000;
 
-/// Maximum number of concurrent fetches from peers. Values that a log entry compares against are
-/// exempt, because applying cannot continue without them.
+/// Maximum number of concurrent value fetches from peers. The limit does not apply to a value that
+/// is needed to apply a log entry.
 const OPEN_MAX: usize = 64;
 
 /// A peer's response to a value request.
@@ -50,9 +51,10 @@ pub(crate) enum FetchReply {
 #[derive(Debug)]
 struct PeerFetch {
     read: Read,
-    /// Index, within the read, of the value being fetched.
+    /// The position in `read.wanted` of the value that is being fetched.
     at: usize,
-    /// The peers that have not been asked yet in this pass over the connected peers.
+    /// The connected peers that have not been asked for the value yet. The list is refilled when it
+    /// runs out.
     remaining: VecDeque<NodeId>,
     /// The peers that cannot supply the value.
     refused: BTreeSet<NodeId>,
@@ -61,7 +63,7 @@ struct PeerFetch {
     since: Micros,
 }
 
-/// What a fetch borrows from the replica.
+/// The parts of the replica that are needed to fetch values from peers.
 pub(crate) struct FetchContext<'a, O> {
     pub(crate) state: &'a State,
     /// All other members, connected or not.
@@ -74,20 +76,22 @@ pub(crate) struct FetchContext<'a, O> {
 /// The value fetches in progress.
 #[derive(Debug, Default)]
 pub(crate) struct ValueFetches {
-    /// The most recent request ID. A value keeps its ID across all peers that are asked.
+    /// The most recently assigned request ID. All requests for one value use the same ID, even if
+    /// they go to different peers.
     last_id: u64,
     open: BTreeMap<u64, PeerFetch>,
     outstanding: Outstanding,
-    /// The location of the last value fetched from a peer, so that repeated fetches of that value
-    /// are logged only once.
+    /// The disk location of the most recently fetched value. Used to log only one warning when the
+    /// same value is fetched repeatedly.
     last_logged: Option<Location>,
     /// Fetched values that should be rewritten locally.
     fetched: Vec<(ValueRequest, Bytes)>,
 }
 
 impl ValueFetches {
-    /// Starts fetching from peers the values that a disk read could not return. Returns the read if
-    /// no value is missing or no peer can be asked.
+    /// Starts fetching the unreadable values of a disk read from peers. Returns `None` if a fetch
+    /// has started. Returns the read unchanged if no value is missing, no peer can be asked, or too
+    /// many fetches are in progress.
     pub(crate) fn begin<O: Outbox>(
         &mut self,
         read: Read,
@@ -99,8 +103,9 @@ impl ValueFetches {
         self.fetch_from(0, read, cx.now, cx)
     }
 
-    /// Handles a peer's response to value request `id`, even a late one. Returns the disk read that
-    /// needed the value, if that read is complete or no peer is left to ask.
+    /// Handles a peer's response to value request `id`. A late response is accepted too. Returns
+    /// the original disk read once it is finished: either all values have arrived, or no peer is
+    /// left to ask.
     pub(crate) fn answered<O: Outbox>(
         &mut self,
         (from, id): (NodeId, u64),
@@ -135,7 +140,8 @@ impl ValueFetches {
         self.request_value(id, PeerFetch { read, at, remaining, refused, until, since }, cx)
     }
 
-    /// Asks the next peer for each overdue fetch. Returns the reads that fail.
+    /// Retries each overdue fetch with the next peer. Returns the disk reads that have failed
+    /// permanently.
     pub(crate) fn tick<O: Outbox>(&mut self, cx: &mut FetchContext<'_, O>) -> Vec<Read> {
         let due = self.open.extract_if(.., |_, fetch| fetch.until <= cx.now);
         let due: Vec<(u64, PeerFetch)> = due.collect();
@@ -148,14 +154,16 @@ impl ValueFetches {
         due.into_iter().filter_map(retry).collect()
     }
 
-    /// Returns the values fetched since the last call, for rewriting on the local disk. Values
-    /// fetched for an entry's comparison are omitted, because they are about to be overwritten.
+    /// Returns the values that peers have supplied since the last call, so that the caller can
+    /// rewrite them to the local disk. A value that was fetched to apply an entry is omitted,
+    /// because the entry is likely to overwrite it.
     pub(crate) fn take_fetched(&mut self) -> Vec<(ValueRequest, Bytes)> {
         std::mem::take(&mut self.fetched)
     }
 
-    /// The start time of the oldest fetch of a value that an entry compares against. Such a fetch
-    /// blocks applying entries.
+    /// Returns since when an unreadable value has blocked this node from applying entries, or
+    /// `None` if it is not blocked. An entry is blocked while a value that it compares against is
+    /// being fetched from peers.
     pub(crate) fn blocked_since(&self) -> Option<Micros> {
         let needed = self.open.values().filter(|fetch| fetch.read.purpose.is_needed());
         needed.map(|fetch| fetch.since).min()
@@ -166,7 +174,8 @@ impl ValueFetches {
         std::mem::take(&mut self.open).into_values().map(|fetch| fetch.read).collect()
     }
 
-    /// Requests from a peer the first unreadable value of `read` at or after position `at`.
+    /// Starts fetching the next unreadable value of `read`, searching from position `at`. Returns
+    /// the read if nothing more can or must be fetched.
     fn fetch_from<O: Outbox>(
         &mut self,
         at: usize,
@@ -203,8 +212,8 @@ impl ValueFetches {
             cx.peers.linked().iter().any(is_candidate)
         };
         let Some(revision) = revision.filter(|_| may_come) else {
-            // The value is lost. Only a repair can use the read's remaining values; any other read
-            // fails.
+            // The value cannot be fetched. A repair continues with its remaining values. Any other
+            // read needs all of its values, so it fails.
             let PeerFetch { read, at, .. } = fetch;
             return if is_repair { self.fetch_from(at + 1, read, cx.now, cx) } else { Some(read) };
         };
@@ -229,7 +238,8 @@ impl ValueFetches {
 /// Maximum number of versions of a key that are searched for a value.
 const VERSIONS_MAX: usize = 1_000;
 
-/// The revision that wrote the value, if it is among the key's recent versions.
+/// Finds the revision that wrote the requested value. Returns `None` if the value is not among the
+/// key's last `VERSIONS_MAX` versions.
 fn revision_of(state: &State, wanted: &ValueRequest) -> Option<u64> {
     let mut versions = state.versions(&wanted.key, 0).take(VERSIONS_MAX);
     let is_stored_there = |item: &ItemRef<'_>| item.value == ValueRef::At(wanted.location);
@@ -374,8 +384,8 @@ mod tests {
         assert!(fixture.answer(2, Some(value(1))).is_none(), "the fetch has ended");
     }
 
-    /// A key's new value could have the same length and checksum as its old one, and would be
-    /// mistaken for it.
+    /// An overwritten value must not be requested. A peer might return the key's new value, which
+    /// could have the same length and checksum.
     #[test]
     fn overwritten_value_is_not_requested() {
         let mut fixture = Fixture::new(&[2]);
@@ -454,8 +464,8 @@ mod tests {
         assert!(fixture.answer(3, None).is_some());
     }
 
-    /// Regression: one corrupt log write held two values, and the loss of the first on all nodes
-    /// prevented repair of the second.
+    /// Regression: one corrupt log write held two values. The first was lost on all nodes, which
+    /// prevented the repair of the second.
     #[test]
     fn lost_value_does_not_block_the_repair_of_others() {
         let mut fixture = Fixture::new(&[2]);

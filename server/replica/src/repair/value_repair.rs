@@ -12,7 +12,7 @@ use engine::disk::Disk;
 use engine::{Engine, Location, SpaceLevel, ValueBatch, ValueRequest};
 use state::State;
 
-/// Keys scanned per tick in search of values that are stored in a corrupt log file.
+/// Maximum number of keys examined per tick while searching for the values in a corrupt log file.
 const SCAN_KEYS_MAX: usize = 10_000;
 
 /// Maximum number of values in one disk read that checks a corrupt log file.
@@ -33,10 +33,11 @@ pub(crate) struct ValueRepair {
     /// The values being rewritten, by the engine's batch ID.
     rewrites: BTreeMap<u64, Rewrite>,
     locations: BTreeSet<Location>,
-    /// The log files (slots) that the scrubber has reported as corrupt since the current key scan
-    /// began.
+    /// The corrupt log files that wait for the next scan over all keys. The scrubber reported them
+    /// after the current scan began.
     corrupt_slots: BTreeSet<u32>,
-    /// The corrupt log files (slots) whose values the current key scan looks for.
+    /// The corrupt log files that the current scan covers. The scan examines every key to find the
+    /// values stored in these files.
     scanned_slots: BTreeSet<u32>,
     next_key: Vec<u8>,
     is_reading: bool,
@@ -71,7 +72,8 @@ impl ValueRepair {
         self.rewrites.contains_key(&id)
     }
 
-    /// Points the state to a rewritten value once its batch is durable.
+    /// Updates the location of a repaired value in the state. Called when the batch with the
+    /// rewritten value has become durable.
     pub(crate) fn placed<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -90,14 +92,15 @@ impl ValueRepair {
         self.corrupt_slots.insert(slot);
     }
 
-    /// Whether corrupt log files remain to be scanned for live values, and no read is in flight.
+    /// Whether the search for values in corrupt log files can take another step. Returns `false` if
+    /// there are no such files, or if the previous disk read is still in flight.
     pub(crate) fn is_scanning(&self) -> bool {
         let has_slots = !self.corrupt_slots.is_empty() || !self.scanned_slots.is_empty();
         has_slots && !self.is_reading
     }
 
-    /// Continues the scan over all keys, and returns the next live values to read from corrupt log
-    /// files.
+    /// Returns the next batch of live values that are stored in corrupt log files. Each call
+    /// continues a scan over all keys.
     pub(crate) fn next_values(&mut self, state: &State) -> Vec<ValueRequest> {
         let mut wanted = Vec::new();
         if self.scanned_slots.is_empty() {
@@ -127,8 +130,8 @@ impl ValueRepair {
         wanted
     }
 
-    /// Records that a read of values in a corrupt log file has completed. `lost` of them were
-    /// unreadable on every node.
+    /// Records that a batch of values in a corrupt log file has been checked. `lost` is the number
+    /// of values that no node could supply.
     pub(crate) fn read_completed(&mut self, lost: usize) {
         self.is_reading = false;
         if lost > 0 {

@@ -1,4 +1,5 @@
-//! Changes the state, by a committed entry or an installed snapshot, and notifies the components.
+//! Applies committed entries and installed snapshots to the state, and notifies the other
+//! components.
 
 use crate::notifier::Notifier;
 use std::sync::Arc;
@@ -25,8 +26,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
-    /// Applies committed entries until this event-loop turn's work budget is spent, an entry has no
-    /// log location yet, or a value that an entry compares against is still being read.
+    /// Applies queued committed entries. Stops early in three cases:
+    ///
+    /// - The work budget of this event-loop turn is spent.
+    /// - The next entry has no disk location yet.
+    /// - The next entry compares against a stored value that is still being read.
     pub(super) fn apply_committed(&mut self) -> Result<(), ReplicaError> {
         if !self.applier.has_committed() || self.self_check.is_quarantined() {
             return Ok(());
@@ -36,7 +40,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let mut state = state.write();
         while let Some(batch) = self.applier.next_batch() {
             for (index, payload) in batch.entries() {
-                // An earlier event-loop turn or a snapshot may have covered part of the batch.
+                // Skip entries that are already applied, either in an earlier event-loop turn or
+                // through a snapshot.
                 if index != self.applier.index().next() {
                     continue;
                 }
@@ -65,8 +70,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         Ok(())
     }
 
-    /// Applies the entry at `index`, or as much of it as the work budget allows, and replies to its
-    /// clients. Returns whether the entry was applied completely.
+    /// Applies the entry at `index` and replies to its clients. Returns `false` if the entry is not
+    /// completely applied yet, because it waits for the disk or the work budget is spent.
     fn apply_entry(
         &mut self,
         state: &mut State,
@@ -122,12 +127,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.clock.observe(state.time_ms());
             self.engine.forget_locations_upto(last.index.0);
             self.values.applied(last.index.0);
-            // The snapshot skips entries, so their outcomes are unknown here. Sessions can retry to
-            // learn them.
+            // This node never applies the entries that the snapshot covers, so it does not know
+            // their outcomes. A client with a session can retry to learn its outcome.
             self.forwarder.forget_outcomes();
             let skipped = self.waiters.skipped(last.index);
-            // An entry that the snapshot skipped may have granted a lock to a queued acquire, so
-            // those clients must retry too.
+            // Also fail the queued lock acquires, so that their clients retry. One of the skipped
+            // entries may have granted the lock.
             for reply_to in skipped.into_iter().chain(self.waiters.lost_queued()) {
                 self.out.answer(reply_to, Answer::Error(leadership_lost()));
             }

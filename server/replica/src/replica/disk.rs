@@ -117,7 +117,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.snapshots.offer_waiting(&mut context!(self), &mut self.checkpointer);
     }
 
-    /// Delivers a completed read of values, after fetching any unreadable ones from peers.
+    /// Handles a completed disk read of values. If some values are unreadable, tries to fetch them
+    /// from peers before delivering the results.
     fn handle_values(&mut self, id: u64, results: Vec<Result<Bytes, ReadError>>) {
         let Some(read) = self.values.ended(id, results) else { return };
         let is_whole = read.results.iter().all(Result::is_ok);
@@ -140,8 +141,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Purpose::Compare(location) => {
                 let value = results.pop().expect("each value to compare is read alone");
-                // In the last phase of a shutdown no peer can confirm that an unreadable value is
-                // lost, so leave the entry that compares it to the next start.
+                // Ignore a read error in the last phase of a shutdown, because peers can no longer
+                // be asked for the value. The entry that needs the value is applied after the next
+                // start.
                 if value.is_ok() || self.stop != Stop::Settling {
                     self.values.compare_arrived(location, value);
                 }

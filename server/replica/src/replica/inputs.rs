@@ -73,8 +73,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.raft.peer_lost(peer, link);
                 self.forwarder.fail_link(&mut context!(self), peer, link);
             }
-            // Ignore peers in the last phase of a shutdown, or a busy leader would keep this node's
-            // log from ever becoming idle.
+            // Ignore peer messages in the last phase of a shutdown. Otherwise a busy leader would
+            // keep appending to this node's log, and the shutdown would never finish.
             Input::Peer { .. } | Input::PeerPart { .. } if self.stop == Stop::Settling => {}
             Input::Peer { from, link, message } => self.handle_peer(from, link, message),
             Input::PeerPart { from, link } => self.raft.partial_message_received(from, link),
@@ -102,7 +102,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Returns the error with which a command of `bytes` bytes must be rejected, if any.
+    /// Decides whether to accept a command of `bytes` bytes. Returns the error for the client, or
+    /// `None` if the command is accepted.
     fn rejection(&mut self, bytes: usize, need: SpaceNeed, level: u16) -> Option<protocol::Error> {
         let check_level = || self.levels.rejection(&self.state, level, self.applier.is_replaying());
         self.proposer.rejection(&context!(self), bytes, need, check_level)

@@ -16,8 +16,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Executes the Raft core's output until there is none left, then serves reads.
     pub(super) fn handle_ready(&mut self) -> Result<(), ReplicaError> {
         if !self.applier.is_replaying() {
-            // First apply entries that waited for a value or a log location. The Raft core hands
-            // out no more committed entries until those are applied.
+            // First apply the committed entries that were waiting for a stored value or a disk
+            // location. The Raft core returns no more committed entries until those are applied.
             self.apply_committed()?;
         }
         loop {
@@ -125,7 +125,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 }
 
-/// The value of the log field `role`.
+/// The name of a Raft role, for the `role` field of log messages.
 fn role_name(role: RoleKind) -> &'static str {
     match role {
         RoleKind::Follower => "Follower",
@@ -135,7 +135,7 @@ fn role_name(role: RoleKind) -> &'static str {
     }
 }
 
-/// The value of the log field `cause`.
+/// The name of a leader's reason for stepping down, for the `cause` field of log messages.
 fn cause_name(cause: raft::StepDownCause) -> &'static str {
     match cause {
         raft::StepDownCause::DiskStalled => "DiskStalled",

@@ -42,13 +42,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.finish_drain();
         self.out.flush();
         self.engine.turn(now.0, &mut self.events)?;
-        // Replay the log after `Engine::turn` has submitted its I/O, so that the disk reads the
-        // next entries while these are applied.
+        // Replay the log only after `Engine::turn` has submitted its I/O. The disk then reads the
+        // next entries while the current ones are being applied.
         self.replay()
     }
 
-    /// Called when no input is pending. Returns the time until which the caller may wait for input
-    /// or disk completions, or `None` if an event-loop turn is due now.
+    /// Prepares the event loop to sleep; call it when no input is pending. Returns the latest time
+    /// at which the next iteration must run, or `None` if it is due now. New input or a disk
+    /// completion should end the sleep earlier.
     pub fn rest(&mut self, now: Micros) -> Option<Micros> {
         self.engine.poll();
         self.clock.set_idle();
@@ -78,8 +79,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.now = now;
         self.clock.begin_turn(now, wall_ms);
         self.applier.begin_turn();
-        // The inputs arrived before the clock was read, so the leader's lease at `now` may serve
-        // the reads among them.
+        // Update the Raft core's time for lease reads. All inputs arrived before `now`, so a lease
+        // that is valid at `now` covers every read among them.
         self.raft.set_now(now);
     }
 
@@ -114,7 +115,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let error = || not_leader(&self.raft, &self.peers);
         let no_leader = (!self.raft.hears_a_leader()).then_some(error);
         if self.notifier.check_leader(self.now, no_leader, &mut self.out) {
-            // A queued acquire may be granted without this isolated node learning of it.
+            // Fail the queued lock acquires too. The cluster might grant one of them, and this
+            // isolated node would never learn of the grant.
             for reply_to in self.waiters.lost_queued() {
                 self.out.answer(reply_to, Answer::Error(leadership_lost()));
             }
@@ -133,7 +135,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         members::check_corrupt_entries(&mut context!(self));
     }
 
-    /// Reacts to the free space on this node and on its followers.
+    /// Checks the free disk space on this node and on its followers. If space is short, requests a
+    /// checkpoint or proposes an empty entry.
     pub(super) fn check_space(&mut self) {
         let applied = self.applier.index();
         if self.disk_monitor.check_space(&mut context!(self), applied, &mut self.checkpointer) {
@@ -141,7 +144,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Proposes the entry that holds the commands admitted so far, if there are any.
+    /// Proposes the commands that have been accepted so far as one entry. Does nothing if there are
+    /// none.
     pub(super) fn propose_entry(&mut self) {
         self.proposer.flush(
             &mut context!(self),
@@ -151,7 +155,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         );
     }
 
-    /// Does one event-loop turn's share of trimming history, checkpointing and garbage collection.
+    /// Runs one step each of freeing compacted history, checkpointing and garbage collection.
+    /// Called once per event-loop turn.
     fn maintain_storage(&mut self) {
         self.compactor.trim(&self.state);
         let conditions = self.checkpoint_conditions();
@@ -172,8 +177,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// Stops all use of a state that failed verification, and shuts the replica down once
-    /// leadership is transferred.
+    /// Handles a state that has failed verification. Stops all use of the state, transfers
+    /// leadership, and begins to shut the replica down.
     fn quarantine(&mut self, finding: Finding) {
         if !self.self_check.quarantine(&mut context!(self), finding, self.applier.index()) {
             return;
@@ -220,7 +225,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.begin_shutdown();
     }
 
-    /// Stops accepting requests, and starts to drain the pending proposals.
+    /// Begins the shutdown: rejects new requests, transfers leadership, and gives pending proposals
+    /// a short time to complete.
     pub(super) fn begin_shutdown(&mut self) {
         if !self.stop.begin(self.now) {
             return;
@@ -239,12 +245,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.raft.transfer(None).ok();
     }
 
-    /// Ends the drain phase of a shutdown once no proposal is pending or the timeout has passed. A
-    /// healthy cluster decides proposals within milliseconds; any that remain fail with an unknown
-    /// outcome.
+    /// Moves a shutdown to its last phase once all pending proposals have completed or the wait has
+    /// timed out. Any remaining proposals fail with an unknown outcome. A healthy cluster completes
+    /// proposals within milliseconds.
     fn finish_drain(&mut self) {
         let is_busy = || {
-            // A state that failed verification applies nothing, so its proposals cannot complete.
+            // Do not wait for proposals if the state has failed verification. No more entries are
+            // applied, so the proposals cannot complete.
             let has_proposals = self.waiters.has_pending() && !self.self_check.is_quarantined();
             has_proposals || self.forwarder.has_pending() || self.raft.transfer_target().is_some()
         };

@@ -1,8 +1,8 @@
 //! Exponential backoff between snapshot attempts.
 //!
-//! The sender offers a failed snapshot again within a heartbeat, and on a nearly full receiver each
-//! attempt writes until the disk is full. After such a failure, the receiver therefore rejects
-//! offers for a growing delay.
+//! The sender offers a failed snapshot again within one heartbeat interval. If the receiver is
+//! short of space, every attempt would fill its disk again. After such a failure, the receiver
+//! therefore rejects offers for a growing delay.
 
 use raft::Micros;
 
@@ -19,8 +19,9 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Whether an attempt may start. The backoff resets if no attempt starts for a long time; the
-    /// duration of an attempt does not count.
+    /// Whether the delay has passed, so that another snapshot attempt may start. If no attempt has
+    /// started for a long time after the delay, the backoff also resets. A long-running attempt
+    /// does not reset it.
     pub(crate) fn is_over(&mut self, now: Micros) -> bool {
         if now.0 >= self.until.0 + DELAY_US_MAX {
             self.delay_us = 0;

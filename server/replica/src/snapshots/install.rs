@@ -1,7 +1,7 @@
-//! The receiving side of [`SnapshotTransfer`], from the Raft core's order to the durable
-//! checkpoint.
+//! The receiving side of [`SnapshotTransfer`]. An install begins with an order from the Raft core,
+//! and ends when the snapshot is durable as a checkpoint.
 //!
-//! If the sender disappears, the received part is kept for a while, even across a restart.
+//! If the sender disappears, the partial snapshot is kept for a while, even across a restart.
 
 use bytes::Bytes;
 use engine::disk::Disk;
@@ -72,8 +72,8 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Handles the completion or failure of a part file, which records download progress for
-    /// resuming after a restart.
+    /// Records whether a part file became durable or failed. Part files store the progress of a
+    /// snapshot download, so that it can resume after a restart.
     pub(crate) fn handle_part(&mut self, is_durable: bool) {
         if let Some(receiver) = &mut self.receiver {
             receiver.part_ended(is_durable);
@@ -91,8 +91,9 @@ impl SnapshotTransfer {
         self.handle_progress(cx, Some(progress(error.to_string())));
     }
 
-    /// Returns the received snapshot if the durable checkpoint at `at` belongs to it. The caller
-    /// replaces the state and then calls [`SnapshotTransfer::finish_install`].
+    /// Takes the received snapshot once it is durable as a checkpoint at `at`. Returns `None` if no
+    /// incoming snapshot ends at `at`. The caller replaces the state and then calls
+    /// [`SnapshotTransfer::finish_install`].
     pub(crate) fn take_installed(
         &mut self,
         engine: &mut Engine<impl Disk>,
@@ -114,7 +115,8 @@ impl SnapshotTransfer {
         id: InstallId,
     ) {
         cx.raft.snapshot_received(id, true);
-        // Checkpoints pinned for interrupted transfers are now older than this node's log.
+        // Release the checkpoints that were kept for interrupted outgoing snapshots. They are older
+        // than the snapshot that was just installed.
         self.senders.forget(cx.engine);
     }
 
@@ -157,8 +159,8 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Discards a partial snapshot that was not resumed in time, is obsolete, or occupies a full
-    /// disk.
+    /// Discards an interrupted snapshot download in three cases: it was not resumed in time, this
+    /// node has already applied its index, or the disk is full.
     pub(super) fn expire_partial(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
@@ -174,7 +176,7 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Returns the receiver if it belongs to this sender and transfer ID.
+    /// Returns the incoming snapshot, if node `from` is sending it under the transfer ID `send`.
     fn receiver_from(&mut self, (from, send): (NodeId, SendId)) -> Option<&mut Receiver> {
         let is_same = |attempt: Attempt| (attempt.from, attempt.send) == (from, send);
         self.receiver.as_mut().filter(|receiver| receiver.attempt.is_some_and(is_same))

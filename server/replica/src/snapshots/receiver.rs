@@ -1,5 +1,5 @@
-//! Receives a snapshot: decodes chunks into a state, writes values to value segments (log files
-//! that hold only values), and writes the state as a checkpoint.
+//! Receives a snapshot. The receiver decodes the chunks into a state, and stores large values in
+//! value segments (log files that hold only values). It then writes the state as a checkpoint.
 //!
 //! Invariants:
 //! - The state is assembled only after every value is durable, so its checkpoint never references
@@ -22,13 +22,14 @@ use super::CHUNK_BYTES;
 use super::resume::ResumeWriter;
 use crate::checkpoint_body::{BodyReader, encode_head};
 
-/// No chunk is requested while more than this many value batches wait to become durable.
+/// Backpressure for a snapshot download. The receiver requests no further chunk while more than
+/// this many batches of values are waiting for the disk.
 const BATCHES_MAX: usize = 4;
 
-/// Bytes of the received snapshot's checkpoint that are written per event-loop turn.
+/// Maximum bytes written per event-loop turn when a received snapshot is saved as a checkpoint.
 const TURN_BYTES_MAX: usize = 256 << 10;
 
-/// What a receiver needs next.
+/// The next step of a snapshot download.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// Wait for a chunk or for the disk.
@@ -48,7 +49,8 @@ enum Phase {
     },
     /// All chunks have arrived, but the last values are not durable yet.
     Placing,
-    /// The state is complete, but the engine is still aborting an earlier attempt's checkpoint.
+    /// The received state is complete, but its checkpoint cannot start yet. The engine is still
+    /// aborting the checkpoint of an earlier attempt.
     Beginning(State, ValueSlots),
     /// The state is being written to the checkpoint.
     Writing(State),
@@ -62,7 +64,8 @@ pub(crate) fn lack_of_room<D: Disk>(engine: &Engine<D>) -> Option<String> {
     (engine.space_level() == SpaceLevel::Full).then(|| "the disk is full".to_owned())
 }
 
-/// The sender of a snapshot, and the local and remote IDs of the transfer.
+/// One attempt to receive a snapshot. It identifies the sending node, and the IDs that the receiver
+/// and the sender use for the transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Attempt {
     pub(crate) id: InstallId,
@@ -101,8 +104,8 @@ impl Receiver {
         }
     }
 
-    /// Restores a snapshot that was partially received before a restart, from the part files that
-    /// record its progress. Blocks on disk I/O.
+    /// Restores a snapshot download that a restart interrupted. The download's progress is read
+    /// from its part files. Blocks on disk I/O.
     pub(crate) fn of_parts<D: Disk>(
         engine: &mut Engine<D>,
         value_bytes_max: usize,
@@ -144,13 +147,14 @@ impl Receiver {
         self.offset
     }
 
-    /// Whether the download can be kept for another sender to resume.
+    /// Whether the download can pause until a sender resumes it. It cannot once the receiver has
+    /// assembled the state for its checkpoint.
     pub(crate) fn can_wait(&self) -> bool {
         matches!(self.phase, Phase::Receiving { .. } | Phase::Placing)
     }
 
-    /// Records that a part file, which holds download progress for a restart, became durable or
-    /// failed.
+    /// Records whether a part file became durable or failed. Part files store the download's
+    /// progress, so that it can resume after a restart.
     pub(crate) fn part_ended(&mut self, is_durable: bool) {
         self.resume.ended(is_durable);
     }
@@ -285,8 +289,8 @@ impl Receiver {
             }
             engine.checkpoint_push(origin, &bytes);
             engine.checkpoint_finish(origin);
-            // Dropping the checkpoint's frozen view is cheap here, because it shares all of its
-            // tree nodes with the state.
+            // Release the frozen copy of the state that the checkpoint was written from. This is
+            // cheap, because the copy shares all of its tree nodes with the state.
             state.view_end();
             self.phase = Phase::Finishing(state);
             return Progress::Wait;

@@ -1,14 +1,17 @@
-//! Persists the progress of a snapshot download in part files, so that a restart can resume it.
+//! Persists the progress of a snapshot download in part files, so that the download can resume
+//! after a restart.
 //!
-//! The parts hold keys and value locations; the values are written once, on arrival. Parts are only
-//! an optimization: after writing one part fails, no more are written, and the download continues.
+//! Part files hold keys and value locations. The values themselves are written only once, when they
+//! arrive. Part files are only an optimization: if writing one fails, the download continues
+//! without any more of them.
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position};
 use state::ReceivedPrefix;
 
-/// To keep the number of part files small, each covers at least the snapshot bytes before it
-/// divided by this, and at least half a log file's size.
+/// Part files, which record the progress of a snapshot download, grow so that their number stays
+/// small. Each new file covers at least this fraction (1/N) of the bytes recorded so far. It also
+/// covers at least half the size of a log file.
 const PART_DIVISOR: u64 = 16;
 
 #[derive(Debug)]
@@ -22,8 +25,8 @@ enum Phase {
     Off,
 }
 
-/// Writes part files, which record the progress of a snapshot download so that a restart can resume
-/// it.
+/// Records the progress of a snapshot download in part files, so that the download can resume after
+/// a restart.
 #[derive(Debug)]
 pub(super) struct ResumeWriter {
     /// The snapshot offset up to which the part files record the download.
@@ -37,8 +40,8 @@ impl ResumeWriter {
         ResumeWriter { persisted, phase: Phase::Waiting }
     }
 
-    /// Starts a part file once enough of the snapshot has arrived, and writes as much of the file
-    /// as the engine accepts.
+    /// Persists more of the download's progress. Starts a new part file once enough data has
+    /// arrived, and writes as many bytes as the engine accepts.
     pub(super) fn advance<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -75,7 +78,8 @@ impl ResumeWriter {
         }
     }
 
-    /// Whether download progress is still being persisted, because no part file has failed.
+    /// Whether the download's progress is still being persisted. Returns `false` once writing a
+    /// part file has failed.
     pub(super) fn is_on(&self) -> bool {
         !matches!(self.phase, Phase::Off)
     }

@@ -4,8 +4,8 @@
 //! If part of a checkpoint is unreadable both here and on peers, the checkpoint is retried only
 //! after a backoff. A newer checkpoint may not need the lost data, or a peer may supply it later.
 //!
-//! Invariant: an attempt has at most one read in flight, and buffers at most one chunk and one read
-//! of the checkpoint.
+//! Invariant: each outgoing snapshot has at most one disk read in flight. It buffers at most one
+//! chunk and the result of one checkpoint read.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,8 +22,8 @@ use crate::peer_message::PeerMessage;
 use crate::peers::Peers;
 use crate::values::{Purpose, Values};
 
-/// Set in the IDs of checkpoint reads, to distinguish them from the Raft core's reads of log
-/// entries.
+/// A flag in the ID of a checkpoint read. It keeps these IDs apart from the IDs of the Raft core's
+/// log reads.
 const READ_ID_BIT: u64 = 1 << 63;
 
 /// Maximum number of values in one chunk. Each may need a separate disk read.
@@ -35,7 +35,7 @@ struct Sending {
     link: Link,
     info: CheckpointInfo,
     stream: Stream,
-    /// Whether a requested chunk has not been sent yet.
+    /// Whether the receiver is waiting for a chunk that it has requested.
     wanted: bool,
     is_reading: bool,
     /// Set after reading the checkpoint or its values failed. No more chunks are sent.
@@ -65,20 +65,21 @@ struct Stream {
 #[derive(Debug, Default)]
 pub(crate) struct Senders {
     sending: BTreeMap<u64, Sending>,
-    /// The Raft core's orders to send a snapshot that wait for a readable checkpoint.
+    /// Outgoing snapshots that cannot start until a readable checkpoint exists.
     waiting: Vec<(SendId, NodeId, Link)>,
-    /// Index of the newest unreadable checkpoint. No checkpoint up to it is sent during the
-    /// backoff.
+    /// The index of the newest checkpoint that could not be read. During the backoff, only newer
+    /// checkpoints are sent.
     unreadable_index: u64,
     backoff: Backoff,
     now: Micros,
     reads: BTreeMap<u64, SendId>,
     next_read: u64,
-    /// For each peer with an interrupted transfer, the pinned checkpoint and when the pin expires.
+    /// The interrupted snapshot transfers, by peer. Each value is the index of the checkpoint that
+    /// is kept for resuming, and the time until which it is kept.
     interrupted: BTreeMap<NodeId, (u64, Micros)>,
 }
 
-/// What a sender borrows from the replica.
+/// The parts of the replica that are needed to send a snapshot.
 pub(crate) struct SendContext<'a, D: Disk, O: Outbox> {
     pub(crate) engine: &'a mut Engine<D>,
     pub(crate) values: &'a mut Values,
@@ -86,8 +87,9 @@ pub(crate) struct SendContext<'a, D: Disk, O: Outbox> {
 }
 
 impl Senders {
-    /// Pins a checkpoint to send as a snapshot: the one that the peer has partly received, or else
-    /// the newest. If none can be sent, queues the request and returns `None`.
+    /// Chooses a checkpoint to send as a snapshot, and pins it against deletion. Prefers a
+    /// checkpoint that the peer has partly received, and otherwise takes the newest. If no
+    /// checkpoint can be sent, queues the request and returns `None`.
     pub(crate) fn begin<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,
@@ -145,14 +147,14 @@ impl Senders {
         }
     }
 
-    /// Whether a snapshot transfer is waiting, and the backoff after an unreadable checkpoint has
-    /// ended.
+    /// Whether to retry the outgoing snapshots that are waiting after an unreadable checkpoint.
+    /// Returns `true` once the backoff has ended.
     pub(crate) fn may_try_again(&mut self) -> bool {
         self.unreadable_index > 0 && !self.waiting.is_empty() && self.backoff.is_over(self.now)
     }
 
-    /// Unpins the checkpoints of transfers that were not resumed in time, or of all interrupted
-    /// transfers if disk space is low.
+    /// Releases the checkpoints that were kept for interrupted transfers, once their resume timeout
+    /// has passed. If disk space is low, releases all of them immediately.
     pub(crate) fn tick<D: Disk>(&mut self, engine: &mut Engine<D>, now: Micros) {
         self.now = now;
         if engine.space_level() != SpaceLevel::Plenty {
@@ -171,9 +173,10 @@ impl Senders {
         }
     }
 
-    /// Handles a request for the snapshot chunk at `offset`. The offset must be that of the next
-    /// chunk or of the previous one, except that a transfer's first request may resume anywhere.
-    /// Returns whether the request can be served.
+    /// Handles a request for the snapshot chunk at `offset`, and returns whether it can be served.
+    ///
+    /// The first request of a transfer may resume at any offset. Each later request must ask for
+    /// the next chunk or repeat the previous one.
     pub(crate) fn pull<D: Disk, O: Outbox>(
         &mut self,
         cx: &mut SendContext<'_, D, O>,
@@ -314,7 +317,8 @@ impl Stream {
         self.skip_received()
     }
 
-    /// Skips the bytes that the receiver already has. A resume offset lies between two records.
+    /// Skips the bytes that the receiver already has from an interrupted transfer. Fails if the
+    /// resume offset is inside a value.
     fn skip_received(&mut self) -> Result<(), &'static str> {
         while self.skip > 0
             && let Some(piece) = self.pieces.pop_front()

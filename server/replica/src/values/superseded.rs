@@ -1,12 +1,12 @@
-//! Remembers where values were stored after a comparing entry, such as a compare-and-set, has
-//! overwritten them, so that lagging peers can still fetch them.
+//! Remembers the disk locations of overwritten values, so that lagging peers can still fetch them.
 //!
-//! A peer that cannot read a value that an entry compares requests it by key and revision. This
-//! node may already have applied that entry and overwritten the key. The old value is still on
-//! disk, because the older retained checkpoint or the log after it references its slot (log file).
-//! Its location is therefore kept until that checkpoint covers the entry too.
+//! An entry such as a compare-and-set needs the key's previous value. If a peer cannot read its own
+//! copy, it requests the value by key and revision. This node may already have applied the entry
+//! and overwritten the key. The old value is still on disk, because the older retained checkpoint,
+//! or the log after it, references the value's log file. The location is therefore kept until that
+//! checkpoint covers the entry too.
 //!
-//! Invariant: the slot of a recorded location has not been reused.
+//! Invariant: the log file of a recorded location has not been reused.
 
 use std::collections::VecDeque;
 
@@ -22,22 +22,24 @@ struct Superseded {
     /// The revision that wrote the value.
     revision: u64,
     location: Location,
-    /// The CRC-32 of the key, which distinguishes keys that the same revision wrote.
+    /// The CRC-32 of the key. One revision can write several keys, and the checksum tells their
+    /// values apart.
     key_checksum: u32,
     value_bytes: u32,
     checksum: u32,
 }
 
-/// The disk locations of values that applied entries have compared against and may have
-/// overwritten, ordered by entry index.
+/// The disk locations of old values, kept so that lagging peers can fetch them. Each value was
+/// compared, and possibly overwritten, by an applied entry such as a compare-and-set. The locations
+/// are ordered by entry index.
 #[derive(Debug, Default)]
 pub(crate) struct SupersededValues {
     values: VecDeque<Superseded>,
 }
 
 impl SupersededValues {
-    /// Records that the entry at `index`, which is being applied, compares the value written at
-    /// `revision`.
+    /// Records the location of a value before the entry at `index` compares and possibly overwrites
+    /// it. `revision` is the revision that wrote the value.
     pub(crate) fn record(&mut self, index: u64, revision: u64, wanted: &ValueRequest) {
         if self.values.len() == COUNT_MAX {
             self.values.pop_front();
@@ -54,7 +56,8 @@ impl SupersededValues {
         });
     }
 
-    /// Returns the read request for the value of `key` at `revision`, if an entry compared it.
+    /// Looks up the recorded location of the value that `revision` wrote to `key`. Returns a
+    /// request to read the value, or `None` if no location is recorded.
     pub(crate) fn find(&self, key: &[u8], revision: u64) -> Option<ValueRequest> {
         let key_checksum = crc32fast::hash(key);
         let matches =
@@ -65,8 +68,8 @@ impl SupersededValues {
         Some(ValueRequest { location, key, value_bytes, checksum })
     }
 
-    /// Forgets the values compared by entries up to `index`. Every retained checkpoint covers those
-    /// entries, so the values' log files may be reused.
+    /// Forgets the locations that were recorded for entries up to `index`. Every retained
+    /// checkpoint must cover those entries; the engine may then reuse the values' log files.
     pub(crate) fn forget_upto(&mut self, index: u64) {
         let kept_from = self.values.partition_point(|value| value.index <= index);
         self.values.drain(..kept_from);

@@ -18,7 +18,7 @@ pub(crate) struct Contents {
     pub(crate) locks: BTreeMap<String, (Option<u64>, usize)>,
 }
 
-/// An unpacked archive with one data directory per node.
+/// The data directories that an earlier release wrote, one per node, unpacked from an archive.
 pub(crate) struct Set {
     dir: TempDir,
     pub(crate) contents: Contents,

@@ -69,8 +69,8 @@ fn level_rises_after_last_upgrade_and_then_rejects_older_releases() {
     assert_eq!(levels(&nodes), [NEXT_LEVEL; 3]);
 }
 
-/// A node learns from a peer that the cluster's feature level is too high for it, and exits. This
-/// covers a node that was offline during the upgrade or has just joined.
+/// A node exits when a peer reports a cluster feature level that the node does not support. This
+/// happens to an outdated node that missed an upgrade or has just joined.
 #[test]
 fn outdated_node_learns_the_level_from_a_peer_before_the_log() {
     let mut nodes = Nodes::of(&Set::unpack("6152b35/plain"));

@@ -1,5 +1,5 @@
-//! Runs replicas in one thread on simulated disks that contain an unpacked set of directories. A
-//! step takes one millisecond, and messages arrive in the next step.
+//! A test cluster that runs on the data directories of an earlier release. All replicas run in one
+//! thread, on simulated disks. A step takes one millisecond, and messages arrive in the next step.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -51,8 +51,8 @@ impl Outbox for RecordingOutbox {
 struct Running {
     replica: Replica<SimHandle, RecordingOutbox>,
     inbox: Vec<Input>,
-    /// The sequence number of this node's start among all starts in the test. A link between two
-    /// nodes is numbered by the later of their starts.
+    /// The number of this node's latest start; starts are counted across all nodes. A link between
+    /// two nodes uses the larger of their two numbers as its ID.
     start: u64,
     incarnation: u128,
     known: ClusterView,
@@ -280,8 +280,8 @@ fn open(id: u64, start: u64, disk: SimHandle) -> Running {
     };
     let entry_bytes_max =
         u32::try_from(options.entry_bytes_max()).expect("the entry limit fits in a u32");
-    // This identity is ignored: the engine uses it only to initialize a new directory, and these
-    // directories already have one.
+    // The engine ignores this identity. It is used only to initialize a new data directory, and
+    // these directories already exist.
     let identity = Identity { node: id, incarnation: 0, log_id: 0 };
     let (path, mut loader) = (Path::new("simulated"), Loader::inline());
     let opened = engine::open_with(disk, path, options, identity, &mut loader);

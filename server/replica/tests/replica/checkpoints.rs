@@ -75,8 +75,8 @@ fn shutdown_checkpoint_leaves_nothing_to_replay() {
     assert_eq!(cluster.node(follower).state().read().keys(), 200);
 }
 
-/// A node with a short log takes no checkpoint at shutdown, because two checkpoints in quick
-/// succession would leave no log for a slightly lagging peer.
+/// A node with a short log takes no checkpoint at shutdown. Two checkpoints in quick succession
+/// would purge the entries that a slightly lagging peer still needs.
 #[test]
 fn shutdown_skips_the_checkpoint_for_a_short_log() {
     let (mut cluster, leader) = Cluster::led_with_interval(INTERVAL_BYTES);

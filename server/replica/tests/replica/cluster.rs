@@ -160,8 +160,8 @@ impl Cluster {
         Cluster::new().into_led()
     }
 
-    /// Returns a cluster that purges its log early, so that a lagging node needs a snapshot, and
-    /// its leader.
+    /// Returns a cluster and its leader. The nodes purge their logs early, so a lagging node needs
+    /// a snapshot.
     pub(crate) fn led_with_short_logs() -> (Cluster, u64) {
         Cluster::led_with_interval(1 << 20)
     }
@@ -171,8 +171,8 @@ impl Cluster {
         Cluster::with(Settings { interval_bytes, ..DEFAULT_SETTINGS }).into_led()
     }
 
-    /// Returns a cluster with 8 MiB log files, whose followers therefore accept megabytes of
-    /// entries at once, and its leader.
+    /// Returns a cluster with 8 MiB log files, and its leader. With such large files, followers
+    /// accept megabytes of entries at once.
     pub(crate) fn led_with_large_slots() -> (Cluster, u64) {
         Cluster::with(Settings { slot_bytes: 8 << 20, ..DEFAULT_SETTINGS }).into_led()
     }
@@ -200,7 +200,7 @@ impl Cluster {
         self.members.get_mut(&id).expect("nodes 1 to 3")
     }
 
-    /// The connected node that leads and may serve reads.
+    /// Returns the ID of the leader, if it is ready to serve reads and is not partitioned.
     pub(crate) fn ready_leader(&mut self) -> Option<u64> {
         let mut connected = self.members.iter().filter(|(_, member)| !member.is_cut_off);
         connected.find(|(_, member)| member.replica.raft().is_leader_ready()).map(|(id, _)| *id)

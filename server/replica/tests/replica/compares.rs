@@ -13,8 +13,8 @@ pub(crate) fn value(name: &str) -> Bytes {
     Bytes::from(format!("{name}{}", "-of-which-each-node-has-one-copy".repeat(3)))
 }
 
-/// Returns a cluster and its leader. On every node, the values for `names` are only on disk, in log
-/// entries that checkpoints already cover.
+/// Returns a cluster and its leader, with one stored value for each of `names`. No node has the
+/// values in its cache, and checkpoints cover the entries that wrote them.
 pub(crate) fn stored(names: &[&'static str]) -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::led_with_short_logs();
     for name in names {
@@ -90,8 +90,8 @@ fn both_values_that_an_entry_compares_are_fetched() {
     check_equal(&mut cluster);
 }
 
-/// By the time a lagging node requests the value that its compare-and-set needs, its peers have
-/// overwritten the key.
+/// A lagging node needs a key's old value to apply a compare-and-set, but its own copy is corrupt.
+/// Its peers have already overwritten the key, and must still supply the old value.
 #[test]
 fn lagging_node_fetches_a_compared_value_that_peers_have_overwritten() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -105,8 +105,9 @@ fn lagging_node_fetches_a_compared_value_that_peers_have_overwritten() {
     check_equal(&mut cluster);
 }
 
-/// A restarted node replays a compare-and-set on a corrupt value before it is connected. It must
-/// wait to fetch the value from peers that have already applied the entry.
+/// A restarted node replays a compare-and-set whose stored value is corrupt. The node has no
+/// connections yet, so it must wait until it can fetch the value. Its peers have already applied
+/// the entry.
 #[test]
 fn replay_waits_for_a_compared_value() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -119,7 +120,8 @@ fn replay_waits_for_a_compared_value() {
     check_equal(&mut cluster);
 }
 
-/// A leader that waits for a value serves no client, so it must transfer leadership.
+/// A leader cannot apply an entry because a stored value is unreadable. It serves no client in the
+/// meantime, so it must transfer leadership.
 #[test]
 fn leader_blocked_on_a_value_transfers_leadership() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -133,8 +135,8 @@ fn leader_blocked_on_a_value_transfers_leadership() {
     check_equal(&mut cluster);
 }
 
-/// If no node can read the value that an entry compares against, a node must exit rather than skip
-/// the entry or wait forever.
+/// An entry compares against a stored value that no node can read. A node must then exit instead of
+/// skipping the entry or waiting forever.
 #[test]
 fn node_exits_when_a_compared_value_is_lost_everywhere() {
     let (mut cluster, leader) = stored(&["a"]);
@@ -145,8 +147,8 @@ fn node_exits_when_a_compared_value_is_lost_everywhere() {
     assert!(message.contains("no other member still has"), "{message}");
 }
 
-/// Regression: a stopping node ignores peers, so a pending fetch of a corrupt value made both the
-/// shutdown and the next start fail.
+/// Regression: a node was fetching a corrupt value from peers when it was stopped. A stopping node
+/// ignores its peers, so the fetch failed, and so did both the shutdown and the next start.
 #[test]
 fn node_blocked_on_a_value_can_shut_down() {
     let (mut cluster, leader) = stored(&["a"]);

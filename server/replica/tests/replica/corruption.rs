@@ -63,9 +63,9 @@ fn leader_does_not_offer_a_snapshot_that_ends_before_the_damage() {
     assert_eq!(cluster.node(leader).outbox().offers(), 1);
 }
 
-/// Regression: a snapshot that bypassed a corrupt entry had to reach the end of the log, which
-/// could not commit without the follower that needed the snapshot, so two live nodes served
-/// nothing.
+/// Regression: a follower needed a snapshot to get past a corrupt entry on the leader. The leader
+/// waited for a checkpoint at the end of its log, but could not commit that far without the
+/// follower. The two live nodes served nothing.
 #[test]
 fn follower_needed_for_quorum_catches_up_past_corruption() {
     let (mut cluster, leader, away) = with_corrupt_leader(Cluster::led(), 10);

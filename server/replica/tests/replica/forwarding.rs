@@ -31,8 +31,9 @@ fn waiters(cluster: &mut Cluster, id: u64) -> Option<usize> {
     cluster.node(id).state().read().lock(b"lock").map(|lock| lock.waiters)
 }
 
-/// Runs until the node is about to receive the position of its forwarded command, and withholds the
-/// entry itself.
+/// Runs until the leader's response to a forwarded command reaches node `id`. Drops the Raft
+/// messages that arrive with it, so the node learns the command's log position but does not get the
+/// entry.
 fn deliver_only_position(cluster: &mut Cluster, id: u64) {
     loop {
         let places = cluster.hold_back(id, is_forward_reply);
@@ -62,8 +63,8 @@ fn follower_replies_after_applying_the_forwarded_write() {
     assert_eq!(cluster.node(leader).state().read().revision(), revision);
 }
 
-/// The leader reports log positions once per event-loop turn, so a follower in a small cluster may
-/// apply its forwarded command before the position arrives.
+/// A follower may apply its forwarded command before the leader's response with the log position
+/// arrives. The follower must still report the outcome.
 #[test]
 fn outcome_is_found_when_the_position_arrives_after_apply() {
     let (mut cluster, _, follower) = forwarding();
@@ -138,8 +139,8 @@ fn leader_shutdown_is_reported_as_unavailable_by_followers() {
     assert_eq!(certainty(&cluster.answer(follower, request)), NOT_DONE);
 }
 
-/// The leader may have executed the forwarded command, but a follower that receives no entries will
-/// not learn the outcome soon.
+/// A follower forwards a write but then receives no entries. The request must time out with an
+/// unknown outcome, because the leader may have executed it.
 #[test]
 fn forwarded_write_times_out_on_a_lagging_follower() {
     let (mut cluster, leader, follower) = forwarding();
@@ -217,8 +218,8 @@ fn forwarded_acquire_times_out() {
     assert!(matches!(answer, Answer::Outcome(Outcome::NotAcquired)), "{answer:?}");
 }
 
-/// The lost leader tracked the timeout of the forwarded acquire, so the client must retry with the
-/// next leader.
+/// Only the leader tracks the timeout of a queued lock acquire. When that leader is lost, the
+/// client must retry with the next one.
 #[test]
 fn forwarded_acquire_fails_when_the_leader_is_lost() {
     let (mut cluster, leader, waiter) = with_held_lock();
@@ -291,8 +292,8 @@ fn malformed_forwarded_command_closes_the_link() {
     assert_eq!(cluster.node(leader).outbox().closed(), [from]);
 }
 
-/// The leader's response places a forwarded command in an older term than that of the entry
-/// committed at its index, so the command was not executed.
+/// The leader's response names a log entry with an older term than the entry that was committed at
+/// that index. The follower must report the forwarded command as not executed.
 #[test]
 fn position_in_another_term_is_reported_as_not_done() {
     let (mut cluster, leader, follower) = forwarding();

@@ -1,4 +1,4 @@
-//! Commands that a leader rejects because a member's release may be too old.
+//! The leader rejects a command while some member's release may be too old to apply it.
 
 use bytes::{Bytes, BytesMut};
 use protocol::{ErrorCode, IfNotLeader};
@@ -29,8 +29,9 @@ fn propose(cluster: &mut Cluster, leader: u64) -> Answer {
     cluster.answer(leader, reply_to.request)
 }
 
-/// Regression: after a cluster-wide power failure, a new leader that was still replaying reported a
-/// pending upgrade, which `holdfast tail --as` and transactions treat as a permanent error.
+/// Regression: after a cluster-wide power failure, a new leader returned `UpgradePending` while it
+/// was still replaying its log. `holdfast tail --as` and transactions treat that error as
+/// permanent.
 #[test]
 fn replaying_leader_does_not_report_a_pending_upgrade() {
     let (mut cluster, leader) = Cluster::led();

@@ -101,8 +101,8 @@ fn slow_reply_has_a_latency_breakdown() {
     assert!(peers > 600_000 && turn + disk + applying < 50_000, "{:?}", sent.took(late));
 }
 
-/// The followers' disks stall but they still answer heartbeats, so the stopping node is still
-/// leader when its wait for pending proposals times out.
+/// The followers' disks stall, but the followers still answer heartbeats. The stopping node is
+/// therefore still the leader when its wait for pending proposals times out.
 #[test]
 fn stopping_leader_whose_followers_cannot_write_ends_with_an_unknown_outcome() {
     let (mut cluster, leader) = Cluster::led();
@@ -131,9 +131,9 @@ fn acquire_submitted_before_the_leader_is_ready_times_out() {
     assert!(matches!(answer, Answer::Outcome(Outcome::NotAcquired)), "{answer:?}");
 }
 
-/// Regression: a heartbeat round confirmed a keep-alive in the same event-loop turn in which the
-/// leader stepped down. The leader had dropped its session deadlines and reported the session as
-/// unknown, so the owner abandoned locks that it still held.
+/// Regression: a leader confirmed a keep-alive and stepped down in the same event-loop turn. It had
+/// already dropped its session deadlines, so it reported the session as unknown. The client then
+/// abandoned locks that it still held.
 #[test]
 fn keep_alive_is_not_refused_as_unknown_by_a_leader_that_just_stepped_down() {
     let (mut cluster, leader) = Cluster::led();
@@ -210,8 +210,8 @@ fn mutants_of_a_stop_are_caught() {
     );
 }
 
-/// Regression: a node that had been added but did not know it yet was listed as waiting to join, so
-/// its operator replaced it.
+/// Regression: a node had been added to the cluster but did not know it yet. It was still listed as
+/// waiting to join, so its operator replaced it.
 #[test]
 fn added_member_is_not_listed_as_waiting() {
     let (mut cluster, leader) = Cluster::led();

@@ -45,8 +45,8 @@ fn value(number: u64) -> Bytes {
 }
 
 impl Fixture {
-    /// Writes the test keys while the disks are slow, so that many entries share one disk write
-    /// (frame), then saves an image of each disk.
+    /// Writes the test keys, then saves an image of each disk. The disks are stalled during the
+    /// writes, so that many entries share one disk write.
     fn new((mut cluster, leader): (Cluster, u64)) -> Fixture {
         for first in (0..KEYS).step_by(10) {
             (1..=3).for_each(|id| cluster.disk(id).stall(20_000));
@@ -163,8 +163,8 @@ fn damage_everywhere(led: fn() -> (Cluster, u64), seeds: Range<u64>) {
     assert!(hits as u64 > 5 * (seeds.end - seeds.start), "{hits}");
 }
 
-/// Regression: one flipped bit per node, in different entries of one log write (frame), marked the
-/// whole frame corrupt everywhere and took the cluster down permanently.
+/// Regression: each node had one flipped bit, in a different entry of the same disk write (frame).
+/// Every node marked the whole frame as corrupt, so the cluster was down permanently.
 #[test]
 fn different_corrupt_entries_in_shared_frames_lose_no_data() {
     damage_everywhere(Cluster::led, 0..30);

@@ -1,5 +1,5 @@
-//! Recovering nodes, which may have lost acknowledged entries and count toward no quorum until a
-//! leader has caught them up.
+//! Tests of recovering nodes. Such a node may have lost acknowledged entries, so it counts toward
+//! no quorum until it has caught up with a leader.
 
 use std::io::ErrorKind;
 
@@ -47,8 +47,8 @@ fn with_failed_end_of_recovery() -> (Cluster, u64) {
         let (mut cluster, leader) = Cluster::led();
         let rebuilt = leader % 3 + 1;
         cluster.rebuild(rebuilt);
-        // Fail one rename after skipping `renames` of them, because the node's first renames create
-        // log files instead of updating `META`.
+        // Let the first `renames` renames succeed and fail the next one. The node's first renames
+        // create log files; the test needs the one that updates `META`.
         cluster.disk(rebuilt).fail_after(OpKind::Rename, renames, ErrorKind::PermissionDenied);
         let error = (0..1_000).find_map(|_| cluster.try_step().err())?;
         error.to_string().contains("META").then_some((cluster, rebuilt))
@@ -56,8 +56,8 @@ fn with_failed_end_of_recovery() -> (Cluster, u64) {
     (0..20).find_map(attempt).expect("one of the renames records the end of recovery")
 }
 
-/// A leader that counts a recovered node toward a quorum must be able to rely on that node after a
-/// crash too.
+/// A node must persist the end of its recovery before it counts toward a quorum. The leader relies
+/// on the node even if the node crashes afterwards.
 #[test]
 fn node_counts_only_after_the_end_of_recovery_is_durable() {
     let (mut cluster, rebuilt) = with_failed_end_of_recovery();

@@ -79,8 +79,8 @@ fn flipped_bit_is_found_within_one_pass_and_repaired() {
     }
 }
 
-/// Corruption that is consistent with the node's own hash is detected by comparing hashes with
-/// peers.
+/// A node cannot detect corruption by itself if the corrupt state still matches the node's own
+/// hash. Comparing hashes with peers detects it.
 #[test]
 fn node_that_differs_from_the_majority_reloads_its_state() {
     for is_leader in [false, true] {
@@ -96,7 +96,8 @@ fn node_that_differs_from_the_majority_reloads_its_state() {
     }
 }
 
-/// A node whose checkpoint or log is wrong would otherwise reload the same state forever.
+/// A node must exit if its state still differs from the majority after a reload from disk.
+/// Otherwise a wrong checkpoint or log would make it reload forever.
 #[test]
 fn node_that_differs_again_after_a_reload_exits() {
     let (mut cluster, leader) = filled();

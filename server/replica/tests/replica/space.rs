@@ -142,8 +142,9 @@ fn cluster_whose_disks_are_full_serves_again_when_half_its_keys_are_deleted() {
     fill_and_resume(Half::Older, |_, _| true);
 }
 
-/// Regression: no log file was empty, and garbage collection skipped files that the log still
-/// needed, but nothing requested the checkpoints that would release them.
+/// Regression: after the deletes, every log file was still half full. Garbage collection skipped
+/// the files because the log still needed them. Checkpoints would have released the files, but none
+/// was requested.
 #[test]
 fn cluster_whose_disks_are_full_serves_again_when_every_other_key_is_deleted() {
     fill_and_resume(Half::EveryOther, |_, _| true);
@@ -184,8 +185,8 @@ fn start_failing_transfer(cluster: &mut Cluster, leader: u64, target: u64) {
     assert!(matches!(answer, Answer::Reply(_)), "{answer:?}");
 }
 
-/// Regression: the bytes of rejected commands stayed accounted as pending writes, and only a write
-/// would have reset the count.
+/// Regression: rejected commands still counted as pending writes, and so reserved disk space. Only
+/// a successful write would have reset the count.
 #[test]
 fn commands_rejected_during_a_transfer_reserve_no_space() {
     let (mut cluster, leader) = Cluster::led();
@@ -243,8 +244,8 @@ impl Write for Logged {
     }
 }
 
-/// Keeps a second subscriber alive. With only one, `tracing` permanently disables a call site that
-/// is first hit on a thread without a subscriber.
+/// A second `tracing` subscriber that stays alive. With only one subscriber, `tracing` permanently
+/// disables a call site if a thread without a subscriber reaches it first.
 static SECOND: LazyLock<tracing::Dispatch> =
     LazyLock::new(|| tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new()));
 
@@ -314,8 +315,8 @@ fn full_follower_aborts_a_snapshot_and_retries_when_space_is_freed() {
     assert_eq!(logged.count("no disk space for a"), 1);
 }
 
-/// Regression: each failed snapshot install filled log files that only a checkpoint could free, and
-/// a node that needs a snapshot takes no checkpoints.
+/// Regression: each failed snapshot install left log files in use. Only a checkpoint could free
+/// them, but a node that needs a snapshot takes no checkpoints.
 #[test]
 fn failed_snapshot_attempts_leak_no_space() {
     let (mut cluster, _, follower, keys) = with_follower_behind();

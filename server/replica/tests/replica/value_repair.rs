@@ -70,8 +70,8 @@ fn unreadable_snapshot_backs_off_until_the_lost_value_is_deleted() {
     check_equal(&mut cluster);
 }
 
-/// No client reads the corrupt values, so without repair they would be lost when the next disk
-/// fails.
+/// The scrubber must trigger the repair even though no client reads the corrupt values. Otherwise
+/// the next disk failure could lose them.
 #[test]
 fn scrubber_triggers_the_repair_of_corrupt_values() {
     let (mut cluster, leader) = stored(&["a", "b"]);

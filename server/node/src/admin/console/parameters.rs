@@ -4,7 +4,8 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use protocol::{Error, ErrorCode};
 
-/// Decoded query parameters. Names and values are arbitrary bytes, because keys are.
+/// Decoded query parameters. Names and values are arbitrary bytes, because a parameter may contain
+/// a database key.
 #[derive(Debug)]
 pub(super) struct Parameters(Vec<(Vec<u8>, Vec<u8>)>);
 
