@@ -27,9 +27,11 @@ const REQUESTS_BYTES_MAX: usize = 8 << 20;
 /// Number of backup blocks that the reader thread may read ahead of the puts.
 const BLOCKS_AHEAD: usize = 2;
 
-/// Maximum number of role, permission and token records to restore in one transaction. Such a
-/// transaction fits even the smallest request size limit that a cluster can have.
+/// Maximum number of role, permission and token records to restore in one transaction.
 const RESERVED_KEYS_PER_TXN: usize = 10;
+/// Maximum total size of the role, permission and token records in one transaction. It leaves room
+/// for the request's encoding within 12 KiB, the smallest request size limit of any cluster.
+const RESERVED_BYTES_PER_TXN: usize = 8 << 10;
 
 /// Delay between retries while a new cluster is still forming.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -271,7 +273,7 @@ impl Restorer {
         // User records sort after all other reserved keys.
         let users = records.partition_point(|record| !record.key.starts_with(&OwnKey::users()));
         let (others, users) = records.split_at(users);
-        for records in others.chunks(RESERVED_KEYS_PER_TXN).chain([users]) {
+        for records in reserved_batches(others).into_iter().chain([users]) {
             for record in records {
                 self.done.add(record);
             }
@@ -314,6 +316,22 @@ impl Restorer {
     }
 }
 
+/// Splits reserved records into transactions. A record above the size limit is sent alone.
+fn reserved_batches(mut records: &[Record]) -> Vec<&[Record]> {
+    let mut batches = Vec::new();
+    while !records.is_empty() {
+        let mut bytes = 0;
+        let fitting = records.iter().take(RESERVED_KEYS_PER_TXN).take_while(|record| {
+            bytes += record.bytes();
+            bytes <= RESERVED_BYTES_PER_TXN
+        });
+        let (batch, rest) = records.split_at(fitting.count().max(1));
+        batches.push(batch);
+        records = rest;
+    }
+    batches
+}
+
 /// Builds a note for the operator about the cluster's users after the restore. `keys` holds the
 /// cluster's existing user and role records, and `restored` holds those of the backup.
 fn users_note(mut keys: ReservedKeys, restored: &[Record]) -> String {
@@ -343,4 +361,23 @@ fn partial_restore_failure(done: Totals, failure: Failure) -> Failure {
         None => PARTIAL_RESTORE_HINT.to_owned(),
     };
     Failure { message, ..failure }.hint(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: ten permissions with long key ranges exceeded a small request size limit.
+    #[test]
+    fn reserved_records_are_batched_by_count_and_size() {
+        let batch_sizes = |count: usize, key_bytes: usize| -> Vec<usize> {
+            let key = || vec![b'k'; key_bytes].into();
+            let record = |_| Record { key: key(), value: Vec::new().into(), expires_ms: 0 };
+            let records: Vec<Record> = (0..count).map(record).collect();
+            reserved_batches(&records).into_iter().map(<[Record]>::len).collect()
+        };
+        assert_eq!(batch_sizes(23, 20), [10, 10, 3]);
+        assert_eq!(batch_sizes(5, 3_500), [2, 2, 1]);
+        assert_eq!(batch_sizes(2, 9_000), [1, 1]);
+    }
 }
