@@ -21,8 +21,8 @@ use raft::{Link, LogIndex, NodeId};
 use replica::Input;
 use replica::bootstrap::{MembershipGate, Refusal};
 use replica::link::{
-    Closed, Connection, Established, HANDSHAKE_TIMEOUT_US, Handshake, HandshakeEvent, LinkError,
-    LinkManager, LinkOptions, SEARCH_AFTER_US, ScheduledDial,
+    Closed, Connection, Established, HANDSHAKE_TIMEOUT_US, Handshake, HandshakeEvent, KeepAlive,
+    LinkError, LinkManager, LinkOptions, SEARCH_AFTER_US, ScheduledDial,
 };
 use replica::membership::{LocalMembership, MemberTable};
 use replica::peer_message::Hello;
@@ -58,6 +58,15 @@ pub enum PeerEvent {
     Fatal(Refusal),
     /// A shutdown was requested.
     Stop,
+}
+
+/// A link that has become the current link to its peer, and that the replica has been told about.
+struct OpenedLink {
+    peer: NodeId,
+    link: Link,
+    keep_alive: KeepAlive,
+    /// The peer's address in the member list, if the peer was reached at a different address.
+    stale_address: Option<String>,
 }
 
 /// The peer links of one node.
@@ -202,16 +211,16 @@ impl Links {
         let connected = timeout(CONNECT_TIMEOUT, self.connect(address, resolved)).await;
         let mut stream = connected.map_err(|_| LinkError::Silent)??;
         let hello = self.handshake(&mut stream, connection).await?;
-        let (peer, established) = self.establish(connection, hello);
-        if let Some(stale) = &established.stale_address {
+        let opened = self.establish(connection, hello);
+        if let Some(stale) = &opened.stale_address {
             tracing::warn!(
-                %peer,
+                peer = %opened.peer,
                 "connected to the peer at {address} (from --peers), not at {stale}, which the \
                  member list keeps until the next membership change; set the peer's current \
                  address in --peers on every node"
             );
         }
-        self.run_link(stream, connection, peer, established).await
+        self.run_link(stream, connection, opened).await
     }
 
     /// Opens a connection to a peer, with TLS if both sides support it.
@@ -250,8 +259,8 @@ impl Links {
             return Err(LinkError::Plaintext);
         };
         let hello = self.handshake(&mut stream, connection).await?;
-        let (peer, established) = self.establish(connection, hello);
-        self.run_link(stream, connection, peer, established).await
+        let opened = self.establish(connection, hello);
+        self.run_link(stream, connection, opened).await
     }
 
     /// Exchanges hello messages with a peer. Succeeds only if both nodes are members of the same
@@ -284,26 +293,29 @@ impl Links {
     }
 
     /// Registers a connection as the current link to its peer, after a successful handshake.
-    /// Updates both the link manager and the peer's message queue.
-    fn establish(&self, connection: &mut Connection, hello: Hello) -> (NodeId, Established) {
+    ///
+    /// The link manager, the peer's queue and the replica all learn of the link under one lock.
+    /// Otherwise two concurrent handshakes with one peer could leave them with different links.
+    fn establish(&self, connection: &mut Connection, hello: Hello) -> OpenedLink {
         let (peer, now) = (hello.from.id, self.epoch.now());
-        let established =
-            self.with(|manager, gate| manager.establish(gate, connection, hello, now));
-        // Opening the peer's queue for the new link also ends the task of any older link to that
-        // peer.
-        self.queues.to(peer).open(established.link);
-        (peer, established)
+        self.with(|manager, gate| {
+            let Established { link, input, keep_alive, stale_address, .. } =
+                manager.establish(gate, connection, hello, now);
+            // Opening the peer's queue for the new link also ends the task of any older link to
+            // that peer.
+            self.queues.to(peer).open(link);
+            self.inbox.push(input);
+            OpenedLink { peer, link, keep_alive, stale_address }
+        })
     }
 
     async fn run_link(
         &self,
         stream: Stream,
         connection: &mut Connection,
-        peer: NodeId,
-        established: Established,
+        OpenedLink { peer, link, keep_alive, .. }: OpenedLink,
     ) -> Result<Infallible, LinkError> {
         socket::limit_unsent_bytes(stream.socket());
-        let link = established.link;
         tracing::info!(%peer, link = link.0, "peer connected");
         if let Some(lasted) = self.outages.lock().linked(peer) {
             tracing::info!(%peer, "peer reachable again after {} s", lasted.as_secs());
@@ -311,10 +323,11 @@ impl Links {
         let queue = self.queues.to(peer);
         let Err(reason) = match stream {
             Stream::Plain(mut stream) => {
-                self.exchange(stream.split(), connection, &queue, established).await
+                self.exchange(stream.split(), connection, (&queue, link), keep_alive).await
             }
             Stream::Tls(stream) => {
-                self.exchange(tokio::io::split(stream), connection, &queue, established).await
+                self.exchange(tokio::io::split(stream), connection, (&queue, link), keep_alive)
+                    .await
             }
         };
         queue.close(link);
@@ -322,16 +335,14 @@ impl Links {
         Err(reason)
     }
 
-    /// Tells the replica that the peer is connected, then reads and writes messages until one
-    /// direction fails.
+    /// Reads and writes messages until one direction fails.
     async fn exchange(
         &self,
         (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
         connection: &mut Connection,
-        queue: &PeerQueue,
-        Established { link, input, keep_alive, .. }: Established,
+        (queue, link): (&PeerQueue, Link),
+        keep_alive: KeepAlive,
     ) -> Result<Infallible, LinkError> {
-        self.inbox.push(input);
         tokio::select! {
             ended = transport::receive(reader, connection, &self.inbox, self.epoch) => ended,
             ended = transport::send(writer, (queue, link), keep_alive, self.epoch) => ended,

@@ -1,6 +1,9 @@
 //! Tests of the tokio driver for peer links, over loopback sockets. `replica::link` tests the
 //! protocol itself.
 
+use std::pin::pin;
+use std::task::{Context, Wake, Waker};
+
 use bytes::Bytes;
 use raft::{Lane, SendId};
 use replica::bootstrap::LocalNode;
@@ -87,4 +90,30 @@ async fn idle_link_sends_a_keep_alive() {
     let mut received = vec![0; expected.len()];
     timeout(TIMEOUT, stream.read_exact(&mut received)).await.unwrap().unwrap();
     assert_eq!(received, expected);
+}
+
+/// Regression test: the peer's queue and the replica learned of a new link after the link manager
+/// was unlocked. After two concurrent handshakes, the replica could keep the replaced link and then
+/// send that peer nothing.
+#[tokio::test]
+async fn new_link_is_published_while_the_link_manager_is_locked() {
+    /// Reports whether the link manager is locked and the queue is open when the inbox is filled.
+    struct Observer(Arc<Links>, mpsc::UnboundedSender<(bool, bool)>);
+
+    impl Wake for Observer {
+        fn wake(self: Arc<Self>) {
+            let Observer(links, seen) = &*self;
+            seen.send((links.manager.is_locked(), links.queues.to(NodeId(2)).is_open())).unwrap();
+        }
+    }
+
+    let (listener, address) = listen().await;
+    let (one, two) = (links(1, &address), links(2, &address));
+    let (sender, mut seen) = mpsc::unbounded_channel();
+    let waker = Waker::from(Arc::new(Observer(Arc::clone(&one), sender)));
+    let mut filled = pin!(one.inbox.filled());
+    assert!(filled.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+    tokio::spawn(Arc::clone(&one).run(listen().await.0));
+    tokio::spawn(two.run(listener));
+    assert_eq!(timeout(TIMEOUT, seen.recv()).await.unwrap(), Some((true, true)));
 }
