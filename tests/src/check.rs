@@ -19,9 +19,9 @@ pub enum Verdict {
         /// A description of the violation, with the operations involved.
         explanation: String,
     },
-    /// The check was inconclusive. Either the history has too few operations, or a key was not read
-    /// after its last write, or the search exceeded its budget. This verdict does not count as a
-    /// pass (pitfall P55).
+    /// The check was inconclusive, which does not count as a pass (pitfall P55). The possible
+    /// reasons are too few operations, unsupported multi-key operations, a key that was not read
+    /// after its last write, and a search that exceeded its budget.
     Unknown {
         /// Why the check was inconclusive.
         reason: String,

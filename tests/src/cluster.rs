@@ -27,8 +27,8 @@ pub const POLL: Duration = Duration::from_millis(5);
 const CLIENT_PORT: u64 = 7400;
 const PEER_PORT: u64 = 7410;
 
-/// The environment in which a cluster's nodes run: their addresses, launch commands and data
-/// directories.
+/// The environment in which a cluster's nodes run: their addresses, launch commands, extra flags
+/// and data directories.
 pub trait Site: Send + Sync {
     /// The IP address of a node.
     fn address(&self, id: u64) -> Ipv4Addr;

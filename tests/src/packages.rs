@@ -1,5 +1,6 @@
 //! Checks that published crates build from the registry: every workspace crate that they depend on
-//! is also published, under a `holdfast-` name.
+//! is also published, under a `holdfast-` name. Also checks their registry metadata and the build
+//! context of the container image.
 
 use std::process::Command;
 

@@ -5,6 +5,7 @@
 //! The same seed gives the same sequence of events, which a hash of the event trace verifies.
 //!
 //! - [`world`]: the phases of a run and the event loop;
+//! - `context`, `schedule`, `random`: the shared state, the event queue and the random numbers;
 //! - [`node`], [`links`], [`connections`], [`power`]: a node's disk and processes;
 //! - [`client`], [`values`], [`recorder`], [`monotonic_checker`]: clients, their values, and their
 //!   history;

@@ -19,9 +19,10 @@ use crate::sim::random::Random;
 pub struct Workload {
     /// The prefix of the workload's keys.
     pub name: String,
-    /// Number of virtual clients, each with one request in flight.
+    /// Number of virtual clients. Each is a task that has one request in flight and its own client
+    /// id in the history.
     pub clients: u64,
-    /// Number of clients that only read. They stay connected to a deposed leader, so they can
+    /// How many of the `clients` only read. They stay connected to a deposed leader, so they can
     /// detect its stale reads. A writing client would soon get an error and move to another node.
     pub readers: u64,
     /// Number of keys that the clients share.
@@ -81,8 +82,8 @@ struct Pauses {
 }
 
 impl Workload {
-    /// Starts the virtual clients on `client`, which finds the leader automatically. The checkers
-    /// require the workload's keys to be absent at first.
+    /// Starts the workload's concurrent tasks. They share `client`, which finds the leader
+    /// automatically. The checkers require the workload's keys to be absent at first.
     pub fn start(self, client: &Client) -> Running {
         self.start_at(client, &[])
     }

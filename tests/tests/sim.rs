@@ -1,4 +1,5 @@
-//! Runs fixed simulator seeds as ordinary tests: every profile, determinism, and regression seeds.
+//! Runs fixed simulator inputs as ordinary tests: a few seeds per profile, a determinism check, the
+//! fuzz corpus, and regression seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

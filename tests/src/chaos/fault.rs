@@ -39,7 +39,7 @@ pub enum Fault {
     WallClock,
     /// The data disk of one node runs out of space.
     FullDisk,
-    /// Every disk write of one node takes 30 ms longer.
+    /// Every disk write of one node is delayed by 30 ms.
     SlowDisk,
     /// Every disk write and sync of one node fails with `EIO`. The node must report the first error
     /// and exit.

@@ -75,7 +75,7 @@ impl Nemesis {
         &self.counts
     }
 
-    /// Injects up to three overlapping faults, then heals them.
+    /// Runs one fault episode: injects up to three overlapping faults, then heals them.
     pub async fn episode(&mut self) {
         for _ in 0..=self.random.below(FAULTS_PER_EPISODE_MAX) {
             self.inject().await;

@@ -39,8 +39,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// the cluster makes progress.
 const PROGRESS: u64 = 50;
 
-/// Minimum average rate of successful operations. A run below this rate, or below the lock and
-/// fault rates that follow, reports a coverage gap. A low rate never fails a run, because rates
+/// Minimum average rate of successful operations, per second. A run below this rate reports a
+/// coverage gap, a warning that it tested too little. A low rate never fails a run, because rates
 /// depend on the seed and on the machine's load.
 const OPS_PER_SECOND_MIN: f64 = 50.0;
 const GRANTS_PER_SECOND_MIN: f64 = 1.0;
@@ -170,7 +170,7 @@ impl Report {
     }
 
     /// Panics if a checker found a violation. An inconclusive verdict is recorded as a coverage
-    /// gap.
+    /// gap, a warning that the run tested too little.
     fn record_verdict(&mut self, verdict: Verdict) {
         if let Verdict::Unknown { reason } = verdict {
             self.undecided.insert(reason);

@@ -14,7 +14,7 @@ use crate::cluster::{POLL, WAIT_TIMEOUT};
 /// `io_uring`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Injection {
-    /// Every disk write takes 30 ms longer.
+    /// Every disk write is delayed by 30 ms.
     SlowWrites,
     /// Every disk write and sync fails with `EIO`.
     FailingWrites,

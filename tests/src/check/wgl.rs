@@ -136,14 +136,17 @@ struct Frame {
     /// The operation that the search appended to its candidate linearization to reach this level.
     /// `None` at the root.
     placed: Option<u32>,
-    /// The register state before this level's operation was placed, restored on backtracking.
+    /// The register state before this search level added its operation to the candidate
+    /// linearization. Restored on backtracking.
     state_before: Value,
-    /// The value of `Search::prior` before this level's operation was placed, restored on
-    /// backtracking.
+    /// The value of `Search::prior` before this search level added its operation to the candidate
+    /// linearization. Restored on backtracking.
     prior_before: Option<Value>,
-    /// Index of this search level's first choice in `Search::moves`.
+    /// Index in `Search::moves` of this search level's first choice. A choice is an operation that
+    /// may be linearized next.
     start: usize,
-    /// Index of this search level's next untried choice in `Search::moves`.
+    /// Index in `Search::moves` of this search level's next untried choice. A choice is an
+    /// operation that may be linearized next.
     next: usize,
 }
 
@@ -179,7 +182,8 @@ struct Search<'a> {
     prior: Option<Value>,
     frames: Vec<Frame>,
     moves: Vec<u32>,
-    /// Visited search states that had more than one choice.
+    /// The visited search states in which more than one operation could be linearized next. The
+    /// search does not explore them again.
     seen: BTreeSet<(u128, Value, Option<Value>)>,
 }
 
@@ -439,8 +443,9 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Prunes a search state that was already visited, by dropping its choices in `moves[start..]`.
-    /// A state consists of the set of linearized operations and the register's value.
+    /// Prunes a search state that was already visited, by dropping its candidate operations in
+    /// `moves[start..]`. A search state consists of the set of linearized operations, the
+    /// register's value, and the `prior` field.
     fn drop_if_seen(&mut self, start: usize) {
         let choices = self.moves.len() - start;
         if choices > 1 && !self.seen.insert((self.placed_set, self.state, self.prior)) {

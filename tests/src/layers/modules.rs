@@ -236,8 +236,8 @@ fn excludes_item(attribute: &Token<'_>) -> bool {
 
 /// Returns the number of tokens in the leading item, statement, field or variant.
 fn item_length(tokens: &[Token<'_>]) -> usize {
-    // A comma ends a field or a variant, but a comma in an item's generic parameters does not end
-    // the item.
+    // Tracks whether the tokens form an item rather than a field or a variant. A comma ends a field
+    // or a variant, but a comma in generic parameters does not end an item.
     let mut is_item = false;
     let end = tokens.iter().position(|token| {
         is_item |= token.text == "impl" || DEFINITIONS.contains(&token.text);

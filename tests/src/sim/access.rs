@@ -43,7 +43,8 @@ enum Activity {
 #[derive(Debug)]
 struct Tenant {
     activity: Activity,
-    /// The name of the tenant's current credential, such as `token-4`.
+    /// The name of the credential that this tenant (a client that writes with rotated credentials)
+    /// is logged in with, such as `token-4`.
     credential: Option<String>,
 }
 

@@ -34,7 +34,7 @@ const THINK_TIME_DIVISOR: u64 = 8;
 /// has as many successful requests as planned.
 const THINK_TIME_MULTIPLIER: u64 = 2;
 
-/// The phase of a client's workers.
+/// The phase of a simulated client's workers, the tasks that each send one request at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClientPhase {
     /// Workers send new requests.
@@ -89,7 +89,8 @@ impl NodePin {
 }
 
 impl Client {
-    /// Creates a client process with its workers.
+    /// Creates a client process with its watchers and its workers. A worker sends one random
+    /// request at a time.
     pub fn new(at: usize, plan: &Plan, mut random: Random, now_us: u64) -> Client {
         let pin = NodePin::draw(plan, &mut random);
         let core = new_core(plan, pin, &mut random);

@@ -27,12 +27,12 @@ struct Proposed {
 #[derive(Debug)]
 pub struct ClusterTime {
     rate_ppm: u64,
-    /// Proposals for the indexes above `applied_index`.
+    /// The timing of the entries proposed at each log index above `applied_index`.
     proposed: BTreeMap<u64, Proposed>,
     applied_index: u64,
     time_ms: u64,
-    /// The largest offset allowed for the next entry's timestamp, given the entries applied so far.
-    /// An offset is the lead over the fastest possible monotonic clock.
+    /// The most that the next entry's timestamp may be ahead of the fastest possible monotonic
+    /// clock, given the entries applied so far.
     offset_ms_max: i64,
 }
 
@@ -76,8 +76,9 @@ impl ClusterTime {
                 self.time_ms
             ));
         }
-        // The newly applied entries may have started TTLs, which count from the time of their
-        // proposal. Tighten the limit on later timestamps, so that those TTLs cannot expire early.
+        // Find when the earliest of the newly applied entries was proposed. These entries may have
+        // started TTLs, which count from their proposal. The limit on later timestamps is tightened
+        // accordingly, so that those TTLs cannot expire early.
         let first_us = entries.values().map(|entry| entry.first_us).min();
         if let Some(first_us) = first_us.filter(|_| time_ms > self.time_ms) {
             self.offset_ms_max = self.offset_ms_max.min(self.offset_ms(time_ms, first_us));

@@ -33,8 +33,8 @@ pub struct Connections {
     has_users: bool,
     conns: BTreeMap<ConnId, Conn>,
     by_client: BTreeMap<ClientId, ConnId>,
-    /// The session events seen on the connections: opens, keep-alives and closes. They feed the
-    /// check that sessions do not expire early.
+    /// The session events seen on the connections: confirmed opens and keep-alives, closes, and
+    /// reports of expiry. They feed the check that sessions do not expire early.
     pub session_events: Vec<SessionEvent>,
 }
 

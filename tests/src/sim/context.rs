@@ -1,5 +1,5 @@
-//! State shared by all parts of a simulation: the schedule, the network, the checkers, the trace
-//! and the counters.
+//! State shared by all parts of a simulation: the schedule, the network, the checkers, the limit on
+//! disk corruption, the trace and the counters.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,8 @@ pub enum Event {
     },
     /// The simulated operator takes its next step.
     Operator,
-    /// The administrator and the tenants of the `access` profile take their next step.
+    /// The clients of the credential rotation workload (the `access` profile) process their
+    /// responses and send the requests that are due.
     Access,
     /// The next fault is injected.
     Fault,

@@ -48,8 +48,8 @@ impl Corrupter {
         Corrupter { random }
     }
 
-    /// Injects a corruption into `nodes[at]`, if the fault budget allows it and the node has
-    /// suitable data.
+    /// Injects a corruption into `nodes[at]`, if the node has suitable data and the fault budget
+    /// allows it. The fault budget limits how many nodes may have corrupt disks at once.
     pub fn inject(
         &mut self,
         corruption: Corruption,
@@ -124,9 +124,9 @@ impl Corrupter {
         let end = frames.len() + 1 - usize::try_from(from_newest).expect("the index fits in usize");
         let start = end.saturating_sub(usize::try_from(count).expect("the number is small"));
         for frame in frames.get(start..end).unwrap_or_default() {
-            // This frame (log write) may become obsolete, and then only a later frame in the same
-            // file can reveal its corruption. There is no such frame, so assume that the corruption
-            // remains until a rebuild.
+            // `is_last` means that no later frame (log write) in the same file records this frame
+            // as durable. Once the frame is obsolete, nothing can reveal its corruption. So assume
+            // that the corruption remains until the node is rebuilt.
             if frame.is_last {
                 ctx.fault_budget.mark_persistent(node.id());
             }

@@ -6,8 +6,9 @@
 use super::profile::Profile;
 use super::report::Summary;
 
-/// The maximum percentage of seeds that may complete too few requests. The `ruin` profile allows
-/// more, because its unlimited corruption makes some clusters unavailable early.
+/// The maximum percentage of seeds that may have too few successful requests or injected faults.
+/// The `ruin` profile allows more than the other profiles, because its unlimited corruption makes
+/// some clusters unavailable early.
 fn below_minimum_percent_max(profile: Profile) -> u64 {
     if profile == Profile::Ruin { 40 } else { 10 }
 }
@@ -116,16 +117,17 @@ const MARKS: &[(Profile, &[(&str, u64)])] = &[
     ),
 ];
 
-/// Minimum number of seeds in a run for which the per-100-seed counts in [`MARKS`] are enforced.
+/// Minimum number of seeds in a run for which the coverage requirements in [`MARKS`], event counts
+/// per 100 seeds, are enforced.
 const SEEDS_FOR_RATES: u64 = 100;
 
-/// The threshold for a "frequent" event in [`MARKS`]: its rate must predict at least this many
-/// occurrences in the run. A run with fewer than [`SEEDS_FOR_RATES`] seeds only has to produce each
-/// frequent event once.
+/// The threshold for a "frequent" event in the coverage requirements ([`MARKS`]): its required rate
+/// must predict at least this many occurrences in the run. A run with fewer than
+/// [`SEEDS_FOR_RATES`] seeds only has to produce each frequent event once.
 const FREQUENT_HITS: u64 = 25;
 
-/// The one event in [`MARKS`] that short runs need not produce. It requires leader leases, and a
-/// short run may have no seed that enables them.
+/// The one event in the coverage requirements ([`MARKS`]) that short runs need not produce. It
+/// requires leader leases, and a short run may have no seed that enables them.
 const OPTIONAL: &str = "turns under a lease";
 
 /// Describes each expected fault or code path that a run of `profile` exercised too rarely.

@@ -65,7 +65,8 @@ pub struct FaultBudget {
 }
 
 impl FaultBudget {
-    /// Creates a budget in which no node's disk is corrupt yet.
+    /// Creates a fault budget, the limit on how many nodes may have corrupt disks at once. No disk
+    /// is corrupt yet.
     pub fn new(guarantee: Guarantee, nodes: usize) -> FaultBudget {
         let victims_max = match guarantee {
             Guarantee::Survival => nodes / 2,

@@ -31,8 +31,9 @@ const LOCK: &str = "state";
 /// A key that is written only while holding [`LOCK`].
 const GUARDED: &str = "state";
 
-/// An in-flight request of the ledger workload. It records the lowest update count and the lowest
-/// fencing token that a valid response may contain.
+/// An in-flight request of the `state` profile's workload. `count_min` is the lowest value of the
+/// workload's transaction counter that a linearizable response may show. `token_min` is the lowest
+/// fencing token that may still be valid.
 #[derive(Debug)]
 pub struct LedgerRequest {
     kind: Kind,
@@ -55,21 +56,23 @@ enum Kind {
     JumpAhead,
 }
 
-/// The contents of the ledger's keys at one revision.
+/// The contents of the workload's four keys at one revision. `count` is the number of update
+/// transactions applied, which one key stores and another stores negated. `twin` is the common
+/// value of the other two keys, if they exist.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Balance {
     count: i64,
     twin: Option<Bytes>,
 }
 
-/// The model: everything that clients have observed of the ledger's keys, its lock and the consumer
-/// offsets.
+/// The model of the `state` profile's workload: everything that clients have observed of the
+/// workload's keys, its lock and the consumer offsets.
 #[derive(Debug, Default)]
 pub struct Ledger {
     /// Number of requests generated.
     requested: u64,
-    /// An upper bound on the value of the count key: the number of update transactions sent, minus
-    /// those known to have failed.
+    /// An upper bound on the counter that every update transaction increments: the number of these
+    /// transactions sent, minus those known to have failed.
     count_max: i64,
     balances: BTreeMap<u64, Balance>,
     /// The fencing tokens that were granted.
@@ -164,16 +167,18 @@ impl Ledger {
             (9 | 10, Some(token)) => Kind::Guarded { token },
             (11, Some(token)) => Kind::Revoke { token },
             (12, _) => Kind::Locks,
-            // After the first successful update, the count key always exists. The store is then
-            // non-empty, so it must reject a request to advance its revision counter.
+            // `count_min > 0` means that a transaction has written the workload's counter key,
+            // which is never deleted. The store is then non-empty, so it must reject a request to
+            // advance its revision counter.
             (13, _) if count_min > 0 => Kind::JumpAhead,
             (_, _) => self.next_update(random),
         };
         LedgerRequest { kind, count_min, token_min: self.token_min }
     }
 
-    /// Generates an update transaction. Its values are too long to be stored inline in the index,
-    /// so comparisons must load them from the log.
+    /// Generates an update, the transaction that increments the workload's counter and
+    /// conditionally sets or deletes two keys. Its values are too long to be stored inline in the
+    /// index, so comparisons must load them from the log.
     fn next_update(&mut self, random: &mut Random) -> Kind {
         self.count_max += 1;
         let value = expand(&name_of(random.below(10), self.requested, random.within(&(65..=600))));
@@ -206,8 +211,8 @@ impl Ledger {
             (_, Ok(response)) => self.fits(ledger_request, response),
             (Kind::Update { .. }, Err(error)) if error.certainty() == Certainty::NotDone => {
                 self.count_max -= 1;
-                // The counter keys hold only numbers and an update has no preconditions, so these
-                // two errors would be bugs.
+                // The transaction adds only to keys that hold numbers and has no preconditions, so
+                // these two errors would be bugs.
                 !matches!(error.code(), ErrorCode::NotACounter | ErrorCode::ConditionFailed)
             }
             (Kind::Guarded { token } | Kind::Revoke { token }, Err(error))
@@ -295,8 +300,8 @@ impl Ledger {
         }
     }
 
-    /// Records the keys' contents at a revision. Returns whether they are consistent with earlier
-    /// and later revisions.
+    /// Records the contents of the workload's keys at `revision`, if they are consistent with what
+    /// was observed at earlier and later revisions. Returns whether they are.
     fn record_balance(&mut self, revision: u64, balance: Balance) -> bool {
         let earlier = self.balances.range(..=revision).next_back();
         let later = self.balances.range(revision..).next();
@@ -309,9 +314,9 @@ impl Ledger {
         fits
     }
 
-    /// Checks a history response for the first twin key against the model. `changes` must be newest
-    /// first, end at or before `upto`, and match the key's known value at every revision that they
-    /// cover.
+    /// Checks a history response for `s/twin0` against the model. That key is one of two that the
+    /// workload always sets or deletes together. `changes` must be newest first, end at or before
+    /// `upto`, and match the key's known value at every revision that they cover.
     fn is_history(&self, changes: &[KeyChange], upto: u64) -> bool {
         let agrees = |(revision, balance): (&u64, &Balance)| {
             let last = changes.iter().find(|change| change.revision <= *revision);
@@ -332,17 +337,19 @@ impl Ledger {
 }
 
 impl Balance {
-    /// Parses a scan of the ledger's keys. Returns `None` if the items are out of order, or are not
-    /// a state that update transactions can produce.
+    /// Parses a scan of the workload's four keys: two counters, and two keys that are always
+    /// written together. Returns `None` if the items are out of order, or are not a state that the
+    /// workload's transactions can produce.
     fn of(items: &[RangeItem]) -> Option<Balance> {
-        // Each update writes the count once, so the key's version equals the count.
+        // The first item is the counter key. Each transaction increments it once, so the key's
+        // version equals its value.
         let count = i64::try_from(items.first().map_or(0, |first| first.item.version)).ok()?;
         let balance = Balance { count, twin: items.get(2).map(|twin| twin.item.value.clone()) };
         let found = items.iter().map(|found| (found.key.clone(), found.item.value.clone()));
         found.eq(balance.items()).then_some(balance)
     }
 
-    /// The keys and values that this balance stands for, in ascending key order.
+    /// The keys and values that the store must hold in this model state, in ascending key order.
     fn items(&self) -> Vec<(Bytes, Bytes)> {
         let mut items = Vec::new();
         if self.count > 0 {
@@ -384,9 +391,10 @@ impl Balance {
 
 /// Builds the update transaction, which:
 ///
-/// 1. reads the ledger's keys;
-/// 2. deletes both twin keys if both comparisons hold, and otherwise sets them to `value`;
-/// 3. increments the count and decrements the debt.
+/// 1. reads the workload's four keys;
+/// 2. deletes the two twin keys (which always have equal values) if both comparisons hold, and
+///    otherwise sets them to `value`;
+/// 3. increments the key `s/count` and decrements the key `s/debt`.
 fn update_operations(
     outer: &(Relation, Bytes),
     inner: &(Relation, Bytes),

@@ -31,7 +31,7 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// Creates a nemesis that injects the faults of `plan`.
+    /// Creates a fault injector for the faults of `plan`.
     pub fn new(plan: &Plan, mut random: Random, script: Option<Script>) -> Nemesis {
         let corrupter = Corrupter::new(random.split());
         Nemesis { random, plan: plan.clone(), cuts: Vec::new(), corrupter, script }
@@ -66,11 +66,12 @@ impl Nemesis {
         }
         let id = NodeId(at as u64 + 1);
         let node = nodes.get_mut(at).expect("the index is within bounds");
-        // A node needs free space to bootstrap, so the disk is filled only once the node runs a
-        // replica.
+        // A full disk is a special case: it is injected only once the node runs a replica, because
+        // a node needs free space to bootstrap.
         let is_full = fault == Fault::Machine(Machine::DiskFull);
-        // Do not freeze a clock when leader leases are enabled, because leases rely on bounded
-        // clock drift.
+        // Skip faults that do not apply to this run. A frozen clock is ruled out if leader leases
+        // are enabled, because leases rely on bounded clock drift. A fault between peers needs more
+        // than one machine.
         let is_excluded = (fault == Fault::Machine(Machine::Freeze) && self.plan.has_leases())
             || (fault.needs_peers() && self.plan.machines() == 1);
         let is_refused =

@@ -670,8 +670,8 @@ impl Node {
         self.after_links(ctx)
     }
 
-    /// Collects the timers, inputs and handshake results that the links and connections have
-    /// produced.
+    /// Collects the timers, inputs and handshake results of the peer links, and the requests and
+    /// session events of the client connections.
     fn after_links(&mut self, ctx: &mut Context) -> Result<(), Exit> {
         let (id, start) = (self.id, self.start);
         let Some(process) = &mut self.process else { return Ok(()) };
@@ -844,7 +844,8 @@ impl Node {
         self.wake_at(next_us, ctx);
     }
 
-    /// Sends the messages and replies queued by the last event-loop iteration.
+    /// Delivers the output of the last event-loop iteration: leader and membership changes, peer
+    /// messages, and client replies. Usually also matches the open watches against new changes.
     fn deliver(&mut self, ctx: &mut Context) {
         let (node, start) = (self.id, self.start);
         let Some(process) = &mut self.process else { return };

@@ -36,7 +36,8 @@ const RETRY_US: u64 = 2_000_000;
 /// that, the operator reinstalls the node, because its configured peers may be gone.
 const SILENCE_US: u64 = 6_000_000;
 
-/// A step of an operator's membership job, expressed as the condition that completes the step.
+/// A step of a job, which is one administrative task such as adding a voter. Each step is expressed
+/// as the condition that completes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     /// The node has an empty disk, and the leader lists it as waiting to join.
@@ -75,7 +76,8 @@ pub enum MachineAction {
     Destroy(NodeId),
 }
 
-/// The simulated operator, which runs one membership job at a time.
+/// The simulated operator, which runs one job at a time. A job is an administrative task, such as
+/// adding or replacing a member.
 #[derive(Debug)]
 pub struct Operator {
     plan: OperatorPlan,
@@ -100,7 +102,8 @@ impl Operator {
         self.is_finished
     }
 
-    /// Describes the current job, for a failure message.
+    /// Describes the operator's current job (an administrative task, such as adding a voter), for a
+    /// failure message.
     pub fn state(&self) -> String {
         format!("operator: {:?}, finished: {}", self.job, self.is_finished)
     }
@@ -136,7 +139,8 @@ impl Operator {
         self.has_request = true;
     }
 
-    /// Continues the current job or begins a new one.
+    /// Continues the operator's current job (an administrative task, such as adding a voter), or
+    /// begins a new one.
     fn advance(
         &mut self,
         members: &Members,
@@ -354,8 +358,9 @@ fn node(nodes: &[Node], id: NodeId) -> &Node {
     nodes.get(at).expect("the index is within bounds")
 }
 
-/// Whether the cluster survives losing this node's disk: committed data has another copy, the
-/// remaining voters can elect and commit, and no membership change is in progress.
+/// Whether the cluster survives losing the disk of voter `id`. All members must be running,
+/// committed data must have another copy, the remaining voters must be able to elect and commit,
+/// and no membership change may be in progress.
 fn may_lose(id: NodeId, nodes: &[Node], ctx: &Context) -> bool {
     let members = ctx.oracle.members();
     let Some(membership) = members.committed().filter(|_| members.is_settled()) else {

@@ -6,12 +6,15 @@
 //! - Log matching: all messages carry the same payload for a given (term, index).
 //! - State machine safety: nodes at the same applied index have the same state, unless their memory
 //!   was corrupted.
+//! - A node reports its state machine as corrupt only after an injected bit flip.
 //! - Acknowledged entries survive a restart.
 //! - Committed entries are durable on a quorum, which need not include the committing node.
+//! - All disks hold the same entry at a committed index.
+//! - Voters change only by joint consensus.
 //! - A leader steps down if it loses contact with a quorum or its disk hangs.
 //! - A node that has recently heard from a leader does not vote.
-//! - Commit and applied indexes never decrease within a process, and a restart reproduces the same
-//!   state hash.
+//! - The term, the commit index and the applied index never decrease within a process, and a
+//!   restart reproduces the same state hash.
 //! - Queues stay within their bounds.
 
 use std::collections::BTreeMap;
@@ -155,8 +158,8 @@ impl Oracle {
     /// Checks a process's report that its in-memory state machine is corrupt and must be reloaded
     /// from disk. A false report fails the run.
     pub fn check_reload(&mut self, node: NodeId, start: u64, finding: Finding) {
-        // If no majority agrees on one state hash, the nodes cannot tell which state is corrupt, so
-        // an intact node may reload too.
+        // `Split` means that no majority agrees on one state hash. The nodes then cannot tell which
+        // state is corrupt, so after any injected bit flip an intact node may reload too.
         let is_split = matches!(finding, Finding::Split(_)) && !self.flipped.is_empty();
         let is_right = is_split || self.is_flipped(node, start);
         self.expect(is_right, || {
@@ -279,8 +282,9 @@ impl Oracle {
             return;
         }
         (self.committed, self.committed_in) = (view.commit_index, view.term);
-        // A leader commits an entry of its own term, so entries of earlier terms at that index do
-        // not count.
+        // The lowest term that a node's last durable entry must have for the node to count towards
+        // the quorum. A leader commits an entry of its own term, so entries of earlier terms do not
+        // count.
         let term = if view.leads { view.term } else { 0 };
         let holds =
             |of: &NodeView| of.durable_index >= view.commit_index && of.durable_term >= term;
@@ -329,9 +333,9 @@ impl Oracle {
                 self.record_term(from, term);
                 let highest = self.acknowledged.entry(from).or_default();
                 *highest = (*highest).max((term, match_index.0));
-                // A leader of term `committed_in` or later has all committed entries. By
-                // acknowledging such a leader's entries, the sender shows that it stores the
-                // committed ones.
+                // `committed_in` is the term in which the commit index last advanced. A leader of
+                // that term or later has all committed entries. By acknowledging such a leader's
+                // entries, the sender shows that it stores the committed ones.
                 if term >= self.committed_in {
                     let kept = self.kept.entry(from).or_default();
                     *kept = (*kept).max(match_index.0.min(self.committed));
@@ -466,7 +470,8 @@ impl Oracle {
         if since.0 != view.durable_index {
             *since = now;
         }
-        // A leader that was paused or whose clock was frozen cannot notice the stall.
+        // Count the disk stall only from the end of the node's last exemption. A leader that was
+        // paused or whose clock was frozen cannot notice the stall.
         let begun_us = self.begun.get(&view.node).copied().unwrap_or(0);
         let for_us = now.1.saturating_sub(since.1.max(begun_us));
         self.expect(for_us <= STEP_DOWN_US_MAX, || {
@@ -514,8 +519,9 @@ impl Oracle {
         });
     }
 
-    /// Checks the state that a process has recovered from disk. Acknowledged entries may disappear
-    /// only in a later term, when another leader replaces them.
+    /// Checks that the term, the vote and the log that a process has recovered from disk match what
+    /// the node has promised. Acknowledged entries may disappear only in a later term, when another
+    /// leader replaces them. Committed entries must never disappear.
     pub fn started(&mut self, node: NodeId, (term, vote): (u64, u64), last_index: u64) {
         let given = self.votes.get(&(node, term)).copied();
         self.expect(given.is_none_or(|candidate| candidate.0 == vote), || {

@@ -23,21 +23,24 @@ pub enum Profile {
     Calm,
     /// No faults, but sending a large value between nodes takes longer than an election timeout.
     Slow,
-    /// Processes and machines crash and restart, individually and all together.
+    /// Processes and machines crash and restart, individually and all together. Nodes are also
+    /// stopped gracefully or paused, and clients crash.
     Crash,
-    /// The network is partitioned, slow and lossy.
+    /// The network is partitioned, slow and lossy. Nodes are also paused, and clients crash.
     Partition,
-    /// Disks stall or return fatal errors, after which the process exits and restarts.
+    /// Disks stall, fill up, or return fatal errors that make the process exit and restart.
+    /// Machines also lose power, and their clocks jump or freeze.
     Disk,
     /// Disks lose, corrupt and misdirect durable data, within what the cluster can survive. Crashes
     /// and partitions happen too.
     Rot,
-    /// Disks lose, corrupt and misdirect durable data on any number of nodes. The only guarantee is
-    /// that no response is wrong.
+    /// Disks lose, corrupt and misdirect durable data on any number of nodes. Crashes and
+    /// partitions happen too. The only guarantee is that no response is wrong.
     Ruin,
-    /// All crash, network and disk faults except corruption.
+    /// All crash, network, disk and clock faults except corruption.
     Chaos,
-    /// Membership changes and permanent disk loss, together with crashes and partitions.
+    /// Membership changes and permanent disk loss, together with all crash, network, disk and clock
+    /// faults except corruption.
     Churn,
     /// Each seed picks one of `Calm`, `Crash`, `Partition`, `Disk`, `Churn`, `Rot` and `Chaos`.
     Mixed,
@@ -314,7 +317,7 @@ pub enum OpKind {
     Cas,
     /// Read one key and set several others atomically, optionally with a condition.
     Transaction,
-    /// Read all keys, in pages.
+    /// Read one page of the keys that the single-key operations use.
     Range,
     /// Read a key from any node, with stale consistency.
     StaleGet,
@@ -331,13 +334,16 @@ pub enum OpKind {
     LockQuery,
     /// Set one of many filler keys that make the state large.
     Ballast,
-    /// Delete a range of regular and filler keys atomically.
+    /// Atomically delete a range that covers the keys of the single-key operations and some of the
+    /// filler keys that make the state large.
     DropBallast,
     /// Request a node's status.
     Status,
     /// Transfer leadership.
     Transfer,
-    /// A request of the [ledger](super::ledger) workload. Each type is counted under its own name.
+    /// A request of the [ledger](super::ledger) workload, which checks nested transactions,
+    /// counters and historical reads against a model. Each request type is counted under its own
+    /// name.
     Ledger,
 }
 
@@ -405,12 +411,13 @@ pub struct Plan {
     pub profile: Profile,
     /// Number of initial members.
     pub nodes: usize,
-    /// Duration of the fault injection phase, in simulated microseconds. The phase may run up to
-    /// twice as long if it has had too few successful requests or too few faults.
+    /// Duration of the fault injection phase, in simulated microseconds. If the phase has had too
+    /// few successful requests or too few faults by then, it is extended to at most twice this
+    /// duration.
     pub duration_us: u64,
     /// Number of client processes.
     pub clients: usize,
-    /// Number of concurrent workers per client process.
+    /// Number of workers per client process. Each worker sends one request at a time.
     pub workers: usize,
     /// Number of watchers per client process.
     pub watchers: usize,
@@ -534,9 +541,9 @@ impl Plan {
         }
     }
 
-    /// Adds the [ledger](super::ledger) workload and disables memory bit flips. The workload
-    /// increments counters, and an increment preserves the key's expiry time. Clients could
-    /// therefore observe a flipped expiry time before the node detects the flip.
+    /// Adds the [ledger](super::ledger) workload of the `state` profile, and disables memory bit
+    /// flips. The workload increments counters, and an increment preserves the key's expiry time.
+    /// Clients could therefore observe a flipped expiry time before the node detects the flip.
     fn with_ledger(mut self) -> Plan {
         let others: u32 = self.ops.iter().map(|(_, weight)| *weight).sum();
         self.ops.push((OpKind::Ledger, others));
@@ -614,7 +621,8 @@ fn pinned_ppm(profile: Profile, random: &mut Random) -> u32 {
     if profile == Profile::Churn { 0 } else { drawn }
 }
 
-/// Draws the operator's parameters, with about two thirds of the job types.
+/// Draws the simulated operator's parameters. About two thirds of its task types, such as adding or
+/// removing a member, are enabled.
 fn operator_plan(random: &mut Random) -> OperatorPlan {
     let always = random.pick(operator::KINDS).0;
     let jobs = swarm(operator::KINDS, &[always], random);

@@ -44,8 +44,8 @@ impl Script {
         Some(Script { profile, seed: u64::from(u16::from_le_bytes(*seed)), faults, due: None })
     }
 
-    /// The simulation parameters for this fuzzer input. They come from its profile and seed, but
-    /// the run is shorter and faults are more frequent.
+    /// The simulation parameters for this fuzzer input. They come from its profile and seed.
+    /// Compared with an ordinary run of that seed, the run is shorter and faults are more frequent.
     pub fn plan(&self) -> Plan {
         let plan = Plan::new(self.profile, self.seed);
         let requests = plan.requests * DURATION_US / plan.duration_us;

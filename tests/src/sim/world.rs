@@ -3,7 +3,8 @@
 //! A run has five phases. In the first, clients send requests while faults are injected. Then
 //! injection stops, machines restart and partitions heal. The other four phases must each finish
 //! within a time limit: all requests complete, all sessions close, every key is read a final time,
-//! and all nodes converge to the same state. Finally the history is checked.
+//! and all nodes converge to the same state. Finally the history, the watch responses, the use of
+//! credentials and the disk contents are checked.
 
 use engine::disk::simulated::SimFaults;
 use raft::{NodeId, Raft, RoleKind};
@@ -36,8 +37,9 @@ const OPERATOR_US: u64 = 20_000;
 const ACCESS_US: u64 = 5_000;
 /// Number of failures tolerated on a node with a corrupt disk before it is rebuilt.
 const FAILURES_MAX: u32 = 1;
-/// Restart delay for a corrupt node in the `ruin` profile, in microseconds. There a node may fail
-/// to start forever. Without the delay, the run would do nothing but restart that node.
+/// Restart delay for a corrupt node in the `ruin` profile, which allows unlimited disk corruption,
+/// in microseconds. Such a node may fail to start forever. Without the delay, the run would do
+/// nothing but restart that node.
 const REFUSED_US: u64 = 2_000_000;
 /// More event-loop iterations than this in one simulated second indicate a busy loop.
 const TURNS_PER_SECOND_MAX: u64 = 40_000;
@@ -561,8 +563,9 @@ impl World {
         if minority == 0 || needs_all || self.random.chance(500_000) {
             return;
         }
-        // Some clients know only node 1's address, so both kinds of partition keep node 1 connected
-        // to a majority.
+        // Either split the nodes other than node 1 into two groups, or cut off a minority. Both
+        // partitions keep node 1 connected to a majority, because some clients know only its
+        // address.
         if self.random.chance(300_000) { self.split() } else { self.isolate(minority) }
     }
 
@@ -725,8 +728,9 @@ impl World {
         }
     }
 
-    /// Whether the cluster has converged: there is one leader, all members have the same state, and
-    /// no membership change is in progress.
+    /// Whether the cluster has converged: there is one leader, all members have applied their
+    /// committed entries and have the same state, the operator is done, and no membership change is
+    /// in progress.
     ///
     /// Removed nodes must have exited. The exception is a node that knows none of the current
     /// members, because it cannot learn of its removal.

@@ -100,7 +100,8 @@ fn quorum_loss_blocks_writes_and_loses_no_data() {
         for id in &followers {
             cluster.kill(*id);
         }
-        // The leader detects the lost quorum within two election timeouts and fails the write.
+        // Two seconds are enough for the next write to fail, because the leader detects the lost
+        // quorum within two election timeouts.
         let client = cluster.client().with_timeout(Duration::from_secs(2));
         assert!(client.put("lonely", "write").await.is_err());
         for id in &followers {

@@ -65,8 +65,9 @@ async fn compare(seed: u64) {
     let mut changes = Vec::new();
     let mut watch = None;
     for number in 1..=REQUESTS {
-        // Before comparing a watch, set and then delete the first key of its range. Every event
-        // filter matches one of these writes, so the test knows which event comes last.
+        // While a watch comparison is pending, send two marker writes instead of random requests:
+        // set and then delete the first key of the watched range. Every event filter matches one of
+        // these writes, so the test knows which event comes last.
         let request = match &watch {
             None => generator.request(),
             Some((watch, left)) => last_change(watch, *left),
@@ -320,7 +321,8 @@ struct Etcd {
 
 impl Etcd {
     async fn start(cluster: &Cluster) -> Etcd {
-        // The cluster has a private loopback address, so etcd's default ports are free.
+        // Give etcd the same IP address as the cluster. That loopback address is private to the
+        // cluster, so etcd's default ports are free.
         let endpoint = cluster.endpoint(1);
         let (host, _) = endpoint.rsplit_once(':').expect("an endpoint has a port");
         let (address, peers) = (format!("{host}:2379"), format!("http://{host}:2380"));

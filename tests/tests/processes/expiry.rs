@@ -26,7 +26,8 @@ fn ttl_and_ephemeral_keys_expire_after_failover() {
             session.put_ephemeral("m/here", "").await.unwrap();
             session
         });
-        // The client that owns this session will later be shut down without closing the session.
+        // Wait until the session and its ephemeral key exist. The client that owns the session will
+        // later be shut down without closing it.
         let session = here.await.unwrap();
         for key in ["m/seen", "m/kept"] {
             client.put_with_ttl(key, "1", TTL).await.unwrap();

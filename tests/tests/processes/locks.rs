@@ -88,7 +88,8 @@ fn paused_holders_are_fenced_by_the_store() {
         let cluster = three_nodes();
         cluster.leader().await;
         let client = cluster.client().with_timeout(WAIT_TIMEOUT);
-        // Shutting down this runtime simulates a paused process.
+        // The lock holders run on their own runtime. Shutting it down later simulates a paused
+        // process.
         let paused = runtime();
         let endpoints = cluster.endpoints();
         let acquired = paused.spawn(async move {

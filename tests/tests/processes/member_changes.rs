@@ -140,7 +140,8 @@ fn transfer_waits_for_a_voter_that_has_just_been_started() {
         })
         .await;
         let short_timeout = client.with_timeout(Duration::from_millis(300));
-        // On a busy machine the request may time out before the leader reports the reason.
+        // Retry until the error names the unreachable node. On a busy machine, a request may time
+        // out before the leader reports that reason.
         loop {
             let error = short_timeout.transfer(Some(target)).await.unwrap_err();
             assert_eq!(error.code(), ErrorCode::Timeout, "{error}");

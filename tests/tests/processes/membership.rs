@@ -1,5 +1,5 @@
-//! Tests of the checks on a node's membership: wiped or foreign data directories, ports in use, and
-//! quorum changes.
+//! Tests of the checks at a node's startup and in `holdfast member`: wiped, foreign or locked data
+//! directories, ports in use, wrong peer lists, and quorum or voter changes with unreachable nodes.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

@@ -32,7 +32,8 @@ async fn session(client: &Client) -> Session {
 
 const SENDER_ALIVE: &str = "the sender is alive";
 
-/// A count of the units of work completed by all tasks of a test, which paces the leader kills.
+/// A count of the units of work completed by all tasks of a test. The test uses the count to decide
+/// when to kill the leader.
 #[derive(Clone)]
 struct Progress(Arc<watch::Sender<usize>>);
 
@@ -164,8 +165,8 @@ fn counter_yields_each_number_exactly_once() {
 
 const PARTITIONS: usize = 7;
 
-/// Tracks which member works on each partition, and how many transactions have been committed for
-/// each partition.
+/// Tracks which group member works on each partition (a share of the work in the `partitions`
+/// example), and how many transactions have been committed for each partition.
 #[derive(Default)]
 struct Assignments {
     sections: [Arc<CriticalSection>; PARTITIONS],
@@ -189,8 +190,8 @@ impl Assignments {
         }
     }
 
-    /// Waits until exactly these members have equal shares of the partitions and make progress on
-    /// them.
+    /// Waits until exactly these group members have equal shares of the work partitions, and
+    /// transactions commit for every partition.
     async fn is_shared_by(&self, members: &[usize]) {
         let before = *self.steps.borrow();
         let are_shared = |steps: &[(usize, usize); PARTITIONS]| {
@@ -230,8 +231,8 @@ fn partitions_are_balanced_over_live_members_and_never_have_two_owners() {
         let leader = cluster.leader().await;
         cluster.kill(leader);
         first.close().await.unwrap();
-        // The member's task may end with an error. That happens if its worker is the first to
-        // notice that the partition's lock is lost.
+        // The task of the group member whose session was closed may end with an error. That happens
+        // if the member's worker is the first to notice that it has lost a partition's lock.
         if let Err(error) = its_work.await.unwrap() {
             assert_eq!(error.code(), ErrorCode::NotHolder);
         }

@@ -105,8 +105,8 @@ async fn fill_and_resume(mut cluster: Cluster, limit_bytes: u64) {
         let filled = acknowledged.fill(&client).await;
         assert!(round > 0 || filled > 500, "{filled} keys fit");
         cluster.kill_all();
-        // Allow 8 KiB for the identity file `META` and the lock file, which the space limit does
-        // not count.
+        // Measure the data directory. It may exceed the space limit by 8 KiB, because the limit
+        // does not count the identity file `META` and the lock file.
         let bytes = cluster.data_bytes(1).expect("the data directory is readable");
         assert!(bytes <= limit_bytes + 8192, "{bytes} in round {round}");
         cluster.ids().into_iter().for_each(|id| cluster.start_node(id));

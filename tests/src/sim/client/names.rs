@@ -1,6 +1,7 @@
 //! The names of the keys and locks that workers use.
 
-/// The name of a key.
+/// The name of regular key number `at`. The single-key operations of all simulated clients share
+/// these keys.
 pub(super) fn key_of(at: usize) -> String {
     format!("k{at}")
 }
@@ -8,7 +9,8 @@ pub(super) fn key_of(at: usize) -> String {
 /// Number of ballast keys, which exist to make the state large.
 pub(super) const BALLAST_KEYS: u64 = 150;
 
-/// The name of a ballast key. Ballast keys sort after the regular keys.
+/// The name of a ballast key, a filler key that exists to make the state large. Ballast keys sort
+/// after the regular keys.
 pub(super) fn ballast(at: u64) -> String {
     format!("m{at:03}")
 }
@@ -16,7 +18,7 @@ pub(super) fn ballast(at: u64) -> String {
 /// Prefix of the sequential keys, to which the cluster appends an increasing number.
 pub(super) const SEQUENTIAL_PREFIX: &str = "n";
 
-/// The name of a lock.
+/// The name of lock number `at`. All simulated clients compete for these locks.
 pub(super) fn lock_of(at: usize) -> String {
     format!("l{at}")
 }

@@ -313,8 +313,8 @@ impl Client {
         self.submit(at, call, RequestKind::Number { call_ns, register }, ctx);
     }
 
-    /// Sends the next request of the `state` profile's workload. Key reads go to `node`, even if it
-    /// is not the leader.
+    /// Sends the next request of the `state` profile's workload, which checks transactions and
+    /// historical reads against a model. Key reads go to `node`, even if it is not the leader.
     fn send_ledger(
         &mut self,
         at: usize,

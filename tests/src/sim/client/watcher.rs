@@ -155,8 +155,8 @@ impl Watcher {
                 spec.buffer_bytes_max = 300 + self.random.index(10_000);
             }
             core.open_watch(Micros(now_us), self.id, spec);
-            // Never reopen a watch that has a long deadline. If the node forgets the stream, the
-            // watcher then stalls visibly.
+            // A watch with a long deadline gets an unlimited lifetime, so it is never reopened. If
+            // the node forgets the stream, the watcher then stalls visibly.
             let lifetime_us =
                 if has_long_deadline { u64::MAX } else { self.random.skewed(&(100..=5_000_000)) };
             return Activity::Subscribed(Subscription {
@@ -267,8 +267,8 @@ impl Subscription {
         }
         if self.progress_us <= now_us {
             self.progress_us = u64::MAX;
-            // Once fault injection has stopped, events must arrive without the help of progress
-            // requests.
+            // Request progress only while faults are being injected. Afterwards, events must arrive
+            // without the help of progress requests.
             if !ctx.faults_stopped {
                 self.progress_revision_min = Some(ctx.watch_checker.linearizable_revision_min());
                 core.request_progress(Micros(now_us), id);

@@ -28,7 +28,8 @@ pub(super) struct Bounds {
 
 impl Bounds {
     pub(super) fn of(options: &Options) -> Bounds {
-        // Buffer sizes are rounded up to powers of two so that buffers can be reused.
+        // The buffer size for the largest log write. It is rounded up to a power of two, as the
+        // engine does so that it can reuse buffers.
         let frame_bytes =
             (options.entry_bytes_max() as u64 + FRAME_EXTRA_BYTES).next_power_of_two();
         Bounds {
@@ -46,8 +47,9 @@ impl Node {
         let is_due = ctx.counters.turns.is_multiple_of(TURNS);
         let Some(replica) = self.replica().filter(|_| is_due) else { return };
         let (status, raft, bounds) = (replica.engine().status(), replica.raft(), &self.bounds);
-        // Count the in-flight limit twice. The disk may just have completed one batch of writes,
-        // and the replica does not yet know that they are durable.
+        // Upper bound on the bytes that the replica does not know to be durable. The in-flight
+        // limit counts twice, because the disk may just have completed one batch of writes without
+        // the replica noticing yet.
         let undurable = status.queued_bytes as u64 + 2 * bounds.in_flight;
         let config = raft.config();
         let entries = config.cache_bytes_max + config.uncommitted_bytes_max + undurable;

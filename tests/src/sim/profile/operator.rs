@@ -9,16 +9,17 @@ use crate::sim::random::Random;
 pub struct OperatorPlan {
     /// Number of spare machines beyond the initial members.
     pub spares: usize,
-    /// Pause between two jobs, in microseconds.
+    /// Pause between two of the operator's jobs (administrative tasks, such as adding a voter), in
+    /// microseconds.
     pub pause_us: RangeInclusive<u64>,
     /// Time after which the operator abandons a job, in microseconds. A job that replaces a lost
     /// disk is never abandoned.
     pub job_timeout_us: u64,
-    /// The job types and their relative weights.
+    /// The types of administrative task that the operator performs, and their relative weights.
     pub jobs: Vec<(Kind, u32)>,
 }
 
-/// A type of operator job.
+/// A type of job, which is one administrative task of the simulated operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Kind {
     /// Add a node as a voter.
@@ -41,7 +42,8 @@ pub enum Kind {
     Quorum,
 }
 
-/// Every job type with its relative weight.
+/// Every type of administrative task that the simulated operator can perform, with its relative
+/// weight.
 pub const KINDS: &[(Kind, u32)] = &[
     (Kind::AddVoter, 5),
     (Kind::AddLearner, 3),

@@ -100,8 +100,8 @@ fn backup_of_9c3d1a1_restores_keys_expiry_times_and_users() {
         for (found, (key, digest, .., expiry)) in restored.iter().zip(expected) {
             assert_eq!((&found.0, &found.1, found.5.is_some()), (key, digest, expiry.is_some()));
             assert!(found.2 > revision_max, "{key} reuses revision {}", found.2);
-            // A restored key's expiry time can shift, because the restore sends the remaining TTL
-            // and the cluster's clock ticks every 100 ms.
+            // How far the restore has moved the key's expiry time. The time can shift, because the
+            // restore sends the remaining TTL and the cluster's clock ticks every 100 ms.
             let delay = found.5.unwrap_or_default() - expiry.unwrap_or_default();
             assert!(
                 (-1.0..WAIT_TIMEOUT.as_secs_f64()).contains(&delay),
