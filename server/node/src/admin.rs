@@ -78,7 +78,8 @@ pub struct Admin {
     id: u64,
     /// The address that this node advertises to clients.
     address: String,
-    /// Host names that the admin port accepts in a `Host` header.
+    /// Host names that the admin port accepts in a `Host` header, in addition to IP addresses and
+    /// `localhost`.
     names: Vec<String>,
     history: Mutex<History>,
     /// Starts the task that records the console's metric history. Only one such task runs, even if

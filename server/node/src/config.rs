@@ -148,7 +148,7 @@ pub struct NodeConfig {
     pub insecure: bool,
     /// The I/O backend for the log.
     pub io: IoBackend,
-    /// Maximum size of a value, from 1 B to 8 MiB.
+    /// Maximum size of a value, in bytes. The limit can be set from 1 B to 8 MiB.
     pub value_bytes_max: usize,
     /// Amount of log written between checkpoints. The effective interval is at least twice the size
     /// of the last checkpoint.
@@ -258,8 +258,8 @@ impl Loaded {
             if let Some(text) = value.to_str() {
                 layers.set(setting, Origin::Variable, text);
             } else {
-                // Reject the value, because a lossy conversion of a path would name a different
-                // directory.
+                // Describe the non-UTF-8 value for an error message. The lossy text is not used as
+                // the setting, because a converted path would name a different directory.
                 let (value, allowed) = (value.to_string_lossy(), "valid UTF-8".to_owned());
                 layers.reject_value(setting, &Origin::Variable, &value, allowed);
             }

@@ -26,7 +26,8 @@ pub enum Verdict {
 /// Checks whether any listen address is reachable from other machines without TLS, and whether the
 /// flags or the data directory permit that.
 pub fn check(config: &NodeConfig) -> Verdict {
-    // `--metrics-listen` serves only public data.
+    // Collect the listen addresses that other machines can reach. `--metrics-listen` is exempt,
+    // because it serves only public data.
     let open: Vec<String> = config
         .listeners()
         .into_iter()

@@ -274,7 +274,8 @@ mod tests {
             stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
             stream.write_all(b"GET /livez HTTP/1.0\r\n\r\n").unwrap();
             stream.shutdown(Shutdown::Write).ok();
-            // The node closes or resets a connection only after it has accepted it.
+            // Read until the node closes or resets the connection. Either outcome proves that the
+            // node has accepted it.
             let ended = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
             assert_ne!(ended, Err(io::ErrorKind::WouldBlock), "{address}");
         }

@@ -45,7 +45,7 @@ struct Shared {
     /// Whether the output is the systemd journal.
     is_journal: bool,
     queue: Mutex<Queue>,
-    /// Signalled when the queue has something to write.
+    /// Signalled when the queue holds lines to write, or when lines were dropped.
     filled: Condvar,
     /// Signalled when the writer thread has drained the queue.
     drained: Condvar,

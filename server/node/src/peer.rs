@@ -284,7 +284,8 @@ impl Links {
                 break done;
             }
         };
-        // The peer's hello message may have named members that this node did not know.
+        // Wake the task that dials peers, because the peer's hello (handshake) message may have
+        // named members that this node did not know.
         self.changed.notify_one();
         if let Some(mut reply) = reply {
             transport::write_parts(stream, &mut reply).await?;
@@ -366,7 +367,8 @@ impl Links {
             LinkError::Plaintext | LinkError::WrongCertificate { .. } => {
                 tracing::warn!(%error, "rejected a peer connection");
             }
-            // Any `Refusal` not matched above is fatal, and the startup code reports it.
+            // These errors need no warning. A `Refusal` (a failed membership check) that was not
+            // matched above is fatal for this node, and the startup code reports it.
             LinkError::Refusal(_)
             | LinkError::Io(_)
             | LinkError::NoHello
@@ -380,7 +382,8 @@ impl Links {
             self.inbox.push(input);
         }
         if let Some(event) = event {
-            // The receiver is gone once startup has finished, and then the event is not needed.
+            // Ignore a failed send. The startup code drops the receiver once it has finished, and
+            // then the handshake event is not needed.
             self.events.send(event.into()).ok();
         }
         redial
@@ -388,7 +391,7 @@ impl Links {
 
     fn record_failure(&self, peer: NodeId, began: Instant, error: &LinkError) {
         if matches!(error, LinkError::NotMember | LinkError::Admitted(_)) {
-            return; // The peer was reachable.
+            return; // The peer responded, so this is not an outage.
         }
         let Some(lasted) = self.outages.lock().failed(peer, began) else { return };
         let address = self.founder.lock().addresses(peer).join(" or ");

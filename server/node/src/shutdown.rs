@@ -57,8 +57,9 @@ impl Stop {
             }
             let mut terminate = signal(SignalKind::terminate())?;
             let mut interrupt = signal(SignalKind::interrupt())?;
-            // Ignore SIGHUP, SIGUSR1 and SIGUSR2, whose default action would kill the process. They
-            // can come from `systemctl reload`, log rotation or a closed terminal.
+            // Install handlers for SIGHUP, SIGUSR1 and SIGUSR2, so that they are only logged; their
+            // default action would kill the process. They can come from `systemctl reload`, log
+            // rotation or a closed terminal.
             let mut hangup = signal(SignalKind::hangup())?;
             let mut user1 = signal(SignalKind::user_defined1())?;
             let mut user2 = signal(SignalKind::user_defined2())?;

@@ -29,8 +29,8 @@ const BLOCKED_TIMEOUT_US: u64 = 1_000_000;
 /// blocks the leader from applying entries.
 const TRANSFER_RETRY_US: u64 = 5_000_000;
 
-/// The queue of committed entries, the applied position, and the work budget of the current
-/// event-loop turn.
+/// Applies committed entries to the state machine. Holds the queue of those entries, the applied
+/// position, and the work budget of the current event-loop turn.
 #[derive(Debug)]
 pub(crate) struct Applier {
     /// The last applied entry.

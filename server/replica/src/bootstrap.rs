@@ -39,7 +39,7 @@ pub enum HelloOutcome {
     Linked,
     /// At least one of the two nodes is not a member yet. Close the link and retry later.
     Later,
-    /// This node has become a member. Persist the record, then call
+    /// This node has become a member. Persist the enclosed membership record, then call
     /// [`MembershipGate::become_member`].
     Found(LocalMembership),
 }
@@ -101,7 +101,8 @@ pub enum Refusal {
         /// The rejecting node's cluster.
         ours: ClusterId,
     },
-    /// A member restarted with an empty data directory, or was replaced. Fatal for that member.
+    /// A node has a member's ID but a different data directory: the member restarted with an empty
+    /// directory, or was replaced. Fatal for the node with that directory.
     #[error(
         "node {id} is a member with a different data directory: its directory was wiped or \
          replaced, so it must not vote again; start it with --join and run `holdfast member \
@@ -253,7 +254,7 @@ impl MembershipGate {
     fn address_of_member(&self, id: NodeId) -> Option<&str> {
         let known = self.view.as_ref().map(|known| &known.roster);
         let infos = [Some(&self.latest), known].into_iter().flatten().filter_map(|of| of.get(id));
-        // Initial members have an empty address in the membership.
+        // Skip empty addresses. The membership stores none for the initial members.
         let mut addresses = infos.map(|info| info.address.as_str()).filter(|at| !at.is_empty());
         addresses.next()
     }
@@ -466,11 +467,12 @@ impl MembershipGate {
     }
 }
 
-/// Derives the recovery ID of a newly admitted node.
+/// Derives the recovery ID of a newly admitted node. The ID identifies one period of recovery,
+/// during which the node cannot vote.
 ///
-/// Such a node starts in recovery and cannot vote yet. A peer that has not seen the admission may
-/// confuse the node with the previous holder of its ID. That peer would then rely on votes and
-/// acknowledgements that the new node never gave.
+/// A new node starts in recovery, because a peer that has not seen the admission may confuse the
+/// node with the previous holder of its ID. That peer would then rely on votes and acknowledgements
+/// that the new node never gave.
 fn recovery_id(me: Member) -> RecoveryId {
     let half = u64::try_from(me.incarnation >> 64).expect("the upper half of a u128 fits in a u64");
     RecoveryId(half | 1)

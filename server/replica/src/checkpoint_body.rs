@@ -60,14 +60,14 @@ impl BodyReader {
         BodyReader { restorer: Restorer::for_peer(batch_bytes_max), ..BodyReader::new() }
     }
 
-    /// Takes the next batch of received values, which the caller must write to disk; see
-    /// [`Restorer::take_batch`].
+    /// Takes the next batch of large values from a peer's snapshot, which the caller must write to
+    /// disk; see [`Restorer::take_batch`].
     pub fn take_batch(&mut self) -> Option<ValueBatch> {
         self.restorer.take_batch()
     }
 
-    /// Records the disk location of the oldest batch of values that has no location yet; see
-    /// [`Restorer::set_batch_location`].
+    /// Records where the caller stored a batch of values from a peer's snapshot. `place` applies to
+    /// the oldest batch that has no location yet; see [`Restorer::set_batch_location`].
     pub fn placed(&mut self, place: Location) {
         self.restorer.set_batch_location(place);
     }
@@ -165,7 +165,7 @@ impl Loader {
         Loader { threads: None, index: 0, piece: Vec::new(), reading: Reading::Nothing }
     }
 
-    /// Returns the loaded state and its position.
+    /// Returns the loaded state with its log position and membership.
     ///
     /// The engine must have streamed the checkpoint at `index` into this loader.
     pub fn finish(mut self, index: u64) -> Result<(SnapshotMeta, State), BodyError> {

@@ -55,7 +55,8 @@ enum Phase {
 pub(crate) enum Streamed {
     /// No corruption was found so far.
     Valid,
-    /// The state does not match its hash. The checkpoint file must not be finished.
+    /// The in-memory state does not match its own hash, so it is corrupt. The checkpoint file must
+    /// not be finished.
     Corrupt,
 }
 
@@ -121,8 +122,8 @@ impl Checkpointer {
         self.needs_space = needs_space;
     }
 
-    /// Prepares for shutdown. Lowers the log size at which the next checkpoint is due, and lifts
-    /// the rate limit.
+    /// Requests a final checkpoint before shutdown. Lowers the log size at which the next
+    /// checkpoint is due, and lifts the rate limit.
     pub(crate) fn request_last(&mut self) {
         self.is_last_requested = true;
     }
@@ -133,7 +134,8 @@ impl Checkpointer {
         self.is_last_requested = false;
     }
 
-    /// Whether the checkpointer has work to do now.
+    /// Whether the checkpointer has work to do now: checkpoint bytes to write, or obsolete
+    /// in-memory trees to free.
     pub(crate) fn is_busy<D: Disk>(&self, engine: &Engine<D>, now: Micros) -> bool {
         self.streamable_bytes(engine, now) > 0 || !self.deferred.is_empty()
     }
@@ -175,7 +177,7 @@ impl Checkpointer {
     }
 
     /// Starts a checkpoint by opening a frozen view of the state. `meta` is the state's log
-    /// position.
+    /// position and membership.
     fn begin<D: Disk>(
         &mut self,
         engine: &mut Engine<D>,

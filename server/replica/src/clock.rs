@@ -29,7 +29,8 @@ pub(crate) struct TurnClock {
 }
 
 impl TurnClock {
-    /// Creates a clock that ticks every `tick` and continues from the cluster time `time_ms`.
+    /// Creates a clock that schedules a Raft tick every `tick`. `time_ms` is the timestamp of the
+    /// last applied entry, from which the timestamps of new entries continue.
     pub(crate) fn new(tick: Micros, time_ms: u64) -> TurnClock {
         TurnClock {
             tick,
@@ -99,7 +100,8 @@ impl TurnClock {
         self.time.end_leading();
     }
 
-    /// The estimate of the cluster time, in milliseconds, shared with client connections.
+    /// The estimate of the cluster time (the clock that entry timestamps follow), in Unix
+    /// milliseconds. It is shared with client connections.
     pub(crate) fn published_ms(&self) -> Arc<AtomicU64> {
         self.time.published()
     }

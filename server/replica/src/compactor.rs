@@ -57,7 +57,8 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
-    /// Creates a compactor. Without `limits`, history is compacted only when disk space is low.
+    /// Creates a compactor. Without `limits`, history is compacted only when disk space is low, or
+    /// when a client requests it.
     pub(crate) fn new(limits: Option<HistoryLimits>) -> Compactor {
         Compactor { limits, pins: RevisionPins::default(), next_check: Micros(0), is_trimmed: true }
     }

@@ -17,7 +17,7 @@ use crate::peers::Peers;
 use crate::shutdown::Stop;
 
 /// What a replica component borrows for one call: the Raft core, the storage engine, the state, the
-/// outbox and the peer table.
+/// outbox and the peer table. Also carries the current time and the shutdown phase.
 pub(crate) struct Context<'a, D: Disk, O: Outbox> {
     pub(crate) raft: &'a mut Raft,
     pub(crate) engine: &'a mut Engine<D>,

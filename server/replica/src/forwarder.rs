@@ -184,8 +184,8 @@ impl Forwarder {
         if applied.outcome != Outcome::Queued {
             return PastOutcome::Applied(*applied);
         }
-        // A queued lock acquire may have been resolved or retried by a later entry, so use its
-        // latest outcome.
+        // Match the outcomes of the same lock acquire, by session and sequence number. A later
+        // entry may have resolved or retried the queued acquire, so its latest outcome counts.
         let is_same_acquire = |later: &&Applied| {
             (later.session, later.sequence) == (applied.session, applied.sequence)
         };
@@ -194,7 +194,8 @@ impl Forwarder {
     }
 
     fn placed(&mut self, awaited: Awaited) {
-        // The leader reports the commands of one entry consecutively.
+        // Record each log entry only once. Comparing with the last one suffices, because the leader
+        // reports the commands of one entry consecutively.
         if self.awaited.back().is_none_or(|last| last.entry != awaited.entry) {
             self.awaited.push_back(awaited);
         }
@@ -207,7 +208,8 @@ impl Forwarder {
         proposal: Proposal,
     ) {
         let Proposal { reply_to, mut command, room, wait, level, .. } = proposal;
-        // A leader of an older release would reject a command with a credential as malformed.
+        // Remove the credential from the command unless the leader supports credentials. A leader
+        // of an older release would reject such a command as malformed.
         if cx.peers.leader_supporting(cx.raft, CREDENTIAL_LEVEL).is_none()
             && let Cow::Owned(stripped) = strip_credential(&command)
         {
@@ -304,8 +306,9 @@ impl Forwarder {
         let is_over = |since: Micros, leader| now >= since.0 + timeout_us(leader, current_leader);
         let mut late = self.late(|in_flight| is_over(in_flight.since, in_flight.leader));
         self.awaited.retain(|Awaited { entry, leader, since }| {
-            // Do not time out an entry that is already in the local log, as long as the leader is
-            // unchanged. The entry may only be waiting for a large delete to be applied.
+            // The highest log index that is exempt from the timeout: the commit index, or the end
+            // of the local log if the leader is unchanged. An entry up to this index may only be
+            // waiting for a large delete to be applied.
             let known =
                 if current_leader == Some(*leader) { committed.max(last) } else { committed };
             let is_late = entry.index > known && is_over(*since, *leader);
@@ -341,7 +344,8 @@ impl Forwarder {
         };
         let since = cx.now;
         let id = self.insert(InFlight { reply_to: Some(reply_to), leader, link, since, bytes });
-        // Keep-alives must not queue behind commands, or sessions could expire.
+        // Send requests without a command, such as keep-alives, with high priority. If keep-alives
+        // queued behind commands, sessions could expire.
         let lane = if bytes == 0 { Lane::Urgent } else { Lane::Bulk };
         cx.out.send(leader, link, lane, PeerMessage::Relay { id, relay });
     }

@@ -149,7 +149,9 @@ impl Linked {
         self.inputs.push(Input::PeerUp { peer, incarnation, known: None, link, advertise });
     }
 
-    /// Runs until the input ends or the node fails. An error is acceptable, a panic is not.
+    /// Feeds the node the records of a fuzz input. Each record is a peer message, a proposal, a
+    /// read, a reconnect or a time step. Stops when the input ends or the node fails: an error is
+    /// acceptable, a panic is not.
     fn run(&mut self, mut records: &[u8]) {
         while let Some((kind, body)) = next_record(&mut records) {
             // The upper two bits of `kind` are flags. Bit 6 selects the sender. Bit 7 makes the

@@ -87,7 +87,8 @@ pub enum Input {
     /// Kept for source compatibility: the replica holds no watches, and answers with an empty list.
     #[doc(hidden)]
     Watches(oneshot::Sender<Vec<(KeyRange, usize)>>),
-    /// A request to list or change the members. Only the leader serves it.
+    /// A request to list the members, change them, or transfer leadership. Only the leader serves
+    /// it.
     Members {
         /// The destination of the reply.
         reply_to: ReplyTo,
@@ -136,7 +137,7 @@ pub enum Input {
     Stop,
 }
 
-/// An operator's request about the membership.
+/// An operator's request to list or change the members, or to transfer leadership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembersRequest {
     /// Lists the members.
@@ -219,7 +220,7 @@ pub enum Notice {
     Term(u64),
     /// A compaction is about to be applied. The state is locked for writing during this notice.
     Compacting {
-        /// Who requested the compaction.
+        /// Whether the compaction is automatic or was requested by a client.
         compaction: Compaction,
         /// The changes after [`Outbox::matched_revision`]. Waiting watches still need them, and the
         /// compaction may remove them from the state.
@@ -258,8 +259,8 @@ pub trait Outbox {
     fn members(&mut self, index: LogIndex, roster: &MemberTable, in_force: MemberTable);
     /// Passes a notice to the service layer at once, without waiting for a flush.
     fn notify(&mut self, _notice: Notice) {}
-    /// The revision up to which the service layer has checked changes against the waiting watches.
-    /// `None` if no watch is waiting.
+    /// The revision up to which the service layer, which serves client connections, has checked
+    /// changes against the waiting watches. `None` if no watch is waiting.
     fn matched_revision(&self) -> Option<u64> {
         None
     }

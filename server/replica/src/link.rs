@@ -124,7 +124,7 @@ pub struct Closed {
 /// or rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HandshakeEvent {
-    /// This node has become a member. Persist the record, then call
+    /// This node has become a member. Persist the enclosed membership record, then call
     /// [`MembershipGate::become_member`].
     Found(LocalMembership),
     /// The cluster rejected this node, so it must not run.
@@ -386,8 +386,8 @@ impl Backoff {
     /// in microseconds.
     fn advance(&mut self, was_linked: bool, lasted_us: u64) -> u64 {
         self.failures = if was_linked { 0 } else { self.failures + 1 };
-        // An attempt that lasted longer than the maximum backoff cannot cause a busy loop, so the
-        // backoff restarts from its minimum.
+        // Restart the backoff from its minimum if the dial and its connection lasted longer than
+        // the maximum backoff. Such an attempt cannot cause a busy loop.
         let delay_us = if lasted_us > BACKOFF_US_MAX { self.min_us } else { self.next_us };
         self.next_us = self.max_us.min(2 * delay_us);
         delay_us

@@ -103,8 +103,8 @@ pub(crate) fn handle_request(
 /// The members, with their roles and replication status as the leader sees them.
 pub(crate) fn list(cx: &Context<'_, impl Disk, impl Outbox>, nodes: &KnownNodes) -> Members {
     let membership = cx.raft.membership();
-    // The table may still list members that were just removed. Keep them, so that their old join
-    // requests are not shown as waiting.
+    // Decode the member table without dropping members that were just removed. Their old join
+    // requests are then not shown as waiting.
     let table = MemberTable::from_membership(membership).unwrap_or_default();
     let me = cx.raft.id();
     let own = protocol::PeerStatus {
@@ -153,7 +153,8 @@ fn transfer_leadership(
     node: Option<u64>,
     deadlines: &Deadlines,
 ) -> Result<Response, protocol::Error> {
-    // The client may be retrying a transfer to this node that has already succeeded.
+    // A transfer to this node itself succeeds at once, unless another transfer is in progress. The
+    // client may be retrying a transfer that has already completed.
     let NodeId(own) = cx.raft.id();
     if node == Some(own) && cx.raft.transfer_target().is_none() {
         return Ok(Response::Transferring { node: own });

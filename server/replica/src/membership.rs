@@ -134,8 +134,8 @@ impl LocalMembership {
         LocalMembership { founding, admitted: LogIndex(0), doubt: None, is_guarded: true }
     }
 
-    /// Encodes version (u32), admission index (u64), recovery ID (u64, 0 for none) and the initial
-    /// membership.
+    /// Encodes version (u32), admission index (u64), recovery ID (u64, 0 if the node is not
+    /// recovering) and the initial membership.
     pub fn encode(&self) -> Vec<u8> {
         let version = if self.is_guarded { Self::VERSION } else { Self::UNGUARDED_VERSION };
         let mut out = version.to_le_bytes().to_vec();

@@ -149,6 +149,7 @@ pub struct Hello {
     pub address: String,
     /// Whether the sender is waiting to join a cluster.
     pub joins: bool,
-    /// The sender's view of the cluster, if it is a member.
+    /// The sender's view of the cluster: its initial members and its newest committed membership.
+    /// `None` if the sender is not a member yet.
     pub known: Option<ClusterView>,
 }

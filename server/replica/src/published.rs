@@ -15,7 +15,8 @@ use self::audit::AuthenticationAudit;
 
 mod audit;
 
-/// The atomics that connections share with the replica.
+/// The values that the replica shares with client connections through atomics: whether this node is
+/// the only voter, where the startup replay ends, and a counter of permission changes.
 #[derive(Debug)]
 pub(crate) struct Published {
     /// Whether this node is the only voter. If so, connections may serve linearizable reads without
@@ -71,7 +72,8 @@ impl Published {
     /// promoted member can vote.
     pub(crate) fn update_sole_voter(&self, raft: &Raft, applied: LogId) {
         let is_sole_voter = raft.membership().is_sole_voter(raft.id());
-        // After applying an entry of its own term, a leader has applied all earlier commits.
+        // Whether this node leads and has applied an entry of its own term. It has then applied all
+        // earlier commits too.
         let knows_all = raft.is_leader_ready() && applied.term == raft.term();
         let is_alone = is_sole_voter && knows_all;
         if is_alone || !mutant::is(Mutant::AloneForEver) {

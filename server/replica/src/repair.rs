@@ -122,7 +122,7 @@ impl Repair {
     }
 
     /// Starts fetching the unreadable values of a disk read from peers. Returns `None` if a fetch
-    /// has started. Otherwise returns the read unchanged, for the caller to deliver.
+    /// has started. Otherwise returns the read with its errors, for the caller to deliver.
     pub(crate) fn begin_fetch(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,

@@ -364,7 +364,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }),
             Check::new("leader", is_led, || why_no_leader(&self.raft, &self.peers)),
             if is_loaded {
-                // A replaced or rebuilt node counts toward no quorum until its recovery has ended.
+                // The state is loaded, so this check fails only while the node is recovering. A
+                // new, replaced or rebuilt node counts toward no quorum until its recovery has
+                // ended.
                 Check::new("state", self.raft.recovery_id().is_none(), || {
                     "this node is catching up after it was added, replaced or rebuilt, and cannot vote yet".to_owned()
                 })

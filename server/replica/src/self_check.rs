@@ -54,11 +54,12 @@ struct Round {
 /// The result of a hash comparison.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Verdict {
-    /// Too few members have reported a hash.
+    /// The comparison is undecided: this node has no hash of its own yet, or too few voters have
+    /// reported one.
     Open,
-    /// A majority has this node's hash.
+    /// A majority of the voters has the same state hash as this node.
     Agreed,
-    /// A majority has a different hash.
+    /// A majority of the voters agrees on a state hash that differs from this node's.
     Minority,
     /// No majority agrees on a hash.
     Split,
@@ -74,7 +75,8 @@ impl Round {
             *groups.entry(*hash).or_default() += 1;
         }
         let reported = groups.values().sum();
-        // After the timeout, compute the majority only among the voters that have reported a hash.
+        // The number of voters among which a majority is needed: all of them until the wait for
+        // hashes times out, and afterwards only those that have reported a hash.
         let count = if waits { voters.len() } else { reported };
         match groups.iter().max_by_key(|(_, same)| **same) {
             // A single hash cannot be compared.

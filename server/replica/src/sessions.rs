@@ -61,8 +61,9 @@ impl Deadlines {
     }
 
     /// Gives each session its full TTL when this node becomes leader. `sessions` yields (ID,
-    /// generation, TTL in milliseconds). The timeouts of queued lock acquires are kept, because
-    /// they were set in the current term.
+    /// generation, TTL in milliseconds); the generation increases each time the client retries
+    /// opening the session. The timeouts of queued lock acquires are kept, because they were set in
+    /// the current term.
     pub(crate) fn begin(&mut self, sessions: impl Iterator<Item = (u64, u64, u64)>) {
         for (session, generation, ttl_ms) in sessions {
             self.open(self.clock_us, (session, generation, ttl_ms));
@@ -134,7 +135,8 @@ impl Deadlines {
         }
     }
 
-    /// Advances the clock, and calls `propose` for each deadline that is due.
+    /// Advances the deadline clock to `now`. Calls `propose` with an expiry command for each
+    /// overdue session, and a cancel command for each lock acquire that has timed out.
     fn tick(&mut self, now: Micros, mut propose: impl FnMut(Command)) {
         self.clock_us = self.clock_at(now);
         self.last_tick = Some(now);

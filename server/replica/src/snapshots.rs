@@ -36,7 +36,8 @@ pub(crate) use self::install::Installed;
 /// resume.
 const RESUME_TIMEOUT_US: u64 = 60_000_000;
 
-/// The size of a chunk, unless a single value is larger.
+/// The size of a snapshot chunk, the unit in which a snapshot is transferred. A chunk is larger if
+/// a single value needs more space.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// The outgoing snapshots, and the incoming one if there is any.
@@ -48,7 +49,7 @@ pub(crate) struct SnapshotTransfer {
     resume_until: Option<Micros>,
     /// Backoff after a snapshot install ran out of space.
     backoff: Backoff,
-    /// The largest record that the local log accepts.
+    /// The largest batch of received values, in bytes, that the local log accepts as one record.
     value_bytes_max: usize,
 }
 

@@ -137,7 +137,7 @@ pub(crate) fn space_rejection(
     None
 }
 
-/// Logs that this node's disk has become low on space, has become full, or has space again.
+/// Logs that this node's disk has become low on space, has become full, or has enough space again.
 pub(crate) fn log_space_level(room: SpaceLevel) {
     match room {
         SpaceLevel::Low => {
@@ -159,8 +159,8 @@ fn would_free(cx: &Context<'_, impl Disk, impl Outbox>, applied: LogIndex) -> bo
     }
     let state = cx.state.read();
     let has_room = cx.engine.space_level() == SpaceLevel::Plenty;
-    // When space is low, ignore the values of old revisions. The leader then compacts all history,
-    // so those values will soon be released.
+    // The bytes that old revisions' values occupy in a log file. They count as 0 when space is low,
+    // because the leader then compacts all history and soon releases them.
     let superseded_bytes = |slot| if has_room { state.superseded_bytes(slot) } else { 0 };
     let live_bytes = |slot| state.live_bytes(slot) + superseded_bytes(slot);
     let bytes = cx.engine.freeable_bytes(applied.0, &live_bytes);

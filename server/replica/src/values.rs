@@ -196,8 +196,9 @@ impl Values {
         if !is_complete {
             return Ok(None);
         }
-        // Record the locations of the compared values only once per entry. A large entry is applied
-        // over several event-loop turns, and reaches this code in each of them.
+        // Whether this entry is already partly applied. If so, the locations of the stored values
+        // that it compares against were recorded in an earlier event-loop turn, and must not be
+        // recorded again.
         let is_begun = state.is_within_entry();
         for wanted in all.iter().filter(|_| !is_begun) {
             let revision = state.get(&wanted.key).map_or(0, |item| item.mod_revision);
@@ -295,7 +296,8 @@ impl Values {
         let state = cx.state.read();
         let is_behind = revision > state.revision() || state.is_quarantined();
         if is_behind || self.peer_reads() >= PEER_READS_MAX {
-            // This node lags or is busy, so tell the peer to retry.
+            // This node lags, is busy, or has a state that failed verification, so tell the peer to
+            // retry.
             return cx.out.send(peer, link, Lane::Bulk, PeerMessage::ValueLater { id });
         }
         let purpose = Purpose::Peer(peer, link, id);

@@ -169,8 +169,8 @@ impl Waiters {
                 deadlines.wait(session, sequence, name, wait_ms);
             }
         }
-        // For any remaining client, the leader reported a command position that this entry does not
-        // have. The outcome of that client's command is unknown.
+        // Fail any client that got no outcome above. The leader reported a position for that
+        // client's forwarded command that this entry does not have, so the outcome is unknown.
         for reply_to in clients(waiters) {
             cx.fail(reply_to, forward_outcome_unknown());
         }
@@ -209,8 +209,8 @@ impl Waiters {
         if let Some(replaced) = self.unqueue(session, sequence) {
             cx.fail(replaced, acquire_retried());
         }
-        // Only the leader that proposed the acquire tracks its timeout. If that leader is gone, the
-        // client must retry with the next one.
+        // Whether the leader that proposed the acquire is still in office. Only that leader tracks
+        // the acquire's timeout; if it is gone, the client must retry with the next one.
         let is_led = entry.term == cx.raft.term() && cx.raft.leader().is_some();
         if let Some(reply_to) = reply_to {
             if !is_led {

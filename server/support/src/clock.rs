@@ -26,8 +26,8 @@ impl Clock {
     }
 
     /// The wall clock, in Unix milliseconds. It affects the replicated state only through the
-    /// timestamps in entries. Those timestamps are used for display, history retention, key TTLs
-    /// and lock delays.
+    /// timestamps in entries. Those timestamps are used for display, history retention, key TTLs,
+    /// token expiry and lock delays.
     #[expect(
         clippy::disallowed_methods,
         reason = "this is the only place that reads the wall clock"

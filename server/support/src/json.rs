@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 const STAT_NAMES: [&str; 5] =
     ["history_revision", "history_ms", "history_changes", "state_passes", "state_renewals"];
 
-/// Whether an item's value is part of its JSON.
+/// Whether the JSON object for a stored key includes the key's value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Values {
     /// The value is included.
@@ -32,7 +32,8 @@ impl Values {
     }
 }
 
-/// A key and its item as a JSON object.
+/// A stored key as a JSON object: its revisions, version, any session or expiry time, and
+/// optionally its value.
 pub fn item_json(key: &[u8], item: &Item, values: Values) -> Map<String, Value> {
     let mut object = Map::new();
     insert_bytes(&mut object, "key", key);

@@ -40,8 +40,8 @@ impl PasswordHash {
         let (passes, rest) = rest.split_first()?;
         let (salt, rest) = rest.split_first_chunk()?;
         let memory_kib = u32::from_le_bytes(*memory);
-        // Limit the cost parameters. Otherwise a user with write access to the stored hash could
-        // make a node compute for hours.
+        // Accept only the known format version and bounded cost parameters. Otherwise a user with
+        // write access to the stored hash could make a node compute for hours.
         let is_valid = *version == Self::VERSION && memory_kib <= 1 << 20 && *passes <= 16;
         let (passes, salt, hash) = (*passes, *salt, rest.try_into().ok()?);
         is_valid.then_some(PasswordHash { memory_kib, passes, salt, hash })
@@ -54,7 +54,7 @@ impl PasswordHash {
     }
 }
 
-/// The hash under which the cluster stores a token.
+/// The SHA-256 hash under which the cluster stores an authentication token.
 pub fn token_hash(token: &str) -> [u8; 32] {
     digest(&SHA256, token.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }

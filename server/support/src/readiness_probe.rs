@@ -6,7 +6,8 @@ use protocol::{Expect, Origin, Request};
 /// The client name that a readiness probe sends in its handshake.
 pub const CLIENT_NAME: &str = "holdfast readiness probe";
 
-/// The write that a probe sends. Its condition is never true, so it changes nothing.
+/// The write that a readiness probe sends: a compare-and-set whose condition is never true, so that
+/// it changes nothing.
 pub fn request() -> Request {
     Request::CompareAndSet {
         origin: Origin::NONE,

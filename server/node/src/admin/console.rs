@@ -35,7 +35,7 @@ const ROWS_MAX: usize = 100;
 /// The console truncates values to this size.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// The credentials and the transport of one HTTP request.
+/// The credentials of one HTTP request, and how its client is connected to the node.
 #[derive(Debug, Default)]
 pub(super) struct HttpClient {
     pub(super) certificate: Option<Certificate>,
@@ -114,8 +114,8 @@ impl Admin {
     ) -> Option<Page> {
         let Some(what) = path.strip_prefix("/console/") else { return file(path) };
         match what {
-            // `history` and `members` expose no stored data, so they need no login, like
-            // `/metrics`.
+            // The `history` (recent request rates and latencies) and `members` pages expose no
+            // stored data, so they need no login, like `/metrics`.
             "history" => {
                 let history = self.history.lock().json(self.clock.now().0);
                 return Some(Page::json(StatusCode::OK, &history));

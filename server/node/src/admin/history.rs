@@ -21,11 +21,12 @@ const SAMPLES_MAX: usize = 240;
 /// order of [`LatencyClass::ALL`]. The last is for durable log writes.
 const SERIES: [&str; 4] = ["read", "write", "lock", "disk"];
 
-/// The cumulative latency histogram of each series. The `disk` histogram is `None` while the
-/// replica provides no status report.
+/// The cumulative latency histogram of each series that the console plots: reads, writes, locks and
+/// disk writes. The `disk` histogram is `None` while the replica provides no status report.
 type Totals = [Option<Latencies>; SERIES.len()];
 
-/// The most recent samples, oldest first.
+/// The most recent samples of request rates and latencies, oldest first. The web console plots
+/// them.
 #[derive(Debug, Default)]
 pub(super) struct History {
     samples: VecDeque<Sample>,
@@ -34,7 +35,8 @@ pub(super) struct History {
     start: Option<(u64, Totals)>,
 }
 
-/// The operations that completed in one interval. Times are on the node's monotonic clock.
+/// The count and p99 latency of the operations that completed in one sampling interval. Times are
+/// on the node's monotonic clock.
 #[derive(Debug)]
 struct Sample {
     start_us: u64,
@@ -82,8 +84,9 @@ impl History {
 
 impl Point {
     fn between(before: &Latencies, after: &Latencies) -> Point {
-        // Subtract with saturation, because the histogram of disk writes restarts at zero when the
-        // node reloads its in-memory state.
+        // Pair each bucket's count at the start of the interval with its count at the end. The
+        // difference saturates at zero, because the histogram of disk writes restarts when the node
+        // reloads its in-memory state.
         let pairs = || before.counts().iter().zip(after.counts());
         let counts = || pairs().map(|(before, after)| after.saturating_sub(*before));
         let count: u64 = counts().sum();
@@ -97,7 +100,8 @@ impl Point {
     }
 }
 
-/// Records one sample per interval until the runtime stops.
+/// Records the request rates and latencies for the console's plots, once per second, until the
+/// runtime stops.
 pub(super) async fn sample(admin: Arc<Admin>) {
     loop {
         let disk = admin.report().await.ok().map(|report| report.engine.writes);

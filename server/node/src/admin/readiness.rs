@@ -34,8 +34,8 @@ impl Admin {
             }
         };
         checks.extend(report.checks.iter().cloned());
-        // Test a linearizable read even if the `disk` check failed, because reads need no disk
-        // space. Skip the test after any other failure, which already explains why the node is not
+        // A linearizable read is worth testing only if every check other than `disk` has passed.
+        // Reads need no disk space, and any other failure already explains why the node is not
         // ready.
         let can_read = checks.iter().all(|check| check.problem.is_none() || check.name == "disk");
         if can_read && !self.passes_read_barrier().await {
@@ -54,7 +54,8 @@ impl Admin {
         (Some(report), checks)
     }
 
-    /// Whether this node could answer a linearizable read now. No key is read.
+    /// Whether this node could answer a linearizable read now: it must learn the leader's commit
+    /// index and apply up to that index within `BARRIER_TIMEOUT`. No key is read.
     async fn passes_read_barrier(&self) -> bool {
         let Ok(service) = self.phase.read().service() else { return false };
         service.catches_up(BARRIER_TIMEOUT).await

@@ -41,7 +41,8 @@ pub(super) struct Layers {
 }
 
 impl Layers {
-    /// Sets a value, overriding earlier layers.
+    /// Parses and stores the value of a setting, overriding any value from a source with lower
+    /// precedence. Records an error if the value is invalid.
     pub(super) fn set(&mut self, setting: &'static Setting, origin: Origin, value: &str) {
         match setting.set_in(&mut self.draft, value) {
             Ok(()) => {
@@ -79,7 +80,7 @@ impl Layers {
         self.errors.push(error);
     }
 
-    /// Validates the merged configuration as a whole.
+    /// Validates the configuration that was merged from the file, the environment and the flags.
     ///
     /// A conflict between settings is reported only if the values involved are known. It is
     /// suppressed if one of the settings was invalid or misspelled, or if part of the file was

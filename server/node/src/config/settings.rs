@@ -52,7 +52,8 @@ impl Setting {
         format!("HOLDFAST_{}", self.key().to_uppercase())
     }
 
-    /// Parses `value` into `draft`. On failure, returns a description of the valid values.
+    /// Parses `value` and stores it in `draft`, the configuration being built. On failure, returns
+    /// a description of the valid values.
     pub(super) fn set_in(&self, draft: &mut Draft, value: &str) -> Result<(), String> {
         (self.set)(draft, value)
     }
@@ -150,15 +151,17 @@ impl Draft {
             config.peer_listen = peer_listen;
         } else if let Some(own) = config.peers.get(&config.id) {
             conflicts.extend(loopback_conflict(own, &config));
-            // A host name may resolve differently here than on the peers: many hosts map their own
-            // name to a loopback address. So listen on all interfaces.
+            // Listen on all interfaces if this node's address in `--peers` is a host name. The name
+            // may resolve differently here than on the peers: many hosts map their own name to a
+            // loopback address.
             config.peer_listen = if is_name(own) { wildcard_of(own) } else { own.clone() };
         }
         config.advertise = advertise.unwrap_or_else(|| config.listen.clone());
         let slot_bytes = self.slot_bytes.or_else(|| slot_bytes_of(&config.data));
         if config.space_bytes_max > 0 {
-            // Space is freed one log file at a time, after a checkpoint. The quota must therefore
-            // cover several log files and several checkpoint intervals.
+            // Limit the default log file size to 1/32 of the quota, but not below 8 MiB. Space is
+            // freed one log file at a time, after a checkpoint, so the quota must cover several log
+            // files and several checkpoint intervals.
             let part = config.space_bytes_max / 32 / MIB * MIB;
             config.slot_bytes = config.slot_bytes.min(part.max(8 * MIB));
             let interval = (config.space_bytes_max / 8).max(slot_bytes.unwrap_or(8 * MIB));
@@ -166,8 +169,8 @@ impl Draft {
         }
         let interval = self.checkpoint_interval_bytes;
         config.checkpoint_interval_bytes = interval.unwrap_or(config.checkpoint_interval_bytes);
-        // If `--slot-bytes` is unset and there is no existing log, shrink the default log file size
-        // to fit the checkpoint interval.
+        // The largest log file size, in whole MiB, that fits in the checkpoint interval. It caps
+        // the default size, which applies if `--slot-bytes` is unset and there is no existing log.
         let fitting = config.checkpoint_interval_bytes / MIB * MIB;
         config.slot_bytes = slot_bytes.unwrap_or(config.slot_bytes.min(fitting));
         if let Some(limits) = &mut config.history

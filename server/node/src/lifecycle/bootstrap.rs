@@ -52,7 +52,8 @@ pub(super) fn check_peers(
     gate: &MembershipGate,
     membership: &Membership,
 ) -> Result<(), NodeError> {
-    // A recovering node cannot tell whether the membership has changed, because it may have lost
+    // Whether this node is an initial member and is not recovering from possible data loss. Only
+    // such a node can tell that the membership has never changed; a recovering node may have lost
     // the entries that added later members.
     let is_initial = record.admitted == LogIndex(0) && record.doubt.is_none();
     if *membership == record.founding.membership() && is_initial {
@@ -82,8 +83,8 @@ pub(super) async fn become_member(
     links: &Links,
     event_receiver: &mut mpsc::UnboundedReceiver<PeerEvent>,
 ) -> Result<Option<LocalMembership>, NodeError> {
-    // A decoding error is impossible here, because `new_gate` has already decoded the same
-    // membership record.
+    // A node with a stored membership record is already a member. A decoding error is impossible
+    // here, because `new_gate` has already decoded the same record.
     if let Ok(Some(record)) = stored_membership(engine) {
         let is_strict = config.tls.as_ref().is_some_and(|tls| !tls.takes_both);
         if record.is_guarded || !is_strict {
@@ -114,7 +115,8 @@ pub(super) async fn become_member(
             Some(PeerEvent::Stop) | None => return Ok(None),
         },
     };
-    // A node that joins a cluster without TLS may keep running without TLS, and does not need
+    // The startup check for ports without TLS applies to the new data directory, unless the node
+    // joined a cluster without TLS. Such a node may keep running without TLS, and does not need
     // `--insecure`.
     let is_guarded = config.tls.is_some() || !config.join;
     let record = LocalMembership { is_guarded, ..record };

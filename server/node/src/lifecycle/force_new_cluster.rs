@@ -189,7 +189,8 @@ fn read_meta(dir: &Path) -> Result<Meta, ConversionError> {
     Ok(engine::read_meta(disk, dir)?)
 }
 
-/// Applies the whole log. Returns the position of the last entry and the resulting state.
+/// Applies the whole log to the state from the newest checkpoint, or to an empty state. Returns the
+/// index of the last entry with the highest known term, and the resulting state.
 fn read_all(dir: &Path, meta: &Meta) -> Result<(Position, State), ConversionError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let mut loader = Loader::on_threads(threads);
@@ -250,7 +251,7 @@ fn replace_log(
 ) -> Result<(), ConversionError> {
     let (disk, _) = open_disk(dir, Backend::Syscall)?;
     let mut log = Log::new(engine::open(disk, dir, options(meta)?, identity(meta))?.engine);
-    // A partially received snapshot belongs to the old cluster.
+    // Delete any partially received snapshot, because it belongs to the old cluster.
     log.engine.drop_parts();
     let membership = record.founding.membership();
     log.write_checkpoint(state, &SnapshotMeta { last: log_id_of(at), membership })?;
@@ -496,8 +497,8 @@ mod tests {
         assert_eq!(log.load(vec![wanted]).unwrap().unwrap()[&location], LONG);
     }
 
-    /// After an interrupted conversion, the node has the log of the old cluster and the id of the
-    /// new one.
+    /// After an interrupted conversion to a single-node cluster, the node has the log of the old
+    /// cluster and the cluster ID of the new one.
     #[test]
     fn interrupted_conversion_blocks_startup_and_can_be_repeated() {
         let dir = tempfile::tempdir().unwrap();

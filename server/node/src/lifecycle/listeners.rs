@@ -200,8 +200,9 @@ fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
 mod tests {
     use super::*;
 
-    /// A fake resolver. `debian` is this machine's name, mapped as in Debian's `/etc/hosts`. `twin`
-    /// is another name for this machine.
+    /// A fake resolver. `debian` is this machine's name, mapped as in Debian's `/etc/hosts`, and
+    /// `twin` is another name for this machine. `far` is a remote machine, and `nowhere` does not
+    /// resolve.
     fn hosts(address: &str) -> io::Result<Vec<SocketAddr>> {
         let (host, port) = address.rsplit_once(':').expect("the address has been validated");
         let ip = match host {

@@ -62,7 +62,8 @@ impl Report {
     }
 }
 
-/// Checks the environment variables, the certificates, and whether ports are open without TLS.
+/// Runs the checks before a node starts: unknown environment variables, the log filter, ports that
+/// are open without TLS, and the certificates.
 pub fn check(config: &NodeConfig) -> Report {
     let mut issues = Vec::new();
     let mut add = |check, severity, message: String, hint: &str| {

@@ -114,8 +114,9 @@ impl ReplicaRun {
             result = &mut ended => (result, false),
             requested = stopping => {
                 requested?;
-                // Signal all three places where the replica thread may be waiting: the directory
-                // lock, the bootstrap and the event loop.
+                // Signal all three places where the replica thread may be waiting. This flag ends
+                // the wait for the directory lock; the two messages below end the bootstrap and the
+                // event loop.
                 stop_requested.store(true, Ordering::Relaxed);
                 events.send(PeerEvent::Stop).ok();
                 inbox.push(Input::Stop);

@@ -143,8 +143,8 @@ impl Startup {
             self.events.clone(),
         );
         if !self.stop_requested.load(Ordering::Relaxed) {
-            // Each listener's task also starts the tasks that dial peers. Even with several
-            // listeners, each peer gets at most one dial task.
+            // Start one accept task per peer listener. Each task also starts the tasks that dial
+            // peers, but even with several listeners, each peer gets at most one dial task.
             for listener in self.peers {
                 tokio::spawn(Arc::clone(&links).run(TcpListener::from_std(listener)?));
             }

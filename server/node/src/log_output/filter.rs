@@ -44,7 +44,8 @@ fn translate(directives: &str) -> String {
     for directive in directives.split(',') {
         let (target, rest) =
             directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()));
-        // Only the crate name and the top-level module select a row of `FORMER_TARGETS`.
+        // Cut the target after its crate name and top-level module. Only that prefix is looked up
+        // in `FORMER_TARGETS`, the table of log targets of earlier releases.
         let module_end = target.match_indices("::").nth(1).map_or(target.len(), |(at, _)| at);
         let module = target[..module_end].trim_start().trim_end_matches(':');
         match FORMER_TARGETS.iter().find(|(former, _)| *former == module) {

@@ -31,7 +31,8 @@ pub(crate) struct Node {
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) node: Node,
-    /// The replica's report. `None` while the node opens its log or bootstraps its cluster.
+    /// The replica's status report. `None` while the node opens its log or bootstraps its cluster,
+    /// or if the replica does not respond.
     pub(crate) report: Option<Box<Report>>,
     /// Whether the node passes its readiness checks.
     pub(crate) is_ready: bool,

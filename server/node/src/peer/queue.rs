@@ -72,8 +72,8 @@ impl PeerQueue {
             return;
         }
         match lane {
-            // A newer heartbeat supersedes an older one. Without coalescing, thousands could queue
-            // behind a large entry on a slow network.
+            // Replace a heartbeat at the end of the queue with the newer one. Otherwise thousands
+            // of heartbeats could queue behind a large entry on a slow network.
             Lane::Urgent if is_heartbeat(&message) => {
                 lanes.urgent.pop_back_if(|last| is_heartbeat(last));
                 lanes.urgent.push_back(message);

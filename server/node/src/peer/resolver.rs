@@ -99,7 +99,8 @@ impl Resolver {
         let has_older = !known.borrow().addresses.is_empty();
         let wait = if has_older { REFRESH_TIMEOUT } else { LOOKUP_TIMEOUT };
         let ended = known.wait_for(|name| name.started_at.is_none());
-        // A timeout needs no handling, because the code below inspects the cache entry.
+        // Wait for the lookup to finish. A timeout needs no handling, because the code below
+        // inspects the cache entry in either case.
         drop(timeout(wait, ended).await);
         let name = known.borrow();
         if !name.addresses.is_empty() {

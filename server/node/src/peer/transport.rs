@@ -21,9 +21,10 @@ use super::queue::{PeerQueue, Replaced};
 /// previous one. A dead address then delays the connection only briefly.
 const HEAD_START: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 256 << 10;
-// The decoder does not copy a payload larger than `COPIED_BYTES_MAX`, so such a payload keeps its
-// whole read buffer alive. To limit the wasted memory, the payload must fill at least half of a
-// normal read buffer. A buffer that grew to hold a long message may be twice as large.
+// The decoder does not copy a frame larger than `COPIED_BYTES_MAX`, so such a frame keeps its whole
+// read buffer alive. This assertion limits the wasted memory: the frame fills at least half of a
+// normal read buffer of `READ_BYTES`. A buffer that had to grow while it held the start of a frame
+// may be twice the normal size.
 const _: () = assert!(2 * COPIED_BYTES_MAX >= READ_BYTES);
 /// Maximum number of buffers in one vectored write. This limit and `WRITE_BYTES_TARGET` keep each
 /// write short, so that heartbeats can overtake queued bulk data.

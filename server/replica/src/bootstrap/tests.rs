@@ -163,7 +163,8 @@ fn configured_address_is_a_fallback_for_the_membership_address() {
     assert_eq!(a.nodes().addresses[&NodeId(2)], "n2:1");
     assert_eq!(a.record_address(NodeId(3), "n3:1"), None);
     assert_eq!(a.record_address(NodeId(2), "old:1"), None);
-    // A peer's advertised address is trusted if it matches the configuration.
+    // When node 2 connects, the address that it advertises is preferred from then on, because that
+    // address matches the configuration.
     assert_eq!(hear(&mut b, &two), Ok(HelloOutcome::Linked));
     assert_eq!(b.address(NodeId(2)), Some("n2:1"));
 }
@@ -182,15 +183,16 @@ fn new_member_dials_members_that_are_not_in_its_log_yet() {
     let Ok(HelloOutcome::Found(record)) = hear(&mut four, &a) else {
         panic!("the node should be admitted")
     };
-    // Two nodes connect while the new node is persisting its membership record. One is a member
-    // that has not seen the admission, and the other belongs to another cluster.
+    // Create a member of another cluster. Both it and node 2, which has not seen the admission,
+    // then connect while the new node is still persisting its membership record.
     let mut foreign = MembershipGate::new(local(member(7), [7], false), None);
     foreign.become_member(&foreign.bootstrap_alone().unwrap());
     for other in [b, foreign] {
         assert_eq!(hear(&mut four, &other), Ok(HelloOutcome::Later));
     }
     four.become_member(&record);
-    // An empty log yields the initial members without their addresses.
+    // The new node's log is empty, so the log yields only the initial members, without their
+    // addresses.
     let initial = MemberTable::initial(&record.founding);
     four.members(
         LogIndex(0),
@@ -229,7 +231,8 @@ fn member_without_a_leader_dials_all_known_nodes() {
         |id| MemberInfo { member: member(id), address: format!("n{id}:1"), becomes_voter: false };
     a.members(LogIndex(9), &MemberTable::default().with(info_of(4)), MemberTable::default());
     assert_eq!(a.dial_targets(DialScope::Everybody, is_two), [NodeId(2), NodeId(3), NodeId(4)]);
-    // A leader does not dial configured nodes that are no longer members.
+    // Make node 5 a member of a cluster that no longer has its configured peers, nodes 1 and 2. It
+    // dials those nodes only if it has no leader, not if it leads.
     let mut five = joiner(member(5));
     let roster = MemberTable::default().with(info_of(5)).with(info_of(4));
     let known = ClusterView { roster, ..a.view().unwrap().clone() };

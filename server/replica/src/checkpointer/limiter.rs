@@ -40,7 +40,8 @@ impl RateLimiter {
         self.streamed_bytes += bytes as u64;
     }
 
-    /// Whether streaming must pause until time passes or the log grows.
+    /// Whether more checkpoint bytes have been written than the rate limit allows so far. Writing
+    /// must then pause until time passes or the log grows.
     pub(super) fn is_ahead(&self, now: Micros, log_bytes: u64) -> bool {
         let share = |part: u64, whole: u64| {
             u128::from(self.bytes) * u128::from(part) / u128::from(whole.max(1))

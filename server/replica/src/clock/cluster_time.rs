@@ -46,8 +46,9 @@ impl ClusterTime {
     /// state would spread to all members.
     pub(crate) fn observe(&mut self, now: Micros, entry_ms: u64) {
         self.applied_ms = self.applied_ms.max(entry_ms);
-        // A leader keeps its own estimate unless the entry is ahead of it. Resetting the estimate
-        // at every applied entry would set the cluster time back by the commit latency each time.
+        // Reset the time estimate to the newest applied timestamp on a follower, or on a leader
+        // whose estimate is behind the entry. If a leader reset it at every applied entry, the
+        // cluster time would fall back by the commit latency each time.
         if !self.is_leading || entry_ms > self.estimate_ms(now) {
             (self.base_ms, self.base_at) = (self.applied_ms, Some(now));
         }

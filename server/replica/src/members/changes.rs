@@ -106,7 +106,8 @@ fn remove(current: &Membership, node: NodeId) -> Result<Option<Membership>, Stri
     if !current.contains(node) {
         return Ok(None);
     }
-    // Keep the node in the member table: it still votes in the joint membership.
+    // Drop the node from the learners, but keep it in the member table: a removed voter still votes
+    // in the joint membership.
     let learners = current.learners.iter().copied().filter(|id| *id != node).collect();
     if !current.voters.ids.contains(&node) {
         return Ok(Some(Membership { learners, ..current.clone() }));
@@ -252,7 +253,8 @@ mod tests {
         let promote = MemberChange::Promote { node: 10 };
         assert!(next(&with_learner, promote, &[]).unwrap_err().contains("remove one first"));
 
-        // Pending promotions count toward the limit.
+        // Let two nodes wait to join a cluster that has room for one more voter. The first one's
+        // pending promotion counts toward the voter limit.
         let waiting = [member(10, 1), member(11, 1)];
         let next_to_full = next(&of(most - 1), add, &waiting).unwrap().unwrap();
         let eleventh = MemberChange::Add { node: 11, votes: true };

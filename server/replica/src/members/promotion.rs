@@ -15,7 +15,8 @@ use crate::membership::MemberTable;
 /// round (Raft thesis, section 4.2.1).
 const QUICK_ROUNDS: u32 = 5;
 
-/// The catch-up progress of a learner that is to be promoted.
+/// The catch-up progress of a learner that is to be promoted. Progress is measured in rounds, each
+/// of which must reach a target index within one election timeout.
 #[derive(Clone, Copy, Debug)]
 struct CatchUp {
     node: NodeId,
@@ -28,7 +29,8 @@ struct CatchUp {
 /// On the leader, tracks the catch-up progress of one learner at a time, and promotes it to voter.
 #[derive(Debug)]
 pub(crate) struct Promoter {
-    /// The election timeout, which is the time limit of a catch-up round.
+    /// The election timeout. In each catch-up round, a learner has this long to reach the commit
+    /// index from the start of the round.
     round_us_max: u64,
     catching_up: Option<CatchUp>,
 }
@@ -62,9 +64,9 @@ impl Promoter {
         let round = round.or_else(|| next_learner(&joining, self.catching_up).map(fresh));
         self.catching_up = round;
         let Some(CatchUp { node, target, quick_rounds, .. }) = round else { return };
-        // Do not promote a learner that is still recovering. Its recovery ends only when a special
-        // barrier entry is committed. If that commit needed the recovering node's own
-        // acknowledgement, the node would never recover.
+        // Require that the learner is no longer recovering; only a mutation test disables this
+        // check. Recovery ends when a special barrier entry is committed. If that commit needed the
+        // acknowledgement of the recovering node, the node would never recover.
         let checks_recovery = !mutant::is(Mutant::DoubtfulPromoted);
         let peer =
             cx.raft.peers().find(|peer| peer.id == node && !(checks_recovery && peer.is_in_doubt));

@@ -509,8 +509,8 @@ fn decode_chunk(frame: &Bytes) -> Result<PeerMessage, Malformed> {
     Ok(PeerMessage::SnapshotChunk { send, offset, total, bytes })
 }
 
-/// Appends a follower's report: last index (u64), flow control credit in bytes (u32) and recovery
-/// ID (u64, 0 for none).
+/// Appends the status that a follower reports to its leader: last log index (u64), the entry bytes
+/// that the leader may send (u32), and recovery ID (u64, 0 if the follower is not recovering).
 fn put_report(out: &mut Vec<u8>, report: &PeerReport) {
     put_u64(out, report.last_index.0);
     out.extend_from_slice(&report.credit_bytes.to_le_bytes());

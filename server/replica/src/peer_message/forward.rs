@@ -25,7 +25,8 @@ const MEMBERS: u8 = 3;
 pub enum SpaceNeed {
     /// The command stores data.
     Needs,
-    /// The command only deletes data, releases a lock or closes a session.
+    /// The command adds no data. For example, it deletes keys, compacts history, releases or stops
+    /// waiting for a lock, or closes a session.
     Frees,
 }
 
@@ -47,13 +48,13 @@ pub enum Forward {
         session: u64,
     },
     /// Asks the leader to retain a revision that a client is paging through. There is no response.
-    /// Sent only to a leader that supports feature level 2.
+    /// Sent only to a leader that supports feature level (format version) 2.
     Scan {
         /// The revision to retain.
         revision: u64,
     },
     /// Requests the member list with each member's replication lag. Sent only to a leader that
-    /// supports feature level 2.
+    /// supports feature level (format version) 2.
     Members,
 }
 

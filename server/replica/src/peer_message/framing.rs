@@ -203,7 +203,7 @@ fn decode_frame(
     let (kind, version) = (reader.u8("header")?, reader.u8("header")?);
     let (oldest, newest) = (reader.u8("header")?, reader.u8("header")?);
     if bytes > bytes_max {
-        // A TLS handshake starts with these two bytes.
+        // An oversized frame that starts with these two bytes is really a TLS handshake.
         if header.starts_with(&[0x16, 3]) {
             return Err(PeerFrameError::Tls);
         }

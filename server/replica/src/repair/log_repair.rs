@@ -92,8 +92,8 @@ impl LogRepair {
 
         let is_open = |request: &&mut Request| (request.id, request.peer) == (Some(id), from);
         let Some(request) = self.request.as_mut().filter(is_open) else { return };
-        // If the peer had entries, ask the same peer again immediately. Otherwise ask the next peer
-        // after a delay.
+        // If the peer returned no entries, ask the next peer after a delay. Otherwise ask the same
+        // peer again immediately.
         *request = if batches.is_empty() {
             Request {
                 id: None,

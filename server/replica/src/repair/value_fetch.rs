@@ -90,8 +90,8 @@ pub(crate) struct ValueFetches {
 
 impl ValueFetches {
     /// Starts fetching the unreadable values of a disk read from peers. Returns `None` if a fetch
-    /// has started. Returns the read unchanged if no value is missing, no peer can be asked, or too
-    /// many fetches are in progress.
+    /// has started. Returns the read unchanged if no value is missing, the state no longer
+    /// references the missing value, no peer can be asked, or too many fetches are in progress.
     pub(crate) fn begin<O: Outbox>(
         &mut self,
         read: Read,
@@ -316,7 +316,8 @@ mod tests {
             fixture
         }
 
-        /// Puts value `number` at log index `number`, which creates revision `number + 1`.
+        /// Writes the test value `value(number)` to `key` at log index `number`, which creates
+        /// revision `number + 1`.
         fn put(&mut self, number: u8, key: &[u8]) {
             let (mut builder, mut encoded) = (EntryBuilder::new(), BytesMut::new());
             builder.begin(1);

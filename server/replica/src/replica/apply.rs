@@ -127,12 +127,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.clock.observe(state.time_ms());
             self.engine.forget_locations_upto(last.index.0);
             self.values.applied(last.index.0);
-            // This node never applies the entries that the snapshot covers, so it does not know
-            // their outcomes. A client with a session can retry to learn its outcome.
+            // Discard the outcomes that were retained for forwarded commands. They now have a gap,
+            // because this node never applies the entries that the snapshot covers. A client with a
+            // session can retry to learn its outcome.
             self.forwarder.forget_outcomes();
             let skipped = self.waiters.skipped(last.index);
-            // Also fail the queued lock acquires, so that their clients retry. One of the skipped
-            // entries may have granted the lock.
+            // Fail the requests in the entries that the snapshot covers, and all queued lock
+            // acquires, so that their clients retry. One of those entries may have granted a lock.
             for reply_to in skipped.into_iter().chain(self.waiters.lost_queued()) {
                 self.out.answer(reply_to, Answer::Error(leadership_lost()));
             }

@@ -141,9 +141,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Purpose::Compare(location) => {
                 let value = results.pop().expect("each value to compare is read alone");
-                // Ignore a read error in the last phase of a shutdown, because peers can no longer
-                // be asked for the value. The entry that needs the value is applied after the next
-                // start.
+                // Pass on the result, unless it is a read error in the last phase of a shutdown,
+                // when peers can no longer be asked for the value. The entry that needs the value
+                // is then applied after the next start.
                 if value.is_ok() || self.stop != Stop::Settling {
                     self.values.compare_arrived(location, value);
                 }

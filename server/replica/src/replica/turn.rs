@@ -187,7 +187,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         state.quarantine();
         self.checkpointer.cancel(&mut self.engine, &mut state);
         drop(state);
-        // The outcomes retained for forwarded commands were computed from the corrupt state.
+        // Discard the outcomes that were retained for forwarded commands, because they were
+        // computed from the corrupt state.
         self.forwarder.forget_outcomes();
         self.begin_shutdown();
     }
@@ -245,9 +246,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.raft.transfer(None).ok();
     }
 
-    /// Moves a shutdown to its last phase once all pending proposals have completed or the wait has
-    /// timed out. Any remaining proposals fail with an unknown outcome. A healthy cluster completes
-    /// proposals within milliseconds.
+    /// Moves a shutdown to its last phase once all pending proposals, forwarded requests and any
+    /// leadership transfer have completed, or the wait has timed out. Any remaining requests fail
+    /// with an unknown outcome. A healthy cluster completes proposals within milliseconds.
     fn finish_drain(&mut self) {
         let is_busy = || {
             // Do not wait for proposals if the state has failed verification. No more entries are
@@ -265,8 +266,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         let is_mutant = mutant::is(Mutant::StopToldNotDone);
         let certainty = if is_mutant { Certainty::NotDone } else { Certainty::Unknown };
-        // Queued acquires need a reply too, because an unanswered request would count as not
-        // executed.
+        // Collect the queued lock acquires, so that they fail with an unknown outcome too. An
+        // unanswered request would count as not executed.
         let queued = self.waiters.lost_queued();
         let forwarded = self.forwarder.drain();
         for reply_to in self.waiters.lost(LogIndex(0)).into_iter().chain(queued).chain(forwarded) {

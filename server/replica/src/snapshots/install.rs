@@ -30,7 +30,8 @@ impl SnapshotTransfer {
         self.receiver.as_ref().is_some_and(|receiver| receiver.attempt.is_some())
     }
 
-    /// Whether the incoming snapshot has work to do now.
+    /// Whether an incoming snapshot has work to do now, such as requesting a chunk or writing to
+    /// disk.
     pub(crate) fn is_busy(&self, engine: &Engine<impl Disk>) -> bool {
         self.receiver.as_ref().is_some_and(|receiver| receiver.is_busy(engine))
     }

@@ -89,7 +89,8 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    /// Creates a receiver. `value_bytes_max` is the largest record that the local log accepts.
+    /// Creates a receiver for the snapshot that `meta` describes. `value_bytes_max` is the largest
+    /// batch of values, in bytes, that the local log accepts as one record.
     pub(crate) fn new(meta: SnapshotMeta, value_bytes_max: usize) -> Receiver {
         Receiver {
             meta,
@@ -207,7 +208,8 @@ impl Receiver {
         self.advance(engine)
     }
 
-    /// Records that a value batch is durable. Batches of earlier attempts are ignored.
+    /// Records that a batch of received values is durable at `location`. Batches from an earlier
+    /// download are ignored.
     pub(crate) fn placed(&mut self, id: u64, location: Location) {
         if self.batches.front() == Some(&id) {
             self.batches.pop_front();
@@ -324,9 +326,9 @@ impl Receiver {
         engine.drop_snapshot_values();
     }
 
-    /// Returns the snapshot's position and state.
+    /// Returns the snapshot's log position and membership, and its state.
     ///
-    /// The engine must have reported the checkpoint as durable.
+    /// The engine must have reported the snapshot's checkpoint as durable.
     pub(crate) fn finish(self) -> (SnapshotMeta, State) {
         let Phase::Finishing(state) = self.phase else {
             unreachable!("the checkpoint is finished before it is durable")

@@ -19,9 +19,9 @@ enum Phase {
     Waiting,
     /// A part file is being written. Holds its bytes, and how many of them the engine has accepted.
     Writing(Vec<u8>, usize),
-    /// The engine is verifying the part file.
+    /// The engine is verifying a part file, which records the progress of the snapshot download.
     Ending,
-    /// Writing a part file failed, so no more are written.
+    /// Writing a part file (a record of the download's progress) failed, so no more are written.
     Off,
 }
 
@@ -29,13 +29,15 @@ enum Phase {
 /// a restart.
 #[derive(Debug)]
 pub(super) struct ResumeWriter {
-    /// The snapshot offset up to which the part files record the download.
+    /// The snapshot offset up to which the download's progress is saved in part files, for resuming
+    /// after a restart.
     persisted: u64,
     phase: Phase,
 }
 
 impl ResumeWriter {
-    /// Creates a writer whose existing part files cover the snapshot up to offset `persisted`.
+    /// Creates a writer for the part files that record a download's progress. The existing files
+    /// cover the snapshot up to offset `persisted`.
     pub(super) fn new(persisted: u64) -> ResumeWriter {
         ResumeWriter { persisted, phase: Phase::Waiting }
     }
@@ -71,7 +73,8 @@ impl ResumeWriter {
         self.phase = if begun.is_ok() { Phase::Writing(bytes, 0) } else { Phase::Off };
     }
 
-    /// Records that the current part file became durable or failed.
+    /// Records whether the part file that was being written (a record of the download's progress)
+    /// became durable or failed.
     pub(super) fn ended(&mut self, is_durable: bool) {
         if matches!(self.phase, Phase::Ending | Phase::Writing(..)) {
             self.phase = if is_durable { Phase::Waiting } else { Phase::Off };
@@ -84,7 +87,8 @@ impl ResumeWriter {
         !matches!(self.phase, Phase::Off)
     }
 
-    /// Whether a part file is being written and the engine can accept more of it now.
+    /// Whether a part file (a record of the download's progress) is being written, and the engine
+    /// can accept more of it now.
     pub(super) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
         matches!(self.phase, Phase::Writing(..))
             && engine.checkpoint_room(CheckpointOrigin::Part) > 0

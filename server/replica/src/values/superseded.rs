@@ -17,7 +17,8 @@ const COUNT_MAX: usize = 1 << 17;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Superseded {
-    /// Index of the entry that compared the value.
+    /// Index of the entry, such as a compare-and-set, that compared against the value and may have
+    /// overwritten it.
     index: u64,
     /// The revision that wrote the value.
     revision: u64,

@@ -7,7 +7,8 @@ use std::process::Command;
 use serde::Deserialize;
 use tempfile::TempDir;
 
-/// The expected contents of a set of data directories.
+/// The expected contents of the data directories in one archive: the revision, the keys and the
+/// locks.
 #[derive(Deserialize)]
 pub(crate) struct Contents {
     pub(crate) revision: u64,
@@ -50,7 +51,7 @@ impl Set {
 fn files(node: &Path) -> Vec<(String, Vec<u8>)> {
     let inner = |path: PathBuf| if path.is_dir() { entries(&path) } else { vec![path] };
     let paths = entries(node).into_iter().flat_map(inner);
-    // The lock file is opened directly, not through the simulated disk.
+    // Skip the directory's lock file, which is opened directly and not through the simulated disk.
     let paths = paths.filter(|path| !path.ends_with("LOCK"));
     let file = |path: PathBuf| {
         let name = path

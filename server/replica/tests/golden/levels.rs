@@ -42,7 +42,8 @@ fn level_rises_after_last_upgrade_and_then_rejects_older_releases() {
         put(&mut nodes);
         assert_eq!(levels(&nodes), [FIRST_LEVEL; 3]);
     }
-    // Force an upgraded node to lead, because only such a leader could raise the level too early.
+    // Stop node 3, so that an upgraded node becomes leader. Only such a leader could raise the
+    // feature level too early.
     nodes.kill(3);
     nodes.leader();
     nodes.start(3, |replica| replica.support_levels_upto(FIRST_LEVEL));

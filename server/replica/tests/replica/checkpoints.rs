@@ -10,7 +10,7 @@ use crate::space::check_count;
 
 const INTERVAL_BYTES: u64 = 4 << 20;
 
-/// With keys of this size, a checkpoint is about twice as large as the log.
+/// With keys of this size, a checkpoint is about twice as large as the log that wrote the keys.
 const KEY_BYTES: usize = 4_000;
 
 /// Puts long keys in batches of 20 until there are `count` keys.

@@ -115,7 +115,7 @@ struct Member {
     connected: u64,
 }
 
-/// The settings with which nodes start.
+/// The storage and history settings with which the test cluster's nodes start.
 #[derive(Clone, Copy)]
 struct Settings {
     /// Log bytes between two checkpoints.
@@ -177,7 +177,7 @@ impl Cluster {
         Cluster::with(Settings { slot_bytes: 8 << 20, ..DEFAULT_SETTINGS }).into_led()
     }
 
-    /// Returns a cluster with these retention limits, and its leader.
+    /// Returns a cluster with these history retention limits, and its leader.
     pub(crate) fn led_with_history(history: HistoryLimits) -> (Cluster, u64) {
         Cluster::with(Settings { history: Some(history), ..DEFAULT_SETTINGS }).into_led()
     }

@@ -26,7 +26,8 @@ fn certainty(answer: &Answer) -> (ErrorCode, Certainty) {
     (error.code, error.certainty)
 }
 
-/// The length of the lock's queue in a node's state.
+/// The number of waiters for the lock named `lock` in the state of node `id`. `None` if the node
+/// has no such lock.
 fn waiters(cluster: &mut Cluster, id: u64) -> Option<usize> {
     cluster.node(id).state().read().lock(b"lock").map(|lock| lock.waiters)
 }

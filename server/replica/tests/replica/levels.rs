@@ -8,7 +8,8 @@ use state::{Command, HISTORY_LEVEL, Origin, Outcome, encode_command};
 
 use crate::cluster::Cluster;
 
-/// Proposes a command that needs the history feature level.
+/// Proposes a command that the cluster accepts only at `HISTORY_LEVEL`, the feature level (format
+/// version) that added MVCC history. Returns the reply.
 fn propose(cluster: &mut Cluster, leader: u64) -> Answer {
     let mut command = BytesMut::new();
     let place = Command::KeepPlace { reader: Bytes::from_static(b"reader"), revision: 1 };

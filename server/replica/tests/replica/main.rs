@@ -26,7 +26,8 @@ use replica::peer_message::PeerMessage;
 use replica::{Answer, Input, KnownNodes, LatencyBreakdown, MembersRequest};
 use state::{Command, Origin, Outcome, Wait};
 
-/// Returns a cluster in which one session holds the lock, its leader, and a second session.
+/// Returns a cluster in which one session holds the lock named `lock`. Also returns the leader's ID
+/// and the ID of a second session.
 fn with_held_lock() -> (Cluster, u64, u64) {
     let (mut cluster, leader) = Cluster::led();
     let holder = cluster.open_session(leader, 1);

@@ -83,7 +83,8 @@ impl Fixture {
             cluster.disk(*id).kill();
             cluster.disk(*id).restore(image);
         }
-        // First corrupt three adjacent entries, one per node; then random entries.
+        // Pick the first of three adjacent entries, each of which is corrupted on a different node.
+        // The loop below adds random entries.
         let first = random.below(entries.len() as u64 - 2);
         let mut hits: Vec<(u64, u64)> = (1..=3).map(|id| (id, first + id - 1)).collect();
         for _ in 0..random.below(entries.len() as u64) {

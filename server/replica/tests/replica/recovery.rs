@@ -40,8 +40,8 @@ fn removal_is_rejected_while_a_remaining_voter_is_recovering() {
     assert!(matches!(remove(&mut cluster, leader, other), Answer::Reply(_)));
 }
 
-/// Returns a cluster with a rebuilt node whose disk failed while it recorded the end of its
-/// recovery.
+/// Returns a cluster and the ID of a node that was rebuilt from an empty disk. The node's disk
+/// failed while it recorded the end of its recovery, which would have allowed it to vote again.
 fn with_failed_end_of_recovery() -> (Cluster, u64) {
     let attempt = |renames| {
         let (mut cluster, leader) = Cluster::led();

@@ -8,7 +8,8 @@ use state::{BitFlip, Command, Origin, Outcome, Wait};
 
 use crate::cluster::Cluster;
 
-/// Milliseconds allowed for one verification pass over a small state plus a leadership transfer.
+/// Milliseconds within which a node must detect a corrupt state and stop. They cover one
+/// verification pass over a small state, and a leadership transfer.
 const PASS_MS: usize = 600;
 
 /// Returns a cluster with some keys and a lock, and its leader.
@@ -33,7 +34,8 @@ fn put(cluster: &mut Cluster, leader: u64, keys: u64) {
     }
 }
 
-/// Flips a bit in the node's state, as soon as the state has an item of that kind.
+/// Flips a bit in the node's in-memory state, as soon as the state has an item of the kind that
+/// `flip` selects, such as a key or a session.
 fn flip(cluster: &mut Cluster, id: u64, flip: BitFlip) {
     cluster.run_until(|cluster| cluster.node(id).state().write().flip(flip, 5).then_some(()));
 }

@@ -58,8 +58,8 @@ fn delete(cluster: &mut Cluster, leader: u64, mut numbers: Vec<u64>) {
     }
 }
 
-/// Waits until key `first` is accepted, then puts keys until one is rejected. Returns the number
-/// stored.
+/// Fills the disks with numbered keys. Retries key number `first` until it is accepted, then puts
+/// the following keys until one is rejected. Returns the number of keys stored.
 fn fill(cluster: &mut Cluster, leader: u64, first: u64) -> u64 {
     (0..100)
         .find(|_| put(cluster, leader, first))
@@ -101,10 +101,12 @@ impl Half {
     }
 }
 
-/// The number of log files that must become free: two more than a node normally preallocates.
+/// The number of log files that must be free after half of the keys are deleted: two more than the
+/// six that a node normally preallocates.
 const FREED_SLOTS_MIN: usize = 8;
 
 /// Repeatedly fills the disks, deletes half of the keys, and checks that writes resume.
+/// `full(id, leader)` selects the nodes whose disks are small enough to fill up.
 fn fill_and_resume(half: Half, full: impl Fn(u64, u64) -> bool) {
     let (mut cluster, leader) = Cluster::led();
     cluster.run_until(|cluster| {
@@ -325,7 +327,8 @@ fn failed_snapshot_attempts_leak_no_space() {
     cluster.reconnect(follower);
     cluster
         .run_until(|cluster| (cluster.node(follower).outbox().installs_begun() == 3).then_some(()));
-    // 300 values of 40 kB need 12 log files of 1 MiB, and four more files are reserved.
+    // Make room for the snapshot: its 300 values of 40 kB need 12 more log files of 1 MiB. The node
+    // also keeps four files in reserve.
     cluster.disk(follower).set_capacity(Some(used + (12 << 20)));
     check_count(&mut cluster, usize::try_from(keys).unwrap());
 }

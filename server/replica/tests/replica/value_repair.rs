@@ -42,7 +42,8 @@ fn snapshot_includes_a_value_fetched_from_a_peer() {
     let away = leave_behind(&mut cluster, leader);
     let before = place(&mut cluster, leader, b"a");
     corrupt(&mut cluster, leader, &value("a"));
-    // Ignore the snapshot offers made during the partition.
+    // Note how many snapshots the leader offered during the partition, so that only later offers
+    // are counted.
     let offers = cluster.node(leader).outbox().offers();
     cluster.reconnect(away);
     check_equal(&mut cluster);
@@ -62,7 +63,7 @@ fn unreadable_snapshot_backs_off_until_the_lost_value_is_deleted() {
     let key = Bytes::from_static(b"a");
     let request = cluster.propose(leader, Origin::NONE, &Command::Delete { key });
     cluster.answer(leader, request);
-    // Old revisions reference the value until they are compacted.
+    // Compact all history, because old revisions still reference the deleted value.
     let revision = cluster.node(leader).state().read().revision() + 1;
     let request =
         cluster.propose(leader, Origin::NONE, &Command::Compact { revision, by_leader: true });
@@ -80,7 +81,8 @@ fn scrubber_triggers_the_repair_of_corrupt_values() {
     for name in ["a", "b"] {
         corrupt(&mut cluster, follower, &value(name));
     }
-    // Peers supply a current value even if its revision was compacted.
+    // Compact all history first. Peers must still supply a key's current value, although the
+    // revision that wrote it was compacted.
     let revision = cluster.node(leader).state().read().revision() + 1;
     let compact = Command::Compact { revision, by_leader: true };
     let request = cluster.propose(leader, Origin::NONE, &compact);
