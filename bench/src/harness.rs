@@ -31,8 +31,8 @@ pub mod tail;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT_NS: u64 = 15_000_000_000;
 
-/// The options shared by all commands that start servers: data directory, server flags and run
-/// parameters.
+/// The options shared by all commands that start servers: data directory, TLS, server flags, run
+/// parameters and output format.
 #[derive(Debug, Clone, Args)]
 pub struct Harness {
     /// Directory on the disk under test; files created in it are removed afterwards
@@ -138,8 +138,8 @@ impl Harness {
     }
 }
 
-/// The running nodes of one system under test, numbered from 0. Dropping this value kills the
-/// nodes.
+/// The running nodes of one system under test, numbered from 0. Dropping this value kills the nodes
+/// and removes their files.
 #[derive(Debug)]
 pub struct Servers {
     /// The nodes' processes and files.

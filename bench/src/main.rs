@@ -56,7 +56,8 @@ fn main() -> ExitCode {
 
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    // If raising the file limit fails, the first connection beyond the limit reports the error.
+    // Ignore a failure to raise the limit on open files. The first connection beyond the limit then
+    // reports the error.
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
 }
 

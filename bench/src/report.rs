@@ -39,7 +39,7 @@ pub struct Report {
     /// Number of successful operations in the measurement.
     pub ops: u64,
     /// Total number of successful operations. The total includes the warm-up, and operations that
-    /// were still in flight when the measurement ended.
+    /// completed after the measurement ended.
     pub ops_in_all: u64,
     /// Successful operations per second.
     pub ops_per_s: f64,

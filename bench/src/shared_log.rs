@@ -318,8 +318,8 @@ impl Batch {
                         return Wakeup::Drive;
                     }
                 }
-                // The loop rereads the futex word, so interrupts and spurious wake-ups are
-                // harmless.
+                // Sleep on the futex word. Its result is ignored: the loop rereads the word, so
+                // interrupts and spurious wake-ups are harmless.
                 _ => drop(futex::wait(&self.0, futex::Flags::PRIVATE, WAITING, None)),
             }
         }

@@ -148,7 +148,7 @@ impl Store {
             Request::Range { range, .. } => {
                 let end = range.end.expect("every range has an end");
                 let mut found = keys.range(range.start..end);
-                // Small pages force the verifier to paginate.
+                // Return at most seven keys per page, so that the `verify` command has to paginate.
                 let items = found.by_ref().take(7).map(|(key, value)| RangeItem {
                     key: key.clone(),
                     item: Item {
@@ -441,6 +441,7 @@ fn an_open_loop_that_falls_behind_reports_the_rate_it_achieved() {
     });
     let options = ["--op", "put", "--rate", "100", "--seconds", "0.05"];
     let report = run(nodes.start(None, slow), &options).unwrap();
-    // A busy machine can only lower the achieved rate.
+    // One put at a time, at 20 ms each, allows at most 50 puts/s. A busy machine can only lower
+    // that rate.
     assert!(report.ops_per_s <= 50.0, "{report:?}");
 }

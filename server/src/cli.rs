@@ -151,7 +151,8 @@ impl Command {
 fn usage(error: &clap::Error) -> ExitCode {
     // Ignore a closed pipe, as in `holdfast --help | head -1`.
     error.print().ok();
-    // `wal` uses exit code 2 to report corruption, so its usage errors exit with 64.
+    // Detect the `wal` command. It uses exit code 2 to report corruption, so its usage errors exit
+    // with 64 instead.
     let is_wal = std::env::args_os().nth(1).is_some_and(|command| command == "wal");
     match (error.use_stderr(), is_wal) {
         (false, _) => Exit::Done.into(),

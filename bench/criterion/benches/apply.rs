@@ -87,8 +87,8 @@ fn applying(criterion: &mut Criterion) {
         });
     });
 
-    // The session benchmark uses 64 sessions with 32 unacknowledged requests each. Sequence numbers
-    // continue across iterations.
+    // Open 64 sessions for the next benchmark. Each session keeps 32 requests unacknowledged, and
+    // its sequence numbers continue across iterations.
     open_sessions(&mut state);
     let mut number = 0;
     group.bench_function("overwrite_in_sessions", |bencher| {

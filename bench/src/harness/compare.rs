@@ -86,7 +86,8 @@ enum Participant {
     Yardstick(PathBuf),
 }
 
-/// The systems in a comparison, each with its name, and notes on their setup for the report.
+/// The systems in a comparison, each with its name. Also holds notes for the report, on each
+/// system's setup and on skipped systems.
 #[derive(Default)]
 struct Participants {
     systems: Vec<(String, Participant)>,

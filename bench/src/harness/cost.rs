@@ -162,7 +162,8 @@ impl Probe<'_> {
         Ok(())
     }
 
-    /// Runs the workload for at most `TRACED_NS_MAX`. Returns the number of completed operations.
+    /// Runs the workload briefly, while `perf` traces it: for at most `TRACED_NS_MAX` nanoseconds.
+    /// Returns the number of completed operations.
     fn run_briefly(&mut self) -> Result<u64, Error> {
         let plan = self.servers.plan(self.work);
         let measured_ns = plan.measured_ns.min(TRACED_NS_MAX);

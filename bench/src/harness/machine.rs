@@ -39,7 +39,8 @@ fn write_durably(path: &Path) -> io::Result<f64> {
     let open = |flags: OFlags| {
         File::options().write(true).custom_flags(flags.bits().cast_signed()).open(path)
     };
-    // Not every file system supports `O_DIRECT`.
+    // Try `O_DIRECT` first, and fall back to buffered I/O on a file system that does not support
+    // it.
     let file = open(OFlags::DIRECT).or_else(|_| open(OFlags::empty()))?;
     file.sync_all()?;
     let block = &noise[noise.as_ptr().align_offset(BLOCK_BYTES)..][..BLOCK_BYTES];

@@ -21,8 +21,8 @@ use crate::clock::{Clock, pause};
 use crate::error::Error;
 
 const KILL_SCRIPT: &str = "trap '' HUP INT TERM; read line; kill -s KILL 0";
-/// The shell script that removes the sandbox's directory. The script retries once, because a dying
-/// process can still create a file.
+/// The shell script that removes the temporary directory of the benchmark's servers. The script
+/// retries once, because a dying process can still create a file.
 const CLEANUP_SCRIPT: &str =
     r#"trap '' HUP INT TERM; read line; rm -rf "$1" || { sleep 1; rm -rf "$1"; }"#;
 
@@ -187,8 +187,8 @@ impl Drop for Sandbox {
         while let Some(&number) = self.children.keys().next() {
             self.kill(number);
         }
-        // `wait` first closes the helper shell's stdin, which makes the shells kill the remaining
-        // processes and remove the directory.
+        // Wait for the two cleanup shells. `wait` first closes the stdin of `killer`, which then
+        // kills the remaining child processes. `cleaner` then removes the directory.
         self.killer.wait().ok();
         self.cleaner.wait().ok();
     }

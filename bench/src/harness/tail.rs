@@ -171,8 +171,8 @@ fn measure(options: &TailOptions, work: Workload, event: Event) -> Result<Trial,
     let timeline = Timeline::new(warmup, seconds);
     let mut scenario = Scenario::new(start(options, event)?, keys)?;
     scenario.prepare(event, timeline.lead)?;
-    // The expiry run cannot wait for an idle machine. `prepare` has already written the expiring
-    // keys, and their TTLs are running.
+    // Wait for an idle machine, except in the run that measures key expiry. For that run, `prepare`
+    // has already written the expiring keys, and their TTLs are running.
     if event != Event::Expiry {
         options.harness.wait_until_idle();
     }

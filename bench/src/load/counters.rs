@@ -107,7 +107,8 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Creates a meter that flushes to `counters` when its buffer fills and when it is dropped.
+    /// Creates a meter, a per-worker buffer of latencies. The meter flushes to the shared
+    /// `counters` when its buffer fills and when it is dropped.
     pub fn new(counters: Arc<Mutex<Counters>>) -> Meter {
         Meter { counters, buffered_ns: Vec::with_capacity(BUFFERED_MAX), last_done_ns: 0 }
     }

@@ -28,7 +28,7 @@ use crate::report::Report;
 
 mod summary;
 
-/// Number of connections that write or delete the keys before the load starts.
+/// Number of connections that write or delete the benchmark's keys before the measured load starts.
 const FILL_WORKERS: u32 = 4;
 const FILL_INFLIGHT_MAX: usize = 256;
 const FILL_BYTES_MAX: usize = 4 << 20;
@@ -56,7 +56,7 @@ pub fn runtime(threads: u32) -> Result<tokio::runtime::Runtime, Error> {
     runtime.worker_threads(threads as usize).enable_all().build().map_err(Error::Runtime)
 }
 
-/// A worker with the state that it keeps between the phases of a run.
+/// A worker, which drives one connection, with the state that it keeps between the phases of a run.
 struct WorkerState {
     number: u32,
     worker: Worker,
@@ -173,8 +173,8 @@ impl Run {
         self.fill("writing", |worker| Action::Put(Arc::clone(&self.values), random(worker))).await
     }
 
-    /// Writes or deletes every key once, as `action` specifies. Dedicated workers keep this phase
-    /// fast regardless of the run's concurrency.
+    /// Writes or deletes every key once, as `action` specifies. This phase uses `FILL_WORKERS`
+    /// separate connections, so it is fast even if the measured load has little concurrency.
     async fn fill(&self, what: &'static str, action: impl Fn(u32) -> Action) -> Result<(), Error> {
         let inflight = (FILL_BYTES_MAX / self.plan.value_bytes.max(1)).clamp(1, FILL_INFLIGHT_MAX);
         let inflight = u32::try_from(inflight).expect("the value is clamped");

@@ -203,7 +203,8 @@ impl Worker {
     }
 
     /// Queues requests on the connection, up to the limit on requests in flight. Session
-    /// keep-alives that are due go first, then the job's operations.
+    /// keep-alives that are due go first, then the job's operations. Queues nothing while the
+    /// worker is backing off or is about to disconnect.
     fn submit(&mut self, job: &mut impl Job, now: u64) {
         let Some(link) = self.link.as_deref_mut() else { return };
         if self.draining_since.is_some() || now < self.paused_until {
@@ -234,7 +235,8 @@ impl Worker {
         self.free.append(&mut self.idle);
     }
 
-    /// Arms the timer, unless it is already set to fire early enough.
+    /// Arms the timer that wakes the worker to check for timeouts and new work. Keeps the current
+    /// timer if it will fire at least as early as a new one would.
     fn arm_timer(&mut self, now: u64) {
         let is_idle = self.pending.is_empty() && self.wake.is_none();
         let after_ns = if is_idle || self.draining_since.is_some() || now < self.paused_until {

@@ -99,7 +99,8 @@ pub fn ratio(above: &[Sample], below: &[Sample], metric: Metric) -> Option<f64> 
     median(ratios.filter(|ratio| ratio.is_finite()))
 }
 
-/// Returns the order in which `count` participants run in a round.
+/// Returns the order in which the `count` compared systems or configurations run in round number
+/// `round`.
 ///
 /// An odd round reverses the previous round, so that no participant always has the same
 /// predecessor. The order rotates only after each pair of rounds, because with two participants a

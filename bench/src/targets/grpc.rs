@@ -44,8 +44,8 @@ impl Channel {
             .initial_connection_window_size(WINDOW_BYTES)
             .handshake(tokio::io::join(read, Unvectored(write)));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
-        // Each gRPC call reports connection errors itself, so the connection task's result is not
-        // needed.
+        // Run the HTTP/2 connection in a background task. The task's result is not needed, because
+        // each gRPC call reports connection errors itself.
         tokio::spawn(connection);
         Ok(Channel { sender, authority })
     }
@@ -113,7 +113,8 @@ fn decode<R: Message + Default>(body: &Bytes, status: &HeaderMap) -> io::Result<
         Some("0") | None => return Err(malformed("gRPC response")),
         Some("3") => ErrorCode::BadRequest,
         Some("4") => ErrorCode::Timeout,
-        // In these workloads, `NOT_FOUND` can only refer to a lease.
+        // gRPC status 5 is `NOT_FOUND`. In the benchmark's workloads, that status can only refer to
+        // a missing etcd lease.
         Some("5") => ErrorCode::SessionUnknown,
         Some("8") => ErrorCode::ResourceExhausted,
         Some("14") => ErrorCode::Unavailable,

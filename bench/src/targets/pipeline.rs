@@ -112,8 +112,9 @@ impl<D: Codec> Link for Pipeline<D> {
     ) -> Poll<io::Result<()>> {
         let before = replies.len();
         while replies.len() == before {
-            // Keep reading while the send buffer is full, because the server may be blocked on
-            // writing its responses.
+            // Write as much as the socket accepts, but do not wait for a full send buffer to drain.
+            // The read below must still run, because the server may be blocked on writing its
+            // responses.
             while !self.out.is_empty()
                 && let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(cx, &self.out)
             {

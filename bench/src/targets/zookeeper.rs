@@ -84,7 +84,8 @@ async fn is_leader(addr: &str) -> io::Result<bool> {
 
 impl Zookeeper {
     fn request(&mut self, op: i32, out: &mut BytesMut, body: impl FnOnce(&mut BytesMut)) {
-        // Negative xids are reserved, so the counter wraps to 1.
+        // Advance the request ID (xid). ZooKeeper reserves negative xids, so the counter wraps to
+        // 1.
         self.last_xid = self.last_xid % i32::MAX + 1;
         put_length_prefixed(out, |out| {
             out.put_i32(self.last_xid);
@@ -149,7 +150,8 @@ impl Codec for Zookeeper {
             });
             Pending::Unlock
         } else {
-            // Any request keeps the connection's session alive.
+            // Turn a session request into a cheap `exists` call. Any ZooKeeper request keeps the
+            // connection's session alive.
             self.read(OP_EXISTS, PARENT, out);
             Pending::Session(Box::new(session_response(request)))
         }

@@ -14,7 +14,8 @@ const MAGIC: [u8; 8] = *b"hfbackup";
 /// The format version that this release writes, and the only one that it reads.
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 56;
-/// Size of a block header: the length of the records, the record count and the checksum.
+/// Size of a block header in bytes. The header holds the length of the block's records, the record
+/// count and the checksum.
 const BLOCK_HEADER_BYTES: usize = 12;
 const CHECKSUM_BYTES: usize = 4;
 /// Size of a record header: the key length, the value length and the expiry time.
@@ -27,7 +28,8 @@ const TRAILER_BYTES: usize = 16;
 const _: () = assert!(BLOCK_BYTES <= BLOCK_BYTES_MAX && TRAILER_BYTES <= BLOCK_BYTES);
 const _: () = assert!(KEY_BYTES_MAX <= u16::MAX as usize);
 
-/// The backup header, which identifies the source cluster and revision.
+/// The backup header. It records the source cluster, the revision, the highest fencing token and
+/// the start time of the backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
     /// The id of the source cluster.
@@ -56,7 +58,7 @@ impl Totals {
     }
 }
 
-/// One key and its value in a backup.
+/// One key in a backup, with its value and expiry time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Record {
     pub(crate) key: Bytes,
@@ -248,7 +250,8 @@ impl<R: Read> Reader<R> {
     }
 
     /// Decodes the records of one block. Returns `None` if the block is malformed. A valid block
-    /// holds exactly `count` records, and each key sorts after the previous key in the backup.
+    /// holds exactly `count` records. Keys and values must be within the size limits, and each key
+    /// must sort after the previous key in the backup.
     fn decode(&mut self, count: u32, mut bytes: Bytes) -> Option<Vec<Record>> {
         let mut records = Vec::new();
         for _ in 0..count {

@@ -91,8 +91,8 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
         other => return Err(unexpected(&other)),
     };
     let token = highest_fencing_token(client).await?;
-    // Counting the keys is a linearizable read with the user's timeout. Without a quorum, the
-    // backup therefore fails here, before the longer retry timeout applies.
+    // Count the keys with a linearizable read and the user's `--timeout`. Without a quorum, the
+    // backup fails here, instead of retrying for the `RETRY_TIMEOUT` that applies to the scan.
     let keys = client.count(0, KeyRange::all()).await.map_err(Failure::from);
     let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, PERMISSION_HINT))?.count;
     let retrying = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));

@@ -94,7 +94,7 @@ impl Write for Target {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        // Writes are not buffered.
+        // There is nothing to flush, because `write` does not buffer.
         Ok(())
     }
 }

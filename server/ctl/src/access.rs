@@ -102,8 +102,9 @@ impl Records {
 
     /// Returns the keys that store a user, its role memberships and its tokens.
     ///
-    /// `user add` also deletes these keys. A token can outlive its user if it was created while the
-    /// user was being removed. Such a token must not become valid for a new user of the same name.
+    /// Both `user remove` and `user add` delete these keys. `user add` does so because a token can
+    /// outlive its user if it was created while the user was being removed. Such a token must not
+    /// become valid for a new user of the same name.
     fn keys_of_user(&self, name: &str) -> Vec<Bytes> {
         self.keys_of(|record| match record {
             Record::User(user) | Record::Member { user, .. } | Record::Token { user, .. } => {

@@ -131,8 +131,8 @@ impl Cluster {
     }
 }
 
-/// Whether the node or cluster is too old for the request. The caller may fall back to an older
-/// request type.
+/// Whether `error` means that the node or cluster runs a release that does not support the request.
+/// The caller may fall back to an older request type.
 pub fn needs_upgrade(error: &Error) -> bool {
     matches!(error.code(), ErrorCode::UnsupportedVersion | ErrorCode::UpgradePending)
 }
@@ -237,8 +237,8 @@ pub fn escaped(bytes: &[u8]) -> String {
 
 /// Runs a command's future to completion.
 ///
-/// The runtime uses the current thread, because a child's parent-death signal is tied to the thread
-/// that spawned it.
+/// The runtime uses the current thread. The kernel sends a child process its parent-death signal
+/// when the thread that spawned it exits, so that thread must live as long as this process.
 pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime

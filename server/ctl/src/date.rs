@@ -10,8 +10,9 @@ const SECONDS_PER_CYCLE: u64 = 146_097 * 86_400;
 
 /// Formats milliseconds since the Unix epoch as `2026-12-21 01:48:17 UTC`.
 pub fn utc(ms: u64) -> String {
-    // The `time` crate supports years only up to 9999, but a backup or a server can supply any
-    // timestamp. Whole 400-year calendar cycles are therefore counted separately.
+    // Split the timestamp into whole 400-year calendar cycles and a remainder, and pass only the
+    // remainder to the `time` crate. That crate supports years only up to 9999, but a backup or a
+    // server can supply any timestamp.
     let seconds = ms / 1_000;
     let (cycles, rest) = (seconds / SECONDS_PER_CYCLE, seconds % SECONDS_PER_CYCLE);
     let at = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(rest);

@@ -53,7 +53,8 @@ impl ParentArgs {
                 "cannot set the parent-death signal for process {parent}: {error}"
             ))
         })?;
-        // The parent may have exited before the parent-death signal was set.
+        // Check that the parent is still alive. It may have exited before the parent-death signal
+        // was set.
         if getppid().map(Pid::as_raw_nonzero).is_some_and(|pid| pid.get() == parent) {
             return Ok(());
         }
@@ -151,8 +152,8 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         return Ok(exit_of(Signal::INT.as_raw()));
     }
     args.parent.die_with_parent()?;
-    // Take the terminal before the `exec`: the command may check immediately whether it is in the
-    // foreground.
+    // If requested, move this process group to the terminal's foreground before the `exec`. The
+    // command may check immediately whether it is in the foreground.
     if let Some(terminal) = Terminal::open().filter(|_| args.take_terminal) {
         terminal.take();
     }

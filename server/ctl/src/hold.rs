@@ -170,8 +170,9 @@ impl WaitArgs {
     }
 }
 
-/// Runs the child command while `resource` is held. Without a command, holds the resource until a
-/// signal arrives or the reader closes stdout.
+/// Runs the child command while `resource` (a lock, a leadership or a session) is held. Without a
+/// command, holds the resource until a signal arrives, the session is lost or the reader closes
+/// stdout.
 pub(crate) fn run(
     resource: &impl Resource,
     wait: WaitArgs,
@@ -222,8 +223,9 @@ async fn hold_and_run(
     };
     supervisor.guard(job.group()).await;
     let exit = job.wait(&mut signals, supervisor.exited()).await?;
-    // If the session was lost, the supervisor process has already stopped the command and reported
-    // the loss.
+    // Tell the supervisor process, which owns the session, to close it and exit. `problem` is the
+    // supervisor's exit code if it failed. If the session was lost, the supervisor has already
+    // stopped the command and reported the loss.
     let problem = supervisor.end().await;
     if problem.is_none() && job.was_interrupted() {
         // Only the child command's process group received the ctrl-C. Forward the signal to this
@@ -234,8 +236,8 @@ async fn hold_and_run(
     Ok(problem.unwrap_or(exit))
 }
 
-/// Prints the token or session id, and holds the resource until a signal arrives, the session is
-/// lost or stdout is closed.
+/// Prints the fencing token or session id. Then holds the lock, leadership or session until a
+/// signal arrives, the session is lost or stdout is closed.
 async fn hold_for_reader(
     resource: &impl Resource,
     number: u64,

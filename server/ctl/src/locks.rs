@@ -131,7 +131,8 @@ fn list(args: ListArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Looks up the named lock and passes it to `show`. Fails if the lock has no holders or waiters.
+/// Looks up the named lock and passes it to `show`. Fails if the cluster does not list the lock,
+/// because it is not in use.
 fn with_lock(
     args: LockArgs,
     show: impl AsyncFnOnce(&Client, LockStatus, Format) -> Result<(), Failure>,

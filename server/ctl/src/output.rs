@@ -193,8 +193,8 @@ pub fn notice(text: &str) {
 /// Completes when the process that reads this process's stdout closes the pipe. Never completes if
 /// that cannot be detected, as when stdout is a file.
 pub async fn reader_gone() {
-    // The duplicate of stdout is only polled and never made non-blocking, so writes to stdout still
-    // block.
+    // Duplicate stdout in order to poll it. The duplicate is never made non-blocking, so writes to
+    // stdout still block.
     let pipe = dup(rustix::stdio::stdout()).map_err(Into::into);
     if let Ok(pipe) = pipe.and_then(Sender::from_owned_fd_unchecked)
         && pipe.ready(Interest::ERROR).await.is_ok()
@@ -212,7 +212,8 @@ pub fn unread_bytes() -> u64 {
     if is_pipe { ioctl_fionread(stdout).unwrap_or(0) } else { 0 }
 }
 
-/// Streams a list page by page: one line per item, or a single JSON object for the whole list.
+/// Streams a list page by page: as one line per item, as a table, or as a single JSON object for
+/// the whole list.
 #[derive(Debug)]
 pub struct Listing {
     output: Output,

@@ -235,7 +235,8 @@ struct Pages {
     /// Whether the user passed `--revision`.
     is_fixed: bool,
     /// Whether the scan has fallen back to reading each page at the latest revision. This happens
-    /// when the first page's revision is no longer available.
+    /// when the first page's revision is no longer available, or when the node is too old to read
+    /// at a revision.
     reads_latest: bool,
 }
 
@@ -264,7 +265,8 @@ impl Pages {
             return Err(error);
         }
         if !self.reads_latest && scan.revision != 0 {
-            // A failed write to stderr cannot be reported anywhere.
+            // Warn the user that the listing now mixes revisions. A failed write to stderr is
+            // ignored, because it cannot be reported anywhere.
             let note = "warning: the revision of the first page is no longer available; reading \
                 the remaining keys at the latest revision";
             writeln!(std::io::stderr(), "{note}").ok();

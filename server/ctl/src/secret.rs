@@ -70,7 +70,8 @@ pub fn prompt_password(question: &str) -> Result<String, Failure> {
 /// `su -c`, `setsid`, or a program that answers prompts through its own pseudoterminal.
 fn open_terminal() -> Option<(File, File)> {
     let stdin = io::stdin();
-    // `tcgetpgrp` fails on every terminal except the controlling one.
+    // Use standard input if it is a terminal other than the controlling one. `tcgetpgrp` fails on
+    // every such terminal.
     if stdin.is_terminal() && tcgetpgrp(&stdin).is_err() {
         return Some((duplicate(stdin).ok()?, duplicate(io::stderr()).ok()?));
     }

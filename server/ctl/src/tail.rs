@@ -244,8 +244,9 @@ impl Tail {
             () = reader_gone() => Ok(()),
             written = self.write_all(&mut tasks) => written,
         };
-        // Do not wait for the consumer to empty the pipe if a failed write has left a line
-        // incomplete, or if the pipe is closed.
+        // Decide whether to wait for the consumer to empty the stdout pipe. Wait after a signal or
+        // an error, unless the error left a line incomplete. Do not wait if the output has ended
+        // normally or the pipe is closed.
         let can_drain = match &written {
             Ok(()) | Err(Stop::Requested(Exit::Done)) => false,
             Err(Stop::Requested(_)) => true,
@@ -367,7 +368,8 @@ impl PeriodicTasks {
                 outcome = &mut awaited => return Ok(outcome),
             }
             match position.commit().await {
-                // The cluster is unavailable. The next timer tick tries again to save the position.
+                // Ignore a failure to save the position while the cluster is unavailable. The next
+                // timer tick tries again.
                 Err(failure) if failure.exit == Exit::Unavailable => {}
                 committed => committed?,
             }

@@ -26,7 +26,8 @@ fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
 }
 
 fn accepts(argument: &Arg, value: &str) -> bool {
-    // The values of a node's settings are validated after clap has parsed them.
+    // If the flag is a node setting, validate the value by loading a configuration. clap accepts
+    // any value for these flags.
     match SETTINGS.iter().find(|setting| argument.get_long() == Some(setting.flag)) {
         Some(setting) => {
             NodeConfig::load(None, |_| None, &[(setting.flag, value.to_owned())]).is_ok()

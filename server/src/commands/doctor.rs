@@ -67,7 +67,7 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
     Ok(if finding::worst(&findings) == Grade::Bad { Exit::Failed } else { Exit::Done })
 }
 
-/// Runs every check, starting with the disk.
+/// Runs every `doctor` check, starting with the disk.
 pub(super) fn examine(loaded: &Loaded, connect: &ConnectArgs) -> Result<Vec<Finding>, Failure> {
     let config = &loaded.config;
     let mut findings = machine::disk(config);

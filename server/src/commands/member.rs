@@ -222,8 +222,8 @@ pub fn run(args: Args) -> Result<Exit, Failure> {
         }
         Command::Remove(NodeArgs { node, connect, output }) => {
             run_change(&connect, output, |client| async move {
-                // The cluster treats the removal of a non-member as a success, but on the command
-                // line it is probably a typo.
+                // Reject a node that is not a member. The cluster treats its removal as a success,
+                // but on the command line it is probably a typo.
                 check_member(&client, node).await?;
                 remove(&client, node).await
             })
@@ -366,8 +366,8 @@ async fn replace(
             json: json!({ "node": new, "replaced": old }),
         });
     }
-    // Remove the old member only once its replacement is waiting. Otherwise a typo could remove a
-    // healthy member.
+    // The replacement reuses the id. Wait up to `JOIN_TIMEOUT` until it is waiting to join, and
+    // only then remove the old member. Otherwise a typo could remove a healthy member.
     let begun = Instant::now();
     let is_waiting = |members: &Members| members.waiting.contains(&old);
     let members = wait(client, |members| is_waiting(members) || begun.elapsed() > JOIN_TIMEOUT);
@@ -378,7 +378,8 @@ async fn replace(
         ))
         .hint(format!("start it first, with --join, --id {old} and an empty --data directory")));
     }
-    // The old member is absent if an interrupted replacement has already removed it.
+    // The replacement becomes a voter unless the old member is a learner. The old member is absent
+    // if an interrupted replacement has already removed it.
     let votes = member(&members, old).is_none_or(|member| member.role != MemberRole::Learner);
     remove(client, old).await?;
     wait(client, is_waiting).await?;

@@ -196,7 +196,8 @@ fn start_logging(output: &LogOutput, format: LogFormat) -> Result<(), Failure> {
     let lines = tracing_subscriber::fmt()
         .with_env_filter(log_output::filter().map_err(Failure::usage)?)
         .with_writer(output.clone())
-        // `tracing` would write its internal errors directly to stderr, bypassing the log writer.
+        // Disable the internal errors of `tracing`. It would write them directly to stderr,
+        // bypassing the log writer.
         .log_internal_errors(false);
     let started = match format {
         LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).try_init(),

@@ -10,7 +10,8 @@ use super::cluster_dir::ClusterDir;
 use super::nodes::Nodes;
 use super::plan::Plan;
 
-/// Returns example commands, and the locations of the console, the data and the logs.
+/// Returns the getting-started text: example commands, the URLs of the console and the metrics, the
+/// location of the data and logs, and the nodes' PIDs.
 pub(super) fn text(plan: &Plan, cluster_dir: &ClusterDir, nodes: &Nodes) -> String {
     let holdfast = shell::word(program());
     let endpoints = plan.client_addresses().join(",");

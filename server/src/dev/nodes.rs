@@ -159,7 +159,7 @@ impl Node {
 
     async fn kill(&mut self) {
         if let Some(process) = &mut self.process {
-            // An error means that the process has already exited.
+            // Ignore an error, which means that the process has already exited.
             process.kill().await.ok();
         }
     }

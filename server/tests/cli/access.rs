@@ -46,7 +46,7 @@ impl AuthCluster {
     fn run_as(&self, user: &str, arguments: &[&str]) -> Run {
         let password = self.secrets.path().join(user);
         let login = ["--user", user, "--password-file", password.to_str().unwrap()];
-        // The login flags go first, because `put -- KEY VALUE` accepts no options at the end.
+        // Put the login flags first, because `put -- KEY VALUE` accepts no options at the end.
         self.node.run(&[&login[..], arguments].concat())
     }
 
@@ -195,7 +195,8 @@ fn running_command_reloads_its_password_file() {
     let set = ["user", "password", "job", "--new-password-file", next.to_str().unwrap()];
     secured.run_as("root", &set).expect(0, &[]);
     std::fs::copy(next, &file).unwrap();
-    // Wait longer than the TTL, so that the session would expire without keep-alives.
+    // Wait 4 s for the lock, which is longer than the holder's 2 s session TTL. The wait would
+    // succeed if the holder's keep-alives had stopped.
     let wait = ["lock", "job", "--wait", "4s", "--", "true"];
     secured.run_as("root", &wait).expect(4, &[]);
     holder.0.stdin.take().unwrap().write_all(b"go\n").unwrap();
@@ -280,7 +281,8 @@ fn wrong_passwords_are_throttled_and_usage_errors_are_explained() {
         secured.run_as("root", &["get", "app/a", "--timeout", "900ms"])
     };
     (0..4).for_each(|number| drop(guess(number).expect(1, &["wrong user or password"])));
-    // Each further wrong password causes a longer lockout.
+    // Keep guessing until the user is locked out. Each further wrong password lengthens the
+    // lockout.
     let paused = (4..24).map(guess).find(|run| run.code != Some(1));
     paused.expect("a lockout").expect(5, &["too many wrong passwords for root"]);
     // The lockout does not affect a password that has already been used successfully.
@@ -301,7 +303,8 @@ fn wrong_passwords_are_throttled_and_usage_errors_are_explained() {
     root(&["role", "grant", "a b", "read", "--all"]).expect(2, &["not a valid role name"]);
     root(&["user", "grant", "nobody", "admin"]).expect(3, &["user nobody does not exist"]);
     root(&["user", "add", "root", "--no-password"]).expect(1, &["user root already exists"]);
-    // In a new session there is no terminal to prompt at, even if the tests run in one.
+    // `setsid` starts a new Unix session, which has no terminal for the password prompt, even if
+    // the tests run in a terminal.
     run(&mut secured.shell("setsid --wait $H get app/a --user root"))
         .expect(2, &["--password-file"]);
     // With an unauthenticated client, `status` must blame the credentials and not report

@@ -98,8 +98,8 @@ fn certificate_renewal_time_scales_with_the_lifetime() {
 #[test]
 fn http_status_matches_the_status_command() {
     let (node, admin, _) = start_with_http();
-    // A new cluster starts retaining key history shortly after it becomes ready. Wait until it
-    // does, so that `/status` and `holdfast status` both include the history fields.
+    // Wait until the node retains key history, so that `/status` and `holdfast status` both include
+    // the history fields. A new cluster starts retaining history shortly after it becomes ready.
     while !get(&admin, "/status").1.contains("history_revision") {}
     let (status, text) = get(&admin, "/status");
     assert_eq!(status, 200);
@@ -131,14 +131,16 @@ fn console_shows_keys_locks_sessions_and_watches() {
     });
     let mut holder = node.client(&["lock", "a/lock"]);
     let mut holder = holder.stdout(Stdio::piped()).spawn().unwrap();
-    // `lock` prints its token once it holds the lock, and exits when stdout is closed.
+    // Wait until `holdfast lock` holds the lock: it then prints its fencing token. It exits later,
+    // when the test closes its stdout.
     holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
 
     let (_, first) = get_console(&admin, "keys?prefix=a%2F", "");
     assert_eq!((first["items"].as_array().unwrap().len(), &first["more"]), (100, &true.into()));
     let (_, rest) = get_console(&admin, "keys?prefix=a/&after=a/099", "");
     assert_eq!((&rest["items"][0]["key"], &rest["more"]), (&"a/100".into(), &false.into()));
-    // This value is too long to be kept in memory, so it is read from disk.
+    // The 100-byte value of `a/100` is too long to be kept in memory, so the node reads it from
+    // disk.
     let (_, item) = get_console(&admin, "key?key=a/100", "");
     assert_eq!((&item["value"], &item["value_bytes"]), (&"v".repeat(100).into(), &100.into()));
     assert_eq!(get_console(&admin, "key?key=none", ""), (200, Value::Null));

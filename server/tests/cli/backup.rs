@@ -72,7 +72,8 @@ fn backups_are_saved_verified_and_restored_through_files_and_streams() {
     assert!(revision > Some(1 << 40), "{revision:?}");
     node.run(&["get", "town", "--revision", "4"]).expect(1, &["compacted"]);
 
-    // A truncated stream leaves a partial restore, and the error explains how to start over.
+    // Empty the cluster, then restore from a truncated stream. That leaves a partial restore, and
+    // the error explains how to start over.
     node.run(&["del", "--all"]).expect(0, &[]);
     let cut = restore(&stream[..stream.len() - 1]);
     cut.expect(1, &["after about 3 keys", "truncated", "hint: ", "`holdfast del --all`"]);
@@ -129,7 +130,8 @@ fn failed_save_names_the_target_and_leaves_no_file() {
     assert!(names(dir.path()).is_empty());
     node.run(&["backup", "save", "/dev/null"]).expect(0, &[]);
 
-    // The backup exceeds the pipe's capacity, and the reader closes the pipe early.
+    // Store a value that exceeds a pipe's capacity, so that the backup is still being written when
+    // the test closes the pipe.
     let value = vec![b'x'; 512 << 10];
     run_with_input(&mut node.client(&["put", "long", "-"]), &value).expect(0, &[]);
     let mut save = node.client(&["backup", "save", "-"]);

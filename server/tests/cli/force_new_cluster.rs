@@ -38,7 +38,8 @@ fn last_surviving_node_forms_a_new_cluster_that_others_join() {
 
     machines.machines[1].data = tempfile::tempdir().unwrap();
     let _joined = machines.start(1, &["--join"]);
-    // `member add` is rejected until node 2 has contacted the leader.
+    // Build a `member add` call to retry. The command is rejected until node 2 has contacted the
+    // leader.
     let add = |_| machines.run(0, &["member", "add", "2", "--timeout", "60s"]);
     let added = (0..1000).map(add).find(|added| added.code != Some(1));
     added.expect("node 2 contacts the leader within 500 ms").expect(0, &[]);

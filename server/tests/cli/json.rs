@@ -75,8 +75,8 @@ fn offline_member_commands_print_json() {
 fn membership_changes_print_json() {
     let mut machines = Machines::three();
     let mut nodes: Vec<_> = (0..3).map(|index| machines.start(index, &[])).collect();
-    // Retry, because the leader rejects a membership change until it has heard from the affected
-    // nodes.
+    // Runs one `member` command and returns its JSON output. Retries, because the leader rejects a
+    // membership change until it has heard from the affected nodes.
     let change = |machines: &Machines, line| -> Value {
         let words = [with_json(line), vec!["--timeout", "60s"]].concat();
         let mut attempts = (0..1_000).map(|_| machines.run(0, &words));

@@ -82,7 +82,8 @@ fn lock_delay_is_shown_with_its_end_time() {
     let Response::LockGranted { .. } = send_raw(&node, &claim) else {
         panic!("the lock was not granted")
     };
-    // The session gets no keep-alives, so it expires.
+    // Wait for the lock delay to begin. The holder's session gets no keep-alives, so it expires
+    // after its 1 s TTL.
     let why = why_until(&node, "disk", "closed until 20");
     assert!(why.contains("lock delay after a holder failed"), "{why}");
     let list = node.run(&["locks", "list"]).expect(0, &[]);

@@ -99,7 +99,7 @@ pub(crate) fn run(command: &mut Command) -> Run {
 pub(crate) fn run_with_input(command: &mut Command, input: &[u8]) -> Run {
     let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = piped.spawn().unwrap();
-    // The binary may exit without reading all of its input.
+    // Ignore a write error: the binary may exit without reading all of its input.
     child.stdin.take().unwrap().write_all(input).ok();
     child.wait_with_output().unwrap().into()
 }

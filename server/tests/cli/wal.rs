@@ -145,8 +145,8 @@ fn repaired_corruption_is_reported_and_passes_verification() {
     assert!(dumped.text().contains(&format!("repair {}", faulty.after)), "{dumped:?}");
 }
 
-/// Writes two batches of values to a value segment, then writes a checkpoint that references the
-/// segment. Returns the segment's file number.
+/// Writes two batches of values to a value segment (a log file that holds only values), then writes
+/// a checkpoint that references the segment. Returns the segment's file number.
 fn write_values(engine: &mut Engine<AnyDisk>, at: Position) -> u32 {
     let mut placed = || {
         let mut batch = ValueBatch::default();

@@ -1,4 +1,5 @@
-//! The released paths of `server::commands`.
+//! Checks at compile time that the public paths of `server::commands` in release 0.1.1 still
+//! resolve.
 
 use crate::any;
 

@@ -1,4 +1,4 @@
-//! The released paths of `engine`.
+//! Checks at compile time that the public paths of `engine` in release 0.1.1 still resolve.
 
 use engine::disk::simulated::SimHandle;
 

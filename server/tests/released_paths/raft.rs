@@ -1,4 +1,4 @@
-//! The released paths of `raft`.
+//! Checks at compile time that the public paths of `raft` in release 0.1.1 still resolve.
 
 use std::iter::empty;
 

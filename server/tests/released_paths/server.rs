@@ -1,4 +1,5 @@
-//! The released paths of `server`, apart from its commands and its state machine.
+//! Checks at compile time that the public paths of `server` in release 0.1.1 still resolve.
+//! Separate files cover its commands and its state machine.
 
 use engine::disk::simulated::SimHandle;
 use server::connection::Frames;

@@ -1,4 +1,5 @@
-//! The released paths of `server::state_machine`.
+//! Checks at compile time that the public paths of `server::state_machine` in release 0.1.1 still
+//! resolve.
 
 use std::iter::empty;
 

@@ -1,4 +1,4 @@
-//! The released paths of `tls`.
+//! Checks at compile time that the public paths of `tls` in release 0.1.1 still resolve.
 
 fn root() {
     use tls::{

@@ -136,9 +136,9 @@ impl Bench {
         let missing = "the backend is unavailable on this machine";
         let batched = Options { frame_bytes_max: HALF_BYTES, ..Options::default() };
         let shared = create_subdir(dir, "shared")?;
-        // Each batch of the shared log can be written by a different thread, which the system call
-        // backend permits. That thread must wait for the batch to become durable anyway, so it
-        // performs the write inline.
+        // Let the calling thread perform each write inline, because that thread must wait for its
+        // batch to become durable anyway. The shared log uses the system call backend, which
+        // permits a different thread to write each batch.
         let syscalls = SyscallOptions { inline_commits: true, ..SyscallOptions::default() };
         let disk = AnyDisk::Syscall(SyscallDisk::open(&shared, syscalls)?);
         let opened = open_new(disk, &shared, Options::default());

@@ -141,7 +141,8 @@ impl Store {
         (0..slots).filter(|slot| self.state.live_bytes(*slot) > 0).collect()
     }
 
-    /// Runs one event-loop iteration: append, apply, collect garbage, wait.
+    /// Runs one event-loop iteration: appends entries, applies the durable ones, begins a
+    /// checkpoint if one is due, collects garbage, and waits.
     fn step(&mut self, driver: &mut Driver) -> io::Result<()> {
         while self.pending.len() < INFLIGHT && !self.is_early(driver) {
             let payload = self.entry();

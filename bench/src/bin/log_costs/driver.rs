@@ -13,8 +13,8 @@ use engine::{
 };
 use state::{CommandRef, EntryBuilder, Origin, encode_command_ref};
 
-/// Checkpoint bytes handed to the engine per event-loop iteration. A real replica uses the same
-/// size.
+/// Checkpoint bytes handed to the engine per event-loop iteration. A real replica also writes its
+/// checkpoints in pieces of this size.
 const PIECE_BYTES: usize = 256 << 10;
 
 #[expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]

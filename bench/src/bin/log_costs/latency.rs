@@ -25,8 +25,8 @@ const PEAK_INFLIGHT: u64 = 64;
 const PEAK_US: u64 = 2_000_000;
 /// The overwrite workload for measuring garbage collection.
 const CLEAN_LOAD: Load = Load { value_bytes: 1_024, entry_bytes: 64 << 10, is_skewed: false };
-/// Log growth in bytes that triggers a small checkpoint. Small checkpoints let the engine reuse log
-/// files while no large checkpoint is running.
+/// Log growth in bytes that triggers a small checkpoint of 4 KiB. Small checkpoints let the engine
+/// reuse log files while the benchmark is not writing its large background checkpoints.
 const INTERVAL_BYTES: u64 = 256 << 20;
 
 /// Latency percentiles in microseconds.
@@ -152,7 +152,9 @@ impl BackgroundWork {
         self.store.as_mut().map_or(Ok(()), |store| store.advance(driver))
     }
 
-    /// Begins a small checkpoint if one is due, so that the engine can reuse log files.
+    /// Begins a 4 KiB checkpoint if the log has grown by more than `INTERVAL_BYTES`, so that the
+    /// engine can reuse log files. Does nothing if `store` is set, because the store takes its own
+    /// checkpoints.
     fn recycle(&self, driver: &mut Driver) {
         if self.store.is_none() && driver.engine.log_bytes_since_checkpoint() > INTERVAL_BYTES {
             driver.begin_checkpoint(4_096, self.slots());

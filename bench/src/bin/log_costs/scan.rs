@@ -38,7 +38,8 @@ pub(crate) struct Scan {
     payload: Bytes,
     /// The checksum of each value in the payload. All entries have the same payload.
     checksums: Vec<u32>,
-    /// The checksum of the single value that [`Shape::Large`] reads.
+    /// The checksum of the payload after its first key. The [`Shape::Large`] access pattern reads
+    /// those bytes as one value.
     checksum: u32,
     slots: Vec<u32>,
     next: u64,

@@ -100,7 +100,7 @@ fn rewrite_all_keys(
 }
 
 /// Writes at least `user_bytes` of keys and values, in entries of `commands` puts. If `commands` is
-/// below 64, writes only a tenth as much. Returns the bytes written.
+/// below 64, the target is only a tenth of `user_bytes`. Returns the bytes written.
 fn run(
     driver: &mut Driver,
     live: &mut LiveSlots,

@@ -22,7 +22,7 @@ const LIMITS: &str = "- Results are per operation; `all` includes threads with l
 pub struct Costs {
     /// The measured costs, with one element for each combination of workload and cluster size.
     pub cases: Vec<Case>,
-    /// Notes on the method, and the reasons for missing measurements.
+    /// Notes on the method and the server configuration, and the reasons for missing measurements.
     pub notes: Vec<String>,
 }
 

@@ -13,8 +13,8 @@ use crate::load::workload::{CONNECTIONS, Concurrency, INFLIGHT};
 
 const KIB: u32 = 1 << 10;
 const MIB: u32 = 1 << 20;
-/// Limit on the total size of the stored values. A run with larger values uses fewer keys to stay
-/// within the limit.
+/// Limit on the total size of the stored values, in bytes. When `scale` varies the value size, it
+/// reduces the number of keys as needed to stay within this limit.
 const STORED_BYTES_MAX: u32 = 128 * MIB;
 const INFLIGHT_BYTES_MAX: u32 = 16 * MIB;
 

@@ -19,9 +19,9 @@ use crate::report::rounds::Sample;
 
 pub(super) const NODES: usize = 3;
 
-/// Server flags that turn off checkpoints and garbage collection. Revision history is kept as short
-/// as with `BUSY_FLAGS`. A growing history would cause page faults in only one of the compared
-/// configurations.
+/// Server flags that turn off checkpoints and garbage collection. Revision history is limited to 1
+/// s, as in the runs with checkpoints. Otherwise a growing history would cause page faults in only
+/// one of the compared configurations.
 const QUIET_FLAGS: [&str; 4] = [
     "--slot-bytes=16MiB",
     "--checkpoint-interval-bytes=64GiB",
@@ -41,10 +41,10 @@ const BUSY_FLAGS: [&str; 4] = [
 ];
 
 /// Number of checkpoints that a node must take before its old log entries are gone. A follower that
-/// is down for this long needs a snapshot.
+/// is down while its peers take this many checkpoints needs a snapshot.
 const CHECKPOINTS_TO_TRUNCATE: u64 = 3;
-/// Duration of one burst of puts, in nanoseconds. Bursts grow the log before a snapshot run, and
-/// the revision history before a compaction run.
+/// Duration of one burst of puts, in nanoseconds. Bursts grow the log before a snapshot transfer is
+/// measured, and grow the revision history before a compaction is measured.
 const BURST_NS: u64 = 500_000_000;
 const BURSTS_MAX: u64 = 1_200;
 

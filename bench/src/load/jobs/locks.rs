@@ -33,7 +33,8 @@ pub struct LockJob {
     slots: Vec<Slot>,
     /// Number of sessions that are or may be open. The job closes them before it finishes.
     open_count: usize,
-    /// The index in `slots` at which the scan for due session keep-alives resumes.
+    /// The index in `slots`, the list of simulated lock clients, at which the scan for due session
+    /// keep-alives resumes.
     keep_alive_cursor: usize,
     keep_alive_due_ns: u64,
     meter: Meter,
@@ -82,8 +83,8 @@ enum State {
 }
 
 impl LockJob {
-    /// Creates the job for worker number `worker`. After the measurement, the job tries to close
-    /// its sessions, and gives up at the schedule's deadline.
+    /// Creates the lock job for worker number `worker`. After the measurement, the job tries to
+    /// close its sessions. The job gives up at the deadline in `schedule`.
     pub fn new(
         plan: &Plan,
         worker: u32,
@@ -110,8 +111,8 @@ impl LockJob {
         self.meter.counters().add_errors("never_started", self.schedule.unstarted());
     }
 
-    /// Advances the lock client in request slot `slot`. Returns its next request, or `None` if the
-    /// client is idle.
+    /// Advances simulated lock client number `slot`. Returns the client's next request, or `None`
+    /// if the client is idle.
     fn request(&mut self, slot: u32, now: u64) -> Option<Request> {
         let is_ending = self.schedule.is_over(now);
         let entry = &mut self.slots[slot as usize];

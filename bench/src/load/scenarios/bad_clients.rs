@@ -24,8 +24,8 @@ use crate::load::run;
 use crate::load::scenarios::sessions::find_leader;
 use crate::report::stats::median;
 
-/// Value size in bytes of the unfinished put. Some misbehaving clients start to send this put and
-/// never complete it.
+/// Value size in bytes of the put that slow clients and clients with an unfinished request start to
+/// send. These misbehaving clients never complete the put.
 const UPLOAD_BYTES: usize = 1 << 20;
 /// Number of scan requests that a non-reading client sends. The client never reads the responses.
 const UNREAD_PAGES: u64 = 64;
@@ -92,7 +92,7 @@ impl fmt::Display for StrainReport {
     }
 }
 
-/// The way in which a client misbehaves.
+/// The way in which a client of the `strain` benchmark misbehaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Behaviour {
     /// Sends the handshake and nothing else.
@@ -168,9 +168,9 @@ fn memory(runtime: &Runtime, plan: &StrainPlan, leader: &str) -> Result<u64, Err
     Ok(figures.get("memory_bytes").copied().unwrap_or(0))
 }
 
-/// Starts the misbehaving clients, and waits until each has sent its initial data or failed.
-/// Returns the number of connected clients and the set of client tasks. Dropping the set stops the
-/// clients.
+/// Starts the misbehaving clients, and waits until each has sent its initial data or failed. Stops
+/// waiting if no client connects within `CONNECT_TIMEOUT`. Returns the number of connected clients
+/// and the set of client tasks. Dropping the set stops the clients.
 async fn start_clients(plan: &StrainPlan, leader: &str) -> (u32, JoinSet<()>) {
     let (ready, mut ready_rx) = unbounded_channel();
     let mut tasks = JoinSet::new();

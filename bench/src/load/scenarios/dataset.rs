@@ -237,8 +237,9 @@ impl Job for DatasetJob {
                 reached - span.at
             }
             Err(failure) => {
-                // The request is retried, because its keys stay in `self.slots`. Retrying a put is
-                // safe, because it writes the same value.
+                // Remember the error, to report it if the job stalls. The failed request's keys
+                // stay in `self.slots`, so the request is retried. Retrying a put is safe, because
+                // it writes the same value.
                 self.problem = format!("{}: {}", failure.code, failure.message);
                 0
             }

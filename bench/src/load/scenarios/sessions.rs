@@ -19,12 +19,13 @@ use crate::error::Error;
 const KEEP_ALIVE_EVERY_S: u32 = 30;
 /// Number of keep-alive batches sent per second.
 const BATCHES_PER_S: u32 = 100;
-/// Limit on requests in flight. With more in flight, a slow leader would reject some requests.
+/// Limit on the session requests in flight on the benchmark's connection. Above this limit, a slow
+/// leader would reject some requests.
 const INFLIGHT_MAX: usize = 500;
 /// A conservative estimate of the sessions opened per millisecond, used to choose TTLs.
 const OPENED_PER_MS: u64 = 10;
-/// Grace period in seconds after the sessions' TTL. The run fails if the sessions have not expired
-/// by the end of this period.
+/// How many seconds the benchmark waits, beyond their TTL, for its short-lived sessions to expire.
+/// The run fails if any of them remains after this grace period.
 const EXPIRY_GRACE_S: u64 = 60;
 
 /// The validated parameters of `sessions`.
@@ -96,9 +97,9 @@ async fn measure(plan: &SessionsPlan) -> Result<SessionsReport, Error> {
     let mut connection = Connection::connect(&leader, &Hello::new("holdfast-bench")).await?;
 
     let clock = Clock::start();
-    // The sessions that expire together need a TTL longer than the time it takes to open them all.
-    // The long-lived sessions need a TTL that covers the whole run. That TTL is not much longer, so
-    // that the sessions of a failed run soon expire.
+    // Choose the TTLs. The sessions that expire together need a TTL longer than the time it takes
+    // to open them all. The long-lived sessions need a TTL that covers the whole run. Their TTL
+    // exceeds the run's duration only slightly, so that the sessions of a failed run soon expire.
     let ending_ttl_ms = 10_000 + u64::from(plan.ending) / OPENED_PER_MS;
     let measured_ms = 2_000 * u64::from(plan.seconds) + 1_000 * EXPIRY_GRACE_S;
     let long_ttl_ms =

@@ -70,7 +70,7 @@ pub struct WatchReport {
     /// The put throughput with watchers divided by the throughput without them. The value is the
     /// median of the per-round ratios.
     pub ratio: f64,
-    /// Total number of events delivered to active watchers.
+    /// Total number of events delivered to the watchers of the changing keys.
     pub told: u64,
     /// Median latency from sending a put to receiving its event, in microseconds.
     pub p50_us: f64,
@@ -267,8 +267,8 @@ impl Watchers {
         Ok(Watchers { last, followers, idle, deaf, deliveries })
     }
 
-    /// Waits for the active watchers to finish, and checks their events against the written
-    /// revisions.
+    /// Waits until the watchers of the changing keys have finished, and checks their events against
+    /// the written revisions in `changes`.
     async fn finish(self, changes: &BTreeSet<u64>) -> Deliveries {
         let Watchers { last, followers, idle, deaf, deliveries } = self;
         last.send_replace(changes.last().copied());
@@ -327,8 +327,8 @@ async fn connect_non_reader(plan: &WatchPlan) -> Result<client::Connection, Erro
     for _ in 0..UNREAD_WATCHES {
         connection.submit(&watch);
     }
-    // The server's responses are not wanted: the exchange only needs to run long enough to send all
-    // watch requests.
+    // Exchange data for at most 100 ms, which is long enough to send all watch requests. Any
+    // responses are discarded.
     let sent = timeout(Duration::from_millis(100), connection.exchange(&mut Vec::new())).await;
     sent.unwrap_or(Ok(()))?;
     Ok(connection)

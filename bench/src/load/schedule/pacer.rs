@@ -47,8 +47,8 @@ pub async fn wake_round_robin(
             number += 1;
         }
         if number - first == wakes.len() as u64 {
-            // Every worker is awake and will take all its due operations, so skip the remaining
-            // wake-ups.
+            // The loop above has woken every worker, and each worker takes all of its due
+            // operations. Skip the wake-ups that are still overdue.
             number = number.max(due_count(begin, now, rate));
         }
         wait(&timer, due_ns(begin, number, rate).saturating_sub(now).max(INTERVAL_NS_MIN)).await?;

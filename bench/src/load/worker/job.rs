@@ -1,4 +1,4 @@
-//! The interface between a worker, which owns a connection, and the job that generates its
+//! The interface between a worker, which owns a connection, and the job that generates the worker's
 //! requests.
 
 use protocol::Response;

@@ -89,8 +89,8 @@ fn every_flipped_bit_is_detected() {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let message = rejection(&flipped);
-        // A flipped bit in a block length can point past the end of the file, which looks like
-        // truncation.
+        // Accept a truncation error too: a flipped bit in a block length can point past the end of
+        // the file.
         let is_named = ["not a holdfast backup", "corrupt: the block at byte", "truncated"];
         assert!(is_named.iter().any(|named| message.contains(named)), "{bit}: {message}");
     }

@@ -21,7 +21,7 @@ pub(super) struct LastAdminArgs {
     allow_no_admin: bool,
 }
 
-/// The keys that define a cluster's users, roles and tokens.
+/// The keys in which a cluster stores its users, roles, permissions and tokens.
 #[derive(Clone, Debug)]
 pub struct ReservedKeys(BTreeSet<Bytes>);
 
@@ -29,8 +29,8 @@ pub struct ReservedKeys(BTreeSet<Bytes>);
 #[derive(Debug, Default)]
 pub(super) struct Removal {
     pub(super) deleted: Vec<Bytes>,
-    /// The keys of new, narrower grants. Revoking some of a grant's operations deletes that grant
-    /// and adds one with the remaining operations.
+    /// The keys of the grants that replace partly revoked grants. Revoking some of a grant's
+    /// operations deletes that grant and adds one with the remaining operations.
     pub(super) added: Vec<Bytes>,
 }
 
@@ -43,7 +43,7 @@ enum Loss {
 }
 
 impl ReservedKeys {
-    /// Reads the keys of all users, roles and permissions.
+    /// Reads the keys that store the cluster's users, roles, permissions and tokens.
     pub async fn read(client: &Client) -> Result<ReservedKeys, Failure> {
         Ok(ReservedKeys::of(&Records::read(client).await?))
     }
@@ -52,7 +52,7 @@ impl ReservedKeys {
         ReservedKeys(records.0.iter().map(|item| item.key.clone()).collect())
     }
 
-    /// Whether the cluster has no records of users, roles or tokens.
+    /// Whether the cluster has no records of users, roles, permissions or tokens.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -89,8 +89,8 @@ impl ReservedKeys {
     /// Returns the records that make one remaining user an administrator. If there is no
     /// administrator, returns the record of any one user.
     ///
-    /// A removal's transaction requires these records to exist. Otherwise two concurrent removals
-    /// could each delete the user that the other one relies on.
+    /// A transaction that removes users, roles or permissions requires these records to exist.
+    /// Otherwise two concurrent removals could each delete the user that the other one relies on.
     fn remaining_admin_records(&self) -> Vec<Record<'_>> {
         let admins = self.administrators();
         let mut by_role = admins.iter().map(|user| Record::Member { user, role: ADMIN_ROLE });

@@ -77,8 +77,9 @@ async fn probe_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(
     let first = |range| Scan { limit: 1, keys_only: true, ..Scan::new(range) };
     let request = match verb {
         VerbArg::Read => Request::Scan(first(range)),
-        // With no conditions, the empty `then` branch runs. The server still checks the permissions
-        // for the delete in `otherwise`.
+        // Test the write permission with a delete that never runs. The transaction has no
+        // conditions, so its empty `then` branch runs. The server still checks the permissions for
+        // the delete in `otherwise`.
         VerbArg::Write => {
             let (conditions, then) = (Vec::new(), Vec::new());
             let otherwise = vec![Operation::Delete(range)];
@@ -88,7 +89,7 @@ async fn probe_keys(client: &Client, verb: VerbArg, range: KeyRange) -> Result<(
         VerbArg::Watch => Request::Watch(Watch { wait: false, ..Watch::new(range) }),
         VerbArg::Tail => Request::Readers { consistency },
         VerbArg::Backup => Request::Scan(first(KeyRange::from(RESERVED_KEYS))),
-        // Compacting to revision 1 discards nothing.
+        // Test the admin permission with a compaction to revision 1, which discards nothing.
         VerbArg::Admin => Request::Compact { revision: 1 },
     };
     client.call(request).await.map(|_| ())

@@ -161,9 +161,9 @@ impl PasswordArgs {
             }
             first
         };
-        // Control characters suggest that the password file is UTF-16 and was decoded wrongly.
-        // Without a byte-order mark, UTF-16 is detected only if the text starts with a Latin-1
-        // character.
+        // Warn about control characters, which suggest that the password file is UTF-16 and was
+        // decoded wrongly. Without a byte-order mark, UTF-16 is detected only if the text starts
+        // with a Latin-1 character.
         if password.contains(char::is_control) {
             warn("the new password contains control characters; check its encoding");
         }
@@ -262,8 +262,9 @@ fn auth_switch_operations(
     if is_admin {
         return vec![Operation::delete(key)];
     }
-    // A marker key keeps authentication disabled. Require that the key still exists, because
-    // another client may be adding the first administrator concurrently.
+    // If users already exist, only the marker `key` keeps authentication disabled. Require that the
+    // marker still exists, because another client may concurrently add the first administrator,
+    // which deletes the marker.
     if records.users().next().is_some() {
         return vec![Operation::Require(Condition::exists(key))];
     }

@@ -91,7 +91,8 @@ impl Context {
 
 /// Parses the contexts file as TOML. Errors include the line number.
 fn parse(text: &str) -> Result<Table, String> {
-    // TOML does not accept a bare carriage return as a line ending.
+    // If the file has no line feeds, treat carriage returns as line endings. TOML does not accept a
+    // bare carriage return.
     let text = if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") };
     toml::from_str(&text).map_err(|error| {
         let mistakes = toml_syntax::explain_errors(&text, &[error]).into_iter();

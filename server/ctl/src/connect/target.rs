@@ -33,8 +33,8 @@ const ENDPOINTS_VARIABLE: &str = "HOLDFAST_ENDPOINTS";
 const USER_VARIABLE: &str = "HOLDFAST_USER";
 const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN_FILE";
 
-/// The endpoints of a cluster and the credentials for it. The password or token has already been
-/// read.
+/// The endpoints of a cluster, its TLS files and the login credentials. The password or token has
+/// already been read.
 ///
 /// This value is serialized and passed to the supervisor, a separate process that keeps a command's
 /// session alive. Paths are `OsString`s, since serde rejects a `PathBuf` that is not UTF-8.
@@ -68,7 +68,7 @@ enum Identity {
 }
 
 impl Target {
-    /// Determines the endpoints and credentials from `flags`, the selected context in
+    /// Determines the endpoints, TLS files and credentials from `flags`, the selected context in
     /// `contexts.toml`, and the environment. Reads the password or token from its file, or prompts
     /// for a password if no file is configured.
     pub(super) fn resolve(flags: &ConnectArgs) -> Result<Target, Failure> {

@@ -142,7 +142,8 @@ impl Job {
             return;
         }
         if !has_job_control_shell() {
-            // Without a job control shell, nothing would resume this process.
+            // No job control shell could resume this process, so it must not stop. If the child has
+            // the terminal, resume the child instead.
             if self.has_terminal {
                 self.signal(Signal::CONT);
             }

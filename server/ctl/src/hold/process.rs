@@ -16,7 +16,8 @@ impl Process {
     }
 
     fn parse(stat: &[u8]) -> Option<Process> {
-        // The process name is in parentheses and may contain any bytes, including `)`.
+        // Skip the process name by finding the last `)`. The name is in parentheses and may itself
+        // contain any bytes, including `)`.
         let name_end = stat.iter().rposition(|byte| *byte == b')')?;
         let mut fields = std::str::from_utf8(&stat[name_end + 1..]).ok()?.split_ascii_whitespace();
         let is_zombie = matches!(fields.next()?, "Z" | "X");

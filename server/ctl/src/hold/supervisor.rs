@@ -45,8 +45,8 @@ pub(super) fn run(
     args: &HoldArgs,
 ) -> Result<Exit, Failure> {
     exec::show_name(PROCESS_NAME);
-    // The supervisor is a background process, so a terminal could stop it with SIGTTOU when it
-    // writes a message.
+    // Block SIGTTOU. This helper process runs in the background, so a terminal could stop it with
+    // that signal when it writes a message.
     SigSet::from_iter([Blocked::SIGTTOU]).thread_block().ok();
     block_on(async {
         // Ignore termination signals. The parent process tells the supervisor through the pipe when
@@ -79,7 +79,8 @@ struct Held<G> {
     _guard: G,
 }
 
-/// The lines that the parent process sends to the supervisor's stdin.
+/// The lines that the parent `holdfast` process sends to this process, the supervisor that owns the
+/// session, on stdin.
 struct ParentPipe(Lines<BufReader<Receiver>>);
 
 impl ParentPipe {
@@ -143,8 +144,8 @@ async fn take<H: Resource>(
     }
 }
 
-/// Holds the resource until the parent process releases it. If the session is about to expire,
-/// stops the child command first.
+/// Holds the lock, leadership or session until the parent process asks for its release or exits. If
+/// the session is about to expire, stops the child command and returns an error.
 async fn hold<H: Resource>(
     held: Held<H::Guard>,
     resource: &H,
@@ -205,7 +206,9 @@ async fn hold<H: Resource>(
                     args.ttl.as_secs_f32()
                 )));
             }
-            // Try to close the session, so that waiters need not wait for it to expire.
+            // Try to close the session, so that waiters need not wait for it to expire. A session
+            // whose lock has a lock delay is left open, because the delay applies only after an
+            // expiry.
             if let Some(held) = unless_delayed(held, resource) {
                 timeout(CLOSE_TIMEOUT, held.session.close()).await.ok();
             }
@@ -223,7 +226,9 @@ async fn hold<H: Resource>(
     Ok(Exit::Done)
 }
 
-/// Cleans up after the parent process was killed and all of the command's processes have exited.
+/// Closes the session after the parent process was killed and all of the command's processes have
+/// exited. If the lock has a lock delay, leaves the session to expire instead, so that the delay
+/// applies.
 async fn abandon<H: Resource>(held: Held<H::Guard>, resource: &H) {
     if let Some(held) = unless_delayed(held, resource) {
         close(held.session).await;
@@ -254,7 +259,8 @@ async fn announce<G>(held: &Held<G>) -> Result<KeepAlive, Failure> {
 async fn stop(descendants: &Descendants, left: Duration) {
     if !left.is_zero() {
         descendants.signal(Signal::TERM);
-        // A process stopped by ctrl-Z handles SIGTERM only after it resumes.
+        // Also resume the processes: one that ctrl-Z has stopped handles SIGTERM only after it
+        // resumes.
         descendants.signal(Signal::CONT);
         let ended = async {
             while descendants.is_running() {

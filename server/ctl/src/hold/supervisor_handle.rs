@@ -18,8 +18,9 @@ use crate::exec;
 use crate::outcome::{Exit, Failure};
 use crate::output::notice;
 
-/// The supervisor's process name. It does not contain `holdfast`, so that the supervisor survives
-/// `pkill -9 holdfast` and can still kill the command.
+/// The process name of the supervisor, the helper process that owns the session. The name does not
+/// contain `holdfast`, so that the supervisor survives `pkill -9 holdfast` and can still kill the
+/// user's command.
 pub(super) const PROCESS_NAME: &CStr = c"session-keeper";
 
 pub(super) struct SupervisorHandle {
@@ -42,7 +43,8 @@ impl SupervisorHandle {
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            // Use a separate process group, so that terminal signals do not reach the supervisor.
+            // Use a separate process group, so that terminal signals do not reach the new process,
+            // which must keep the session alive.
             .process_group(0);
         // Remove the variables that mark a child command's descendants. This process may itself run
         // under another `holdfast lock`, whose supervisor kills every process with those variables.
@@ -61,13 +63,14 @@ impl SupervisorHandle {
         Ok(supervisor)
     }
 
-    /// Waits until the supervisor has acquired the resource, and returns the token or session id.
-    /// Returns `None` if the supervisor reported an error and exited.
+    /// Waits until the supervisor process has acquired the lock, leadership or session. Returns the
+    /// fencing token or session id, or `None` if the supervisor reported an error and exited.
     pub(super) async fn number(&mut self) -> Option<u64> {
         self.replies.next_line().await.ok()??.parse().ok()
     }
 
-    /// Tells the supervisor which process group to stop if the session is lost.
+    /// Tells the supervisor process, which owns the session, which process group to stop if the
+    /// session is lost.
     pub(super) async fn guard(&mut self, group: Pid) {
         self.send(&group.as_raw_pid().to_string()).await;
     }
@@ -78,9 +81,9 @@ impl SupervisorHandle {
         while let Ok(Some(_)) = self.replies.next_line().await {}
     }
 
-    /// Tells the supervisor to release the resource or leave the wait queue, and waits for the
-    /// supervisor to exit. Returns `None` on success. On failure, returns the exit code; the error
-    /// has already been printed.
+    /// Tells the supervisor process to release the lock, leadership or session, or to leave the
+    /// wait queue. Then waits for the supervisor to exit. Returns `None` on success. On failure,
+    /// returns the exit code; the error has already been printed.
     pub(super) async fn end(mut self) -> Option<Exit> {
         self.send("").await;
         drop(self.parent_pipe);
@@ -100,7 +103,8 @@ impl SupervisorHandle {
     }
 
     async fn send(&mut self, order: &str) {
-        // Ignore errors: the callers detect a dead supervisor when they wait for it.
+        // Ignore write errors. They mean that the supervisor process has died, which the callers
+        // detect when they wait for it.
         self.parent_pipe.write_all(format!("{order}\n").as_bytes()).await.ok();
     }
 }

@@ -1,4 +1,4 @@
-//! Formats the holders and waiters of a lock as text and JSON.
+//! Formats the holders and waiters of a lock as lines of text and as table rows.
 
 use protocol::{LockClaimant, LockMode, LockStatus};
 

@@ -5,7 +5,7 @@ use support::json::node_json;
 
 use super::survey::Node;
 
-/// One node as a JSON object, with its replication lag.
+/// Converts one node's status to a JSON object, and adds the node's replication lag.
 pub(super) fn node(node: &Node) -> Value {
     let status = node.status.as_ref().map_err(|failure| failure.why.as_str());
     let mut object = node_json((node.id, &node.address), status, &node.figures);

@@ -20,9 +20,9 @@ const SESSION_LABEL: &str = "holdfast status --ready";
 /// The pause between attempts to commit the test write.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The shortest attempt whose timeout shows that the cluster is unavailable. The last attempt
-/// before `--timeout` expires can be shorter. If it times out after a disk-full error, the command
-/// still reports the full disk.
+/// The minimum duration of a write attempt whose timeout shows that the cluster is unavailable. The
+/// last attempt before `--timeout` expires can get less time than this. If such an attempt times
+/// out after a disk-full error, the command still reports the full disk.
 const ATTEMPT_MIN: Duration = Duration::from_secs(2);
 
 /// Waits until the cluster commits a write, for at most `--timeout`.

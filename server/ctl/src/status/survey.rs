@@ -48,8 +48,8 @@ impl From<Error> for ProbeFailure {
     fn from(error: Error) -> ProbeFailure {
         let is_access_denied =
             matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied);
-        // The full error message says whether the request may have been applied. Omit that part,
-        // because a status request has no side effects.
+        // For a broken connection, keep only the cause. The full error message also says whether
+        // the request may have been applied, which is irrelevant for a status request.
         let why = if let Error::Disconnected { problem, .. } = error {
             problem
         } else {
@@ -105,7 +105,8 @@ fn known_addresses(probes: &[Probe]) -> impl Iterator<Item = String> {
     statuses(probes).flat_map(|status| {
         let leader = status.leader.iter().map(|leader| &leader.addr);
         let peers = status.peers.iter().map(|peer| &peer.addr);
-        // A peer that has not connected since the node started has no known address yet.
+        // Skip empty addresses. A peer that has not connected since the reporting node started has
+        // no known address yet.
         leader.chain(peers).filter(|address| !address.is_empty()).cloned()
     })
 }
@@ -235,8 +236,8 @@ pub(crate) mod tests {
         ]
     }
 
-    /// Sample status results for three nodes. Node 2 runs an older release and reports no
-    /// statistics.
+    /// Sample status results for three nodes. Node 1 is the leader, node 2 runs an older release
+    /// and reports no statistics, and node 3 is down.
     pub(crate) fn nodes() -> Vec<Node> {
         let mut nodes = assemble(probes());
         let figures = [("history_revision", 12), ("history_ms", 150_000), ("history_changes", 60)];

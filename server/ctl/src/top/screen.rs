@@ -20,7 +20,8 @@ use tokio::net::unix::pipe::Receiver;
 /// Switches to the alternate screen, which preserves the previous contents, and hides the cursor.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
-/// Moves the cursor to the top left corner, so that each refresh overwrites the previous one.
+/// The escape sequence that moves the cursor to the top left corner, so that each screen refresh
+/// overwrites the previous one.
 const HOME: &str = "\x1b[H";
 const REST_OF_LINE: &str = "\x1b[K\r\n";
 const REST_OF_PAGE: &str = "\x1b[J";

@@ -86,7 +86,8 @@ impl<'a> Line<'a> {
     /// Consumes the next word if it is an unquoted option. A value after `=` becomes the following
     /// word.
     pub(super) fn option(&mut self) -> Option<Word> {
-        // A lone dash is an ordinary word.
+        // An option starts with a dash that is followed by a non-space character. A lone dash is an
+        // ordinary word.
         self.rest.strip_prefix('-')?.chars().next().filter(|letter| !letter.is_whitespace())?;
         let column = self.column;
         let bytes = self.take_while(|letter| letter != '=' && !letter.is_whitespace()).into();

@@ -48,7 +48,8 @@ fn render(
     let escaping = Escaping::for_stdout();
     for pair in operations.iter().zip(results) {
         let part = match pair {
-            // A `require` prints nothing: if it had failed, there would be no results.
+            // A `require` operation prints nothing. Its condition held, because a failed `require`
+            // aborts the transaction without results.
             (Operation::Require(_), _) => continue,
             (Operation::If { then, otherwise, .. }, OperationResult::If { held, results }) => {
                 let (word, chosen) =
@@ -59,7 +60,9 @@ fn render(
             }
             (Operation::Read(scan), OperationResult::Read { items, more }) => {
                 if *more && items.len() as u64 != u64::from(scan.limit) {
-                    // A failed write to stderr cannot be reported anywhere.
+                    // Warn that the response size limit, not the requested limit, cut the result
+                    // short. A failed write to stderr is ignored, because it cannot be reported
+                    // anywhere.
                     let warning = "warning: the result of a get exceeds the response size limit \
                         and was truncated";
                     writeln!(std::io::stderr(), "{warning}").ok();

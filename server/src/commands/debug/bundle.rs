@@ -75,7 +75,8 @@ fn archive(files: &[File], time_s: u64) -> io::Result<Vec<u8>> {
 /// node.
 fn node(args: &BundleArgs) -> Vec<File> {
     let Ok(loaded) = args.settings.read() else {
-        // Configuration errors quote the offending text, which may contain a secret.
+        // Write a fixed note instead of the configuration errors. The errors quote the offending
+        // text, which may contain a secret.
         let text = "# The configuration is invalid; `holdfast config check` lists the errors.\n";
         return vec![("settings.toml", text.to_owned())];
     };

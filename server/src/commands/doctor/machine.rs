@@ -17,7 +17,8 @@ use tokio::time::timeout;
 use super::finding::Finding;
 use super::write_latency::{Measurement, measure, nearest_existing_dir};
 
-/// A median write latency at or above this value suggests a spinning disk or network storage.
+/// The threshold for a slow disk, in microseconds. A median durable write latency at or above this
+/// value suggests a spinning disk or network storage.
 const SLOW_US: u64 = 10_000;
 
 /// The locked-memory limit in bytes that `io_uring` needs on kernels before Linux 5.12.
@@ -29,7 +30,8 @@ const LOG_CHECKPOINT_INTERVALS: u64 = 4;
 
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks that the file system is durable, and measures the write latency.
+/// Checks that the file system is durable, measures the write latency, and reports whether
+/// `io_uring` is available.
 pub(super) fn disk(config: &NodeConfig) -> Vec<Finding> {
     let dir = nearest_existing_dir(&config.data);
     let mut findings = vec![file_system(&dir)];

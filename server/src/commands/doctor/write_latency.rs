@@ -16,8 +16,8 @@ use support::clock::Clock;
 const BLOCK_BYTES: usize = 4096;
 const WRITES: usize = 400;
 
-/// Time limit of the latency measurement. If the test writes take longer, the disk is clearly slow
-/// and more samples are not needed.
+/// Time limit of the latency measurement. If the test writes exceed this limit, the disk is clearly
+/// slow and more samples are not needed.
 const TIME_MAX: Micros = Micros(3_000_000);
 
 /// Name prefix of the temporary directories that hold the test file.

@@ -109,8 +109,8 @@ pub(super) fn rebuild(args: &RebuildArgs) -> Result<Exit, Failure> {
     change(&args.dir, &lock, |meta, charter| {
         meta.log_id = log_id;
         charter.doubt = Some(RecoveryId(doubt));
-        // The cluster already has history, so this node must never lead with an empty log, even
-        // after `force-vote`.
+        // Record that this node joined a cluster that already had log entries. The node then never
+        // leads with an empty log, even after `force-vote`.
         charter.admitted = charter.admitted.max(LogIndex(1));
     })?;
     let kept = kept.map(|kept| kept.display().to_string());

@@ -42,7 +42,8 @@ impl OwnerArgs {
             Failure::failed(format!("cannot read the owner of {shown}: {error}"))
         })?;
         let user = geteuid();
-        // A node that runs as root can open the files of any user.
+        // No switch is needed if this process already runs as the owner. None is needed if the
+        // owner is root either, because a node that runs as root can open the files of any user.
         if owner.uid == user || owner.uid.is_root() {
             return Ok(());
         }

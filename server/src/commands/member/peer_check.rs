@@ -87,7 +87,8 @@ fn evaluate(statuses: &[NodeStatus], own: u64, cluster_id: u128) -> Verdict {
     }
     let leaders = others.iter().filter(|status| status.role == Role::Leader);
     let Some(leader) = leaders.max_by_key(|status| status.term) else { return Verdict::NoLeader };
-    // The leader's log has every committed entry, even if the leader has not applied them all.
+    // A node has all committed data if it has applied up to the leader's commit index. The leader
+    // always qualifies: its log has every committed entry, even if it has not applied them all.
     let has_all = |status: &&&NodeStatus| {
         status.node == leader.node || status.applied_index >= leader.commit_index
     };

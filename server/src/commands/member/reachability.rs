@@ -27,8 +27,8 @@ pub(super) struct ForceArgs {
     force: bool,
 }
 
-/// The `--force` flag of commands that add a voter. The leader still enforces the reachability
-/// check itself.
+/// The `--force` flag of commands that add a voter. The flag skips the client's check that enough
+/// voters are reachable, but the leader still postpones the promotion until they are.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct ForcePromotionArgs {
     /// Submit the change even if too few voters are reachable; the leader still postpones the

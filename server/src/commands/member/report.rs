@@ -4,7 +4,7 @@ use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs};
 use serde_json::Value;
 
-/// Describes a completed change.
+/// The result of a completed `holdfast member` command, as plain text and as JSON.
 pub(super) struct Report {
     /// The result as plain text: one or more lines, without the final newline.
     pub(super) plain: String,

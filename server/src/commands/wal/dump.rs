@@ -37,7 +37,8 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         output: Output::stdout(),
         result: Ok(true),
     };
-    // No progress bar is needed, because the output itself shows progress.
+    // Ignore the read progress. No progress bar is needed, because the output itself shows
+    // progress.
     let disk = inspected.disk(|_| {})?;
     let dumped = engine::dump(disk, dir, &mut |dumped| lines.show(&dumped));
     lines.flush();

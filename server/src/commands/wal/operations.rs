@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use state::{ConditionRef, LocatedOperation, Operation, Operations};
 use support::json::insert_bytes;
 
-/// A summary of an operation. Values are shown only by their length.
+/// A summary of one operation of a logged transaction. Values are shown only by their length.
 struct Summary<'a> {
     name: &'static str,
     key: &'a [u8],

@@ -49,8 +49,8 @@ fn credentials_that_conflict_with_the_context_are_rejected() {
         let mut get = holdfast(&["get", "k", "--context", "prod"]);
         get.env("HOLDFAST_CONTEXTS", &file).env(variable, "other").current_dir(dir.path());
         run(&mut get).expect(2, &[&format!("conflicts with {variable}=other"), flag]);
-        // An explicit flag resolves the conflict, so the command gets as far as reading the missing
-        // secret file.
+        // Passing the flag resolves the conflict between the context and the environment variable.
+        // The command then gets as far as reading the missing password or token file.
         run(get.args([flag, "explicit"])).expect(2, &["No such file"]);
     }
 }

@@ -34,8 +34,8 @@ fn secret_from_a_pipe_is_read_once() {
     let bundle = output(bundle);
     assert!(bundle.contains("\"role\": \"leader\"") && !bundle.contains("\"error\""), "{bundle}");
 
-    // Dump the arguments and environment of both children of `holdfast lock`: the supervisor and
-    // the command.
+    // Dump the arguments and environment of both children of `holdfast lock`: the user's command,
+    // and the supervisor process that owns the session.
     let visible = output(
         r#"$H lock job --user root --password-file - <root -- sh -c '
             for status in $(grep -ls "^PPid:.$PPID$" /proc/[0-9]*/status); do

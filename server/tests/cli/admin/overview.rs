@@ -1,4 +1,5 @@
-//! Tests of the data behind the console's overview page: plots and members.
+//! Tests of the data behind the console's overview page: the plots of recent requests, and the
+//! member list.
 
 use serde_json::{Value, json};
 

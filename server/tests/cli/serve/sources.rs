@@ -24,7 +24,7 @@ const DEBUG_ALLOWED: &[(&str, &str)] = &[
     ("server/ctl/src/txn/report.rs", "{result:?}"),
 ];
 
-/// One macro call or attribute.
+/// One macro call or attribute found in the source code, such as a log line or an error message.
 struct Call {
     file: PathBuf,
     line: usize,
@@ -32,7 +32,8 @@ struct Call {
     arguments: Vec<String>,
 }
 
-/// Every call in production code that starts with one of `openings`.
+/// Finds every macro call or attribute in production code that starts with one of `openings`, such
+/// as `warn!(`.
 fn calls(openings: &[&str]) -> Vec<Call> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut paths: Vec<PathBuf> = CRATES.iter().map(|name| Path::new(name).join("src")).collect();

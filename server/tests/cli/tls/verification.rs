@@ -65,7 +65,8 @@ fn weakly_signed(signed: Signed) -> Signed {
     Signed { pem, ..signed }
 }
 
-/// A directory with `ca.crt`, `node.crt` and `node.key`, and the ports of a node.
+/// The TLS setup of one test node: a directory with `ca.crt`, `node.crt` and `node.key`, the root
+/// CA, and the node's listen addresses.
 struct Site {
     dir: TempDir,
     root: Signed,
@@ -202,7 +203,8 @@ fn doctor_reports_what_check_reports() {
 #[test]
 fn certificate_from_another_ca_is_an_error_only_for_peers() {
     let site = Site::new();
-    // The second CA has the same name as the trusted CA, as all CAs from `holdfast cert` do.
+    // Issue the node's certificate from an untrusted CA, once under each name. The name `root`
+    // equals that of the trusted CA, just as all CAs from `holdfast cert` share one name.
     for name in ["public", "root"] {
         let public = ca(name, None, |_| {});
         site.install("public", &public, &[]);

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 /// The subdirectories of the data directory that hold the log and the checkpoints.
 const PARTS: [&str; 2] = ["seg", "ckpt"];
 
-/// The log that a rebuild is about to replace.
+/// The log and checkpoint files that `member rebuild` is about to replace.
 pub(super) struct OldLog<'a> {
     dir: &'a Path,
-    /// The disk space that the log's files occupy.
+    /// The disk space in bytes that the log and checkpoint files occupy.
     pub(super) bytes: u64,
 }
 
@@ -38,9 +38,9 @@ impl OldLog<'_> {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize) >= self.bytes)
     }
 
-    /// Moves the log into a new subdirectory, and returns that subdirectory's path. Also copies
-    /// `META` there, which makes the subdirectory a complete data directory. If the move is
-    /// interrupted, the node refuses to start and `member rebuild` can be run again.
+    /// Moves the log and the checkpoints into a new subdirectory, and returns that subdirectory's
+    /// path. Also copies `META` there, which makes the subdirectory a complete data directory. If
+    /// the move is interrupted, the node refuses to start and `member rebuild` can be run again.
     ///
     /// The caller must hold the lock on the data directory.
     #[expect(clippy::disallowed_methods, reason = "both directories are synced after the renames")]
