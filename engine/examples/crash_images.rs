@@ -19,7 +19,8 @@ use std::time::Instant;
 use engine::fuzzing::{Choice, Counters, crash_images, replay};
 
 const USAGE: &str = "usage: crash_images [--images N] [--seed S] | --replay SCENARIO:POINT:CHOICE";
-/// Limits the images per scenario, so that a run covers many scenarios.
+/// Limits the crash images (disk states after a power loss) per scripted scenario, so that a run
+/// covers many scenarios.
 const IMAGES_PER_SCENARIO_MAX: u64 = 100_000;
 
 fn main() -> ExitCode {

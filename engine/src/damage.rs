@@ -43,7 +43,8 @@ pub enum Check {
     RecordChecksum,
     /// The entry indices do not follow from the preceding records.
     Indices,
-    /// An index, term or sequence number exceeds the format's limit.
+    /// A number is out of range: an index, term, sequence number, segment number or epoch is
+    /// invalid in the on-disk format, or a value's location is outside the log files.
     Range,
     /// The checksum of a checkpoint body or of a value does not match.
     BodyChecksum,

@@ -47,7 +47,7 @@ pub struct Tag(pub u64);
 /// remaining bandwidth by weight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Class {
-    /// A log frame write, or any I/O during startup.
+    /// A log write, or blocking I/O such as recovery at startup and updates of the `META` file.
     Commit,
     /// A foreground read.
     Read,
@@ -55,11 +55,13 @@ pub enum Class {
     Growth,
     /// A bulk read of log entries or a checkpoint, typically for a lagging peer.
     CatchUp,
-    /// Garbage collection: copying live values out of log files so that the files can be reused.
+    /// Garbage collection, which copies live values out of log files so that the files can be
+    /// reused. Writes of repaired values and of a snapshot's values also use this class.
     Cleaning,
     /// Checkpoint and snapshot I/O.
     Checkpoint,
-    /// Non-urgent preallocation of log files, and file removal.
+    /// Non-urgent preallocation of log files, reservation of space for the next checkpoint, and
+    /// file removal.
     Background,
     /// A scrubber read, which looks for corruption in cold data.
     Scrub,

@@ -59,7 +59,8 @@ pub struct Engine<D: Disk> {
     capture_seq: u64,
     cleaning: Cleaning,
     spare: Spare,
-    /// Which kind of checkpoint is being written into the preallocated spare file, if any.
+    /// Which kind of checkpoint is being written into the spare file, if any. The spare file is
+    /// preallocated to reserve space for the next checkpoint.
     spare_lent_to: Option<CheckpointOrigin>,
     /// Body size that the caller expects for the next checkpoint.
     expected_bytes: u64,
@@ -69,7 +70,8 @@ pub struct Engine<D: Disk> {
     /// The checkpoints being written, indexed by [`CheckpointOrigin`]: a local checkpoint, a peer's
     /// snapshot, and one part of a peer's snapshot.
     writers: [Option<CheckpointWriter>; 3],
-    /// The ID of the last value batch of the snapshot being installed from a peer.
+    /// The ID of the last batch of values received with the peer's snapshot that is being
+    /// installed.
     installed_upto: u64,
     /// Set if a `drop_snapshot_values` call was deferred because a file of an incoming snapshot was
     /// still being written. When no such write remains, the value batches up to this ID are
@@ -214,9 +216,9 @@ impl<D: Disk> Engine<D> {
         self.log.index().faulty()
     }
 
-    /// Runs one event-loop iteration: handles disk completions, submits pending frames and advances
-    /// each background job by one step. Appends the resulting events to `events`. `now_us` must be
-    /// monotonic.
+    /// Runs one event-loop iteration: handles disk completions, submits pending log and value
+    /// writes, and advances each background job by one step. Appends the resulting events to
+    /// `events`. `now_us` must be monotonic.
     ///
     /// Errors: fatal. Every later call returns the same error.
     pub fn turn(&mut self, now_us: u64, events: &mut Vec<Event>) -> Result<(), EngineError> {
@@ -488,8 +490,8 @@ impl<D: Disk> Engine<D> {
     /// Submits pending log and value writes, and advances the background jobs. Returns whether a
     /// write was submitted.
     fn send(&mut self, now_us: u64, events: &mut Vec<Event>) -> bool {
-        // The log start can advance when a checkpoint becomes durable or an old one loses its last
-        // reader.
+        // Purge the log entries that no retained checkpoint needs. More entries can be purged after
+        // a checkpoint becomes durable or an old one loses its last reader.
         if self.retained.purgeable_upto().is_some_and(|covered| self.log.maybe_purge_upto(covered))
         {
             events.push(Event::LogStart { log_start: self.log.index().start() });

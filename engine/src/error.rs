@@ -273,7 +273,8 @@ fn recovery_advice(path: &str) -> &'static str {
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum EngineError {
-    /// A write, sync, rename or directory sync failed.
+    /// A disk operation that the engine depends on has failed, such as a write, sync, rename or
+    /// file removal.
     #[error(
         "{what}: {source}; the log has stopped: repair or replace the disk, then restart this node"
     )]
@@ -361,7 +362,8 @@ pub enum ReadError {
 #[non_exhaustive]
 pub enum CheckpointError {
     /// Caller error: a checkpoint with the same [`crate::CheckpointOrigin`] or the same index is
-    /// already being written.
+    /// already being written. Also returned for a new part of an incoming snapshot while dropped
+    /// parts are still being deleted.
     #[error("a checkpoint with the same origin or index is already being written")]
     InProgress,
     /// Caller error: a local checkpoint must not be ahead of the durable log.

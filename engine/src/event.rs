@@ -129,13 +129,15 @@ pub struct Status {
     /// Number of log files that the Raft log does not need but that cannot be reused yet, because
     /// they store values or are being read.
     pub slots_held: usize,
-    /// Number of log files that the value log still uses. It releases a file once every retained
-    /// checkpoint reflects the values written there. These files also count in `slots_held`.
+    /// Number of log files used by the value log, which stores values outside Raft log entries. It
+    /// releases a file once every retained checkpoint reflects the values written there. These
+    /// files also count in `slots_held`.
     pub slots_values: usize,
     /// Number of log files that the garbage collector skips because a live value in them is
     /// unreadable.
     pub slots_spared: usize,
-    /// Bytes written to the value log since the engine was opened, including headers and padding.
+    /// Bytes written to the value log, which stores values outside Raft log entries. Counted since
+    /// the engine was opened, including headers and padding.
     pub value_bytes: u64,
     /// Values moved by the garbage collector since the engine was opened.
     pub values_moved: u64,

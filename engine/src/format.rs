@@ -3,7 +3,8 @@
 //!
 //! All integers are little-endian. Relations between the constants are checked at compile time.
 
-/// The alignment of all reads and writes. A frame also records its own file offset in this unit.
+/// The alignment of all reads and writes. A log write (frame) also records its own file offset in
+/// this unit.
 pub const BLOCK_BYTES: usize = 4096;
 
 /// The format version recorded in file and segment headers. Any other version is rejected.
@@ -33,17 +34,18 @@ pub const META_APPLICATION_BYTES_MAX: usize = 64 << 10;
 
 /// The magic number at the start of a segment header.
 pub const SEGMENT_MAGIC: [u8; 8] = *b"HFSEG\0\0\x01";
-/// A segment header is one block; the first frame follows it.
+/// The size of the header at the start of each log file in use (a segment): one block. The first
+/// log write follows the header.
 pub const SEGMENT_HEADER_BYTES: usize = BLOCK_BYTES;
 /// The segment header's `kind` for a segment of the Raft log. The frames of all log segments form
 /// one checksum chain.
 pub const SEGMENT_KIND_LOG: u8 = 1;
 /// The segment header's `kind` for a value segment. Such a segment stores values outside log
-/// entries: values moved by garbage collection, and values from a peer's snapshot.
+/// entries: values moved by garbage collection, repaired values, and values from a peer's snapshot.
 pub const SEGMENT_KIND_VALUES: u8 = 2;
 /// The minimum size of a slot (a preallocated log file). Every slot size is a multiple of this
-/// value. The minimum is smaller with the `simulated` feature, because tests open millions of
-/// slots.
+/// value. The minimum is 1 MiB, or 64 KiB with the `simulated` feature, because tests open millions
+/// of slots.
 pub const SLOT_BYTES_MIN: u64 = if cfg!(feature = "simulated") { 64 << 10 } else { 1 << 20 };
 /// The maximum size of a slot (a preallocated log file). One write (frame) is at most a quarter of
 /// a slot, so its length fits in 32 bits.
@@ -51,7 +53,8 @@ pub const SLOT_BYTES_MAX: u64 = 1 << 30;
 
 /// The magic number at the start of a frame, which is one durable write to the log.
 pub const FRAME_MAGIC: [u8; 4] = *b"HFRM";
-/// The size of a frame header, which the record table follows.
+/// The size of the header of a log write (frame). The table that describes the frame's records
+/// follows the header.
 pub const FRAME_HEADER_BYTES: usize = 128;
 /// The `kind` in the header of a DATA frame: a log write that changes entries or the hard state.
 pub const FRAME_KIND_DATA: u8 = 1;
@@ -81,7 +84,8 @@ pub const RECORD_COMPACT: u8 = 4;
 /// The kind of a REPAIR record: a copy of an entry whose original frame is corrupt. It truncates
 /// nothing.
 pub const RECORD_REPAIR: u8 = 5;
-/// The kind of a VALUES record: values with their keys. Allowed only in VALUES frames.
+/// The kind of a VALUES record: values with their keys. Allowed only in VALUES frames, the writes
+/// that store values outside log entries.
 pub const RECORD_VALUES: u8 = 6;
 /// The size of the header before each key and value in a VALUES record. It holds both lengths and
 /// the value's checksum.

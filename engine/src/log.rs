@@ -58,8 +58,8 @@ enum Queued {
 }
 
 impl Queued {
-    /// Returns whether this item may be written to the reserved log files, so that a full disk does
-    /// not block it.
+    /// Returns whether this item is a hard state or a log reset. Such items may be written to the
+    /// reserved log files, so that a full disk does not block them.
     fn is_essential(&self) -> bool {
         matches!(self, Queued::HardState(_) | Queued::Reset(_))
     }
@@ -211,8 +211,9 @@ impl Log {
         let RecoveredLog { hard_state, index, mut chain, last_seq, prev, number, epoch, .. } =
             recovered;
         let RecoveredLog { watermark_seq, data_seq, salt, .. } = recovered;
-        // Recovery reset the log to an installed snapshot, but the log itself does not record that
-        // yet. Queue a write, so that a new segment header soon does.
+        // If recovery reset the log to an installed snapshot, the log itself does not record that
+        // yet. In that case, queue a write of the current hard state, so that a new segment header
+        // soon records the reset.
         let reset = recovered.was_reset.then_some(Queued::HardState(hard_state));
         let tail = Arc::new(RwLock::new(RecentFrames::new(options.tail_bytes_max)));
         let open = salt
@@ -693,7 +694,8 @@ impl Log {
         usize::try_from(left).expect("a slot is at most 1 GiB").min(self.options.batch_limit())
     }
 
-    /// Adds the staged records of `frame` to the index, and records the location of each payload.
+    /// Adds the records in `self.staged`, which make up the disk write `frame`, to the log index.
+    /// Also records the location of each payload.
     fn update_index(&mut self, frame: FrameExtent) {
         for (record, location) in self.staged.iter().zip(payload_locations(frame, &self.staged)) {
             match record {
@@ -765,7 +767,8 @@ impl Log {
         self.consumed_bytes += bytes as u64;
     }
 
-    /// Tracks the new frame as in flight, and clears the staged records.
+    /// Tracks the new disk write (frame) `seq` as in flight, and clears `self.staged`, the list of
+    /// its records.
     fn track_in_flight(&mut self, seq: u64, write: Option<u64>, now_us: u64) {
         let is_done = mutant::is(Mutant::AckInFlight);
         let resets = self.staged.iter().any(|record| matches!(record, Staged::Reset(_)));

@@ -74,8 +74,8 @@ pub(crate) fn is_too_large_for_copy(meta: &Meta) -> bool {
     2 * once as u64 > META_BYTES_MAX
 }
 
-/// Encodes the file: two copies of [`encode`]'s output, if they fit. The first checksum covers both
-/// copies.
+/// Encodes the `META` file: two copies of [`encode`]'s output, or one if two do not fit. The first
+/// checksum covers both copies.
 fn encode_twice(meta: &Meta) -> AlignedBuf {
     let once = encode(meta);
     if is_too_large_for_copy(meta) {
@@ -96,7 +96,8 @@ fn seal(file: &mut [u8]) {
     Writer::new(magic).bytes(&META_MAGIC).u32(checksum);
 }
 
-/// Verifies the checksum over all of `file`, and decodes the copy at its start.
+/// Verifies the checksum over all of `file`, the content of `META`, and decodes the copy of the
+/// metadata at its start.
 fn decode_once(file: &[u8]) -> Result<Meta, MetaError> {
     let damaged = |check| MetaError::Damaged(check);
     let (magic, checked) = file.split_at_checked(12).ok_or(damaged(Check::Length))?;

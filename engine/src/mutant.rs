@@ -78,8 +78,8 @@ pub enum Mutant {
     ValueNotVerified,
     /// The value cache returns a value from a log file's earlier use (pitfall P14).
     CacheAcrossLives,
-    /// A value segment is released before the checkpoints reflect the values moved into it (pitfall
-    /// P16).
+    /// A value segment, which stores values outside log entries, is released before the checkpoints
+    /// reflect the values moved into it (pitfall P16).
     ValuesLeftToCheckpoints,
     /// The location of values is reported while their write is in flight (pitfall P1).
     ValuesAnnouncedInFlight,
@@ -99,7 +99,8 @@ pub enum Mutant {
     /// The scrubber checks a reused log file against the segment that the file held before (pitfall
     /// P14).
     ScrubAcrossLives,
-    /// The scrubber discards a whole chunk when one block is unreadable.
+    /// The scrubber treats a whole read of up to 256 KiB as unreadable when only one block in it
+    /// is.
     ScrubGivesPieceUp,
     /// The scrubber ignores its rate limit.
     ScrubUnpaced,
@@ -137,7 +138,7 @@ pub enum Mutant {
 
 #[cfg(feature = "mutants")]
 impl Mutant {
-    /// Every mutant.
+    /// Every deliberate bug (mutant) that a test can enable.
     pub const ALL: [Mutant; 51] = [
         Mutant::AckInFlight,
         Mutant::AckOutOfOrder,

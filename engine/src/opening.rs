@@ -339,7 +339,8 @@ impl Opening<'_> {
     }
 
     /// Reads checkpoints, newest first, until two are valid. Only the first valid one is read
-    /// completely. A checkpoint that fails is read a second time.
+    /// completely. A checkpoint that fails is read a second time. Also classifies the other files
+    /// in the checkpoint directory, such as those of a partially received snapshot.
     fn checkpoints(
         &mut self,
         meta: &Meta,

@@ -295,7 +295,7 @@ enum Progress {
     /// The requested entries are still queued for writing, so the read must wait.
     Wait,
     Done(Result<Vec<Entry>, ReadError>),
-    /// These adjacent frames must be read from disk.
+    /// These log writes (frames), which are adjacent on disk, must be read next.
     Span(Vec<FrameRef>),
 }
 
@@ -358,7 +358,7 @@ impl EntryRead {
         if self.entries.is_empty() { Err(error) } else { Ok(std::mem::take(&mut self.entries)) }
     }
 
-    /// Verifies the frames read from disk and collects their entries.
+    /// Verifies the log writes (frames) that were read from disk, and collects their entries.
     fn take_span(
         &mut self,
         span: &[FrameRef],

@@ -82,7 +82,7 @@ enum Target {
     Checkpoint { index: u64, check: CheckpointCheck },
 }
 
-/// A chunk of the current segment or checkpoint that is being read.
+/// A range of up to 256 KiB (a chunk) that the scrubber is reading from a segment or checkpoint.
 #[derive(Debug)]
 struct ChunkRead {
     offset: u64,
@@ -93,12 +93,12 @@ struct ChunkRead {
     /// Set after a read error. The chunk is then read block by block, so that a bad sector loses
     /// only its block.
     by_blocks: bool,
-    /// Whether a read for this chunk is in flight.
+    /// Whether a disk read for this range of the scrubbed file is in flight.
     is_in_flight: bool,
 }
 
-/// The result of reading a chunk: its bytes and the offsets of unreadable blocks. Bytes that could
-/// not be read are set to [`UNREADABLE`].
+/// The result of reading one range of a scrubbed file: its bytes and the offsets of unreadable
+/// blocks. Bytes that could not be read are set to [`UNREADABLE`].
 #[derive(Debug, Default)]
 struct ReadBytes {
     bytes: Vec<u8>,
@@ -285,7 +285,8 @@ impl Target {
         }
     }
 
-    /// Verifies a chunk and returns the corruption that is now confirmed.
+    /// Verifies a range (chunk) that was read from the segment or checkpoint, and returns the
+    /// corruption that is now confirmed.
     fn take(&mut self, chunk: &ChunkRead) -> Vec<Corruption> {
         match self {
             Target::Segment { check, .. } => {
@@ -309,7 +310,7 @@ impl ChunkRead {
         ChunkRead { offset, wanted, data, by_blocks: false, is_in_flight: false }
     }
 
-    /// The (offset, length) of the next read for this chunk.
+    /// The (offset, length) of the next disk read for this range of the scrubbed file.
     fn next_read(&self) -> (u64, usize) {
         let data = self.data.bytes.len();
         let bytes = if self.by_blocks { BLOCK_BYTES } else { self.wanted - data };

@@ -17,7 +17,7 @@
 use crate::mutant::{self, Mutant};
 use crate::types::SpaceLevel;
 
-/// The inputs that determine the space level.
+/// The inputs that determine the space level, which tells how scarce disk space is.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SpaceInputs {
     /// Too few log files are free, and the disk has no space for more.
@@ -61,7 +61,7 @@ impl SpaceGauge {
         self.budget_start = self.budget_start.max(consumed_bytes);
     }
 
-    /// Recomputes the space level and returns it if it changed.
+    /// Recomputes how scarce disk space is. Returns the new level if it changed.
     pub(crate) fn observe(&mut self, inputs: SpaceInputs) -> Option<SpaceLevel> {
         if self.room == SpaceLevel::Plenty {
             self.budget_start = inputs.consumed_bytes;

@@ -513,8 +513,8 @@ fn signal_is_raised_for_every_completion() {
         disk.signal(signal).unwrap();
         let mut fixture = Fixture { disk: Box::new(disk), dir, tags: 0 };
         let file = fixture.create("a");
-        // The larger batches exceed the backend's queue depth, so some operations wait in its
-        // queue.
+        // Submit 1 to 49 syncs at a time. The higher counts exceed the backend's queue depth, so
+        // some operations wait in its queue.
         for at_once in 1..50 {
             for _ in 0..at_once {
                 fixture.submit(Class::Commit, Op::Sync { file });

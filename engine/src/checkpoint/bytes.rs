@@ -295,8 +295,9 @@ impl Verifier {
         usize::try_from(left).unwrap_or(usize::MAX)
     }
 
-    /// Verifies the complete blocks in `bytes`, which start at the next block, and passes their
-    /// body to `sink`. The slot table is not passed on.
+    /// Verifies the complete blocks in `bytes`, which start at the next unverified block, and
+    /// passes their body to `sink`. Omits the table of log file numbers that precedes the
+    /// checkpoint's body.
     pub(crate) fn blocks(
         &mut self,
         mut bytes: &[u8],

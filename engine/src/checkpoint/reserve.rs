@@ -41,7 +41,7 @@ enum State {
     Missing,
     Creating,
     Ready(SpareFile),
-    /// The file `from` is being extended to `bytes`.
+    /// The reserve file `from` is being extended to `bytes`.
     Growing {
         from: SpareFile,
         bytes: u64,
@@ -97,13 +97,15 @@ impl Spare {
         Some(file)
     }
 
-    /// Records that the checkpoint that took the spare file has renamed or deleted it.
+    /// Records that the spare file, which reserves space for the next checkpoint, is used up: the
+    /// checkpoint writer that took the file has renamed or deleted it.
     pub(crate) fn end_loan(&mut self) {
         assert!(self.state == State::Lent);
         self.state = State::Missing;
     }
 
-    /// Size of the spare file, or 0 if it is not ready.
+    /// Size of the file that reserves space for the next checkpoint, or 0 if that file is not
+    /// ready.
     pub(crate) fn bytes(&self) -> u64 {
         match self.state {
             State::Ready(file) => file.bytes,
@@ -141,7 +143,8 @@ impl Spare {
         retry_at_us.into_iter().chain(poll_at_us).min()
     }
 
-    /// Polls free space when due, and creates or extends the spare file if it is too small.
+    /// Polls free space when due. Creates or extends the file that reserves space for the next
+    /// checkpoint, if that file is too small.
     pub(crate) fn advance(&mut self, now_us: u64, disk: &mut dyn Disk) {
         if self.poll == FreeSpacePoll::First
             || matches!(self.poll, FreeSpacePoll::At(at_us) if at_us <= now_us)
@@ -179,8 +182,8 @@ impl Spare {
         submit(disk, Op::Allocate { file: from.file, bytes });
     }
 
-    /// Handles the completion of creating or extending the spare file. On a full file system, keeps
-    /// the current size and schedules a retry.
+    /// Handles the completion of creating or extending the file that reserves space for the next
+    /// checkpoint. On a full file system, keeps the current size and schedules a retry.
     pub(crate) fn complete(
         &mut self,
         now_us: u64,

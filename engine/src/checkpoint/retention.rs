@@ -162,12 +162,12 @@ impl Retained {
         referenced.chain(self.deleting_part_slots.iter().copied()).collect()
     }
 
-    /// The parts of the snapshot that is being received.
+    /// The files (parts) received so far of an incoming snapshot, in order.
     pub(crate) fn parts(&self) -> &[CheckpointFile] {
         &self.parts
     }
 
-    /// Records the next snapshot part, which has become durable.
+    /// Records the next file (part) of an incoming snapshot, after that file has become durable.
     pub(crate) fn add_part(&mut self, part: CheckpointFile) {
         assert!(self.parts.first().is_none_or(|first| first.info.at == part.info.at));
         self.parts.push(part);
@@ -214,8 +214,8 @@ impl Retained {
     /// Requires: the checkpoint is newer than all others.
     pub(crate) fn publish(&mut self, kept: CheckpointFile) {
         assert!(self.newest().is_none_or(|newest| newest.at.index < kept.info.at.index));
-        // The oldest checkpoint determines the log start, so a newer one cannot retain more of the
-        // log.
+        // A newer checkpoint must not need earlier log entries than an older checkpoint does,
+        // because the oldest checkpoint determines the log start.
         assert!(self.newest().is_none_or(|newest| newest.keeps_after <= kept.info.keeps_after));
         self.kept.insert(0, kept);
         self.remove_superseded();

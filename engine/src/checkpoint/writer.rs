@@ -268,7 +268,8 @@ impl CheckpointWriter {
         }
     }
 
-    /// Queues the current chunk for writing and starts a new one.
+    /// Queues the checkpoint blocks collected so far (a chunk) for one disk write, and starts a new
+    /// chunk.
     fn end_fill(&mut self) {
         let Some(last) = self.sealed_in_fill.checked_sub(1) else { return };
         let first = self.sealed - self.sealed_in_fill;
@@ -291,8 +292,8 @@ impl CheckpointWriter {
         disk.submit(Class::Checkpoint, Owner::Checkpoint(self.origin, 0).tag(), op);
     }
 
-    /// Submits queued chunks, extending the file if needed, and trims the file after the last
-    /// chunk.
+    /// Submits the queued writes of checkpoint blocks, extending the file if needed. After the last
+    /// write, truncates the file to its exact length.
     fn advance(&mut self, disk: &mut dyn Disk) {
         if self.state != State::Filling || self.is_growing {
             return;
@@ -504,8 +505,8 @@ impl CheckpointWriter {
         self.submit(Op::Rename { from, to }, disk);
     }
 
-    /// Verifies one chunk. Returns the (offset, length) of the next chunk, or `None` after the
-    /// footer.
+    /// Verifies one range (chunk) that was read back from the checkpoint file. Returns the (offset,
+    /// length) of the next range, or `None` after the footer.
     fn verify_chunk(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, Check> {
         let body_bytes = self.header.info.stored_bytes();
         let verifier = match &mut self.verifier {

@@ -1,5 +1,5 @@
-//! A synchronous wrapper around [`Disk`], used while a directory is being opened and nothing else
-//! runs.
+//! A synchronous wrapper around [`Disk`]. It is used to open or inspect a directory, to load a
+//! checkpoint at startup, and for rare updates of the `META` file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;

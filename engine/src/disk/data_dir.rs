@@ -69,7 +69,8 @@ impl DataDir {
     /// The inode is already in memory, so this call does not wait for the device.
     pub(super) fn file_info(&self, fd: &OwnedFd, direct: bool) -> io::Result<FileInfo> {
         let stat = fs::fstat(fd)?;
-        // Another file system may be mounted below the data directory.
+        // Trust the detected file system type only for a direct-I/O file on the data directory's
+        // own device. Another file system may be mounted below the data directory.
         let is_known = direct && stat.st_dev == self.device;
         let durable_by = if is_known { self.file_system.durable_by() } else { DurableBy::Sync };
         Ok(FileInfo { bytes: bytes_of(&stat)?, durable_by })

@@ -5,19 +5,19 @@
 use crate::disk::Tag;
 use crate::types::CheckpointOrigin;
 
-/// The component that submitted an operation and receives its completion.
+/// The engine component that submitted a disk operation and receives its completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Owner {
     /// The write of the log frame with this sequence number.
     Frame(u64),
-    /// A step of creating and zero-filling a new slot file.
+    /// A step of creating and zero-filling a new log file (slot).
     Slot,
     /// An operation of a checkpoint writer. The fields are the kind of checkpoint being written and
     /// a step number.
     Checkpoint(CheckpointOrigin, u64),
-    /// A read of entries or of a checkpoint.
+    /// A read of log entries, values or a checkpoint.
     Read(u64),
-    /// The removal of an obsolete checkpoint.
+    /// The removal of an obsolete checkpoint, or of the files of a partially received snapshot.
     Removal,
     /// A scrubber read.
     Scrub,

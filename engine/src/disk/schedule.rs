@@ -28,7 +28,8 @@ const OTHERS: [Class; 7] = [
 ];
 const COMMIT: usize = Class::Commit as usize;
 
-/// The stride of each [`Class`], in declaration order: the inverse of its bandwidth share.
+/// The stride of each [`Class`] for stride scheduling, in declaration order. A class with twice the
+/// stride of another gets half as much bandwidth.
 const STRIDES: [u64; CLASSES] = [0, 1, 1, 2, 4, 4, 8, 16];
 
 /// The scheduling quantum. An operation is charged one stride per quantum, rounded up.
@@ -452,7 +453,8 @@ mod tests {
             (0..1_000).for_each(|item| schedule.push(class, 0, item));
         }
         assert_eq!(serve(&mut schedule, 510), [0, 160, 160, 80, 40, 40, 20, 10]);
-        // Shares are measured in bytes, so classes with large operations run fewer of them.
+        // Bandwidth shares are measured in bytes, so a class with large operations runs fewer
+        // operations than a class with small ones.
         let mut schedule = Schedule::new(limits([1; CLASSES], 1));
         for item in 0..10_000 {
             schedule.push(Class::Read, 4 << 10, item);

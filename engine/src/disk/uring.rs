@@ -555,7 +555,8 @@ impl Table {
         self.in_flight_ops.iter().flatten().map(|in_flight| in_flight.tag)
     }
 
-    /// Leaks the remaining operations, whose memory the kernel may still use.
+    /// Leaks the operations that are still in flight, because the kernel may still use their
+    /// memory.
     fn leak(&mut self) {
         let left = self.in_flight_ops.iter_mut().filter_map(Option::take);
         left.for_each(std::mem::forget);

@@ -91,8 +91,11 @@ impl<D: Disk> Engine<D> {
     /// Requires: existing parts, including any found at startup, belong to the same snapshot or
     /// have been dropped.
     ///
-    /// Errors: a checkpoint of this origin is in progress, a local checkpoint's `at` is not
-    /// durable, or `at` is not newer than the newest checkpoint.
+    /// Errors:
+    /// - A checkpoint with the same origin or index is in progress.
+    /// - The checkpoint is a part, and dropped parts are still being deleted.
+    /// - A local checkpoint's `at` is not durable.
+    /// - `at` is not newer than the newest checkpoint.
     pub fn checkpoint_begin(
         &mut self,
         at: Position,
@@ -223,7 +226,7 @@ impl<D: Disk> Engine<D> {
         self.retained.drop_parts();
     }
 
-    /// The durable checkpoints, newest first: at most two, plus any that are pinned.
+    /// The durable checkpoints, newest first: at most two, plus any that are pinned or being read.
     pub fn checkpoints(&self) -> &[CheckpointInfo] {
         self.retained.infos()
     }

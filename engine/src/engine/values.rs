@@ -92,7 +92,8 @@ impl<D: Disk> Engine<D> {
         self.values.needs_slot(ValuesOwner::Snapshot) && self.slots.is_exhausted()
     }
 
-    /// Handles the completion of a write to a value segment.
+    /// Handles the completion of a write to the value log, which stores values outside Raft log
+    /// entries.
     pub(super) fn complete_value_write(
         &mut self,
         result: std::io::Result<Done>,
@@ -116,8 +117,9 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Submits the next write to the value log, if any, and returns whether one was submitted. The
-    /// garbage collector goes first, because its writes free slot files.
+    /// Submits the next write to the value log, which stores values outside Raft log entries.
+    /// Returns whether a write was submitted. The garbage collector's values go first, because
+    /// moving them frees log files. Repaired values go next, and a snapshot's values last.
     pub(super) fn send_values(&mut self, events: &mut Vec<Event>) -> bool {
         let waits_behind_snapshot = mutant::is(Mutant::CleanerBehindSnapshot)
             && self.values.has_waiting(ValuesOwner::Snapshot);

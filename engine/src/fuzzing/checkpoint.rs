@@ -55,7 +55,8 @@ fn decode(file: &[u8]) {
     assert_eq!(slots.is_some(), count as usize <= table.len() / CHECKPOINT_SLOT_BYTES);
 }
 
-/// A directory with two checkpoints, and its expected content.
+/// The fixture that the fuzzer corrupts: a data directory with two checkpoints, and its expected
+/// content.
 struct Base {
     image: SimImage,
     expected: Expected,

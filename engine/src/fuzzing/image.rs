@@ -46,8 +46,8 @@ pub(super) fn recover_patched(data: &[u8]) {
         on_damage: OnDamage::Refuse,
         marked_kind: Some(MARKED_KIND),
     };
-    // `OnDamage::HandUp` must accept every log that `OnDamage::Refuse` accepts, with the same
-    // result.
+    // Recover first with `OnDamage::Refuse`, which fails on corrupt entries. `OnDamage::HandUp`,
+    // which reports them for repair, must then accept the same log with the same result.
     let refusing = recover(&mut slots, &known);
     let known = RecoveryInput { on_damage: OnDamage::HandUp, ..known };
     if let Ok(log) = &refusing {

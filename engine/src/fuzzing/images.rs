@@ -52,7 +52,7 @@ const CONTINUE_EVERY: u64 = 64;
 /// reused.
 const REUSE_SLOTS_SCRIPT: [u8; 8] = [13, 7, 11, 0, 10, 0, 13, 7];
 
-/// Selects what happens to the unsynced data at a crash point.
+/// Selects what happens to the unsynced data in a simulated power loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Choice {
     /// A bit mask: the nth unsynced change survives the power loss if bit n is set.
@@ -104,18 +104,21 @@ pub struct Counters {
     pub slots_cleaned: u64,
     /// Log files that were reused after the garbage collector emptied them.
     pub cleaned_reused: u64,
-    /// Log files that were reused after holding a value segment.
+    /// Log files that were reused after holding a value segment, which stores values outside log
+    /// entries.
     pub values_reused: u64,
 }
 
-/// A crash image that recovered incorrectly.
+/// A crash image (disk state after a simulated power loss) that recovered incorrectly.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ImageFailure {
     /// The number of the failing scenario, which seeds its workload.
     pub scenario: u64,
-    /// Index of the crash point in the scenario.
+    /// Index of the crash point, the moment of the simulated power loss, among those of the
+    /// scripted workload.
     pub point: usize,
-    /// What happened to the unsynced data; `None` if the scenario itself failed.
+    /// What the power loss did to the unsynced data; `None` if the scripted workload failed before
+    /// any power loss was checked.
     pub choice: Option<Choice>,
     /// The panic message.
     pub what: String,
@@ -145,8 +148,8 @@ pub fn crash_images(
     Ok(())
 }
 
-/// Reproduces one crash image: prints its content and expected state through `show`, then checks
-/// its recovery again.
+/// Reproduces one crash image, the disk state after a simulated power loss. Prints its content and
+/// expected state through `show`, then checks its recovery again.
 ///
 /// Panics if the check fails.
 pub fn replay(
@@ -339,8 +342,8 @@ impl Explorer {
         });
     }
 
-    /// Cuts the power again while the crash image is being recovered. The next recovery must find
-    /// the same state as an uninterrupted one.
+    /// Cuts the power a second time, during recovery from the first power loss. The next recovery
+    /// must find the same state as an uninterrupted one.
     fn cut_in_open(
         &mut self,
         point: &CrashPoint,
@@ -424,12 +427,12 @@ impl Fates {
 fn drawn(style: u64, draw: u64, last: Fate) -> Fate {
     let survives = |is_kept| if is_kept { Fate::New } else { Fate::Old };
     match style {
-        // In these device styles, a sector usually gets the same outcome as the previous one. Log
-        // writes therefore tend to survive or vanish whole, and tear only where the outcome
-        // changes.
+        // The simulated device behaviors (styles) 3 and 4 usually give a sector the same outcome as
+        // the previous one. Log writes therefore tend to survive or vanish whole, and tear only
+        // where the outcome changes.
         3 | 4 if draw > 2 => last,
-        // Device style 0 loses few unsynced sectors, styles 1 and 3 keep few, and style 2 keeps
-        // half.
+        // The simulated device behavior (style) 0 loses few unsynced sectors. Styles 1 and 3 keep
+        // few, and style 2 keeps half.
         0 => survives(draw > 0),
         1 | 3 => survives(draw == 0),
         2 => survives(draw < 8),

@@ -59,8 +59,9 @@ impl ModelState {
         ModelState { applied, cells: (HOT_CELLS..).zip(values).collect() }
     }
 
-    /// Applies the next entry to the model. The entry's index selects a cell, and the entry's value
-    /// overwrites that cell. An empty value clears the cell.
+    /// Applies the next entry to the model, which keeps one value in each of a few numbered cells.
+    /// The entry's index selects a cell, and the entry's value overwrites that cell. An empty value
+    /// clears the cell.
     pub(super) fn apply(&mut self, location: Location, payload: &Bytes) {
         self.applied += 1;
         let cell = cell_of(self.applied);

@@ -44,7 +44,8 @@ impl Content {
         self.entries.get(&index).map(|entry| entry.term)
     }
 
-    /// The entries of kind [`MARKED_KIND`] after `index`.
+    /// The entries after `index` that have the kind [`MARKED_KIND`]. Recovery must return such
+    /// entries to the caller.
     pub fn marked_after(&self, index: u64) -> Vec<Entry> {
         let after = self.entries.range(index + 1..).map(|(_, entry)| entry);
         after.filter(|entry| entry.kind == MARKED_KIND).cloned().collect()
@@ -135,7 +136,8 @@ impl Oracle {
         self.steps.len() + self.acknowledged
     }
 
-    /// Prints the acknowledged content and the unacknowledged steps through `show`.
+    /// Prints the acknowledged log content, and each change of the unacknowledged writes, through
+    /// `show`.
     pub(super) fn describe(&self, show: &mut dyn FnMut(String)) {
         let certain = self.certain();
         show(format!("certain: {} to {}, {:?}", certain.start, certain.last(), certain.hard_state));
@@ -176,7 +178,8 @@ impl Oracle {
         content
     }
 
-    /// Checks the recovered content `found` and makes it the new baseline.
+    /// Checks the recovered log content `found`, and uses it as the starting point for later
+    /// writes.
     ///
     /// Panics unless `found` results from a prefix of the appended writes. That prefix must include
     /// every acknowledged write.

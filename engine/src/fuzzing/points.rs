@@ -29,11 +29,12 @@ pub(super) struct Expected {
 pub(super) struct CrashPoint {
     pub(super) image: SimImage,
     pub(super) expected: Expected,
-    /// Whether the engine was opening its directory at this crash point.
+    /// Whether the engine was opening its directory at the moment of this simulated power loss.
     pub(super) in_open: bool,
 }
 
-/// Records the crash points of a script. Clones share the recording.
+/// Records the crash points of a test script: the moments at which a power loss will be simulated.
+/// Clones share the recording.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Recorder(Rc<RefCell<Recording>>);
 
@@ -41,21 +42,22 @@ pub(super) struct Recorder(Rc<RefCell<Recording>>);
 struct Recording {
     expected: Expected,
     in_open: bool,
-    /// Fingerprint of the last crash point, used to skip duplicates.
+    /// Fingerprint of the last recorded crash point (a moment for a simulated power loss), used to
+    /// skip duplicates.
     last: Option<(Vec<Unsynced>, usize, u64)>,
     points: Vec<CrashPoint>,
 }
 
 impl Recorder {
-    /// Sets the expected state for subsequent crash points.
+    /// Sets the state that recovery must find if the power is lost from now on.
     pub(super) fn expect(&self, expected: Expected, in_open: bool) {
         let mut recording = self.0.borrow_mut();
         recording.expected = expected;
         recording.in_open = in_open;
     }
 
-    /// Records a crash point just before `op`, if the engine is opening its directory and `op`
-    /// modifies the disk.
+    /// Records the moment just before `op` for a simulated power loss, if the engine is opening its
+    /// directory and `op` modifies the disk.
     pub(super) fn before(&self, device: &SimDisk, op: &Op) {
         let reads = matches!(op, Op::Read { .. } | Op::Close { .. });
         if !reads && self.0.borrow().in_open {
@@ -63,7 +65,8 @@ impl Recorder {
         }
     }
 
-    /// Records a crash point, unless nothing has changed since the last one.
+    /// Records the current moment for a simulated power loss, unless nothing has changed since the
+    /// last recorded moment.
     pub(super) fn note(&self, device: &SimDisk) {
         let recording = &mut *self.0.borrow_mut();
         let unsynced = device.unsynced();

@@ -81,15 +81,16 @@ pub(super) fn continue_run(world: &mut World, script: &[u8]) {
 #[derive(Default)]
 pub(super) struct Runner {
     term: u64,
-    /// The number of snapshots received so far. It makes the payloads of each snapshot unique.
+    /// The number of snapshots that the test script has received so far. It makes the payloads of
+    /// each snapshot unique.
     snapshots: u64,
     /// The incoming snapshot whose values are being written, and how many entries it is ahead of
     /// the log.
     incoming: Option<(Snapshot, u64)>,
     /// The checkpoint in progress: position, origin and bytes pushed.
     pushing: Option<(Position, CheckpointOrigin, usize)>,
-    /// Whether to also store the incoming snapshot as a resumable part
-    /// ([`CheckpointOrigin::Part`]).
+    /// Whether the test script also stores the incoming snapshot as a part
+    /// ([`CheckpointOrigin::Part`]), a file from which an interrupted transfer can resume.
     keeps_part: bool,
     /// Event-loop iterations left until the incoming snapshot is aborted.
     abort_in: Option<u64>,
@@ -97,14 +98,14 @@ pub(super) struct Runner {
     pending_reset: Option<Position>,
 }
 
-/// The body size of test checkpoints: more than one 64 KiB block, or short if the log files are
-/// small.
+/// The body size of test checkpoints: 70,000 bytes, which is more than one 64 KiB block, or 700
+/// bytes if the log files are smaller than 1 MiB.
 fn body_bytes(world: &World) -> usize {
     if world.options.slot_bytes < 1 << 20 { 700 } else { 70_000 }
 }
 
 impl Runner {
-    /// A runner that continues the recovered log as leader of a new term.
+    /// Creates a runner for test scripts that continues the recovered log as leader of a new term.
     pub(super) fn resume(world: &mut World) -> Runner {
         let last = world.engine().status().last;
         let term = world.oracle.certain().hard_state.term.max(last.term) + 1;
@@ -200,8 +201,8 @@ impl Runner {
         // case.
         world.turn_now().expect("the disk is healthy");
         let at = applied(world, amount);
-        // The model cannot apply an entry until the engine has assigned it a disk location, so skip
-        // the checkpoint until then.
+        // Compute the model's state at `at`. Skip the checkpoint if the engine has not yet assigned
+        // a disk location to every entry up to `at`, because the model needs those locations.
         let Some(model) = world.model_after(at.index) else { return };
         let slots = capture(world, &model);
         world.model = model.clone();
@@ -215,8 +216,9 @@ impl Runner {
                 );
             }
             Err(CheckpointError::NotDurable { .. }) => {
-                // While a write that replaces the entry is in flight, either version of the entry
-                // may be the durable one.
+                // The engine may reject the checkpoint as not durable only if the entry at `at` is
+                // unacknowledged or is being replaced. While the replacing write is in flight,
+                // either version of the entry may be the durable one.
                 let is_settled = is_acknowledged && !world.oracle.is_being_replaced(at.index);
                 assert!(!is_settled, "{at} is acknowledged but not durable");
             }
@@ -333,9 +335,9 @@ impl Runner {
     }
 }
 
-/// Stores a whole snapshot as one resumable part. The part's body is a unique ID that identifies
-/// the snapshot. The index would not be enough: another snapshot may arrive at the same index, and
-/// a crash may bring back a deleted part.
+/// Stores a whole snapshot as one part, a file from which an interrupted transfer can resume. The
+/// part's body is a unique ID that identifies the snapshot. The index would not be enough: another
+/// snapshot may arrive at the same index, and a crash may bring back a deleted part.
 fn keep_part(world: &mut World, at: Position, model: &ModelState) {
     let (slots, origin) = (capture(world, model), CheckpointOrigin::Part);
     if world.engine().checkpoint_begin(at, origin, 1 << 12, slots).is_ok() {

@@ -17,11 +17,11 @@ struct SlotUse {
     salt: u64,
 }
 
-/// Slot usage statistics of one simulation.
+/// Statistics on the garbage collection and reuse of log files (slots) in one simulation.
 #[derive(Clone, Default, Debug)]
 pub(super) struct SlotStats {
     uses: BTreeMap<u32, SlotUse>,
-    /// Slots from which the garbage collector has moved all live values.
+    /// The log files from which the garbage collector has moved all live values.
     emptied: BTreeSet<u32>,
     slots_cleaned: u64,
     cleaned_reused: u64,

@@ -12,9 +12,9 @@ use crate::codec::crc;
 use crate::types::{Location, Position};
 use crate::values::batch::ValueBatch;
 
-/// A value whose batch is not durable yet.
+/// A value of a simulated incoming snapshot, queued for writing but not durable yet.
 struct Waiting {
-    /// The ID of the value's batch.
+    /// The ID of the write batch that contains the value, as returned by `Engine::append_values`.
     id: u64,
     /// Offset of the value's key in the batch.
     start: usize,
@@ -28,12 +28,15 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Queues `count` values of `bytes` each. `name` must be unique to this snapshot.
+    /// Creates a simulated incoming snapshot, and queues its `count` values of `bytes` each for
+    /// writing. `name` seeds the generated keys and values, and must differ from that of every
+    /// other snapshot.
     pub(super) fn queue(world: &mut World, name: Position, count: u64, bytes: usize) -> Snapshot {
         let bytes = bytes.min(world.engine().entry_bytes_max() / 2);
         let queue = |number: u64| {
-            // Seed the payload with `!number`. No log write has that number, so the key differs
-            // from the key of every log entry.
+            // Generate this value's key and content. `payload` derives its bytes from a write
+            // number, and log entries use small write numbers. Passing the bitwise complement of
+            // `number` therefore gives a key that differs from the key of every log entry.
             let payload = payload(!number, name, KEY_BYTES + bytes);
             let (key, value) = payload.split_at(KEY_BYTES);
             let mut batch = ValueBatch::default();
@@ -43,7 +46,8 @@ impl Snapshot {
         Snapshot { waiting: (0..count).map(queue).collect(), placed: Vec::new() }
     }
 
-    /// Records the location of batch `id`. Ignores batches of an aborted snapshot.
+    /// Records that the snapshot value in write batch `id` is durable at `location`. Ignores
+    /// batches of an aborted snapshot.
     pub(super) fn place(&mut self, id: u64, location: Location) {
         let next = self.waiting.pop_front_if(|next| next.id == id);
         if let Some(Waiting { start, payload, .. }) = next {
@@ -56,7 +60,8 @@ impl Snapshot {
         self.waiting.is_empty()
     }
 
-    /// Converts the snapshot into the model state at `index`.
+    /// Converts the received snapshot into the test's model of the application state at log index
+    /// `index`.
     pub(super) fn into_model(self, index: u64) -> ModelState {
         ModelState::of_snapshot(index, self.placed)
     }

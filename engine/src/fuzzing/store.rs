@@ -63,8 +63,9 @@ fn read_entries(world: &mut World, back: u64, bytes: u64) {
             assert!(!entries.is_empty());
             for (index, entry) in (first..).zip(&entries) {
                 assert_eq!(entry.index, index);
-                // A queued entry does not replace the old one until it is submitted to the disk, so
-                // a read may still return the old one.
+                // The read must return the newest entry at this index or, while writes are pending,
+                // an entry that was appended earlier. A queued entry does not replace the old one
+                // until it is submitted to the disk.
                 let is_newest = world.oracle.newest().entries.get(&index) == Some(entry);
                 let may_be_older = !world.oracle.is_settled() && world.oracle.was_appended(entry);
                 assert!(is_newest || may_be_older, "entry {index} of term {}", entry.term);
@@ -134,8 +135,8 @@ fn flip_and_open(world: &mut World, runner: &mut Runner, amount: u8, number: usi
         // cannot mistake a corrupt entry for a torn write.
         Ok(recovered) => {
             let found = world.read_content(&recovered);
-            // The bit flip may have corrupted a snapshot that replaced the log. Recovery then sets
-            // that snapshot aside and returns the earlier log.
+            // Detect whether the bit flip corrupted a snapshot that had replaced the log. Recovery
+            // then sets that snapshot aside and returns the earlier log.
             let is_quarantined =
                 recovered.checkpoint != intact.checkpoint && intact.report.was_reset;
             let certain = if is_quarantined { expected.oracle.certain() } else { certain };

@@ -56,7 +56,8 @@ fn kind_of(index: u64, term: u64) -> u8 {
 /// The identity of the node in every simulation.
 pub const IDENTITY: Identity = Identity { node: 1, incarnation: 11, log_id: 0x5151 };
 
-/// An engine, its simulated disk and the oracle for its content.
+/// A test harness: an engine, its simulated disk, and an oracle that tracks what recovery must
+/// find.
 pub struct World {
     /// The simulated device, which survives process restarts.
     pub disk: SimDisk,
@@ -79,8 +80,8 @@ pub struct World {
     /// The model states that recovery may restore. The key is the index of a checkpoint that was
     /// begun, or the ID of a stored part of an incoming snapshot.
     pub(super) checkpoint_models: BTreeMap<u64, ModelState>,
-    /// If set, copies the disk at each crash point, so that a test can later simulate a power loss
-    /// there.
+    /// If set, copies the disk whenever its state changes, so that a test can later simulate a
+    /// power loss at each of those moments.
     pub(super) recorder: Option<Recorder>,
     /// Statistics on garbage-collected and reused log files.
     pub(super) slot_stats: SlotStats,
@@ -175,7 +176,8 @@ impl World {
         self.events.clear();
     }
 
-    /// Opens the directory and checks the recovered state against the oracle.
+    /// Opens the directory and checks the recovered state against the oracle, the test's record of
+    /// appended and acknowledged writes.
     ///
     /// Panics if the open fails or the state is wrong.
     pub fn open_and_check(&mut self, what: &str) -> Recovered {
@@ -228,8 +230,8 @@ impl World {
         self.model = self.model_at(applied);
     }
 
-    /// Returns the model state saved for the checkpoint at `index`. Returns an empty state if the
-    /// test saved none.
+    /// Returns the test's model of the application state, as saved for the checkpoint at `index`.
+    /// Returns an empty state if the test saved none.
     fn model_at(&self, index: u64) -> ModelState {
         let known = self.checkpoint_models.get(&index).cloned();
         known.unwrap_or_else(|| ModelState::of_snapshot(index, Vec::new()))
@@ -305,8 +307,8 @@ impl World {
         }
     }
 
-    /// The model state after applying the log up to `index`, or `None` if an entry has no disk
-    /// location yet.
+    /// Returns the test's model of the application state after applying the log up to `index`, or
+    /// `None` if an entry has no disk location yet.
     ///
     /// Requires: `index` is not below the applied index.
     pub(super) fn model_after(&mut self, index: u64) -> Option<ModelState> {
@@ -318,14 +320,16 @@ impl World {
         Some(model)
     }
 
-    /// Updates the statistics on log file reuse, if crash points are being recorded.
+    /// Updates the statistics on log file reuse. Does so only while the test records disk states
+    /// for simulated power losses.
     pub(super) fn count_slots(&mut self) {
         if self.recorder.is_some() {
             self.slot_stats.take(&self.disk, self.options.slot_bytes, &self.model.slots());
         }
     }
 
-    /// Runs one garbage collection step, if one is due, which relocates values in the model state.
+    /// Runs one garbage collection step, if one is due. The step updates the locations of moved
+    /// values in the test's model of the application state.
     pub(super) fn clean(&mut self) {
         let now_us = self.disk.now_us();
         let engine = self.engine.as_mut().expect("the engine runs");
@@ -344,8 +348,8 @@ impl World {
         let kept = self.engine().checkpoints().to_vec();
         let kept = kept.iter().map(|info| self.model_at(info.at.index));
         let mut checkpoint_models: Vec<ModelState> = kept.chain([self.model.clone()]).collect();
-        // The body of each stored snapshot part is an ID, which is the part's key in
-        // `checkpoint_models`.
+        // Load the stored files (parts) of an incoming snapshot. The body of each part is an ID,
+        // which is the part's key in `self.checkpoint_models`.
         let mut bodies = Vec::new();
         let loaded = self.engine().load_parts(&mut |body| bodies.push(body.to_vec()));
         assert_eq!(loaded, Ok(()), "{what}: a part is corrupt");
@@ -470,7 +474,8 @@ impl World {
         panic!("{what}: the engine is stuck");
     }
 
-    /// Appends a write to the engine and records it in the oracle.
+    /// Appends a write to the engine, and records it in the oracle, which tracks what recovery must
+    /// find.
     pub fn append(
         &mut self,
         hard_state: Option<HardState>,
@@ -483,8 +488,8 @@ impl World {
         self.engine().append(append);
     }
 
-    /// Appends replacement copies of corrupt entries. Repairs do not change the oracle's expected
-    /// content.
+    /// Appends replacement copies of corrupt entries. Repairs do not change the log content that
+    /// the test expects recovery to find.
     pub fn repair(&mut self, repairs: Vec<Entry>) {
         let append = Append { write: self.oracle.next_write(), repairs, ..Append::default() };
         self.oracle.append(&append);

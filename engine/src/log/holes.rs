@@ -86,12 +86,12 @@ impl Holes {
         self.readable.values().filter(|extent| extent.seq > seq).count() as u64
     }
 
-    /// Forgets the entries from `index` on.
+    /// Forgets where the readable copies of the entries from `index` on are stored.
     pub(crate) fn truncate_from(&mut self, index: u64) {
         self.readable.split_off(&index);
     }
 
-    /// Forgets the entries up to and including `index`.
+    /// Forgets where the readable copies of the entries up to and including `index` are stored.
     pub(crate) fn purge_upto(&mut self, index: u64) {
         self.readable = self.readable.split_off(&(index + 1));
     }

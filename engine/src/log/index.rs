@@ -42,7 +42,8 @@ pub(crate) struct FrameRef {
     pub(crate) stored: Stored,
 }
 
-/// The terms and frames of a log's live entries.
+/// The in-memory index of a log. It maps each live entry (one that is neither purged nor replaced)
+/// to its term and to the disk write (frame) that stores it.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct LogIndex {
     start: Position,
@@ -200,13 +201,13 @@ impl LogIndex {
         self.runs.iter().copied().collect()
     }
 
-    /// Returns the frame that holds `index` and all later frames.
+    /// Returns the log write (frame) that holds entry `index`, and all later frames.
     pub(crate) fn frames_from(&self, index: u64) -> impl Iterator<Item = &FrameRef> {
         let at = self.frames.partition_point(|frame| frame.last < index);
         self.frames.range(at..)
     }
 
-    /// Returns the frame that holds the first live entry.
+    /// Returns the log write (frame) that holds the first entry still in the log.
     pub(crate) fn first_frame(&self) -> Option<&FrameRef> {
         self.frames.front()
     }
@@ -248,7 +249,8 @@ mod tests {
         Position { index, term }
     }
 
-    /// Builds an index from frames of `(index, term)` entries.
+    /// Builds a log index from a list of log writes (frames), each given as its `(index, term)`
+    /// entries.
     fn index_of(frames: &[&[(u64, u64)]]) -> LogIndex {
         let mut index = LogIndex::default();
         for (seq, entries) in frames.iter().enumerate() {

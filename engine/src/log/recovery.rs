@@ -77,7 +77,8 @@ pub(crate) struct RecoveredLog {
     pub(crate) index: LogIndex,
     /// The payload locations of the entries after the newest checkpoint.
     pub(crate) locations: EntryLocations,
-    /// The needed segments, oldest first. The last one was open at shutdown.
+    /// The log segments that are still needed, oldest first. The last one was being written at
+    /// shutdown.
     pub(crate) chain: VecDeque<Segment>,
     /// Set if the log can keep appending to its newest segment; see [`RecoveredLog::can_resume`].
     /// The value is that segment's salt, a random number that marks its frames.
@@ -361,8 +362,9 @@ impl<'a> Recovery<'a> {
     ) -> Result<Scanned, OpenError> {
         let stated = successor.map(|successor| {
             let ValidEnd { end, last_seq, last_crc, .. } = successor.before;
-            // Any segments between this one and `successor` held no records, so the successor's
-            // header describes the log as of this segment's end.
+            // Build the expected end of this segment from the header of `successor`. Any segments
+            // between the two held no records, so that header describes the log as of this
+            // segment's end.
             StatedEnd { end, last_seq, last: Predecessor { crc: last_crc, ..successor.prev } }
         });
         let read_bytes = stated.map_or(self.input.slot_bytes, |stated| stated.end);
@@ -542,8 +544,8 @@ impl<'a> Recovery<'a> {
         slot: u32,
         newest: Option<SegmentHeader>,
     ) -> Result<Option<u64>, OpenError> {
-        // Ignore unreadable blocks in this log file: they matter only if the device also lost an
-        // acknowledged write.
+        // Read the whole log file, and ignore its unreadable blocks: they matter only if the device
+        // also lost an acknowledged write.
         self.read(slot, self.input.slot_bytes);
         self.confirm_older(slot, newest)?;
         Ok(log_headers(&self.bytes, slot, self.tag).map(|frame| frame.durable_seq).max())
@@ -621,9 +623,9 @@ impl<'a> Recovery<'a> {
     fn replay_segment(&self, segment: &Scanned, log: &mut RecoveredLog) -> Result<(), OpenError> {
         let Scanned { header, scan, proofs, .. } = segment;
         if header.prev.last != log.index.last() {
-            // A segment header may disagree with the replayed log in only one case: an earlier
-            // startup found a newer checkpoint from a peer, and recorded the log as empty after
-            // that checkpoint.
+            // The segment header's last entry differs from that of the log replayed so far. That is
+            // valid only if the header records an empty log, which happens when an earlier startup
+            // found a newer checkpoint from a peer. Any other difference is corruption.
             if header.log_start != header.prev.last {
                 return Err(self.index_mismatch(
                     header.slot,
@@ -635,7 +637,8 @@ impl<'a> Recovery<'a> {
         }
         log.hard_state = header.hard_state;
         log.watermark_seq = header.first_seq - 1;
-        // The content of corrupt frames is unknown, so assume that they contained records.
+        // A segment with corrupt frames counts as having records, because the content of those
+        // frames is unknown.
         let mut has_records = !scan.holes.is_empty();
         let mut holes = scan.holes.iter().zip(proofs).peekable();
         for frame in &scan.frames {

@@ -47,7 +47,7 @@ pub struct Inspection {
 /// A segment that the log no longer needs, but that stores values of a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HeldSegment {
-    /// Whether this is a log segment or a value segment.
+    /// Whether the segment holds Raft log entries, or values stored outside log entries.
     pub kind: SegmentKind,
     /// The segment's number. Log segments and value segments are numbered separately.
     pub number: u64,
@@ -217,7 +217,7 @@ pub struct HoleView {
 pub struct SegmentView {
     /// The number of the log file that holds the segment.
     pub slot: u32,
-    /// Whether the segment holds entries or values.
+    /// Whether the segment holds Raft log entries, or values stored outside log entries.
     pub kind: SegmentKind,
     /// The segment's number. Log segments and value segments are numbered separately.
     pub number: u64,

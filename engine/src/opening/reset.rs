@@ -36,8 +36,9 @@ pub fn change_meta<D: Disk>(
     if meta.log_id == log_id {
         return meta::store(&mut opening.io, &meta);
     }
-    // Store the new log ID before deleting any file. If the deletion is interrupted, the remaining
-    // files then cannot be mistaken for the current log.
+    // Write `META` with the new log ID, and with no required log files, before deleting any file.
+    // If the deletion is interrupted, the remaining files then cannot be mistaken for the current
+    // log.
     meta.slots_min = 0;
     meta::store(&mut opening.io, &meta)?;
     opening.remove_all()

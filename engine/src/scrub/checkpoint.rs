@@ -88,7 +88,8 @@ impl CheckpointCheck {
             salt: self.salt,
             blocks_crc: 0,
         };
-        // A truncated file is detected when the footer is read.
+        // Decode the header without checking the file's length. A truncated file is detected when
+        // the footer is read.
         let read = CheckpointHeader::decode(&chunk.bytes, self.log_id, u64::MAX);
         let check = match read {
             Ok((header, crc)) if CheckpointHeader { blocks_crc: 0, ..header } == expected => {

@@ -217,9 +217,9 @@ impl SegmentCheck {
     fn end(&mut self, found: &mut Vec<Damage>) {
         match self.known {
             Some(segment) => found.extend(self.wrong_end(segment)),
-            // The invalid frames still pending are not proven to have been durable, so they are not
-            // reported. The exception is an unreadable block at or after them, which might hide the
-            // proof.
+            // The segment's end is unknown, so the invalid frames still pending are not proven to
+            // have been durable and are not reported. Report only an unreadable block at or after
+            // them, which might hide the proof.
             None => found.extend(self.unreadable_end()),
         }
         self.unproven.clear();

@@ -170,12 +170,13 @@ fn scrub_continues_after_corrupt_header_and_frames() {
     let bodies: Vec<usize> = records.iter().map(|start| (start + FRAME_HEADER_BYTES) * 8).collect();
     let found = image.check(Some(image.known), &image.flipped(&bodies));
     assert_eq!(found.len(), bodies.len());
-    // Corrupt the segment header too. The scrubber must then identify the segment's frames from the
-    // first frame's header.
+    // Corrupt the segment header as well as the frame bodies. The scrubber must then identify the
+    // segment's frames from the first frame's header.
     let with_header: Vec<usize> = bodies.iter().copied().chain([100]).collect();
     let found = image.check(Some(image.known), &image.flipped(&with_header));
     assert_eq!(found.len(), with_header.len());
-    // After a corrupt frame header, verification resumes at the next valid one.
+    // Corrupt the header of every second frame. After each one, verification must resume at the
+    // next valid header.
     let others: Vec<usize> = records.iter().step_by(2).map(|start| start * 8).collect();
     let found = image.check(Some(image.known), &image.flipped(&others));
     let offsets: Vec<usize> =

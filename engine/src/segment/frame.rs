@@ -548,8 +548,8 @@ mod tests {
         let reset = Staged::Reset(Position { index: 9, term: 1 });
         let records = [Staged::Repair(lost), reset, staged(8, b"hello")];
         let frame = frame_of(&records);
-        // The first payload has 14 bytes, so two bytes of padding, which no checksum covers, follow
-        // it.
+        // Compute the frame's used length. The first payload has 14 bytes and is padded to 16. No
+        // checksum covers those two padding bytes.
         let used = FRAME_HEADER_BYTES + 3 * RECORD_HEADER_BYTES + 16 + 5;
         let padding = used - 7..used - 5;
         for bit in 0..used * 8 {

@@ -9,7 +9,7 @@ pub(crate) enum FrameKind {
     Data,
     /// A frame without records, written only to record that the earlier frames are durable.
     Note,
-    /// A frame that holds values, in a value segment.
+    /// A frame that holds values stored outside log entries. Such frames have their own segments.
     Values,
 }
 

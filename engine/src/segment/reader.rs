@@ -285,15 +285,16 @@ fn may_hold(frame: FrameKind, record: RecordKind) -> bool {
     }
 }
 
-/// Returns the lowest and highest index of the records with corrupt payloads, if any. The indices
-/// are `(0, 0)` in a VALUES frame.
+/// Returns the lowest and highest entry index of the records with corrupt payloads, if any. The
+/// indices are `(0, 0)` in a VALUES frame, which stores values outside log entries.
 pub(crate) fn corrupt_range(records: &[Record]) -> Option<(u64, u64)> {
     let damaged =
         || records.iter().filter(|record| !record.is_intact).map(|record| record.at.index);
     Some((damaged().min()?, damaged().max()?))
 }
 
-/// The byte offsets of the salt and sequence number in a frame header.
+/// The byte offsets of two fields in a frame header: the salt, a random value that identifies the
+/// frame's segment, and the sequence number.
 const SALT_AT: usize = 8;
 const SEQ_AT: usize = 16;
 const SEQ_END: usize = 24;

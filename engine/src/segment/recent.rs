@@ -16,7 +16,7 @@ use crate::mutant::{self, Mutant};
 use crate::segment::frame::FrameHeader;
 use crate::types::Location;
 
-/// A cached frame.
+/// A log write (frame) in the in-memory cache.
 #[derive(Clone, Debug)]
 pub(crate) struct RecentFrame {
     pub(crate) header: FrameHeader,

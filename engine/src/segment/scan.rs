@@ -208,8 +208,10 @@ impl Scan {
             failure.has_remnants |= has_remnant;
             return;
         }
-        // The write also counts as interrupted if a later frame exists, or if the segment header
-        // exists without the first frame. The header and the first frame are written together.
+        // The invalid frame counts as an interrupted write in three cases: part of its header
+        // exists, a later frame exists, or no valid frame precedes it in the segment. In the last
+        // case, the segment header exists without the first frame, although the two are written
+        // together.
         let has_remnants = has_remnant || last.is_some() || self.frames.is_empty();
         let failure = Failure { offset, seq, check, indices: bad.indices(), has_remnants };
         let last = last.or(stated.map(|stated| (stated.last_seq, stated.last)));

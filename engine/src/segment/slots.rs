@@ -55,8 +55,8 @@ const ZERO_BYTES: u64 = 256 << 10;
 /// of the reserved files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// Log entries and the values of an incoming snapshot. On a full disk, the proposer uses
-    /// [`crate::SpaceLevel`] to decide which entries to write.
+    /// Log entries, repaired values, and the values of an incoming snapshot. On a full disk, the
+    /// proposer uses [`crate::SpaceLevel`] to decide which entries to write.
     Entries,
     /// Garbage collection. The collector frees more log files than it takes, but it frees them only
     /// later. It must therefore leave one free file for the hard state.
@@ -69,7 +69,8 @@ pub(crate) enum Purpose {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Usage {
     Free,
-    /// The log or a value writer still needs the file's content.
+    /// The file's content is still needed by the Raft log, or by the value log, which stores values
+    /// outside log entries.
     Written,
     /// The file is needed only because it stores values of a checkpoint. The number measures the
     /// file's age: it is the total of log bytes written when the writers released the file.
@@ -94,7 +95,8 @@ struct Slot {
 /// The log files that writers and checkpoints still need, not counting readers.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Needs {
-    /// The log files that the log and the value writers need.
+    /// The log files that are needed by the Raft log, or by the value log, which stores values
+    /// outside log entries.
     pub(crate) writers: BTreeSet<u32>,
     pub(crate) checkpoints: BTreeSet<u32>,
 }
@@ -126,13 +128,13 @@ enum Step {
 #[derive(Debug)]
 pub(crate) struct SlotTable {
     slots: Vec<Slot>,
-    /// The slots that are free and have no reads in flight.
+    /// The log files that are free and have no reads in flight.
     ready: BTreeSet<u32>,
     /// The log files that are no longer needed, but cannot be reused until readers drop their pins.
     retired: RetiredSlots,
     preallocation: Option<Preallocation>,
     slot_bytes: u64,
-    /// The number of free slots that preallocation aims for.
+    /// The number of free log files that preallocation aims for.
     ready_target: usize,
     to_free: usize,
     to_keep: usize,
@@ -242,13 +244,13 @@ impl SlotTable {
         self.slots[slot as usize].sealed
     }
 
-    /// Returns the salt of the slot's current segment, which distinguishes successive uses of the
-    /// slot.
+    /// Returns the salt of the current segment in log file `slot`. A salt is a random value that
+    /// distinguishes successive uses of the file.
     pub(crate) fn salt(&self, slot: u32) -> u64 {
         self.slots[slot as usize].salt
     }
 
-    /// Returns whether the slot is still needed but no longer written to.
+    /// Returns whether log file `slot` is still needed but no longer written to.
     pub(crate) fn is_immutable(&self, slot: u32) -> bool {
         let slot = &self.slots[slot as usize];
         match slot.usage {
@@ -350,8 +352,8 @@ impl SlotTable {
         self.retry_at_us.is_some() && self.ready_count() < self.ready_target
     }
 
-    /// Returns whether the last preallocation ran out of space, and fewer than twice the target
-    /// number of slots are free.
+    /// Returns whether the last preallocation ran out of space, and the number of free log files is
+    /// below twice the number that preallocation aims for.
     pub(crate) fn is_nearly_starved(&self) -> bool {
         self.retry_at_us.is_some() && self.ready_count() < 2 * self.ready_target
     }
@@ -367,7 +369,7 @@ impl SlotTable {
         self.retry_at_us.filter(|_| self.preallocation.is_none() && self.is_short())
     }
 
-    /// Starts preallocating a slot if too few are free.
+    /// Starts preallocating a log file if too few are free.
     pub(crate) fn replenish(&mut self, now_us: u64, disk: &mut dyn Disk) {
         let is_early = self.retry_at_us.is_some_and(|at| now_us < at);
         if self.preallocation.is_some() || is_early || self.ready_count() >= self.ready_target {
@@ -533,7 +535,8 @@ mod tests {
     use super::*;
     use crate::segment::pins::Pin;
 
-    /// A reference model of slot use: the needed slots, active reads, and pins.
+    /// A reference model of log file use: the needed files, the reads in flight, and the pins with
+    /// which readers keep files from being reused.
     #[derive(Default)]
     struct Model {
         needs: Needs,

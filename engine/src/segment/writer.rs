@@ -177,7 +177,8 @@ impl SegmentWriter {
         self.open.take().map(|open| open.segment)
     }
 
-    /// Returns the extent that the next frame would have with a body of `body_bytes`.
+    /// Returns the sequence number, disk position and size that the next frame would have with a
+    /// body of `body_bytes`.
     ///
     /// Requires: a segment is open.
     pub(crate) fn next_extent(&self, body_bytes: usize) -> FrameExtent {

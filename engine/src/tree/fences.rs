@@ -10,7 +10,7 @@ pub(super) struct Fences<'a> {
 }
 
 impl<'a> Fences<'a> {
-    /// The fences of the root, which is unbounded.
+    /// The key bounds (fences) of the root, which is unbounded.
     pub(super) const NONE: Fences<'static> = Fences { low: None, high: None };
 
     /// Returns the key bounds of child `at`. `self` holds the parent's bounds, and `separators` are
@@ -20,7 +20,7 @@ impl<'a> Fences<'a> {
         Fences { low: low.or(self.low), high: separators.get(at).or(self.high) }
     }
 
-    /// Returns the fences of the two halves of a node that is split at `separator`.
+    /// Returns the key bounds (fences) of the two halves of a node that is split at `separator`.
     pub(super) fn split(self, separator: &'a Key) -> (Fences<'a>, Fences<'a>) {
         (
             Fences { low: self.low, high: Some(separator) },

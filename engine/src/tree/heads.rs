@@ -73,8 +73,9 @@ impl Heads {
         let target = head(key, self.skip.into());
         let below = self.count_below(target);
         let equal = self.lines.as_flattened()[below..].iter().take_while(|head| **head == target);
-        // Clamp the range to the item count. Unused positions hold `VACANT`, which would also match
-        // a key whose head is four 0xFF bytes.
+        // Compute the end of the items whose 4-byte key excerpt (head) equals the search key's.
+        // Clamp it to the item count: unused positions hold `VACANT`, which would also match a head
+        // of four 0xFF bytes.
         let end = sorted.len().min(below + equal.count());
         match sorted[below..end].binary_search_by(|item| item.key().as_slice().cmp(key)) {
             Ok(at) => Ok(below + at),
@@ -102,8 +103,9 @@ impl Heads {
         words[FANOUT - 1] = VACANT;
     }
 
-    /// Counts the heads less than `target`. The search is branchless to avoid mispredictions, and
-    /// first reads one head per cache line so that all lines load in parallel.
+    /// Counts the node's heads (4-byte key excerpts) that are less than `target`. The search is
+    /// branchless to avoid mispredictions, and first reads one head per cache line so that all
+    /// lines load in parallel.
     #[inline]
     fn count_below(&self, target: Head) -> usize {
         let count = |count: usize, head: &Head| count.wrapping_add(usize::from(*head < target));

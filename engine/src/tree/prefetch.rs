@@ -6,8 +6,8 @@
 use super::node::{Kind, Node, Path};
 use super::touch;
 
-/// The number of keys that are searched together, level by level. With half as many, memory
-/// bandwidth goes unused. Twice as many are barely faster.
+/// The number of keys that are searched together, level by level. With 8 keys, memory bandwidth
+/// goes unused. 32 keys are barely faster than 16.
 const GROUP: usize = 16;
 
 /// The probable position of a key. A lookup verifies the hint, so a stale or wrong hint is
@@ -16,7 +16,7 @@ const GROUP: usize = 16;
 pub struct Hint(pub(super) Option<Path>);
 
 impl Hint {
-    /// No hint: the lookup searches for the key.
+    /// No hint about the key's position in the tree: the lookup searches for the key.
     pub const NONE: Hint = Hint(None);
 }
 

@@ -217,7 +217,8 @@ fn hints_are_accurate_and_stale_hints_are_harmless() {
     let hints = tree.prefetch(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
     let leads = |(key, hint): &(&Vec<u8>, &Hint)| tree.root.follow(&hint.0.unwrap(), key).is_some();
     assert!(keys.iter().zip(&hints).filter(leads).count() > keys.len() * 9 / 10);
-    // Insert and remove keys until the tree is a single leaf, so that the hints become stale.
+    // Keep every key, then every third, then every thousandth. The tree ends up as a single leaf,
+    // and the key positions that `prefetch` returned become stale.
     for kept in [1, 3, 1_000] {
         for number in 0..20_000 {
             if number % kept == 0 {

@@ -14,12 +14,13 @@ use crate::codec::{Reader, Writer};
 use crate::damage::Check;
 use crate::format::{RECORD_ALIGN_BYTES, VALUE_HEADER_BYTES};
 
-/// Bytes that a key-value pair occupies in a value segment, including its header and padding.
+/// Bytes that a key-value pair occupies when it is stored outside log entries (in a value segment),
+/// including its header and padding.
 pub fn value_footprint(key_bytes: usize, value_bytes: usize) -> usize {
     (VALUE_HEADER_BYTES + key_bytes + value_bytes).next_multiple_of(RECORD_ALIGN_BYTES)
 }
 
-/// A batch of key-value pairs to be written to a value segment.
+/// A batch of key-value pairs to be stored outside log entries, in a value segment.
 #[derive(Debug, Default)]
 pub struct ValueBatch {
     payload: BytesMut,

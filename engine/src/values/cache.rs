@@ -43,9 +43,9 @@ impl Hasher for LocationHasher {
 
     #[inline]
     fn write_u64(&mut self, word: u64) {
-        // The multiplier is 2^64 divided by the golden ratio. The upper half of the product is
-        // better mixed than the lower half. Hash tables use both the high and the low bits, so XOR
-        // the upper half into the lower half.
+        // Multiply by 2^64 divided by the golden ratio. The upper half of the product is better
+        // mixed than the lower half. Hash tables use both the high and the low bits, so the next
+        // line XORs the upper half into the lower half.
         let product = (self.0 ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         self.0 = product ^ product >> 32;
     }
@@ -119,7 +119,8 @@ impl ValueCache {
     /// Acquiring a lock waits for all earlier memory loads. All locks are therefore taken first, so
     /// that the lookups' CPU cache misses overlap.
     pub(crate) fn peek_all(&self, locations: &[Location], visit: impl FnOnce(&[&[u8]])) {
-        // A blocking `read` could deadlock with a writer that waits for a lock already held here.
+        // Lock each shard with `try_read`, and skip the shard if that fails. A blocking `read`
+        // could deadlock with a writer that waits for a lock already held here.
         let enter = |at: &Location| Some((self.shard(*at).try_read()?, *at));
         let mut shards = Vec::with_capacity(locations.len());
         shards.extend(locations.iter().filter_map(enter));

@@ -41,7 +41,7 @@ const READ_AHEAD_BYTES: usize = 1 << 20;
 const SCAN_BYTES: usize = 128 << 10;
 /// How many moved values the garbage collector relocates in the caller's state in one step.
 const MOVE_COUNT: usize = 256;
-/// Target size of a batch of copied values.
+/// Target size of one write of the live values that the garbage collector copies.
 const BATCH_BYTES: usize = 512 << 10;
 
 /// The garbage collector's view of the caller's state.
@@ -101,9 +101,10 @@ struct Batch {
 pub(crate) enum Request {
     /// Read from a log file that is being garbage-collected.
     Read { slot: u32, offset: u64, buf: AlignedBuf },
-    /// Append this batch to a value segment.
+    /// Write this batch of copied values to a value segment, which stores values outside log
+    /// entries.
     Append(ValueBatch),
-    /// Record that the caller's state now points to the batch with this ID.
+    /// Record that the caller's state now points to the copied values in the batch with this ID.
     Commit(u64),
     /// Charge this many scanned bytes to the rate limiter.
     Scanned(usize),
@@ -111,12 +112,12 @@ pub(crate) enum Request {
     End { victims: Vec<u32> },
 }
 
-/// The kind of the next step, for rate limiting.
+/// The kind of the next garbage collection step, for rate limiting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Next {
     /// Read or scan a log file that is being garbage-collected.
     Scan,
-    /// Append a batch of about this many bytes.
+    /// Write a batch of about this many bytes of copied values.
     Copy(usize),
     /// Update the locations of a durable batch, or end the garbage collection run. Neither is
     /// rate-limited.
@@ -130,7 +131,8 @@ struct Run {
     /// The log files that this garbage collection run has yet to start scanning.
     unread: VecDeque<u32>,
     walk: Option<Walk>,
-    /// The frame being scanned and the index of its next record.
+    /// The log write (frame) that is being scanned for live values, and the index of its next
+    /// record.
     frame: Option<(WalkedFrame, usize)>,
     is_reading: bool,
     /// Whether the scan is blocked on the read in flight.
@@ -221,13 +223,14 @@ impl Cleaner {
         }
     }
 
-    /// Records the ID that was assigned to the batch just appended.
+    /// Records the ID that the value writer assigned to the batch of copied values just appended.
     pub(crate) fn appended(&mut self, id: u64) {
         let batch = self.run.as_mut().and_then(|run| run.batch.as_mut());
         batch.expect("a batch was just appended").id = id;
     }
 
-    /// Records that batch `id` is durable at `place`.
+    /// Records that batch `id`, a write of values copied by the garbage collector, is durable at
+    /// `place`.
     pub(crate) fn placed(&mut self, id: u64, place: Location) {
         let batch = self.run.as_mut().and_then(|run| run.batch.as_mut());
         let batch = batch.expect("a run lasts until its batch is durable");
@@ -250,7 +253,8 @@ impl Cleaner {
         }
     }
 
-    /// Runs one bounded step and returns the action that the engine must perform, if any.
+    /// Runs one bounded step of garbage collection, and returns the action that the engine must
+    /// perform, if any.
     pub(crate) fn step(&mut self, index: &mut dyn ValueIndex) -> Option<Request> {
         let run = self.run.as_mut()?;
         if let Some(batch) = &mut run.batch {
@@ -276,8 +280,8 @@ impl Cleaner {
         (!batch.is_empty()).then_some(Request::Append(batch))
     }
 
-    /// Builds the next batch from the collected values that are still live. The batch is empty if
-    /// none remain.
+    /// Builds the next write batch from the values that the scan collected and that are still live.
+    /// The batch is empty if none remain.
     fn next_batch(&mut self, index: &dyn ValueIndex) -> ValueBatch {
         let run = self.run.as_mut().expect("a run is in progress");
         let (mut batch, mut values) = (ValueBatch::default(), VecDeque::new());

@@ -103,13 +103,14 @@ enum Decision {
     Drop,
 }
 
-/// The writer of all value segments.
+/// The writer of all value segments. These segments store values outside log entries: values moved
+/// by garbage collection, repaired values, and values from a peer's snapshot.
 pub(crate) struct ValueLog {
     frame_bytes_max: usize,
     random: Random,
     /// The queue and segment writer of each producer of values, indexed by `lane_of(owner)`.
     lanes: [Lane; 3],
-    /// ID of the newest batch.
+    /// ID of the newest batch of values that was queued for writing.
     newest_id: u64,
     /// Number of the newest value segment.
     number: u64,
@@ -153,7 +154,8 @@ impl ValueLog {
         }
     }
 
-    /// Queues a batch and returns its ID.
+    /// Queues an encoded batch of values from the producer `owner` for writing, and returns the
+    /// batch's ID.
     pub(crate) fn append(&mut self, owner: ValuesOwner, payload: Bytes) -> u64 {
         self.newest_id += 1;
         let id = self.newest_id;
@@ -166,7 +168,8 @@ impl ValueLog {
         self.newest_id
     }
 
-    /// Bytes written to value segments since the engine was opened.
+    /// Bytes written to value segments, which store values outside log entries, since the engine
+    /// was opened.
     pub(crate) fn frame_bytes(&self) -> u64 {
         self.frame_bytes
     }
@@ -193,7 +196,7 @@ impl ValueLog {
         &mut self.lanes[lane_of(owner)]
     }
 
-    /// Whether `owner` has queued batches.
+    /// Whether the producer `owner` has batches of values that are queued for writing.
     pub(crate) fn has_waiting(&self, owner: ValuesOwner) -> bool {
         !self.lanes[lane_of(owner)].queue.is_empty()
     }
@@ -243,7 +246,7 @@ impl ValueLog {
         });
     }
 
-    /// Dequeues as many batches as fit in one frame.
+    /// Dequeues as many of `owner`'s value batches as fit in one disk write (frame).
     fn stage(&mut self, owner: ValuesOwner) -> Vec<Staged> {
         debug_assert!(self.in_flight.is_empty(), "one value frame is in flight at a time");
         let Lane { queue, writer } = &mut self.lanes[lane_of(owner)];
@@ -267,7 +270,8 @@ impl ValueLog {
         let place = self.lane(owner).writer.next_extent(body_bytes(staged));
         self.place(&place, staged);
         let writer = &mut self.lane(owner).writer;
-        // Only one frame is in flight at a time, so all earlier frames are durable.
+        // The new frame records the writer's last frame as durable (`durable_seq`). That holds
+        // because only one frame is in flight at a time.
         let (kind, durable_seq) = (FrameKind::Values, writer.last_seq());
         let (hard_state, last) = (HardState::default(), Position::default());
         let (replaces, first_index) = (false, 0);
@@ -277,7 +281,8 @@ impl ValueLog {
         built
     }
 
-    /// Computes the location of each staged batch and marks the batch as pending in its segment.
+    /// Computes the disk location of each value batch in the write `frame`. Marks each batch as
+    /// pending in its segment, until the producer commits or drops the batch.
     fn place(&mut self, frame: &FrameExtent, staged: &[Staged]) {
         let mut segments = self.segments.iter_mut();
         let segment = segments.find(|segment| segment.slot == frame.slot);
@@ -303,7 +308,8 @@ impl ValueLog {
         self.sealed.extend(sealed.filter(|_| is_durable));
     }
 
-    /// Marks the frame in flight as durable and returns its batches.
+    /// Marks the disk write in flight as durable, and returns its batches of values with their
+    /// locations.
     pub(crate) fn complete(&mut self) -> Vec<PlacedValues> {
         std::mem::take(&mut self.in_flight)
     }

@@ -85,7 +85,8 @@ fn two_corrupt_checkpoints_require_complete_log() {
         world.disk.flip_bit(&path_of(at), 100 * 8);
     }
     let files = world.disk.files();
-    // Without a valid checkpoint, the open may succeed only if the log still starts at index 1.
+    // Expect no checkpoint from recovery, because both are corrupt. The open may then succeed only
+    // if the log still starts at index 1.
     world.checkpoint = None;
     match world.try_open() {
         Err(OpenError::Gap { .. }) => {}

@@ -13,7 +13,7 @@ use engine::{
 
 const LOCAL: CheckpointOrigin = CheckpointOrigin::Local;
 
-/// A value in the model state and its location.
+/// A value in the test's model key-value store, and its location on disk.
 #[derive(Clone, Debug)]
 struct Item {
     location: Location,
@@ -220,7 +220,9 @@ fn eager() -> World {
     world
 }
 
-/// Writes cold keys, interleaved with hot keys that are overwritten in every round.
+/// Runs `rounds` rounds of writes, each followed by a checkpoint. A round overwrites the same
+/// twelve hot keys, and writes one cold key that is never overwritten within the call. Then runs
+/// the garbage collector until it is idle.
 fn mix_of_cold_and_hot(store: &mut Store, world: &mut World, rounds: u64) {
     for round in 0..rounds {
         for hot in 0..12 {
@@ -466,7 +468,8 @@ fn zero_base_rate_copies_only_during_writes() {
 #[test]
 fn snapshot_does_not_block_cleaner() {
     let (mut world, mut store) = (eager(), Store::default());
-    // With this threshold, garbage collection starts only when the disk is full.
+    // Set the garbage collection threshold to 1% live data, so that collection starts only when the
+    // disk is full.
     world.options.clean_below_percent = 1;
     (world.options.slots_to_free, world.options.slots_to_keep) = (2, 2);
     world.open_and_check("with a reserve");
@@ -486,7 +489,8 @@ fn snapshot_does_not_block_cleaner() {
         })
         .collect();
     world.turn_until("no slot", |world| world.engine().snapshot_values_are_blocked());
-    // A garbage-collected log file becomes free only after two more checkpoints.
+    // Run the garbage collector and take a checkpoint, four times. A garbage-collected log file
+    // becomes free only after two more checkpoints.
     for _ in 0..4 {
         (0..2_000).for_each(|_| store.turn(&mut world));
         store.put(&mut world, &[500], 100);

@@ -68,7 +68,8 @@ fn torn_frame_is_truncated_for_any_subset_of_sectors() {
         let last = crash_with(&mut world, &image, &oracle, |at| FATES[(mask >> at & 1) as usize]);
         whole += u32::from(last.index == 4);
     }
-    // The frame's content is in its first two sectors, so a quarter of the subsets keep it intact.
+    // A quarter of the sector subsets must keep the new log write (frame) intact, because its
+    // content is in its first two sectors.
     assert_eq!(whole, 1 << (sectors - 2));
     for draw in 0..400u32 {
         let bits = draw.wrapping_mul(0x9E37_79B9);
@@ -116,7 +117,8 @@ fn segment_opens_only_after_previous_is_durable() {
         }
     });
     assert!(world.engine().in_flight() > 0);
-    // Lose the unsynced writes to the old segment, but keep any to the next one.
+    // Simulate a power loss that drops the unsynced writes to the old segment, but keeps any to the
+    // next one. `lost` counts the dropped sectors.
     let mut lost = 0;
     world.disk.crash_with(|unsynced| match unsynced {
         Unsynced::Sector { path, .. } if **path == *"seg/00000000.seg" => {

@@ -241,13 +241,16 @@ fn zeroed_tail_keeps_earlier_frames() {
             intact.open_after(|disk| zero_from(disk, &path, x)).unwrap_or_else(|error| {
                 panic!("zeros from {x}: {error}");
             });
-        // Zeroing only a frame's padding leaves the frame intact.
+        // Find the first frame whose content the zeros reach. Zeroing only a frame's padding leaves
+        // the frame intact.
         let cut = frames.iter().find(|frame| content_end(&file, frame) > x);
         let kept_upto = cut.map_or(end, |frame| frame.offset);
         let content = intact.content_of(&recovered);
         assert_eq!(content, intact.content_upto(kept_upto), "zeros from {x}");
         let torn = recovered.report.torn.map(|torn| (torn.slot, torn.offset, torn.seq));
-        // A segment header without its first frame is also a torn write.
+        // Recovery must report a torn write if part of the first damaged frame remains. For the
+        // segment's first frame, an intact segment header is enough, because the two are written
+        // together.
         let expected = cut
             .filter(|frame| if frame.offset == BLOCK { header_end <= x } else { frame.offset < x });
         let expected = expected.map(|frame| (intact.last().slot, frame.offset, frame.seq));
@@ -408,7 +411,7 @@ fn bit_flip_in_uncovered_last_frame_truncates_only_that_frame() {
     let (refused, cut) = flip_segment(&mut intact, 2, last.offset..last.offset + BLOCK);
     assert_eq!(refused, 0);
     assert!(u64::from(cut) >= (used - 16) * 8, "{cut} of {used} bytes");
-    // The bytes after the last frame are ignored.
+    // Flip bits after the last frame. Recovery must ignore those bytes.
     let unwritten = last.offset + BLOCK;
     assert_eq!(flip_segment(&mut intact, 2, unwritten..unwritten + 64), (0, 0));
 }
@@ -445,7 +448,8 @@ fn bit_flip_in_checkpoint_is_reported_and_keeps_log() {
                 more => panic!("bit {bit} of {path}: {more:?}"),
             }
         }
-        // An open reads the header and footer of both checkpoints, but only the newest one's body.
+        // At least every bit flip in the 4 KiB header and footer must be reported. An open reads
+        // those blocks of both checkpoints, but the body of only the newest one.
         assert!(reported >= 2 * 4096 * 8, "{reported} of {bytes} bytes of {path}");
     }
 }

@@ -279,7 +279,8 @@ fn corruption_in_any_frame_region_marks_only_its_entries_faulty() {
             assert_eq!((range.hole.end, range.hole.last_seq), (frame.offset + frame.bytes, seq));
             assert_eq!(damage.indices, Some((range.first, range.last)));
             assert!(damage.proof.is_some());
-            // Only a payload is corrupt, so the record table still provides every term.
+            // If the flipped byte is in the last payload, the frame's record table is intact, so
+            // every term must still be known.
             if byte == frame.used - 1 && !frame.entries.is_empty() && frame.used > 200 {
                 assert!(range.terms.iter().all(|run| run.0 != TERM_UNKNOWN), "{what}");
             }
@@ -462,8 +463,8 @@ fn corruption_without_later_description_fails_open() {
     world.checkpoint(at, engine::CheckpointOrigin::Local, 10).unwrap();
     let image = world.disk.snapshot();
     let mut log = TestLog::new(world);
-    // Use the disk image from before the reopen, which has no NOTE frame to prove that the entries
-    // were durable.
+    // Use the disk image from before the reopen. That image has no NOTE frame, the empty write that
+    // would prove that the entries were durable.
     log.intact = image;
     log.restore();
     let [seq] = data_seqs(&log)[..] else { panic!("one frame") };
@@ -553,8 +554,8 @@ fn watermark_of_other_segment_does_not_turn_torn_tail_into_hole() {
             (recovered.last.index, recovered.report.torn.map(|torn| torn.seq)),
             (1, Some(2))
         );
-        // Go back to the disk image from just after the crash, before the previous open wrote a
-        // NOTE frame.
+        // Go back to the disk image from just after the crash. The previous open has since written
+        // a NOTE frame, an empty write that records earlier writes as durable.
         world.disk.restore(&image);
         world.options.note_after_us = 1 << 50;
         world.try_open().unwrap();
@@ -709,7 +710,8 @@ fn read_stops_before_first_faulty_entry() {
         let (mut log, mut faulty) = damaged();
         log.world.options.tail_bytes_max = tail_bytes_max;
         log.world.try_open().unwrap();
-        // Interleave intact, repaired and faulty entries.
+        // Select two of every three corrupt entries for repair, so that intact, repaired and
+        // corrupt entries are interleaved.
         let repaired: Vec<u64> = faulty.extract_if(.., |index| *index % 3 > 0).collect();
         repair(&mut log, &repaired);
         log.world.settle();
@@ -1051,7 +1053,8 @@ fn corruption_before_torn_tail_does_not_change_log_end() {
         let intact = world.try_open().unwrap();
         let content = world.read_content(&intact);
         world.disk.kill();
-        // Frames after the torn one are not part of the log.
+        // Select only frames whose entries are in the recovered log. Frames after the torn one are
+        // not part of the log.
         let is_in_log = |frame: &&DiskFrame| {
             frame.entries.last().is_some_and(|at| at.index <= intact.last.index)
         };

@@ -5,7 +5,8 @@ use engine::fuzzing::{Counters, crash_images};
 
 const IMAGES_PER_SCENARIO_MAX: u64 = 500;
 
-/// The number of crash images that each test checks. `HOLDFAST_CRASH_IMAGES` overrides the default.
+/// The number of crash images (disk states after a power loss) that each test checks.
+/// `HOLDFAST_CRASH_IMAGES` overrides the default.
 fn images() -> u64 {
     let asked = std::env::var("HOLDFAST_CRASH_IMAGES").ok();
     asked.and_then(|count| count.parse().ok()).unwrap_or(12_000)

@@ -88,8 +88,8 @@ fn pass_over_intact_directory_reads_everything_and_finds_nothing() {
     let ScrubStatus { passes, bytes, damaged, at } = status(&mut world);
     assert_eq!((passes, damaged, at), (1, 0, None));
     assert_eq!(world.disk.counters().bytes_read - read_before, bytes);
-    // The scrubber reads each sealed log file up to the end of its segment, or completely if that
-    // end is unknown.
+    // Count the log files that are in use but no longer written. The scrubber reads each up to the
+    // end of its segment, or completely if that end is unknown.
     let sealed = (slots.slots_live + slots.slots_held - 1) as u64;
     assert!(bytes > (sealed - 2) * SLOT_BYTES && bytes < (sealed + 1) * SLOT_BYTES, "{bytes}");
     let writes = world.disk.counters().writes;
@@ -246,7 +246,8 @@ fn slot_reused_during_pass_is_not_reported() {
     }
 }
 
-/// Writes twelve values, which fill more than one value segment.
+/// Writes twelve 200 kB values outside the Raft log, as for an incoming snapshot. They fill more
+/// than one log file.
 fn place_large_values(world: &mut World) -> Vec<Location> {
     let value = vec![7; 200_000];
     let batches = (0..12).map(|_| {
@@ -284,8 +285,8 @@ fn log_slot_reused_for_values_is_scrubbed_as_value_segment() {
 fn only_the_unreadable_block_is_reported() {
     let mut world = aged(99, u64::MAX);
     let image = world.disk.snapshot();
-    // Make two reads fail: the scrubber's read of a whole chunk, and one of its block-by-block
-    // retries.
+    // Collect the offsets that the scrubber reports. Each iteration below makes two reads fail: the
+    // scrubber's first 256 KiB read, and one of its block-by-block retries.
     let mut places = std::collections::BTreeSet::new();
     for block in 1..40 {
         let found = reopened(&mut world, &image, |world| {

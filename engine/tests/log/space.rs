@@ -317,7 +317,8 @@ fn power_loss_during_checkpoints_on_full_disk_keeps_spare_space() {
             assert!(operations > 25, "{operations} operations are too few for two checkpoints");
             return;
         }
-        // Try each crash point with eight seeds.
+        // Move the power loss to the next disk operation after every eighth iteration, so that each
+        // operation is tried with eight seeds.
         operations += u64::from(cut % 8 == 7);
         world.open_and_check("after a power cut");
         world.turn_until("spare", |world| world.engine().status().spare_bytes > 0);

@@ -206,7 +206,8 @@ fn missing_slot_referenced_by_checkpoint_fails_open_without_deleting() {
     world.append_entries(1, 3, 5_000);
     world.settle();
     world.turn_until("slots", |world| world.engine().status().slots_ready > 0);
-    // Deleting the highest-numbered slot, which holds no entry, leaves no gap in the numbering.
+    // Pick the highest-numbered log file (slot), which holds no entry. Deleting that file leaves no
+    // gap in the numbering.
     let last = u32::try_from(world.engine().status().slots).unwrap() - 1;
     world.slots = vec![0, last];
     world.checkpoint_here();
@@ -314,7 +315,8 @@ fn large_batch() -> ValueBatch {
     batch
 }
 
-/// Appends values until a new value segment is opened.
+/// Writes filler values outside the Raft log, enough to fill the current log file of values and
+/// open a new one.
 fn fill_segment_of_values(world: &mut World) {
     for _ in 0..6 {
         world.place_values(large_batch());
@@ -368,9 +370,9 @@ fn snapshot_values_are_retained_for_two_more_checkpoints() {
     fill_segment_of_values(&mut world);
     churn(&mut world);
     assert_eq!(world.read_values(vec![wanted.clone()]).remove(0).unwrap(), pair().slice(16..));
-    // The installed checkpoint references none of the snapshot values written above. However, its
-    // state was captured before those values were committed, so freeing them takes two more
-    // checkpoints.
+    // Make the next checkpoint, an installed snapshot, reference none of the snapshot values
+    // written above. Its state is captured before those values are committed, so freeing them still
+    // takes two more checkpoints.
     world.slots.clear();
     let last = world.engine().status().last;
     world.install(Position { index: last.index + 100, ..last }, 500);
@@ -537,7 +539,8 @@ fn aborted_install_restored_by_power_loss_keeps_its_values() {
         let mut world = World::opened(72);
         let wanted = place_values(&mut world, &pair());
         world.settle();
-        // Seal the slot, so that it can be reused.
+        // Fill the log file that holds the value, so that the file receives no more writes and can
+        // be reused.
         fill_segment_of_values(&mut world);
         world.slots = vec![wanted.location.slot()];
         let at = Position { index: 100, term: 2 };

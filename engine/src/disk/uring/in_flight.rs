@@ -98,7 +98,7 @@ enum AllocateStep {
 
 /// What to do after one io_uring request of a multi-step operation completes.
 pub(super) enum Next {
-    /// Submit the entry for the operation's current step.
+    /// Submit the next io_uring request of the operation.
     Submit,
     /// A file was opened and needs a `FileId`.
     Opened { fd: OwnedFd, direct: bool },
@@ -140,8 +140,8 @@ impl InFlightOp {
         Ok(InFlightOp { permit: None, tag, work, retries: 0 })
     }
 
-    /// Builds the submission entry for the current step. The entry points into `self`, which must
-    /// not be modified or dropped until the entry completes.
+    /// Builds the io_uring submission entry for the operation's current step. The entry points into
+    /// `self`, which must not be modified or dropped until the entry completes.
     pub(super) fn entry(&mut self, dir: &DataDir) -> Entry {
         let root = Fd(dir.root.as_raw_fd());
         match &mut self.work {
@@ -195,7 +195,7 @@ impl InFlightOp {
         }
     }
 
-    /// Returns whether the current step opens a descriptor.
+    /// Returns whether the operation's current io_uring request opens a file descriptor.
     pub(super) fn is_opening(&self) -> bool {
         match &self.work {
             Work::Open { step, .. } => !matches!(step, OpenStep::DropCache(_)),
@@ -211,8 +211,8 @@ impl InFlightOp {
         }
     }
 
-    /// Handles the `result` of the current step. `opened` is the descriptor, if the step opened
-    /// one.
+    /// Handles the `result` of the operation's current io_uring request, and decides what follows.
+    /// `opened` is the file descriptor, if the request opened one.
     pub(super) fn advance(
         &mut self,
         result: Result<u32, Errno>,
@@ -260,8 +260,8 @@ impl InFlightOp {
         }
     }
 
-    /// Returns whether to resubmit the step after EINTR or EAGAIN, which mean that it had no
-    /// effect.
+    /// Returns whether to resubmit the current io_uring request after EINTR or EAGAIN, which mean
+    /// that the request had no effect.
     fn should_retry(&self, result: Result<u32, Errno>) -> bool {
         matches!(result, Err(Errno::INTR | Errno::AGAIN))
             && self.work.is_repeatable()
@@ -455,8 +455,8 @@ mod tests {
     use super::*;
     use crate::disk::data_dir::PageCache;
 
-    /// Advances a write by one step. Returns `None` if another step follows, or else whether the
-    /// write succeeded.
+    /// Passes the `result` of one io_uring request to a write operation. Returns `None` if another
+    /// request follows, or else whether the write succeeded.
     fn written(
         is_written: &mut bool,
         needs_sync: bool,

@@ -199,7 +199,8 @@ fn ring_keeps_directory_locked_after_descriptors_close() {
     let dir = tempfile::tempdir().unwrap();
     let lock = DirLock::acquire(dir.path()).unwrap();
     let Some(mut disk) = disk(dir.path()) else { return };
-    // The second thread creates a new ring, which must register the lock file again.
+    // Each iteration runs on a new thread. In the second iteration, the disk creates a new ring,
+    // which must register the lock file again.
     for _ in 0..2 {
         let work = thread::spawn(move || {
             run(&mut disk, Op::SyncDir { path: String::new() }).unwrap();

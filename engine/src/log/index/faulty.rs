@@ -109,7 +109,7 @@ impl LogIndex {
         FrameRef { first: index, last, ..frame }
     }
 
-    /// Returns whether an entry is live and has no readable copy.
+    /// Returns whether entry `index` is still in the log but corrupt, with no readable copy.
     pub(crate) fn is_faulty(&self, index: u64) -> bool {
         let frame = self.frames_from(index).next();
         let is_damaged = |frame: &FrameRef| {
@@ -118,7 +118,7 @@ impl LogIndex {
         frame.is_some_and(is_damaged) && self.holes.extent_of(index).is_none()
     }
 
-    /// Returns all ranges of live entries that have no readable copy.
+    /// Returns all ranges of entries that are still in the log but corrupt, with no readable copy.
     pub(crate) fn faulty(&self) -> Vec<FaultyRange> {
         let mut ranges = Vec::new();
         for frame in self.damaged_frames() {

@@ -33,8 +33,9 @@ impl Recovery<'_> {
         let (slot, offset) = (segment.slot, failure.offset);
         let start = usize::try_from(offset).expect("a slot is at most 1 GiB");
         let first = self.bytes.get(start..).unwrap_or_default();
-        // A frame header left from an earlier use of the log file is invalid regardless of its
-        // body, so its body need not be reread.
+        // Decode the frame's header to decide how much to reread. The body is reread only if the
+        // header belongs to this segment. A header left from an earlier use of the log file makes
+        // the frame invalid regardless of its body.
         let header = FrameHeader::decode(self.tag, first).ok();
         let own = header.filter(|(header, _)| header.salt == segment.salt);
         let bytes = own.map_or(BLOCK_BYTES, |(header, _)| header.frame_bytes());

@@ -42,8 +42,9 @@ impl Recovery<'_> {
     /// entry is left out if the recovered log has a different payload location for its index. That
     /// happens if the entry was truncated, replaced, dropped or corrupt.
     pub(super) fn live_marked(self, log: &RecoveredLog) -> Vec<Entry> {
-        // Compare terms too: an empty payload has the same location as the next payload, which may
-        // belong to the entry that replaced it.
+        // An entry is still in the log if its payload location and its term both match. The
+        // location is not enough: an empty payload has the same location as the next payload, which
+        // may belong to the entry that replaced it.
         let is_live = |location, Entry { index, term, .. }: &Entry| {
             log.locations.find(*index) == Some(location) && log.index.term_at(*index) == Some(*term)
         };

@@ -254,7 +254,8 @@ fn bit_flip_is_harmless_or_rejected_or_reported_as_torn_tail() {
         let end = (used.next_multiple_of(BLOCK_BYTES) + BLOCK_BYTES).min(SLOT_BYTES);
         let mut flipped = model.slots.clone();
         for bit in 0..end * 8 {
-            // For zero bytes, which are mostly padding, flip only one bit per byte.
+            // Locate the bit to flip. The check below tests only one bit of each zero byte, because
+            // those bytes are mostly padding.
             let (byte, mask) = (bit / 8, 1u8 << (bit % 8));
             if model.slots.0[slot][byte] == 0 && byte % 8 != bit % 8 {
                 continue;
@@ -282,9 +283,9 @@ fn bit_flip_is_harmless_or_rejected_or_reported_as_torn_tail() {
             flipped.0[slot][byte] ^= mask;
         }
     }
-    // Most of the bit flips that recovery reports as a torn tail are in the newest frame, which has
-    // 128 + 32 + 700 bytes. Its headers are mostly zero bytes, and each zero byte is flipped only
-    // once.
+    // `cut` counts the bit flips that recovery reports as a torn tail. Most of them are in the
+    // newest frame, which has 128 + 32 + 700 bytes. Its headers are mostly zero bytes, and each
+    // zero byte is flipped only once.
     assert!(cut > 5_000 && refused > 9_000 && harmless > 10_000, "{cut} {refused} {harmless}");
 }
 
@@ -479,8 +480,8 @@ fn stale_frame_of_torn_roll_is_not_resurrected() {
     let before = model.slots.clone();
     let roll = |model: &mut Model, entries: u64| {
         model.reopen();
-        // Write identical payloads in both attempts to open the new segment, as when a leader
-        // resends its entries.
+        // Fix the two counters from which the test derives terms and payloads. Both attempts to
+        // open the new segment then write identical entries, as when a leader resends them.
         (model.opens, model.writes) = (9, 9);
         let mut frames = Vec::new();
         for index in 3..3 + entries {

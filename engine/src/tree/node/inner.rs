@@ -126,8 +126,9 @@ impl<V: Clone> Inner<V> {
         if self.children.len() <= FANOUT {
             return None;
         }
-        // For ascending inserts, split near the end, so that the left node stays full. The right
-        // node gets two children, because an only child would have no sibling to merge with.
+        // Detect ascending inserts: the last child of the rightmost node has split. The node then
+        // splits near its end, so that the left node stays full. The right node gets two children,
+        // because an only child would have no sibling to merge with.
         let appended = fences.is_rightmost() && at == FANOUT - 1;
         Some(self.split(if appended { FANOUT - 1 } else { FANOUT / 2 }, fences))
     }

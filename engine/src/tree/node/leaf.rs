@@ -115,8 +115,9 @@ impl<V> Leaf<V> {
         item.value
     }
 
-    /// Merges the right sibling into this leaf. If the result would be too wide, rebalances the two
-    /// instead, and returns the new separator and the sibling.
+    /// Merges the right sibling into this leaf. If the result would have more than
+    /// `WIDTH_JOINED_MAX` items, rebalances the two instead, and returns the new separator and the
+    /// sibling.
     pub(in crate::tree) fn join(
         &mut self,
         mut right: Leaf<V>,

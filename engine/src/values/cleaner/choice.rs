@@ -65,8 +65,8 @@ pub(crate) fn choose(
     let victims: Vec<Candidate> =
         candidates.iter().copied().take_while(fits).take(VICTIMS_MAX).collect();
     let live: u64 = victims.iter().map(|victim| victim.live_bytes).sum();
-    // Large values can leave a quarter of the destination file unused, so a run must free more than
-    // a quarter of a file.
+    // Compute the bytes that the run would free. They must exceed a quarter of a log file, because
+    // large values can leave a quarter of the destination file unused.
     let gained = victims.len() as u64 * slot_bytes - live;
     if gained * 4 <= slot_bytes {
         return Vec::new();

@@ -11,7 +11,8 @@
 
 use super::SCAN_BYTES;
 
-/// Maximum accumulated copy credit, which bounds the burst after a pause.
+/// The maximum number of bytes that the garbage collector can save up for copying. This bounds the
+/// burst after a pause.
 const CREDIT_BYTES_MAX: u64 = 4 << 20;
 /// The upper limit on how many bytes the garbage collector may copy for each byte written to the
 /// log.
@@ -21,7 +22,7 @@ const RATIO_MAX: u64 = 8;
 /// written to the log, plus `SCANNED_PER_COPIED` bytes for each byte that it is allowed to copy.
 const SCANNED_PER_WRITTEN: u64 = 2;
 const SCANNED_PER_COPIED: u64 = 4;
-/// Maximum accumulated scan credit.
+/// The maximum number of bytes that the garbage collector can save up for scanning log files.
 const SCAN_CREDIT_BYTES_MAX: u64 = 1 << 20;
 /// After this long without a log write, the garbage collector's scanning is not rate-limited.
 const IDLE_US: u64 = 10_000;
@@ -43,7 +44,8 @@ pub(crate) struct RateLimiter {
     bytes_per_second: u64,
     credit_bytes: u64,
     scan_credit_bytes: u64,
-    /// When the log will count as idle; `None` if it already does.
+    /// When the log will count as idle, which lifts the limit on the garbage collector's scanning;
+    /// `None` if it already does.
     idle_from_us: Option<u64>,
     seen_us: u64,
     seen_bytes: u64,

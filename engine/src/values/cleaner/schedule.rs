@@ -109,7 +109,8 @@ impl Cleaning {
         self.cleaner.complete_read(result);
     }
 
-    /// Records that batch `id` is durable at `location`.
+    /// Records that batch `id`, a write of values copied by the garbage collector, is durable at
+    /// `location`.
     pub(crate) fn placed(&mut self, id: u64, location: Location) {
         self.cleaner.placed(id, location);
     }

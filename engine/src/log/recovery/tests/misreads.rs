@@ -163,7 +163,8 @@ fn repeatedly_inconsistent_reads_fail_recovery() {
             Err(other) => panic!("{other}"),
         }
     }
-    // Now make every read of the block just past the end of the log return different data.
+    // Now target the block just past the end of the log: its first one to four reads each return
+    // different wrong data.
     let end = usize::try_from(intact.chain.back().unwrap().end).unwrap();
     for wrong in 1..=4 {
         let Err(OpenError::Unsteady { slot, offset, .. }) = open((newest, end), wrong) else {
