@@ -3,7 +3,8 @@
 //! Without a limit, an overloaded node would queue requests until all of them time out. This module
 //! measures the node's throughput while it is busy, and sets the limit so that an admitted request
 //! waits at most half a second. Requests over the limit are rejected immediately with a retryable
-//! error. Requests that release resources or keep a session alive are exempt.
+//! error. Only linearizable reads and requests that store data are limited. Others, such as
+//! deletes, keep-alives, watches and cluster administration, are exempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,9 +57,11 @@ impl Throughput {
         };
         let us = now.at.0.saturating_sub(last.at.0).max(1);
         let measured = now.answered.saturating_sub(last.answered) * 1_000_000 / us;
-        // Decay the estimate slowly, so that a brief disk stall does not collapse it.
+        // Lower the throughput estimate by at most 1/16 per sample, so that a brief disk stall does
+        // not collapse it.
         self.per_second = measured.max(self.per_second - self.per_second / 16);
-        // Set no limit early in a burst: its first requests may not have completed yet.
+        // Set no queue limit until the node has been busy for the target queueing delay: the first
+        // requests of a burst may not have completed yet.
         if now.at.0 < self.busy_since.0 + QUEUE_DELAY_US_MAX {
             return u64::MAX;
         }

@@ -50,7 +50,8 @@ pub enum Caller {
     },
 }
 
-/// How a user authenticated. A proof is valid only while it would succeed in a new login.
+/// How a user authenticated: by certificate, password or token. The login stays valid only while
+/// the same credential would succeed in a new login.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Proof {
     /// A client certificate, verified when the client connected.
@@ -85,8 +86,8 @@ impl Caller {
         })
     }
 
-    /// Returns the caller's user ID, or 0 if the caller is anonymous or the proof is no longer
-    /// valid.
+    /// Returns the caller's user ID. Returns 0 if the caller is anonymous, if the user does not
+    /// exist, or if the password or token of the login is no longer valid.
     pub fn user_id(&mut self, state: &State) -> u64 {
         let access_control = state.access_control();
         let (name, proof) = match self {
@@ -253,8 +254,8 @@ impl Authenticator {
                 HASHING_QUEUE_TIMEOUT,
             ));
         };
-        // While this login waited, concurrent logins may have verified the same password or
-        // triggered the backoff.
+        // Check the password cache and the backoff again. While this login waited for a hashing
+        // thread, concurrent logins may have verified the same password or triggered the backoff.
         if is_cached() {
             return Ok(());
         }
@@ -301,8 +302,8 @@ impl Authenticator {
         let mut failures = self.failures.lock();
         let count = failures.get(user).map_or(0, |failures| failures.count) + 1;
         if failures.len() >= CACHED_ENTRIES_MAX && !failures.contains_key(user) {
-            // Evict the oldest entry. With eviction by name, an attacker could choose user names
-            // that reset a victim's count.
+            // The table of failed logins is full, so evict its oldest entry. With eviction by name,
+            // an attacker could choose user names that reset a victim's count.
             let oldest = failures.iter().min_by_key(|(_, failures)| failures.last);
             let oldest = oldest.map(|(user, _)| user.clone());
             oldest.and_then(|user| failures.remove(&user));
@@ -466,7 +467,8 @@ mod tests {
         let (state, authenticator) = (with_user(), Authenticator::default());
         let unknown_user = || Login::Password { user: "v".to_owned(), password: "old".to_owned() };
         for _ in 0..2 * FAILURES_BEFORE_BACKOFF {
-            // The error must not reveal whether the user exists.
+            // An existing and an unknown user must get the same error, so that the error does not
+            // reveal whether a user exists.
             for login in [password("old"), unknown_user()] {
                 assert_eq!(
                     authenticator.authenticate(login, &state, true).await.unwrap_err().message,

@@ -123,8 +123,9 @@ impl Authorizer {
     #[cold]
     pub(crate) fn explain(&self, denial: Denial) -> Error {
         match (denial, self.check_user()) {
-            // The command was built before authentication was enabled, or before the cluster
-            // supported credentials, so it lacks a user or a credential. A retry will carry both.
+            // The client's login is valid, yet its command was denied. The command was built before
+            // authentication was enabled, or before the cluster supported credentials, so it lacks
+            // a user or a credential. A retry will carry both.
             (Denial::Everything | Denial::Credential, Ok(())) => permissions_changed(),
             (Denial::Credential, Err(error)) => {
                 audit::rejected(self.caller.name(), format_args!("no permission to {denial}"));
@@ -163,11 +164,12 @@ impl Authorizer {
     }
 
     /// Checks that the client may propose `command`. A follower checks only authentication, because
-    /// its permissions may be stale; the state machine checks the rest.
+    /// its permissions may be stale; the state machine checks the rest. While the node replays its
+    /// log at startup, a logged-in client gets a retryable error.
     pub fn check_command(&self, command: &CommandRef<'_>) -> Result<(), Error> {
         self.check_user()?;
-        // During log replay, the client's user may not be loaded yet. Anonymous clients are not
-        // affected.
+        // While the node replays its log, a logged-in client's user may not be loaded yet, so
+        // return a retryable error. Anonymous clients are not affected.
         if self.is_replaying && self.caller != Caller::Nobody {
             return Err(users_not_loaded());
         }

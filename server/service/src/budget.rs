@@ -141,8 +141,9 @@ impl BudgetShare {
         self.held = bytes;
     }
 
-    /// Sets how many of the connection's requests are `waiting` for the replica (reads and writes
-    /// separately), and how many are `deferred` until the client reads earlier replies.
+    /// Reports this connection's request counts to the node's budget. `waiting` counts the reads
+    /// and the writes that wait for the replica. `deferred` counts the requests whose replies wait
+    /// until the client reads earlier replies.
     pub(crate) fn count(&mut self, waiting: [usize; 2], deferred: usize) {
         for (work, waiting) in waiting.into_iter().enumerate() {
             count(&self.budget.waiting[work], &mut self.waiting[work], waiting as u64);

@@ -83,7 +83,7 @@ impl Clients {
     }
 
     /// Handles a notice from the replica: stores a new Raft term, and passes any other notice to
-    /// the watches.
+    /// the node's matcher of waiting watches.
     pub fn notify(&self, notice: Notice) {
         if let Notice::Term(term) = notice {
             self.term.store(term, Ordering::Relaxed);
@@ -166,8 +166,8 @@ impl ClientRegistration {
             self.queue.ready().await;
             let mut messages = Messages::default();
             self.queue.take_messages(&mut messages);
-            // For a slow request, the replica sends a latency breakdown before the answer. Skip the
-            // breakdown.
+            // Return the newest queued answer, unless it is only a latency breakdown. The replica
+            // sends such a breakdown before the answer to a slow request.
             if let Some((_, answer)) = messages.answers.pop()
                 && !matches!(answer, Answer::Took(_))
             {

@@ -86,7 +86,9 @@ impl ConnectionSlots {
         ConnectionSlots { max, counters, table: Mutex::default() }
     }
 
-    /// Assigns a slot to a client and runs `serve` in a new task.
+    /// Admits a new connection and runs `serve` for it in a new task. At the connection limit, the
+    /// new connection evicts one that has not sent its handshake, or else is accepted as an extra
+    /// connection.
     pub(crate) fn serve<Served>(
         self: &Arc<ConnectionSlots>,
         id: ClientId,
@@ -94,9 +96,9 @@ impl ConnectionSlots {
     ) where
         Served: Future<Output = ()> + Send + 'static,
     {
-        // Send the connection slot to the task only after unlocking the table, to avoid a deadlock.
-        // During shutdown the runtime drops the task immediately, and dropping a slot locks the
-        // table.
+        // This channel passes the connection slot to the task after the table is unlocked, to avoid
+        // a deadlock. During shutdown the runtime drops the task immediately, and dropping a slot
+        // locks the table.
         let (sender, receiver) = oneshot::channel();
         let task = tokio::spawn(async move {
             if let Ok(slot) = receiver.await {
@@ -203,8 +205,8 @@ mod tests {
         }
     }
 
-    /// Connects `clients` in order to a node with two slots, and returns the IDs of the clients
-    /// that remain.
+    /// Connects `clients` in order to a node with a limit of two connections, and returns the IDs
+    /// of the clients that stay connected.
     async fn connect_all(clients: &[Option<EvictionClass>]) -> Vec<u64> {
         let slots = Arc::new(ConnectionSlots::new(2, Arc::default()));
         let (events_sender, mut events) = unbounded_channel();

@@ -106,7 +106,7 @@ pub struct Dispatcher<S> {
 pub(crate) struct Load {
     /// Whether a request of this connection waits for the replica.
     pub(crate) waits: bool,
-    /// The size of the connection's requests and unread replies.
+    /// The size in bytes of the connection's unanswered requests and unread replies.
     pub(crate) bytes: usize,
     /// Whether the connection has a backlog: several pending requests, or a read that needs more
     /// steps.
@@ -244,8 +244,8 @@ impl<S: ReplySink> Dispatcher<S> {
     /// their commands can share allocations.
     pub fn expect_batch(&mut self, bytes: usize) {
         if bytes >= BATCH_BYTES_MIN {
-            // Reserve extra space, because an encoded command is somewhat longer than the request
-            // that it came from.
+            // Reserve up to twice the size of the requests, because an encoded command is somewhat
+            // longer than the request that it came from.
             self.commands = BytesMut::with_capacity(COMMANDS_BYTES_MAX.min(2 * bytes));
             self.is_batch = true;
         }
@@ -353,8 +353,9 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Handles a stop or failure of the replica. Each watch reports its progress and then fails. A
-    /// pending request fails if it certainly had no effect. [`Dispatcher::process`] still answers
-    /// the linearizable reads that are already confirmed.
+    /// pending request fails if it certainly had no effect, and otherwise gets no reply.
+    /// [`Dispatcher::process`] still answers the linearizable reads whose read index is already
+    /// confirmed.
     pub fn close(&mut self, closing: Closing) {
         assert_ne!(closing, Closing::No);
         self.receive();
@@ -396,11 +397,12 @@ impl<S: ReplySink> Dispatcher<S> {
         self.start_request(pending, IfNotLeader::Relay, Request::SessionKeepAlive { session });
     }
 
-    /// Advances a FIFO connection: sends the replies that are next in order, then starts the
-    /// operations that were waiting for those replies. Returns true if it made progress.
+    /// Advances a FIFO connection, which executes and answers operations in submission order. Sends
+    /// the replies that are next in order, then starts the operations that were waiting for those
+    /// replies. Returns true if it made progress.
     fn advance_sequence(&mut self) -> bool {
-        // Once the replica has stopped, a flush fails the pending requests, which produces replies
-        // to release below.
+        // Flush first: once the replica has stopped, a flush fails the pending requests, and the
+        // loop below must send those error replies.
         self.flush();
         let mut has_advanced = false;
         while let Some((first, last)) = self.out.stamp_replies(|| self.service.revision()) {

@@ -36,7 +36,8 @@ pub(crate) use self::connection::STALLS_MAX;
 pub use self::frames::Frames;
 pub use self::handshake::{accept_tls, answer_hello, reject};
 
-/// Serves a connection until either side closes it. The caller only needs to log a returned error.
+/// Serves a native-protocol connection, from the client's hello frame until either side closes it.
+/// The caller only needs to log a returned error.
 pub async fn serve(
     mut stream: Stream,
     mut slot: ConnectionSlot,

@@ -50,12 +50,13 @@ pub enum Output {
         /// All watch events up to this revision were delivered earlier in this connection's output.
         revision: u64,
     },
-    /// The result of one batch of [`Handle::touch`](crate::Handle::touch) calls for a session.
+    /// The result of one keep-alive for a session. Several [`Handle::touch`](crate::Handle::touch)
+    /// calls may share one keep-alive.
     KeptAlive {
         /// The ID of the session that was kept alive.
         session: u64,
-        /// The session's TTL in milliseconds, or the error if the keep-alive failed. The TTL counts
-        /// from the first `touch` call in the batch.
+        /// The session's TTL in milliseconds, or the error if the keep-alive failed. If several
+        /// `touch` calls share the keep-alive, the TTL counts from the first of them.
         ttl_ms: Result<u64, Error>,
     },
     /// The connection has ended, and no other output follows. The error's `certainty` states

@@ -93,7 +93,7 @@ pub struct Count {
 /// The result of one step of a query.
 #[derive(Debug)]
 pub enum QueryStep {
-    /// The reply was written directly to the sink.
+    /// The reply was written directly to the connection's output (its `ReplySink`).
     Answered,
     /// The complete reply, which the caller must send.
     Found(Response),
@@ -113,7 +113,7 @@ impl Query {
     }
 }
 
-/// The data that queries read: the state, and the values cached in memory.
+/// The data that queries read: the state, the values cached in memory, and the cluster time.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     /// The state, locked by the caller.
@@ -332,8 +332,9 @@ enum ScanEnd {
     CostLimit(Vec<u8>),
 }
 
-/// Passes each key that matches `scan` to `take`, until `take` returns false or the cost limit is
-/// reached. `cost` accumulates across the scans that share the limit.
+/// Passes each key that matches `scan` to `take`, until the range ends, `take` returns false or the
+/// limit on work under one state lock is reached. `cost` counts that work, and accumulates across
+/// the scans that share the limit.
 fn scan_step(
     state: &State,
     (scan, at): (&Scan, ChangePosition),
@@ -365,6 +366,7 @@ fn scan_step(
 }
 
 /// Returns whether the reply to `query` would hold more than `bytes_max` bytes of keys and values.
+/// Always false for counts, transactions, and queries of locks or consumers.
 pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
     let mut left = Some(bytes_max);
     let mut take = |bytes: usize| {

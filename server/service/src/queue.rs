@@ -30,7 +30,7 @@ pub(crate) enum WakeReason {
     /// `until`. Identical watches therefore reach the same position and can share their next page
     /// of events.
     Changed { until: u64 },
-    /// The watch has had no events for a long time, and must report linearizable progress.
+    /// The watch has had no events for about 30 s, and must report linearizable progress.
     Idle,
     /// The client's resume position may soon be compacted, so the watch must report its progress to
     /// the client.

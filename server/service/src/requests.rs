@@ -64,8 +64,10 @@ pub enum Plan {
 /// Returns the kind of work that `request` needs, or `None` if the request is exempt from admission
 /// control.
 ///
-/// Keep-alives, deletes, releases and cluster administration are exempt, because rejecting them
-/// would make an overload worse. Stale reads are exempt because they do not wait for the replica.
+/// Keep-alives, deletes, lock releases, session closes and cluster administration are exempt,
+/// because rejecting them would make an overload worse. Stale reads are exempt because they do not
+/// wait for the replica. Watches, change feed offsets, pings, status requests and transactions that
+/// store nothing are also exempt.
 pub fn sheddable_work(request: &Request) -> Option<Work> {
     let is_sheddable = match request {
         Request::Get { consistency, .. }
@@ -304,14 +306,16 @@ fn plan_acquire(
     wait: protocol::Wait,
     command: &mut CommandWriter<'_>,
 ) -> Result<Plan, Error> {
-    // A retried acquire uses the timeout of its latest attempt.
+    // Translate the wait mode into a queueing choice and a timeout. A retried acquire uses the
+    // timeout of its latest attempt.
     let (in_queue, wait_ms) = match wait {
         protocol::Wait::Try => (Wait::Try, 0),
         protocol::Wait::Millis(wait_ms) => (Wait::Queue, wait_ms),
         protocol::Wait::Forever => (Wait::Queue, u64::MAX),
     };
-    // Waiting for a lock and holding one both use disk space. Leaving the wait queue must succeed
-    // even on a full disk. Otherwise the lock could be granted to a client that no longer wants it.
+    // Only an acquire that withdraws from the wait queue counts as freeing disk space; waiting for
+    // a lock and holding one both use space. Withdrawing must succeed even on a full disk.
+    // Otherwise the lock could be granted to a client that no longer wants it.
     let room = if wait == protocol::Wait::NO_LONGER { SpaceNeed::Frees } else { SpaceNeed::Needs };
     let (name, others) = names.split_first().expect("the protocol requires at least one name");
     let others = encode_lock_names(others.iter().map(Bytes::as_ref));

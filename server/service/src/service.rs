@@ -56,7 +56,7 @@ impl ReplicaView {
     }
 }
 
-/// The queues, limits and identifiers needed to create a [`Service`].
+/// The queues, shared node state, limits and identifiers needed to create a [`Service`].
 pub struct ServiceOptions {
     /// The queue that the replica's event loop empties.
     pub inbox: Arc<Inbox>,

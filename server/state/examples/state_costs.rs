@@ -118,7 +118,8 @@ fn run_all(
     ns / count
 }
 
-/// Deletes all keys with one command, applied in budgeted steps as on a node.
+/// Deletes all keys with one command. The command is applied in steps with a limited number of keys
+/// each, as on a node.
 fn delete_all(state: &mut State, count: u32) {
     let payload = entry(&[CommandRef::DeleteRange { start: b"", end: None }]);
     let index = state.applied_index() + 1;

@@ -46,8 +46,9 @@ impl<'a> Authorizer<'a> {
             .then_some(Denial::Session)
     }
 
-    /// Checks the permissions that the command needs. Returns the denial for the first one that the
-    /// sender lacks.
+    /// Checks that the sender has the permissions that the command needs. For a transaction, also
+    /// checks that the sender may use each session to which it attaches ephemeral keys. Returns the
+    /// denial for the first check that fails.
     pub(crate) fn denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
         let access_control = self.applicable_access_control(decoded)?;
         let DecodedCommand { user, command, .. } = *decoded;
@@ -60,7 +61,8 @@ impl<'a> Authorizer<'a> {
     }
 
     /// Returns the access control table that the command must be checked against. Returns `None` if
-    /// access control is off, or if the sender is the administrator or the leader itself.
+    /// access control is off, if the cluster is at the initial format version (`FIRST_LEVEL`), or
+    /// if the sender is the administrator or the leader itself.
     fn applicable_access_control(&self, decoded: &DecodedCommand<'_>) -> Option<&AccessControl> {
         let DecodedCommand { user, command, .. } = *decoded;
         let access_control = self.store.access_control();

@@ -1,10 +1,10 @@
 //! Incremental apply: a budget limits the work per step, so that a large entry blocks neither
 //! readers nor the rest of the node.
 //!
-//! Applying may pause between two commands, and within a delete of a range or of expired keys. Such
-//! a delete proceeds, a few keys at a time, on a copy-on-write clone of the store. Readers see the
-//! store as it was before the delete until the last key is deleted; then the clone replaces the
-//! store.
+//! Applying may pause between two commands, and within a delete of a range, of expired keys or of a
+//! session's ephemeral keys. Such a delete proceeds, a few keys at a time, on a copy-on-write clone
+//! of the store. Readers see the store as it was before the delete until the last key is deleted;
+//! then the clone replaces the store.
 
 use engine::Location;
 
@@ -14,7 +14,8 @@ use crate::outcome::Applied;
 use crate::store::Store;
 
 /// The work allowed in one apply step. It is counted in keys removed or visited by deletes and
-/// transactions. The other costs of a command are small.
+/// transactions, and in lock waiters affected by the end of a session. The other costs of a command
+/// are small.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApplyBudget {
     keys_max: u64,

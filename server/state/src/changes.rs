@@ -243,7 +243,8 @@ impl Changes {
     /// Returns the number of the first change at or after `revision`.
     pub(crate) fn first_of(&self, revision: u64) -> u64 {
         let after = self.chunks.partition_point(|chunk| chunk.revision < revision);
-        // The preceding chunk starts below `revision`, but may end with changes at or after it.
+        // Search the last chunk that starts below `revision`, because it may end with changes at or
+        // after `revision`. If there is no such chunk, the result is the first change.
         let Some(chunk) = after.checked_sub(1) else { return self.first };
         let changes = &self.chunks[chunk].changes;
         let offset = changes.partition_point(|change| change.revision() < revision);

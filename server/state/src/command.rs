@@ -301,8 +301,8 @@ pub enum CommandError {
         /// The maximum allowed.
         max: u64,
     },
-    /// The lock names of an acquire are unsorted, duplicated or too many, or its mode or lock delay
-    /// is out of range.
+    /// The lock names of an acquire are unsorted, duplicated, too many or of invalid length, or its
+    /// mode or lock delay is out of range.
     #[error(
         "the lock names of an acquire request are not sorted and unique, or the request exceeds a \
          limit"
@@ -473,7 +473,8 @@ impl<'a> CommandRef<'a> {
                 at_most("reader name", reader, CONSUMER_NAME_BYTES_MAX)
             }
             CommandRef::SessionOpen { label, .. } => at_most("label", label, KEY_BYTES_MAX),
-            // The entry decoder validates the individual operations.
+            // Check only the total size of a transaction here. The entry decoder validates the
+            // individual operations.
             CommandRef::Transaction { operations } => {
                 at_most("transaction", operations, VALUE_BYTES_MAX)
             }

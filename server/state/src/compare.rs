@@ -29,7 +29,8 @@ pub(crate) enum Ranges {
 pub(crate) fn values_to_load(keys: &Keys, payload: &[u8], ranges: Ranges) -> Vec<ValueRequest> {
     let mut requests = Vec::new();
     for command in EntryReader::comparing(payload) {
-        // A transaction that exceeds the range limits is aborted, so it needs no values.
+        // Skip a transaction whose range comparisons cover too many keys or bytes. It will be
+        // aborted, so it needs no values.
         if ranges == Ranges::Without || count_in_ranges(keys, command.conditions()).is_some() {
             add_values_to_load(keys, &command, ranges, &mut requests);
         }

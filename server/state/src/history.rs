@@ -208,16 +208,17 @@ impl History {
     /// Returns the revision to compact to so that the history meets the retention limits, or `None`
     /// if it already does. `next` is the current revision plus one.
     pub(crate) fn compactable(&self, keep: &Retention, next: u64) -> Option<u64> {
-        // The state at time `since_ms` must stay readable. Keep the last revision that was created
-        // before that time.
+        // Find the first revisions that were created at or after the time `since_ms`. The revision
+        // just before them is the state at that time, so it must stay readable.
         let later = self.meta_runs.partition_point(|run| run.meta.ms < keep.since_ms);
         let by_age = self.meta_runs.get(later).map_or(next, |run| run.revision - 1);
         let by_count = match self.len().saturating_sub(keep.changes) {
             0 => 0,
             many => self.changes.get(self.changes.first() + many).map_or(next, Change::revision),
         };
-        // If old values take too much space, compact half of the retained revisions. First wait
-        // until earlier compactions are freed, because their values still count toward the size.
+        // Test whether overwritten and deleted values exceed their size limit; if so, half of the
+        // retained revisions are compacted. The test waits until earlier compactions are freed,
+        // because their values still count toward the size.
         let has_too_much = self.superseded.slot_bytes > keep.value_bytes && self.untrimmed() == 0;
         let by_bytes = if has_too_much { self.kept_from.midpoint(next + 1) } else { 0 };
         let kept_from = by_age.max(by_count).max(by_bytes);
@@ -425,9 +426,9 @@ impl History {
 pub(crate) struct Versions<'a, 'k> {
     history: &'a History,
     key: &'k [u8],
-    /// The first item to yield.
+    /// The newest version of the key to yield; `None` once iteration has started.
     newest: Option<&'a Item>,
-    /// The most recently yielded item.
+    /// The version of the key that the iterator yielded most recently.
     last: Option<&'a Item>,
     /// The search for the next version covers only changes numbered below this bound. The key's
     /// latest change below the bound is the one that wrote `last`.

@@ -118,8 +118,8 @@ impl Totals {
         }
     }
 
-    /// Updates the totals when a key's item changes from `before` to `after`. Returns the change in
-    /// the sum of item hashes.
+    /// Updates the hash and size totals when a key's item changes from `before` to `after`. Returns
+    /// the change in the sum of item hashes.
     #[inline]
     fn replace(&mut self, key: &[u8], before: Option<&Item>, after: Option<&Item>) -> u128 {
         let (hash, sum) = (hash_key(key), self.hash);
@@ -450,7 +450,7 @@ pub(crate) struct KeysChunk {
     totals: Totals,
     /// The chunk's expiring keys, each with its encoded expiry.
     expiry_index: Vec<(Box<[u8]>, u64)>,
-    /// The position of the chunk's first key among all keys of the checkpoint.
+    /// The position of this batch's first key among all keys of the checkpoint.
     pub(crate) first_key: u64,
     pub(crate) count: u64,
     /// The first revision of the retained history. `recent` counts the keys modified at or after

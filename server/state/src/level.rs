@@ -4,7 +4,9 @@
 /// of the first release.
 pub const FIRST_LEVEL: u16 = 0;
 
-/// The feature level that enables revision history and the detection of reused sequence numbers.
+/// The feature level (format version) that enables revision history and the detection of reused
+/// sequence numbers. It also allows transactions, key expiry, users, change feed consumers, and all
+/// lock operations beyond plain exclusive locks.
 pub const HISTORY_LEVEL: u16 = 1;
 
 /// From this feature level on, a command is applied only if its [`Credential`](crate::Credential)

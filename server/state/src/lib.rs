@@ -1,4 +1,5 @@
-//! The deterministic state machine: keys, their history, sessions with cached responses, and locks.
+//! The deterministic state machine: keys, their history, sessions with cached responses, locks,
+//! change feed consumers and access control.
 //!
 //! [`State::apply`] depends only on the entry and the preceding state. It uses no clock, random
 //! number, floating point or hash order, and does no I/O. Replicas that have applied the same

@@ -155,7 +155,8 @@ type Names = SmallVec<[Key; 1]>;
 pub(crate) struct Locks {
     pub(crate) table: Tree<Lock>,
     claims: BTreeMap<Claim, ClaimLocks>,
-    /// The locks that are in their lock delay, ordered by the time at which it ends.
+    /// The locks that are unavailable during the lock delay after a holder's session expired,
+    /// ordered by the time at which the delay ends.
     closed: BTreeSet<(u64, Key)>,
     /// The total length of all queues.
     pub(crate) waits: usize,

@@ -177,8 +177,9 @@ pub enum AbortReason {
     /// The fencing register already holds a higher token. A fencing register is a key that stores
     /// the highest fencing token seen.
     TokenPassed = 7,
-    /// The compared ranges contain more than [`protocol::TRANSACTION_RANGE_VALUES_MAX`] values, or
-    /// too many bytes.
+    /// The key ranges whose values the transaction compares contain more than
+    /// [`protocol::TRANSACTION_RANGE_VALUES_MAX`] values, or more than
+    /// `TRANSACTION_RANGE_VALUES_BYTES_MAX` bytes of values.
     TooManyValues = 8,
 }
 

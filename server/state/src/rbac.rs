@@ -190,7 +190,8 @@ impl AccessControl {
 
 impl UserPermissions {
     fn add(&mut self, Grant { verbs, over, start, end }: &Grant<'_>) {
-        // Cluster-wide verbs take effect only in a grant that covers all keys.
+        // The cluster-wide permissions (tail, backup and admin) take effect only in a grant that
+        // covers all keys.
         if *over == ResourceKind::Keys && start.is_empty() && end.is_none() {
             self.tails |= verbs.has(Verb::Tail);
             self.reads_all |= verbs.has(Verb::Backup);

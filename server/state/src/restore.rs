@@ -265,8 +265,8 @@ impl Restorer {
             let mut rest = buffer.as_slice();
             let taken = self.take_all(&mut rest).and_then(|()| self.take_chunks(Wait::No));
             self.failure = taken.err();
-            // Keep the incomplete record in the same buffer, because a large value arrives in many
-            // pieces.
+            // Count the consumed bytes, so that only they are removed. The incomplete record stays
+            // in the same buffer, because a large value arrives in many pieces.
             let taken_bytes = buffer.len() - rest.len();
             buffer.drain(..taken_bytes);
             self.buffer = buffer;
@@ -332,7 +332,7 @@ impl Restorer {
         self.take_chunks(Wait::Yes)
     }
 
-    /// Moves the keys into the store after the last one has been added.
+    /// Moves the restored keys into the store, after the snapshot's last key has been added.
     fn end_keys(&mut self) {
         if let Some(keys) = self.keys.take() {
             (self.store.keys, self.recent) = keys.finish();

@@ -6,8 +6,8 @@
 //! visited their key. The two sums are equal at the end of a pass unless an item or a sum is
 //! corrupt, so the first complete pass after a bit flip detects it.
 //!
-//! Scalars and history are not verified. Only comparison with other replicas can detect a wrong
-//! scalar, and no command's outcome depends on history.
+//! Scalars, change feed consumers and history are not verified. Only comparison with other replicas
+//! can detect a wrong scalar, and no command's outcome depends on history.
 
 use std::mem;
 
@@ -42,7 +42,8 @@ impl Pass {
         &self.next
     }
 
-    /// Records that a mutation of `key` has changed the table's hash sum by `by`.
+    /// Records that a mutation of `key` has changed the table's hash sum by `by`. The memory
+    /// self-check adds `by` to its own sum only if it has already verified `key`.
     #[inline]
     pub(crate) fn changed(&mut self, key: &[u8], by: u128) {
         if !self.next.is_empty() && key < self.next() {
@@ -101,7 +102,8 @@ impl Sum {
         self.add(key, hash.wrapping_neg());
     }
 
-    /// Continues the verification pass over `table`. `weigh` returns an item's hash and weight.
+    /// Continues the memory self-check of `table`, which recomputes the table's hash sum. `weigh`
+    /// returns an item's hash and its weight, the amount of work that it counts as.
     pub(crate) fn check<V: Clone>(
         &mut self,
         table: &Tree<V>,

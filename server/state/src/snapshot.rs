@@ -121,7 +121,8 @@ impl View {
         self.progress()
     }
 
-    /// Returns whether the streamed items match the state hash.
+    /// Returns whether the keys, sessions and locks written to the checkpoint match the state hash,
+    /// and their inline values match their checksums.
     pub(crate) fn is_valid(&self) -> bool {
         assert_eq!(self.progress(), ViewProgress::Done, "the view must be completely streamed");
         self.left == 0 && !self.is_corrupt

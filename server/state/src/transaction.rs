@@ -33,7 +33,8 @@ struct Execution<'s> {
     sessions: &'s Sessions,
     source: &'s EntrySource<'s>,
     branches: u64,
-    /// The index of the next `if` in `branches`.
+    /// The number of the transaction's next `if` operation, which is its bit in the `branches` mask
+    /// of condition results.
     branch: u32,
     visited: VisitedKeys,
 }

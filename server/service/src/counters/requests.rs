@@ -226,7 +226,8 @@ impl Requests {
         done.chain(failed).collect()
     }
 
-    /// Returns how many requests of `work` have completed, successfully or not. Requests rejected
+    /// Returns how many reads or writes, as selected by `work`, have completed, successfully or
+    /// not. Every request other than a read of keys or locks counts as a write. Requests rejected
     /// for overload do not count.
     pub(crate) fn answered(&self, work: Work) -> u64 {
         let codes = ErrorCode::all().count() + 1;

@@ -30,7 +30,8 @@ pub(super) struct Cursor {
     /// The parameters for the next read of events. `after` is the last position that the client
     /// knows of. If `wait` is false, the read must deliver a page even if there are no events.
     pub(super) watch: Watch,
-    /// The watch has no events between `watch.after` and this position.
+    /// The position up to which changes have been checked against this watch. The watch has no
+    /// events between `watch.after` and this position.
     pub(super) matched: Option<ChangePosition>,
     /// The watch's next read of events stops after this revision.
     pub(super) until: u64,
@@ -91,8 +92,8 @@ impl Cursor {
 #[derive(Clone, Copy, Debug, Default)]
 struct Mark {
     revision: u64,
-    /// The mark applies only to watch streams with a key below this one. The other streams were
-    /// opened after the mark was set.
+    /// Limits this delivery target to the watch streams whose `WatchKey` is below this value. The
+    /// other streams were opened after the target was set.
     next_key: WatchKey,
 }
 
@@ -132,8 +133,8 @@ pub(super) struct Cursors {
     /// Pending barriers, in revision order. Each one delays a reply until the watch streams have
     /// delivered their events up to a revision.
     barriers: VecDeque<Barrier>,
-    /// The latest delivery target that was met: the watch streams covered by this mark have
-    /// delivered all events up to its revision.
+    /// The latest delivery target that was met: the watch streams that were open when the target
+    /// was set have delivered all events up to its revision.
     reached: Mark,
 }
 
@@ -169,8 +170,8 @@ impl Cursors {
         self.by_key.get_mut(&key)
     }
 
-    /// Adds a watch and returns its key. The caller must then queue the key with `push_ready` or
-    /// `push_unconfirmed`.
+    /// Adds a watch and returns its `WatchKey`, an ID within this connection. The caller must then
+    /// queue that ID with `push_ready` or `push_unconfirmed`.
     pub(super) fn insert(&mut self, cursor: Cursor) -> WatchKey {
         let key = self.next_key;
         self.next_key.0 += 1;
@@ -189,7 +190,9 @@ impl Cursors {
             self.streams.remove(&cursor.pending.id);
         }
         self.parked -= usize::from(cursor.is_parked);
-        // A client that opens and cancels streams without reading must not grow the queue.
+        // Purge removed watches from the ready queue once it has more than twice as many entries as
+        // there are watches. Otherwise a client that opens and cancels streams without reading
+        // would grow the queue without bound.
         if self.ready.len() > 2 * self.by_key.len() {
             self.ready.retain(|key| self.by_key.contains_key(key));
         }
@@ -242,8 +245,8 @@ impl Cursors {
         let cursor = self.by_key.get_mut(&key)?;
         assert!(std::mem::take(&mut cursor.is_parked), "only a parked cursor is woken");
         self.parked -= 1;
-        // A progress reply may have told the client that this stream has reached a later revision.
-        // Advance the stream's position to at least that revision.
+        // Look up the revision that an earlier progress reply may have reported for this stream.
+        // The stream's position must advance to at least that revision.
         let reached = if cursor.is_stream() { self.reached.revision_for(key) } else { 0 };
         cursor.matched = cursor.matched.max(Some(matched.max(reached.into())));
         Some(cursor)
@@ -260,9 +263,9 @@ impl Cursors {
         self.barriers.push_back(Barrier { mark, request });
     }
 
-    /// Removes the oldest barrier if its watch streams have delivered all events up to its
-    /// revision. Returns that revision, and the progress request (if any) that the barrier was
-    /// delaying.
+    /// Removes the oldest barrier, a delay on a reply, if its watch streams have delivered all
+    /// events up to its revision. Returns that revision, and the progress request (if any) that the
+    /// barrier was delaying.
     pub(super) fn pop_barrier(&mut self) -> Option<(u64, Option<PendingRequest>)> {
         let mark = self.barriers.front()?.mark;
         let has_passed = |(_, cursor): (_, &Cursor)| {

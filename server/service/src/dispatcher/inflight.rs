@@ -302,8 +302,8 @@ impl Slot {
     fn cost(&self) -> (usize, u64) {
         match self {
             Slot::Free { .. } | Slot::Acquire(_) => (0, 0),
-            // The confirmation stays in flight even if its watches are canceled, so it counts as a
-            // separate request.
+            // A read-index confirmation for watches stays in flight even if those watches are
+            // canceled, so it counts as a separate request.
             Slot::Watches(keys) => (1, size_of_val(&keys[..]) as u64),
             Slot::WatchFetch { .. } => (1, 0),
             Slot::One(pending)

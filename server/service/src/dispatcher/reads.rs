@@ -79,9 +79,9 @@ impl<S: ReplySink> Dispatcher<S> {
         if self.confirmed.is_empty() {
             return false;
         }
-        // A FIFO connection buffers later replies until the oldest request is answered. If that
-        // request is a read, answer it even when the buffer is full, or the connection would
-        // deadlock.
+        // This closure tests whether a FIFO connection's oldest request is a read that is ready.
+        // Later replies are buffered until that request is answered, so answer it even when the
+        // buffer is full, or the connection would deadlock.
         let is_awaited = || {
             let is_needed = |id| self.confirmed.contains(id) || self.closing != Closing::No;
             self.out.awaited_id().is_some_and(is_needed)
@@ -103,7 +103,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Answers at least one confirmed read, under one lock of the state.
+    /// Answers a batch of reads whose read index is confirmed, under one lock of the state. The
+    /// batch has at least one read.
     pub(super) fn answer_batch(&mut self) {
         let end = self.unwritten_bytes_max().min(self.unwritten_bytes() + LOCKED_BYTES);
         let service = Arc::clone(&self.service);

@@ -70,8 +70,8 @@ impl ReplySink for Sequencer {
 }
 
 /// The output path of a connection. On a FIFO connection, replies pass through a [`Sequencer`]
-/// before they reach the sink. Watch events, progress reports and keep-alive results always go
-/// directly to the sink.
+/// before they reach the sink. Watch events, watch failures, cancellation replies, progress reports
+/// and keep-alive results always go directly to the sink.
 #[derive(Debug)]
 pub(super) struct Outlet<S> {
     pub(super) sink: S,
@@ -120,7 +120,8 @@ impl<S: ReplySink> Outlet<S> {
         Some((*sequencer.revisions.front()?, *sequencer.revisions.back()?))
     }
 
-    /// Passes the oldest buffered reply of a FIFO connection to the sink.
+    /// Passes the oldest buffered reply of a FIFO connection to the sink, which encodes it for the
+    /// client.
     ///
     /// Requires: [`Outlet::stamp_replies`] has returned that reply's revision.
     pub(super) fn release_reply(&mut self) {

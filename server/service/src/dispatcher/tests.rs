@@ -48,7 +48,7 @@ fn connection(value_bytes: usize) -> Connection {
     connection_within(value_bytes, &Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)))
 }
 
-/// Like [`connection`], but with a shared budget.
+/// Like [`connection`], but uses a memory budget that several connections share.
 fn connection_within(value_bytes: usize, budget: &Arc<Budget>) -> Connection {
     let service = node_within([(b"k".to_vec(), vec![b'v'; value_bytes])], Arc::clone(budget));
     Connection::new(&service, Caller::Nobody, BytesMut::new())
@@ -110,7 +110,7 @@ fn get(key: &'static [u8]) -> Request {
     Request::Get { consistency: Consistency::Linearizable, key: Bytes::from_static(key) }
 }
 
-/// Confirms every pending read, as the replica would.
+/// Answers every pending read-index confirmation of the connection, as the replica would.
 fn confirm(connection: &mut Dispatcher<impl ReplySink>) {
     let mut inputs = Vec::new();
     connection.service.inbox.take(&mut inputs);

@@ -40,9 +40,9 @@ impl<S: ReplySink> Dispatcher<S> {
         {
             return self.fail(pending, error);
         }
-        // Catch up with the leader before rejecting a watch. A node that has just started may not
-        // know yet that history is enabled, and a lagging node may not have applied a new
-        // permission.
+        // Decide whether this node must first catch up with the leader. It must for a linearizable
+        // watch, and before it rejects a watch. A node that has just started may not know yet that
+        // history is enabled, and a lagging node may not have applied a new permission.
         let needs_confirmation = consistency == Consistency::Linearizable
             || self.service.replica.state.read().retained().is_none()
             || !self.authorizer.may_watch(&cursor.watch.range);
@@ -127,7 +127,8 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Reads and delivers events for the ready watches, round-robin, while the output buffer has
     /// room. Watches that have caught up are then registered to wait for new changes.
     pub(super) fn serve_watches(&mut self) {
-        // A long read on this connection does not hold up its watches.
+        // Set aside the flag of an interrupted long read, so that such a read does not hold up this
+        // connection's watches.
         let was_unfinished = std::mem::take(&mut self.is_unfinished);
         while !self.is_unfinished
             && self.may_serve_watch()
@@ -149,8 +150,9 @@ impl<S: ReplySink> Dispatcher<S> {
             self.inflight.add_untracked(request.bytes, false);
         }
         self.cursors.add_barrier(revision, request);
-        // Record the target revision before waking the waiting streams. A woken stream then keeps
-        // reading up to that revision instead of going back to waiting.
+        // Wake the waiting streams that have events up to `revision`, unless an earlier target
+        // already covers that revision. The target is recorded first, so that a woken stream keeps
+        // reading up to it instead of going back to waiting.
         if !is_matched {
             self.match_parked(revision);
         }
@@ -182,7 +184,8 @@ impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn finish_watch_fetch(&mut self, key: WatchKey, fetch: Fetch, mut answer: Answer) {
         self.watch_output.fetching_bytes -= fetch.bytes();
         if let Answer::Values(values) = &mut answer {
-            // A value is a slice of a disk block, which a cached page must not keep alive.
+            // Copy the values. Each is a slice of a disk block, which a cached page of events must
+            // not keep alive.
             values.iter_mut().flatten().for_each(|value| *value = Bytes::copy_from_slice(value));
         }
         let reply = self.finish_fetch(fetch, answer);
@@ -270,8 +273,8 @@ impl<S: ReplySink> Dispatcher<S> {
 
     fn deliver(&mut self, key: WatchKey, page: &Arc<EventPage>) {
         if let Some(cursor) = self.send_page(key, page) {
-            // The page may have been built for another watch, and may end before this watch's
-            // target revision `until`. In that case, read again.
+            // `until` is the revision that this watch must reach. The page may have been built for
+            // another watch and may end earlier, in which case the watch reads again.
             let until = cursor.until;
             if page.more() || until != u64::MAX && page.upto().revision < until {
                 self.cursors.push_ready(key);

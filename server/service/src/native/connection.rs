@@ -108,8 +108,8 @@ impl Connection {
             // accepting more reads.
             self.dispatcher.process();
             let parsed = self.parse();
-            // Loop again if the parsed requests include reads that can be answered without waiting
-            // for the replica.
+            // The loop ends unless the parsed requests include reads that can be answered without
+            // waiting for the replica. It also ends if a long read must yield to other tasks.
             let is_done = self.dispatcher.is_unfinished() || !self.dispatcher.has_ready_work();
             if parsed.is_err() || is_done {
                 break parsed;

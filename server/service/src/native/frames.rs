@@ -10,7 +10,8 @@ use protocol::{
 use crate::sink::ReplySink;
 use crate::watch::EventPage;
 
-/// A connection keeps an empty output buffer of up to this size for its next replies.
+/// The largest output buffer that a connection keeps for reuse once the buffer is empty. A larger
+/// buffer is freed.
 const KEPT_OUTPUT_BYTES_MAX: usize = 256 << 10;
 
 /// The [`ReplySink`] of the native protocol.

@@ -66,9 +66,9 @@ pub fn client_frames(data: &[u8]) {
 #[derive(Clone, Copy)]
 struct Chunk {
     bytes: usize,
-    /// Whether the replica runs one event-loop iteration after the chunk.
+    /// Whether the replica runs one event-loop iteration after the client has sent these bytes.
     runs_turn: bool,
-    /// Whether the client reads its replies after the chunk.
+    /// Whether the client reads its replies after it has sent these bytes.
     reads_replies: bool,
 }
 
@@ -125,7 +125,7 @@ impl Client {
         self.unanswered = Some(unanswered);
     }
 
-    /// Takes the next chunk of the stream.
+    /// Takes the next bytes that the fuzzed client sends, at most `chunk.bytes`.
     fn send(&mut self, chunk: Chunk) -> BytesMut {
         self.stream.split_to(chunk.bytes.min(self.stream.len()))
     }

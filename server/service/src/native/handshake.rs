@@ -24,7 +24,8 @@ pub(super) const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
 pub(super) type FirstFrame = Result<Frame, FrameError>;
 
 impl Service {
-    /// Negotiates the protocol version, and builds the reply to a native client's hello.
+    /// Negotiates the protocol version, checks the cluster ID, and builds the reply to a native
+    /// client's hello frame.
     pub fn welcome(&self, hello: &Hello) -> Result<Welcome, Error> {
         let (cluster_id, limits) = (self.cluster_id.0, self.limits);
         let version = hello.accept(cluster_id)?;

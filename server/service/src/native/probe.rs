@@ -47,7 +47,8 @@ pub(crate) fn is_probe(stream: &Stream, first: &FirstFrame) -> bool {
         && stream.certificate().and_then(Certificate::parse).is_some_and(is_node_certificate)
 }
 
-/// Serves a probe connection until either side closes it.
+/// Serves the connection of a readiness probe, a health check that may only ping and send a test
+/// write. Ends when either side closes the connection, or after 30 s.
 pub(crate) async fn serve(
     (mut stream, mut input): (Stream, BytesMut),
     first: FirstFrame,

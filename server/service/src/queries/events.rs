@@ -115,8 +115,9 @@ impl View<'_> {
         Ok(page.finish(Response::Events { upto, events, more }, self.reader))
     }
 
-    /// Collects the events after the position `after`. Stops at a revision boundary, unless a
-    /// single revision exceeds the page size or the cost limit.
+    /// Collects the watch's events after the position `after`, up to revision `until`. Stops at a
+    /// revision boundary, unless a single revision exceeds the page size or the limit on work under
+    /// one state lock.
     fn collect_events(
         &self,
         watch: &Watch,
@@ -136,7 +137,8 @@ impl View<'_> {
             if visited == STEP_COST_MAX
                 || is_watched && !page.try_add(event_bytes(self.state, watch, &change))
             {
-                // Drop the partial revision, so that the next page can deliver it whole.
+                // The page is full or the work limit is reached. If earlier revisions are complete,
+                // drop the partly collected revision, so that the next page can deliver it whole.
                 if revision_start > after {
                     events.truncate(complete_events);
                     page.truncate(complete_items);

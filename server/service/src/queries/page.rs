@@ -10,7 +10,7 @@ use super::{QueryStep, results_unavailable};
 
 /// Extra bytes that reading one value may load, because the disk reads whole blocks.
 const READ_OVERHEAD_BYTES: usize = 8 << 10;
-/// A page is full once it needs this many values from disk.
+/// A page of query results is full once it needs this many values from disk.
 const READS_MAX: usize = 1_024;
 
 /// The space used by a reply under construction.
@@ -80,12 +80,13 @@ impl Page {
         self.items += 1;
     }
 
-    /// Returns the number of recorded items.
+    /// Returns the number of key versions (`Item`s) recorded for the reply so far.
     pub(super) fn items(&self) -> usize {
         self.items
     }
 
-    /// Discards all but the first `items` items.
+    /// Discards all but the first `items` recorded key versions (`Item`s), together with their
+    /// pending disk reads.
     pub(super) fn truncate(&mut self, items: usize) {
         self.items = items;
         self.missing.truncate(self.missing.partition_point(|missing| missing.item < items));
@@ -169,7 +170,7 @@ impl Fetch {
     }
 }
 
-/// Visits the items of `reply` in the order in which the query recorded them.
+/// Visits the key versions (`Item`s) in `reply`, in the order in which the query recorded them.
 fn for_each_item(reply: &mut Response, visit: &mut dyn FnMut(&mut Item)) {
     match reply {
         Response::Get { item, .. } => item.iter_mut().for_each(visit),

@@ -73,7 +73,8 @@ struct TxnReplyBuilder<'v, I: Iterator<Item = ChangeRef<'v>>> {
     branch: u32,
     /// Tracks the size of the reply. All read operations of the transaction share one size limit.
     page: Page,
-    /// Total scan cost of the transaction's reads.
+    /// The work that the transaction's reads have done so far, counted in visited versions, changes
+    /// and skipped keys. All reads share one limit.
     cost: usize,
 }
 
@@ -177,7 +178,7 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
         })
     }
 
-    /// Consumes the next change if it matches the predicate.
+    /// Consumes the transaction's next put or delete if it matches the predicate.
     fn next_change_if(
         &mut self,
         predicate: impl Fn(&ChangeRef<'_>) -> bool,

@@ -60,14 +60,14 @@ pub struct MatchPass {
 #[derive(Debug, Default)]
 pub(crate) struct WatchHub {
     inner: Mutex<Inner>,
-    /// Notices from the replica that the hub has not handled yet. [`Notice::Applied`] is never
-    /// queued here.
+    /// Notices from the replica that the watch matching task has not handled yet.
+    /// [`Notice::Applied`] is never queued here.
     notices: Mutex<Vec<Notice>>,
     /// The first revision that has not been fully matched against all waiting watches; 0 while no
     /// watch is waiting.
     next_revision: AtomicU64,
-    /// The number of watches that wait in the hub. The replica's thread reads this count without
-    /// the hub's lock.
+    /// The number of watches that wait for changes. The replica's thread reads this count without
+    /// locking `inner`.
     parked: AtomicU64,
     /// Whether matching is paused until a timer fires. While it is, the replica does not need to
     /// wake the matching task after applying entries.
@@ -98,8 +98,8 @@ struct Matched {
 }
 
 impl WatchHub {
-    /// Queues a notice from the replica, and wakes the hub's task if necessary. Runs on the
-    /// replica's thread.
+    /// Queues a notice from the replica, and wakes the watch matching task if necessary. Runs on
+    /// the replica's thread.
     pub(crate) fn notify(&self, notice: Notice) {
         if !matches!(notice, Notice::Applied) {
             self.notices.lock().push(notice);
@@ -138,9 +138,9 @@ impl WatchHub {
         for watch in watches.drain(..) {
             inner.registry.park(queue, watch);
         }
-        // The replica already wakes the matching task for new changes. Wake it here only if these
-        // are the first waiting watches, if a watch starts before the matched position, or if the
-        // watches must fail.
+        // Decide whether to wake the watch matching task. The replica already wakes it for new
+        // changes. Wake it here only if these are the first waiting watches, if a watch starts
+        // before the matched position, or if the watches must fail.
         let needs_pass =
             was_empty || inner.registry.cursor() < cursor || inner.unavailable.is_some();
         self.unlock(inner);
@@ -174,12 +174,14 @@ impl WatchHub {
                 .match_changes(&mut inner, PASS_CHANGES_MAX, state)
                 .is_some_and(|it| it.is_behind)
         {}
-        // Some of the notices handled above may need follow-up work. Each notice also woke the
-        // background matching task, which does that work.
+        // Unlock without finishing the follow-up work for the replica's notices that were handled
+        // above. Each notice also woke the background matching task, which does that work.
         self.unlock(inner);
     }
 
-    /// Handles the replica's notices, matches new changes, and runs the timers.
+    /// Runs one pass of watch matching. Handles the replica's notices and matches new changes
+    /// against the waiting watches. When due, also requests progress reports, fails the watches of
+    /// an unavailable node, and clears the cache of event pages.
     pub(crate) fn run_pass(&self, now: Micros, state: &RwLock<State>) -> MatchPass {
         let mut inner = self.inner.lock();
         // Clear the pause flag before reading the state, so that no applied entry is missed. Either
@@ -190,8 +192,9 @@ impl WatchHub {
         let matched = self.match_changes(&mut inner, changes_max, state).unwrap_or_default();
         let is_behind = matched.is_behind;
         if matched.has_advanced {
-            // Delay the next matching pass even if no connection was woken, because each pass costs
-            // a thread wake-up. Skip that minimum delay if more changes remain to be matched.
+            // Count one pause per woken connection before the next matching pass. Pause once even
+            // if no connection was woken, because each pass costs a thread wake-up. Skip that
+            // minimum pause if more changes remain to be matched.
             let pauses = inner.registry.woken().max(usize::from(!is_behind)) as u64;
             inner.paused_until = Micros(now.0 + (pauses * PAUSE_US).min(PAUSE_US_MAX));
         }
@@ -225,9 +228,9 @@ impl WatchHub {
             inner.handle(std::mem::take(&mut *self.notices.lock()));
             return None;
         }
-        // Before a compaction removes changes, the replica copies them into a notice while it holds
-        // the state lock. Every change is therefore either in a notice taken here or still in the
-        // state.
+        // Lock the state before taking the notices. Before a compaction removes changes, the
+        // replica copies them into a notice while it holds the state lock. Every change is
+        // therefore either in a notice taken here or still in the state.
         let state = state.read();
         let notices = std::mem::take(&mut *self.notices.lock());
         let changes = state.change_slice(inner.cursor_after(&notices), changes_max);

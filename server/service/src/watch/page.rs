@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use protocol::{ChangePosition, Event, EventRef, Watch};
 
 const CACHED_PAGES_MAX: usize = 256;
-/// Limit on the memory of the cached event pages. Their wire encodings are not counted, and add
-/// about as much again for each protocol in use.
+/// Limit on the memory of the cached event pages. Their wire encodings are not counted; each
+/// protocol in use adds about the size of the pages again.
 const CACHED_BYTES_MAX: usize = 16 << 20;
 
 /// The events of a watch between two positions, in order.
@@ -83,7 +83,8 @@ struct Pages {
 
 impl Pages {
     fn find(&self, watch: &Watch) -> Option<Arc<EventPage>> {
-        // Positions are much cheaper to compare than ranges.
+        // Compare the start positions first, because they are much cheaper to compare than the key
+        // ranges.
         let found = self.pages.iter().find(|(key, _)| key.after == watch.after && key == watch);
         found.map(|(_, page)| Arc::clone(page))
     }

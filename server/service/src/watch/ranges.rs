@@ -131,7 +131,8 @@ impl<T> Ranges<T> {
 
     fn merge_buffer(&mut self) {
         self.sorted.append(&mut self.buffered);
-        // A client that opens and cancels watches on new ranges must not grow the index.
+        // Drop the ranges without values once there are too many of them. Otherwise a client that
+        // opens and cancels watches on new ranges would grow the index without bound.
         if self.sorted.len() > 2 * self.count + EMPTY_MAX {
             self.sorted.retain(|entry| !entry.values.is_empty());
         }

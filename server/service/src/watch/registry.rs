@@ -26,7 +26,8 @@ pub(crate) struct Parked {
     pub(crate) kind: EventKind,
     /// The position from which the client would resume.
     pub(crate) delivered: ChangePosition,
-    /// The watch has no events between `delivered` and this position.
+    /// The position up to which changes have been checked against this watch. The watch has no
+    /// events between `delivered` and this position.
     pub(crate) matched: ChangePosition,
 }
 
@@ -50,17 +51,17 @@ struct Coverage {
     /// Changes up to this position have been matched against all waiting watches. The position
     /// moves back when a watch with an older position is added.
     cursor: ChangePosition,
-    /// The highest revision that `cursor` has ever reached. When a lagging watch moves `cursor`
-    /// back, the watches that were already waiting keep this progress. Otherwise they could fail
-    /// with `compacted`.
+    /// The highest revision up to which changes have ever been matched. When a lagging watch moves
+    /// the matching position `cursor` back, the watches that were already waiting keep this
+    /// progress. Otherwise they could fail with `compacted`.
     high_water: u64,
-    /// Identifies the watches to which `high_water` applies: those with a `Waiter::sequence` below
-    /// this value.
+    /// Identifies the watches that were already waiting when matching reached the revision
+    /// `high_water`: those with a `Waiter::sequence` below this value.
     high_water_sequence: u64,
 }
 
 impl Coverage {
-    /// The position up to which the waiter has no undelivered events.
+    /// Returns the position up to which a waiting watch has no undelivered events.
     fn progress(&self, waiter: &Waiter) -> ChangePosition {
         let is_covered = waiter.sequence < self.high_water_sequence;
         let high_water = if is_covered { self.high_water } else { 0 };

@@ -87,8 +87,9 @@ pub(crate) fn execute(cluster: &mut Cluster, requests: impl IntoIterator<Item = 
     let leader = cluster.leader();
     let mut client = Client::of(cluster, leader);
     let mut requests = requests.into_iter().peekable();
-    // Submit small requests in batches. Pause before each large put, so that the small simulated
-    // disks do not fill up.
+    // Requests count as small unless they put more than 1,000 bytes. The loop submits small
+    // requests in batches. It pauses before each large put, so that the small simulated disks do
+    // not fill up.
     let is_small = |it: &Request| !matches!(it, Request::Put { value, .. } if value.len() > 1_000);
     while let Some(first) = requests.next() {
         if !is_small(&first) {

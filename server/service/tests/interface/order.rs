@@ -28,8 +28,8 @@ fn run(node_count: u64, order: Order, script: &[u8]) -> Result<(), String> {
     catch_up(&mut cluster, follower, start);
     let mut other = Client::of(&cluster, cluster.leader());
     let mut client = Client::with_order(&cluster, cluster.follower(), order);
-    // Every revision has exactly one event, so a stream's position is simply the revision of its
-    // last event.
+    // Maps each watch stream to its position. Every revision has exactly one event, so that
+    // position is simply the revision of the stream's last event.
     let mut streams = BTreeMap::from([(client.watch("", start), start)]);
     let (mut expected, mut written) = (VecDeque::new(), 0);
     for (number, choice) in (1..).zip(script) {

@@ -31,7 +31,8 @@ pub enum Compaction {
 }
 
 impl<'a> EntryReader<'a> {
-    /// Validates a whole entry: lengths, command types, limits and value checksums.
+    /// Validates a whole entry: its header, lengths, command types, limits, transaction operations
+    /// and value checksums.
     pub fn open(payload: &'a [u8]) -> Result<EntryReader<'a>, EntryError> {
         let entry = EntryReader::open_header(payload)?;
         entry.check(|_| {}).map(|()| entry)

@@ -49,7 +49,8 @@ impl State {
     /// The caller must load them before applying the entry. Values written by the entry itself need
     /// no loading.
     pub fn values_to_load(&self, payload: &[u8]) -> Vec<ValueRequest> {
-        // Only the first command of an entry may compare the values of a range.
+        // Test whether the entry's first command has already been applied. Only that command may
+        // compare the values of a range, so those values need no loading afterwards.
         let is_past_first =
             self.partial_entry.as_ref().is_some_and(|partial_entry| partial_entry.commands > 0);
         let ranges = if is_past_first { Ranges::Without } else { Ranges::With };
@@ -62,8 +63,8 @@ impl State {
         compare::values_to_load(&self.store.keys, payload, Ranges::Without)
     }
 
-    /// Returns whether applying the entry now would delete more keys than the budget allows in one
-    /// step.
+    /// Returns true if the entry's range deletes, TTL expiries and session ends would delete more
+    /// keys than the budget allows in one apply step. Deletes inside transactions are not counted.
     pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
         let delete_set = EntryReader::delete_set(payload, self.time_ms);
         !budget

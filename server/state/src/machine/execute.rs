@@ -1,6 +1,6 @@
-//! Executes one command: authorization, deduplication, and the effects on keys, sessions and locks.
-//! Also advances the counters after a restore, so that no revision, fencing token or session ID is
-//! reused.
+//! Executes one command: authorization, deduplication, and the effects on keys, history, sessions,
+//! locks and change feed consumers. Also advances the counters after a restore, so that no
+//! revision, fencing token or session ID is reused.
 
 use std::mem;
 
@@ -126,8 +126,9 @@ impl State {
                 None => self.perform(decoded, hints.key, source, budget),
             };
         }
-        // Request fingerprints detect reused sequence numbers. The initial format version
-        // (`FIRST_LEVEL`) does not store them, so use 0 there.
+        // Decide whether to compare request fingerprints, the hashes that detect reused sequence
+        // numbers. The initial format version (`FIRST_LEVEL`) does not store them, so the
+        // fingerprint is 0 there.
         let is_compared = self.level > FIRST_LEVEL && !mutant::is(Mutant::SequenceNotCompared);
         let fingerprint = if is_compared { decoded.fingerprint() } else { 0 };
         let admission =
@@ -370,10 +371,11 @@ impl State {
         }
     }
 
-    /// Raises the counters of an empty state to at least `number`. Idempotent.
+    /// Raises the revision, fencing token and session ID counters to at least `number`. Fails if
+    /// the state has application keys or locks. Idempotent.
     fn bump_if_empty(&mut self, number: u64) -> Outcome {
-        // Ignore the reserved keys, which store users and roles, because the client that imports
-        // the data may need a user account first.
+        // Count only application keys. The reserved keys, which store users and roles, are ignored,
+        // because the client that imports the data may need a user account first.
         let keys = self.store.keys.count(b"", Some(RESERVED_KEYS));
         let locks = self.locks.table.len();
         if keys > 0 || locks > 0 {

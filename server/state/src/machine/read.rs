@@ -166,7 +166,8 @@ impl State {
         self.store.history.as_ref().map(History::retained)
     }
 
-    /// Iterates over the consumers in name order as (name, offset).
+    /// Iterates over the change feed consumers in name order as (name, offset). The offset is the
+    /// last revision that the consumer has read completely.
     pub fn consumers(&self) -> impl Iterator<Item = (&[u8], u64)> {
         self.consumers.iter().map(|(name, revision)| (name.as_slice(), revision))
     }
@@ -217,7 +218,8 @@ impl State {
         self.locks.waits
     }
 
-    /// Returns the holder of a lock, or `None` if the lock is not held.
+    /// Returns the first holder of a lock and its number of waiters, or `None` if the lock is not
+    /// held.
     pub fn lock(&self, name: &[u8]) -> Option<LockView> {
         self.locks.view(name)
     }

@@ -23,7 +23,8 @@ impl State {
     /// space than the current ones.
     pub fn compactable_with_pins(&self, scan: Option<u64>, keep: &Retention) -> Option<u64> {
         let upto = self.compactable(keep)?;
-        // Ignore a consumer or scan whose revision is already compacted: retaining more history
+        // These are the revisions that the compaction would make unreadable. A consumer or scan
+        // below this range is ignored: its revision is already compacted, so retaining more history
         // cannot help it.
         let readable = self.oldest_revision()..upto;
         let read = self.consumers().map(|(_, revision)| revision).chain(scan);

@@ -1,4 +1,4 @@
-//! The state hash, and the memory self-check that verifies all tables against it.
+//! The state hash, and the memory self-check that verifies the keys, sessions and locks against it.
 
 use super::State;
 use crate::hash::{Domain, ItemHash};
@@ -53,8 +53,8 @@ impl State {
     fn hash_scalars(&self) -> u128 {
         let words = [self.time_ms, self.store.revision, self.locks.grants, self.sessions.opened];
         let scalars = ItemHash::new(Domain::Scalars).words(words);
-        // At the initial format version (`FIRST_LEVEL`), the hash must match the hash that the
-        // first release computes.
+        // A state without history is at the initial format version (`FIRST_LEVEL`). Its hash must
+        // match the hash that the first release computes, so it includes no later fields.
         let Some(history) = &self.store.history else { return scalars.finish() };
         let scalars = scalars.words([self.level.into(), history.floor(), history.kept_from()]);
         scalars.finish().wrapping_add(self.consumers.sum())

@@ -62,7 +62,8 @@ impl State {
     }
 
     /// Returns an upper bound on the size of a checkpoint taken now. The bound is exact if the
-    /// state keeps no history. Scans the sessions and locks, but not the keys.
+    /// state keeps no history. Scans the sessions, locks and change feed consumers, but not the
+    /// keys or the history.
     pub fn view_bytes_estimate(&self) -> u64 {
         let sessions =
             self.sessions.table.iter().map(|(_, session)| records::session_bytes(session));

@@ -26,7 +26,8 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// Returns whether the verb applies to a range of keys or locks instead of the whole cluster.
+    /// Returns true for read, write and watch, the actions that apply to a range of keys or locks.
+    /// The other actions apply to the whole cluster.
     pub fn is_scoped(self) -> bool {
         matches!(self, Verb::Read | Verb::Write | Verb::Watch)
     }

@@ -1,5 +1,6 @@
-//! The encoding of users, roles, grants and tokens as reserved keys. Only password hashes and token
-//! labels are stored in values. `docs/internals/state-format.md` specifies the layout.
+//! The encoding of access control records as reserved keys: users, roles, role assignments, grants,
+//! tokens, and the marker that postpones enforcement. Only password hashes and token labels are
+//! stored in values. `docs/internals/state-format.md` specifies the layout.
 
 use super::permission::Verb;
 
@@ -42,7 +43,7 @@ pub enum Record<'a> {
     Grant {
         /// The name of the role.
         role: &'a str,
-        /// The granted verbs and their range.
+        /// The granted actions, and the range of keys or locks that they apply to.
         grant: Grant<'a>,
     },
     /// Defines a bearer token that authenticates a user. The key's value is the token's label.
@@ -54,10 +55,10 @@ pub enum Record<'a> {
     },
 }
 
-/// A set of verbs that is granted on a range of keys or locks.
+/// A set of actions, such as read and write, that is granted on a range of keys or locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Grant<'a> {
-    /// The granted verbs.
+    /// The granted actions, such as read and write.
     pub verbs: Verbs,
     /// Whether the range contains keys or lock names.
     pub over: ResourceKind,
@@ -76,7 +77,7 @@ pub enum ResourceKind {
     Locks,
 }
 
-/// A set of verbs.
+/// A set of actions that a role can grant, such as read, write and watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Verbs(u8);
 

@@ -71,8 +71,8 @@ fn check(rights: &AccessControl, grants: &[GrantSpec<'_>], over: ResourceKind) {
         for (place, start) in NAMES.into_iter().enumerate() {
             for end in NAMES[place + 1..].iter().copied().map(Some).chain([None]) {
                 let within = |name: &[u8]| start <= name && end.is_none_or(|end| name < end);
-                // `NAMES` contains every range boundary, so a name between two entries behaves like
-                // the lower one.
+                // Ask the model about each test name in the range. `NAMES` contains every range
+                // boundary, so a name between two entries behaves like the lower one.
                 let all = NAMES.into_iter().filter(|name| within(name)).all(may);
                 let is_open = end.is_none() && !has_no_end(grants, verb, over);
                 let target = if over == ResourceKind::Keys {

@@ -36,7 +36,7 @@ pub(super) struct HistoryBuilder {
 /// are in its latest change.
 struct ChangedKey {
     hash: u64,
-    /// The number of the key's latest change so far.
+    /// The position in the change list of the key's latest restored change.
     last: u64,
     /// The `mod_revision` of the key's current item, cached so that most changes need no index
     /// lookup.

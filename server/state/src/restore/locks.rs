@@ -95,8 +95,10 @@ fn read_claim(reader: &mut Cursor<'_>, framing: Framing) -> Option<(Claim, u64, 
     Some((claim, number, LockTerms::from_word(reader.u64()?), reader.u64()?))
 }
 
-/// Checks a restored lock: every holder has a live session, every waiter is recorded as `Queued` in
-/// its session, and a multi-lock acquire has the same status in all of its locks.
+/// Validates a restored lock. Every holder must have a live session and a token that was granted.
+/// Every waiter must be recorded as `Queued` in its session. The lock must be in use, its modes
+/// must be compatible, and no acquire may appear twice. A multi-lock acquire must have the same
+/// status in all of its locks.
 pub(super) fn check_claims(lock: &Lock, locks: &Locks, sessions: &Sessions) -> Result<(), Problem> {
     if lock.is_idle() {
         return Err("it has no holder and no waiter");

@@ -35,7 +35,8 @@ pub(super) struct ChangesView {
 struct LatestRevisions(Vec<u64>);
 
 impl LatestRevisions {
-    /// Sets the bit for the revision `kept_from + offset`.
+    /// Records that a current key was last modified at the retained revision `offset`, counted from
+    /// the first retained revision.
     fn add(&mut self, offset: u64) {
         let (word, bit) = LatestRevisions::place(offset);
         if word >= self.0.len() {
@@ -73,8 +74,8 @@ impl ChangesView {
     /// Records the `mod_revision` of a current key. Must be called for every key before the changes
     /// are encoded.
     pub(super) fn pass_key(&mut self, item: &Item) {
-        // There are no more retained revisions than changes. A greater offset is corruption and
-        // must not cause a large allocation.
+        // The number of retained changes bounds the number of retained revisions. A revision offset
+        // above this bound is corruption and must not cause a large allocation.
         let revisions_max = self.changes.end() - self.changes.first();
         if let Some(offset) = item.mod_revision.checked_sub(self.kept_from)
             && offset <= revisions_max

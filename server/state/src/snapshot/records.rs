@@ -127,7 +127,8 @@ pub(crate) struct Header {
 pub(crate) struct HistoryBounds {
     /// The oldest revision that can be read.
     pub(crate) floor: u64,
-    /// The first revision whose changes are all retained.
+    /// The first revision whose changes are all retained. It is the oldest readable revision or the
+    /// one after it.
     pub(crate) kept_from: u64,
 }
 

@@ -40,8 +40,8 @@ pub(crate) fn snapshot_decode(data: &[u8]) {
     if is_forged && let Some(stated) = bytes.get(88..104).filter(|_| bytes.len() >= 112) {
         let stated = u128::from_le_bytes(stated.try_into().unwrap());
         forge_header(&mut bytes, stated);
-        // Use the values in each error to correct the forged header, so that the restorer reaches
-        // its later checks.
+        // If the restorer rejects the header's total size of large values, write the size that it
+        // found into the header, so that the restorer reaches its later checks.
         if let Err(RestoreError::LocatedBytes { found, .. }) = read(&bytes) {
             bytes[80..88].copy_from_slice(&found.to_le_bytes());
             forge_header(&mut bytes, stated);

@@ -117,7 +117,8 @@ impl Clients {
     pub(crate) fn entry(&mut self, count_max: u64) -> Vec<(Origin, Command)> {
         let mut builder = EntryBuilder::new();
         builder.begin(0);
-        // Drop the commands that a leader would defer to its next entry.
+        // This filter accepts a command only if it may join the entry being built. It drops the
+        // commands that a leader would defer to its next entry.
         let is_taken = |(origin, command): &(Origin, Command)| {
             let mut encoded = BytesMut::new();
             encode_command(*origin, command, &mut encoded);
@@ -263,7 +264,9 @@ impl Clients {
     fn value(&mut self) -> Bytes {
         let length = self.random.below_usize(40);
         let byte = b'a' + u8::try_from(self.random.below(4)).unwrap();
-        // Mix inline values with values that are stored in the log.
+        // Make half of the values the same length, so that they are often equal. The next line
+        // lengthens a third of the values, so that most of those are stored in the log instead of
+        // inline.
         let length = if self.random.one_in(2) { 8 } else { length };
         Bytes::from(vec![byte; if self.random.one_in(3) { length + 60 } else { length }])
     }

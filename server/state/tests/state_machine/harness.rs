@@ -286,7 +286,8 @@ impl Download {
 pub(crate) fn forge_header(bytes: &mut [u8], hash: u128) {
     bytes[88..104].copy_from_slice(&hash.to_le_bytes());
     let end = if bytes[8] == 2 { 104 } else { 128 };
-    // Skip the checksum if the header is truncated: the restorer rejects such a header anyway.
+    // Write the checksum only if the header is complete: the restorer rejects a truncated header
+    // anyway.
     if let Some((covered, rest)) = bytes.split_at_mut_checked(end)
         && let Some(checksum) = rest.first_chunk_mut()
     {

@@ -141,8 +141,8 @@ fn authenticated_commands_and_sessions_keep_their_bytes() {
 fn revision_author_is_recorded_and_survives_a_snapshot() {
     let (mut node, user) = node(&[(WRITE, KEYS, "a"), (WRITE, KEYS, "b")]);
     let first = node.state.revision() + 1;
-    // These revisions are close enough in time that consecutive ones of one user share a metadata
-    // record.
+    // The five puts are close enough in time that consecutive revisions by one user share a single
+    // record of time and author.
     let senders = [user, user, ADMINISTRATOR, user, ADMINISTRATOR];
     for (sender, key) in senders.into_iter().zip(["a", "b", "a", "b", "a"]) {
         assert!(!is_forbidden(run(&mut node, sender, Origin::NONE, &put(key, "2"))));

@@ -102,8 +102,8 @@ fn bit_flip_is_detected_while_writing_a_checkpoint() {
         node.state.view_end();
         is_valid
     };
-    // Regression test: a bit flip in a key's revision made the checkpoint writer allocate all
-    // available memory.
+    // Also flip a bit in a key's revision. Regression test: such a flip made the checkpoint writer
+    // allocate all available memory.
     for flip in FLIPS.into_iter().chain([BitFlip::Revision]) {
         let mut node = filled();
         node.raise(1);

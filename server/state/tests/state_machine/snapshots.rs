@@ -184,7 +184,9 @@ proptest! {
         forge_header(&mut bytes, forged_hash);
         let result = try_restore(bytes.chunks(piece));
         if let Ok(node) = &result {
-            // The storage layer verifies the applied index; the restorer verifies everything else.
+            // An accepted snapshot must serialize to the same bytes. It may differ from the
+            // original only in the applied index, which the storage layer verifies instead of the
+            // restorer.
             prop_assert_eq!(snapshot(node), bytes.as_slice());
             bytes[APPLIED_INDEX].copy_from_slice(&sound[APPLIED_INDEX]);
             forge_header(&mut bytes, forged_hash);
@@ -237,7 +239,8 @@ fn a_checkpoint_that_several_threads_decode_gives_the_same_state() {
 #[test]
 fn decoder_thread_reports_the_position_of_a_corrupt_key() {
     let mut bytes = checkpoint(&many_keys().state);
-    // Change the first byte of a key in the last chunk, so that the key is out of order.
+    // Find a key near the end of the checkpoint. The next line changes its first byte, so that the
+    // key is out of order.
     let at = bytes.windows(24).rposition(|window| window == b"key-00000000000000039000").unwrap();
     bytes[at] = b'a';
     let mut restorer = Restorer::with_threads(2);

@@ -21,7 +21,8 @@ pub(crate) struct Trial {
     node: Node,
     replica: Node,
     view: Option<Streamed>,
-    /// The random source for the work budgets with which the replica applies entries.
+    /// The random source for the replica's work budgets, which limit how many keys each apply step
+    /// may delete or visit.
     sizes: Random,
 }
 
@@ -37,7 +38,9 @@ impl Trial {
         Trial { clients, model: Model::new(), node, replica, view: None, sizes: Random::new(1) }
     }
 
-    /// Applies a random entry to the node, the replica and the model, and returns its outcomes.
+    /// Applies a random entry to the node under test and to the reference model, and returns its
+    /// outcomes. A second state machine (the replica) applies the entry in steps or is restored
+    /// from the node. Asserts that all three agree.
     pub(crate) fn step(&mut self) -> Vec<Applied> {
         self.clients.observe(&self.node.state);
         if self.clients.random.below(40) == 0 {
