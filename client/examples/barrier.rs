@@ -44,8 +44,8 @@ impl Barrier {
         self.watch(view, BTreeSet::is_empty).await
     }
 
-    /// Creates a handle to a barrier that opens when `size` members have entered. Each member needs
-    /// its own session.
+    /// Starts watching the barrier's keys, and returns the members that are currently at the
+    /// barrier.
     async fn look(&self) -> Result<View> {
         let mut changes = self.session.client().mirror(self.members.clone());
         let present = changes.next().await?.into_iter().map(|event| event.key).collect();

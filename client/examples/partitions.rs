@@ -64,7 +64,8 @@ where
                 let (session, work) = (session.clone(), work.clone());
                 let name = format!("{group}/{partition}");
                 tasks.spawn(async move {
-                    // The previous owner may not have released the partition yet.
+                    // Wait for the partition's lock, because the previous owner may not have
+                    // released it yet.
                     match session.lock(name, Wait::Forever).await? {
                         Some(lock) => work(partition, lock).await,
                         None => unreachable!("`Wait::Forever` does not time out"),

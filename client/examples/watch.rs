@@ -15,8 +15,8 @@ async fn main() -> holdfast_client::Result<()> {
     let client = Client::connect(&endpoints, ClientOptions::default())?;
     client.put("example/city", "Bonn").await?;
 
-    // A mirror is a watch that yields the existing keys first, then every change in order. No
-    // events are lost if a call fails.
+    // `changes` is a mirror: a watch that yields the existing keys first, then every change in
+    // order. No events are lost if a call fails.
     let (mut copy, mut changes) = (BTreeMap::new(), client.mirror(KeyRange::prefix("example/")));
     loop {
         for event in changes.next().await? {

@@ -152,8 +152,9 @@ impl Connection {
         replies: &mut Vec<Reply>,
     ) -> Poll<Result<(), Error>> {
         loop {
-            // Read even if the write is still blocked. The server may be waiting for this client to
-            // read its responses, so waiting for the write could deadlock.
+            // Only a write error returns here. If the write is still blocked, go on to read: the
+            // server may be waiting for this client to read its responses, so waiting for the write
+            // could deadlock.
             if let Poll::Ready(Err(error)) = self.poll_send(cx) {
                 return Poll::Ready(Err(self.lost(&error)));
             }

@@ -74,7 +74,8 @@ pub struct Ticket(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnId(pub u64);
 
-/// Identifies a session within this client, even before the server assigns its ID. Never reused.
+/// Identifies a session within this client, even before the server assigns the session's ID. Keys
+/// are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SessionKey(pub u64);
 
@@ -256,7 +257,7 @@ pub struct Core {
     /// asked the client to back off.
     leader_retry_at: Micros,
     /// The number of redirects and temporary errors since the leader's last successful response. It
-    /// determines the backoff.
+    /// determines the backoff before the next request to the leader.
     leader_failures: u32,
     /// If true, the next node to complete a handshake becomes the presumed leader. Set when the
     /// handshake with the currently presumed leader is slow.

@@ -234,7 +234,8 @@ impl Driver {
         }
         if self.core.pending_calls() == 0 && self.cleanup_tasks.is_empty() {
             for reply_to in self.settling.drain(..) {
-                // Ignore a caller that has stopped waiting.
+                // Notify the caller of `Client::settle`. The send fails if that caller has stopped
+                // waiting, which is harmless.
                 reply_to.send(()).ok();
             }
         }
@@ -350,8 +351,8 @@ impl Driver {
                 self.links.remove(&conn);
             }
             Output::Send { conn, bytes } => {
-                // A failed send needs no handling here: the connection's task has exited, and it
-                // reports the disconnect itself.
+                // Pass the bytes to the connection's task. A failure only needs logging: the task
+                // has exited, and it reports the disconnect itself.
                 if let Some(link) = self.links.get(&conn)
                     && link.send(bytes).is_err()
                 {

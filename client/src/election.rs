@@ -223,8 +223,8 @@ impl Tenure {
     /// after the next update.
     async fn update(&mut self, operations: impl FnOnce(&Tenure) -> Vec<Operation>) -> Result<u64> {
         if self.pending.is_some() {
-            // Wait for the previous update to complete, but ignore its result, because its caller
-            // has stopped waiting.
+            // Wait for the previous update of the election key to complete. Ignore its result,
+            // because its caller has stopped waiting.
             self.finish_update().await.ok();
         }
         let request = Request::Transaction { origin: Origin::NONE, operations: operations(self) };

@@ -118,7 +118,8 @@ mod tests {
             |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         ];
-        // U+010A and U+0A05 contain the byte of a line feed.
+        // The characters U+010A and U+0A05 contain the line feed byte 0x0A in UTF-16, and must not
+        // end the line.
         let secret = "s\u{10a}\u{a05}\u{100} \u{1f511} ";
         for encode in encodings {
             for mark in ["", "\u{feff}"] {
@@ -153,7 +154,7 @@ mod tests {
         let file = std::env::temp_dir().join(format!("holdfast-token-{}", std::process::id()));
         std::fs::write(&file, " abc \t\n").unwrap();
         let reloadable = ReloadableLogin { login: Login::Token(String::new()), file };
-        // Retry, because a read can time out on a loaded machine.
+        // Try the read up to 60 times, because it can time out on a loaded machine.
         let mut login = None;
         for _ in 0..60 {
             login = reloadable.clone().read().await;

@@ -235,7 +235,7 @@ impl fmt::Display for Certainty {
     }
 }
 
-/// Every known error code, with its wire number and its name.
+/// Every known error code, with its wire number and its stable name.
 const CODES: [(ErrorCode, u16, &str); 30] = [
     (ErrorCode::BadFrame, 100, "bad_frame"),
     (ErrorCode::BadRequest, 101, "bad_request"),

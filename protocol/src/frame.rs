@@ -57,7 +57,7 @@ pub enum IfNotLeader {
 pub struct Header {
     /// The message type: a constant from [`kind`](crate::kind).
     pub kind: u8,
-    /// For a request, whether a follower may forward it to the leader.
+    /// For a request, whether a follower may forward it to the leader or must reject it.
     pub if_not_leader: IfNotLeader,
     /// The client-chosen ID that matches a response to its request. 0 is reserved for
     /// connection-level errors.
@@ -335,8 +335,8 @@ fn check_start(buf: &[u8]) -> Result<(), FrameError> {
     }
 }
 
-/// Computes the CRC-32/IEEE of [`START`] at compile time. It is the initial state of every frame's
-/// checksum.
+/// Computes the CRC-32/IEEE of [`START`], the magic and version bytes, at compile time. It is the
+/// initial state of every frame's checksum.
 const fn crc32_of_start() -> u32 {
     let bytes = u32::from_le_bytes(START);
     let mut crc = !bytes;

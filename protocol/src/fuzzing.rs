@@ -53,7 +53,8 @@ fn decode_as_every_type(frame: &Frame) {
         round_trip(frame, |id, out| request.encode_into(id, out));
     }
     if let Ok(response) = Response::decode(kind, frame.body.clone()) {
-        // A response with more than one page of items can be decoded, but encoding it would panic.
+        // Re-encode the response only if its body fits in one page. A response with more than one
+        // page of items can be decoded, but encoding it would panic.
         if frame.body.len() <= crate::RANGE_PAGE_BYTES_MAX {
             round_trip(frame, |id, out| response.encode_into(id, out));
         }
@@ -81,7 +82,7 @@ fn decode_batch(frame: &Frame) -> Result<Response, DecodeError> {
 }
 
 /// Asserts that a decoded message encodes to its original bytes, since the encoding is canonical.
-/// The original may end in extensions, which decoding discards.
+/// The original may end in extensions (tagged extra fields), which decoding discards.
 fn round_trip(frame: &Frame, encode: impl FnOnce(u64, &mut BytesMut)) {
     let mut again = BytesMut::new();
     encode(frame.header.request_id, &mut again);

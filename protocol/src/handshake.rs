@@ -97,7 +97,8 @@ impl Hello {
         Ok(hello)
     }
 
-    /// Reads the hello's fixed fields, leaving any extensions in `reader`.
+    /// Reads the fixed fields of a `Hello` message. Any extensions (tagged extra fields, such as
+    /// credentials) stay in `reader`.
     pub(crate) fn read(reader: &mut Reader) -> Result<Hello, DecodeError> {
         let hello = Hello {
             version_min: reader.u16("version_min")?,

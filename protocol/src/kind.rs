@@ -28,7 +28,7 @@ pub const COMPACT: u8 = 0x14;
 pub const JUMP_AHEAD: u8 = 0x15;
 /// Runs an atomic transaction.
 pub const TRANSACTION: u8 = 0x16;
-/// Stores the revision up to which a named consumer has processed changes.
+/// Stores the revision up to which a named consumer of the change feed has processed changes.
 pub const KEEP_PLACE: u8 = 0x17;
 /// Reads a key.
 pub const GET: u8 = 0x20;
@@ -44,7 +44,7 @@ pub const COUNT: u8 = 0x24;
 pub const HISTORY: u8 = 0x25;
 /// Watches a range for changes.
 pub const WATCH: u8 = 0x26;
-/// Lists the named consumers and the revision that each has processed.
+/// Lists the named consumers of the change feed and the revision that each has processed.
 pub const READERS: u8 = 0x27;
 /// Opens a watch stream.
 pub const WATCH_OPEN: u8 = 0x28;
@@ -82,7 +82,7 @@ pub const MEMBER_LIST: u8 = 0x84;
 pub const CHANGING_MEMBERS: u8 = 0x85;
 /// Answers [`TRANSFER`].
 pub const TRANSFERRING: u8 = 0x86;
-/// Answers [`FIGURES`].
+/// Answers [`FIGURES`] with the node's metrics.
 pub const FIGURE_LIST: u8 = 0x87;
 /// Answers [`PUT`].
 pub const PUT_DONE: u8 = 0x90;
@@ -92,11 +92,11 @@ pub const DELETED: u8 = 0x91;
 pub const COMPARED: u8 = 0x93;
 /// Answers [`COMPACT`].
 pub const COMPACTED: u8 = 0x94;
-/// Answers [`JUMP_AHEAD`].
+/// Answers [`JUMP_AHEAD`]: the revision, fencing token and session ID counters were advanced.
 pub const JUMPED_AHEAD: u8 = 0x95;
 /// Answers [`TRANSACTION`].
 pub const TRANSACTION_DONE: u8 = 0x96;
-/// Answers [`KEEP_PLACE`].
+/// Answers [`KEEP_PLACE`]: the named consumer's position in the change feed was stored or deleted.
 pub const PLACE_KEPT: u8 = 0x97;
 /// Answers [`GET`] and [`GET_AT`].
 pub const GOT: u8 = 0xa0;
@@ -108,7 +108,7 @@ pub const COUNTED: u8 = 0xa4;
 pub const HISTORY_PAGE: u8 = 0xa5;
 /// Answers [`WATCH`] once, and [`WATCH_OPEN`] repeatedly.
 pub const EVENTS: u8 = 0xa6;
-/// Answers [`READERS`].
+/// Answers [`READERS`] with the named consumers of the change feed and their positions.
 pub const READER_LIST: u8 = 0xa7;
 /// Answers [`WATCH_CANCEL`].
 pub const WATCH_CANCELED: u8 = 0xa9;
@@ -128,7 +128,7 @@ pub const LOCK_NOT_ACQUIRED: u8 = 0xc1;
 pub const LOCK_RELEASED: u8 = 0xc2;
 /// Answers [`LOCK_QUERY`].
 pub const LOCK_STATE: u8 = 0xc3;
-/// Answers [`LOCKS`].
+/// Answers [`LOCKS`] with one page of locks.
 pub const LOCK_LIST: u8 = 0xc4;
 /// Reports a failed request, or a connection-level error if the request ID is 0.
 pub const ERROR: u8 = 0xff;

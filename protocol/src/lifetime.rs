@@ -43,7 +43,8 @@ impl Expiry {
         }
     }
 
-    /// The inverse of [`Expiry::to_word`].
+    /// Decodes an expiry from the integer used in messages and in storage. The inverse of
+    /// [`Expiry::to_word`].
     pub fn from_word(word: u64) -> Expiry {
         match word {
             0 => Expiry::Never,
@@ -75,7 +76,7 @@ impl Lifetime {
         self.end(0).to_word()
     }
 
-    /// The inverse of [`Lifetime::to_word`].
+    /// Decodes a lifetime from its integer form. The inverse of [`Lifetime::to_word`].
     pub fn from_word(word: u64) -> Lifetime {
         match Expiry::from_word(word) {
             Expiry::Never => Lifetime::Endless,

@@ -23,7 +23,7 @@ pub const PASSED_BODY_BYTES_MAX: u32 = 64 * 1024 * 1024;
 pub const FRAME_SLACK_BYTES: usize = 4 * 1024;
 
 /// The maximum size of the items in one page of a response, in bytes. A page with a single item may
-/// be larger.
+/// exceed this limit.
 pub const RANGE_PAGE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Limits how far a session's requests may run ahead of its oldest unanswered request. Their
@@ -53,7 +53,8 @@ pub const TRANSACTION_RANGE_VALUES_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum size of the value of a [sequential key](crate::Operation::PutSequential), in bytes.
 pub const SEQUENTIAL_VALUE_BYTES_MAX: u32 = 64;
-/// The number of digits that follow the prefix of a sequential key.
+/// The number of digits that follow the prefix of a sequential key: a key whose name the server
+/// completes with an increasing number.
 pub const SEQUENTIAL_DIGITS: usize = 20;
 
 /// The minimum session TTL, in milliseconds.
@@ -107,7 +108,8 @@ impl Limits {
 
     /// Returns the maximum size of a request body after the handshake, in bytes.
     pub fn request_body_bytes_max(&self) -> u32 {
-        // Allow for two keys, because a range has a start and an end.
+        // Allow for one value, two keys and the fixed fields. A range needs two keys: its start and
+        // its end.
         self.value_bytes_max
             .saturating_add(self.key_bytes_max.saturating_mul(2))
             .saturating_add(to_u32(FRAME_SLACK_BYTES))
@@ -115,8 +117,9 @@ impl Limits {
 
     /// Returns the maximum size of a response body after the handshake, in bytes.
     pub fn reply_body_bytes_max(&self) -> u32 {
-        // A watch event can carry two values: the current one and the previous one. A full page of
-        // a range also needs room for the response's fixed fields; see `RangeReply`.
+        // Compute the size of the largest watch event, which carries two values: the current one
+        // and the previous one. The result must also fit a full page of a range plus the response's
+        // fixed fields; see `RangeReply`.
         let event = self.request_body_bytes_max().saturating_add(self.value_bytes_max);
         event.max(to_u32(RANGE_PAGE_BYTES_MAX + FRAME_SLACK_BYTES))
     }

@@ -122,7 +122,8 @@ impl LockMode {
         }
     }
 
-    /// The inverse of [`LockMode::to_word`].
+    /// Decodes a lock mode from the integer used in messages and in the log. The inverse of
+    /// [`LockMode::to_word`].
     pub fn from_word(word: u32) -> LockMode {
         match word {
             0 => LockMode::Exclusive,

@@ -11,9 +11,10 @@ use crate::limits::RANGE_PAGE_BYTES_MAX;
 use crate::watch::{ChangePosition, EVENT_BYTES_MIN, Event};
 use crate::{frame, kind};
 
-/// The encoded size of an item, excluding its value, in bytes.
+/// The encoded size of an item (a key's value and metadata), in bytes, excluding the value itself.
 const ITEM_BYTES_MIN: usize = 4 * 8 + 4;
-/// The encoded size of a range item, excluding its key and value, in bytes.
+/// The encoded size of one item of a range response, in bytes, excluding the key and the value
+/// themselves.
 const RANGE_ITEM_BYTES_MIN: usize = 4 + ITEM_BYTES_MIN;
 /// The encoded size of a history change without an item (a delete), in bytes.
 const CHANGE_BYTES_MIN: usize = 8 + 1;
@@ -95,7 +96,8 @@ impl<'a> RangeReply<'a> {
         })
     }
 
-    /// Returns the encoded size of an item, in bytes.
+    /// Returns the encoded size of one item of a range response (a key, its value and its
+    /// metadata), in bytes.
     pub fn item_bytes(key: &[u8], value_bytes: usize) -> usize {
         RANGE_ITEM_BYTES_MIN + key.len() + value_bytes
     }

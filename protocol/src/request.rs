@@ -182,7 +182,7 @@ pub enum Request {
     /// reader can then resume on any machine. The cursor delays the compaction of unread changes.
     /// Idempotent.
     KeepPlace {
-        /// The reader's name, 1 to 255 bytes.
+        /// The name of the change feed reader whose position is stored, 1 to 255 bytes.
         reader: Bytes,
         /// The last revision that the reader has processed; 0 deletes the reader's stored position.
         revision: u64,
@@ -208,7 +208,7 @@ pub enum Request {
         /// The ID of the session to renew.
         session: u64,
     },
-    /// Closes a session and releases all its locks. Idempotent.
+    /// Closes a session, which releases its locks and deletes its ephemeral keys. Idempotent.
     SessionClose {
         /// The ID of the session to close.
         session: u64,
@@ -380,8 +380,8 @@ impl Request {
         }
     }
 
-    /// Returns the session and sequence number of a write or lock request, or `None` for other
-    /// requests.
+    /// Returns the session and sequence number of a put, delete, compare-and-set, transaction, lock
+    /// acquisition or lock release. Returns `None` for other requests.
     pub fn origin(&self) -> Option<Origin> {
         match self {
             Request::Put { origin, .. }
@@ -417,8 +417,9 @@ impl Request {
         }
     }
 
-    /// Returns a mutable reference to the session and sequence number of a write or lock request,
-    /// or `None` for other requests.
+    /// Returns a mutable reference to the session and sequence number of a put, delete,
+    /// compare-and-set, transaction, lock acquisition or lock release. Returns `None` for other
+    /// requests.
     pub fn origin_mut(&mut self) -> Option<&mut Origin> {
         match self {
             Request::Put { origin, .. }
@@ -478,7 +479,8 @@ impl Request {
         self.origin().is_none_or(|origin| origin.session != 0)
     }
 
-    /// Validates the request's sizes against `limits`, and checks its sequence numbers and TTLs.
+    /// Validates the request. Checks its sizes against `limits`, and its other arguments, such as
+    /// sequence numbers, TTLs, revision bounds and lock options, against their allowed ranges.
     ///
     /// Clients call this before they send a request, and servers before they execute it.
     pub fn validate(&self, limits: &Limits) -> Result<(), Error> {

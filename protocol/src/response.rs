@@ -45,7 +45,7 @@ pub struct LockHolder {
 /// The stored position of a named reader in the change feed, from which the reader resumes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ConsumerOffset {
-    /// The reader's name.
+    /// The name of the change feed reader.
     pub name: Bytes,
     /// The revision up to which the reader has processed all changes.
     pub revision: u64,
@@ -167,7 +167,7 @@ pub enum Response {
     SessionOpened {
         /// The session ID, which is never reused.
         session: u64,
-        /// A counter that grows with each open request for this session, including retries. Clients
+        /// A counter that grows with each request to open this session, including retries. Clients
         /// can ignore it.
         generation: u64,
         /// The session's TTL, in milliseconds.
@@ -297,7 +297,8 @@ impl Response {
         }
     }
 
-    /// Encodes the response's body. Range, history and event pages have separate encoders.
+    /// Encodes the response's body. Writes nothing for a page of a range, a history or watch
+    /// events, because those have separate encoders.
     fn encode_body(&self, out: &mut BytesMut) {
         match self {
             Response::Pong

@@ -170,7 +170,8 @@ pub enum OperationResult {
     Deleted(u64),
     /// The counter's new value.
     Added(i64),
-    /// The sequential key that was created.
+    /// The key that an `Operation::PutSequential` created: its prefix followed by an increasing
+    /// number.
     Created(Bytes),
     /// The result of an [`Operation::Read`].
     Read {

@@ -1,4 +1,4 @@
-//! Checks of lengths and ranges that several kinds of requests share.
+//! Checks of lengths, keys and ranges that several kinds of requests share.
 
 use bytes::Bytes;
 

@@ -8,7 +8,8 @@ use crate::codec::{DecodeError, Reader, put_optional};
 use crate::item::Item;
 use crate::range::KeyRange;
 
-/// The encoded size of an event, excluding its key, user and items, in bytes.
+/// The encoded size of a watch event, in bytes, excluding the bytes of its key and user name and
+/// its current and previous items.
 pub(crate) const EVENT_BYTES_MIN: usize = 2 * 8 + 2 * 4 + 2;
 
 /// A position in the change history: after a revision, and possibly partway through the next one.

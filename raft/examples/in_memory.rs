@@ -72,16 +72,16 @@ impl Node {
 
     /// Runs one event-loop iteration: feeds the inputs to the core and executes its output.
     fn turn(&mut self, inbox: Vec<InFlight>, now: Micros, network: &mut Vec<InFlight>) {
-        // 1. Report the writes that have become durable.
+        // Caller duty 1: report the writes that have become durable.
         if let Some(upto) = self.disk.finished.take() {
             self.raft.wrote(upto);
         }
-        // 2. Pass each message with the connection it arrived on. An error must close that
-        //    connection.
+        // Caller duty 2: pass each message with the connection it arrived on. An error must close
+        // that connection.
         for InFlight { from, link, message, .. } in inbox {
             self.raft.step(from, link, message).expect("all peers follow the protocol");
         }
-        // 6. Tick at most once per iteration, after the messages.
+        // Caller duty 6: tick at most once per event-loop iteration, after the messages.
         self.raft.tick(now);
 
         let mut out = std::mem::take(&mut self.out);
@@ -95,17 +95,17 @@ impl Node {
     fn execute(&mut self, out: &mut Ready, network: &mut Vec<InFlight>) {
         let from = self.raft.id();
         out.events.iter().for_each(|event| self.report(event));
-        // 1. Submit writes to the disk in write-number order.
+        // Caller duty 1: submit writes to the disk in write-number order.
         if let Some(write) = out.write.take() {
             self.disk.write(&write);
         }
-        // 2. Send messages without waiting for the write: the core only promises what is already
-        //    durable.
+        // Caller duty 2: send messages without waiting for the write. The core only acknowledges
+        // what is already durable.
         network.extend(out.messages.drain(..).map(|envelope| {
             let (to, link, message) = (envelope.to, envelope.link, envelope.message);
             InFlight { from, to, link, message }
         }));
-        // 4. Apply committed entries in order, exactly once.
+        // Caller duty 4: apply committed entries in order, exactly once.
         for batch in out.committed.drain(..) {
             for (index, command) in batch.entries().filter(|_| batch.kind() == Kind::Normal) {
                 println!("node {from} applies entry {index}: {command:?}");
@@ -113,14 +113,14 @@ impl Node {
             }
             self.raft.applied(batch.last());
         }
-        // 5. Read the entries that the core has evicted from its cache. A response needs at least
-        //    one entry, and may have more if they fit.
+        // Caller duty 5: read the entries that the core has evicted from its cache. A response
+        // needs at least one entry, and may have more if they fit.
         for load in out.loads.drain(..) {
             let entry = self.disk.log[position(load.first)].clone();
             self.raft.loaded(load.id, Some(vec![entry]));
         }
-        // This example never purges the log and issues no reads, so it gets no snapshot or read
-        // work.
+        // This example never purges the log and issues no reads, so the core requests no snapshot
+        // transfers and completes no reads.
         assert!(out.snapshots.is_empty() && out.reads.is_empty());
     }
 
@@ -146,8 +146,8 @@ struct Cluster {
 impl Cluster {
     /// Connects nodes `a` and `b`. `link` identifies the connection and must never be reused.
     fn connect(&mut self, a: usize, b: usize, link: Link) {
-        // 3. Report the connection to both ends before its first message. Report a broken
-        //    connection with `peer_lost`.
+        // Caller duty 3: report the connection to both ends with `peer_up` before its first
+        // message. Report a broken connection with `peer_lost`.
         let [a, b] = self.nodes.get_disjoint_mut([a, b]).expect("two nodes");
         a.raft.peer_up(b.raft.id(), link);
         b.raft.peer_up(a.raft.id(), link);
@@ -181,7 +181,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let leader = cluster.run_until(|node| node.raft.is_leader_ready());
     leader.raft.propose("hello".into())?;
     let last = leader.raft.propose("world".into())?;
-    // A server would reply to its client once the proposed entry is applied.
+    // Wait until a node has applied the last proposed entry. A server would reply to its client at
+    // that point.
     cluster.run_until(|node| node.raft.applied_index() >= last.index);
 
     let all_voters = Membership::of_voters([one, two, three]);

@@ -27,7 +27,8 @@ pub enum Kind {
     Barrier,
 }
 
-/// The payload length of a [`Kind::Barrier`] entry: a node ID and a recovery ID.
+/// The payload length of a [`Kind::Barrier`] entry, which ends a member's recovery from data loss.
+/// The payload is a node ID and a recovery ID.
 const BARRIER_BYTES: usize = 16;
 
 /// Encodes the payload of the [`Kind::Barrier`] entry that ends node `id`'s recovery from data
@@ -214,7 +215,7 @@ impl Batch {
         self.view.end - self.view.start
     }
 
-    /// The position within `ends` of the entry at `index`.
+    /// Returns the position of the entry at `index` within `ends`, the list of payload end offsets.
     fn position(&self, index: LogIndex) -> u32 {
         assert!(self.first <= index);
         assert!(index <= self.last());

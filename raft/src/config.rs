@@ -85,7 +85,7 @@ impl Config {
         }
     }
 
-    /// Rejects values that are out of range.
+    /// Validates the configuration, and rejects values that are out of range.
     pub fn validate(&self) -> Result<(), RecoverError> {
         let rules = [
             (self.id.0 > 0, "id must not be 0"),

@@ -97,7 +97,7 @@ pub(crate) enum Next {
     Leader,
 }
 
-// Term, log and commit index.
+// Term, log and commit index: the state that Raft's safety rules refer to.
 impl Core {
     pub(crate) fn bugs(&self) -> Bugs {
         self.config.bugs()
@@ -194,7 +194,7 @@ impl Core {
         self.log.assert_invariants();
     }
 
-    // Connections.
+    // Connections to peers, and the messages sent on them.
 
     pub(crate) fn link_to(&self, peer: NodeId) -> Option<Link> {
         self.links.iter().find(|known| known.0 == peer).map(|known| known.1)
@@ -269,7 +269,7 @@ impl Core {
         self.send(from, reply);
     }
 
-    // Other outputs.
+    // Assembly of the next `Ready`, and the counters for request IDs and read rounds.
 
     /// Fills `out` with all pending work, given the current role and leader.
     pub(crate) fn fill(&mut self, out: &mut Ready, role: RoleKind, leader: Option<NodeId>) -> More {

@@ -113,7 +113,7 @@ impl Follower {
         assert!(self.acknowledged.is_none_or(|index| index <= self.matched));
     }
 
-    // Messages from the leader.
+    // Handlers for messages from the leader.
 
     /// Handles `AppendEntries` (paper, section 5.3). Matching entries are kept, so a late or
     /// duplicate append never shortens the log.
@@ -128,7 +128,8 @@ impl Follower {
                 self.reject(core, prev);
                 return Ok(());
             }
-            // Entries before the log's start are committed and purged, so they cannot be compared.
+            // The mismatch is an error only if `prev` is still within the log. Entries before the
+            // log's start are committed and purged, so they cannot be compared.
             if prev.index >= core.log.start().index {
                 return Err(StepError::ContradictsMatched { index: prev.index });
             }
@@ -141,8 +142,9 @@ impl Follower {
         core.check_against_install(upto, batches)?;
         merge(core, conflict.or(injected_truncation(core, upto, batches)), batches);
         self.matched = self.matched.max(upto);
-        // Appends with entries need a reply, and so do probes. A notice of a new commit index does
-        // not. Probes and notices are both empty appends; only a notice advances the commit index.
+        // Detect an append that only announces a new commit index. Such a notice needs no reply,
+        // unlike a probe or an append with entries. Probes and notices are both empty; only a
+        // notice advances the commit index.
         let is_notice = batches.is_empty()
             && commit.min(self.matched) > core.commit_index()
             && self.acknowledged.is_some_and(|acknowledged| prev.index <= acknowledged);
@@ -156,8 +158,8 @@ impl Follower {
     fn reject(&self, core: &mut Core, prev: LogId) {
         let committed = core.log.id(core.commit_index());
         let committed = committed.expect("the log never starts above the commit index");
-        // The hint tells the leader where the logs may still agree. It never goes below the commit
-        // index, because the leader has every committed entry.
+        // Find the last entry at which the two logs may still agree, as a hint for the leader. The
+        // hint never goes below the commit index, because the leader has every committed entry.
         let agrees = core.log.terms.last_at_most(prev);
         let hint = agrees.map_or(committed, |hint| hint.max(committed));
         self.reply(core, core.append_reply(AppendOutcome::Rejected { prev, hint }));
@@ -198,7 +200,7 @@ impl Follower {
         Ok(())
     }
 
-    // Acknowledgements.
+    // Acknowledgements of durable entries to the leader.
 
     /// Schedules an acknowledgement for when the entries up to `from` are durable.
     pub(crate) fn schedule_ack(&mut self, from: LogIndex) {
@@ -254,8 +256,8 @@ fn merge(core: &mut Core, conflict: Option<LogIndex>, batches: &[Batch]) {
 
 // Follower decisions that mutation tests can alter; see `raft/src/mutant.rs`.
 impl Follower {
-    /// The highest index that this follower may mark as committed. Entries after `matched` may be
-    /// from another leader.
+    /// The highest index that this follower may mark as committed. This is `matched`, the last
+    /// index known to match the leader's log, because later entries may be from another leader.
     fn committable_index(&self, core: &Core) -> LogIndex {
         if core.bugs().commits_beyond_matched() { core.log.last_index() } else { self.matched }
     }

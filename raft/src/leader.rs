@@ -111,7 +111,7 @@ impl Leader {
         debug_assert!(core.log.membership().members().iter().all(is_known));
     }
 
-    // Peers.
+    // The leader's view of its peers, and heartbeats to them.
 
     fn peer(&self, id: NodeId) -> Option<&Progress> {
         self.progress.iter().find(|progress| progress.id == id)
@@ -126,7 +126,8 @@ impl Leader {
         self.peer(id).inspect(|progress| progress.send_heartbeat(core, announced));
     }
 
-    /// See [`Raft::partial_message_received`](crate::Raft::partial_message_received).
+    /// Records that peer `id` is alive, because part of a message from it has arrived. See
+    /// [`Raft::partial_message_received`](crate::Raft::partial_message_received).
     pub(crate) fn partial_message_received(&mut self, core: &Core, id: NodeId) {
         if let Some(progress) = self.peer_mut(id) {
             progress.heard = core.ticks();
@@ -174,7 +175,7 @@ impl Leader {
         self.reached_by_quorum(core, core.credit_bytes, |peer| peer.report.credit_bytes)
     }
 
-    // Proposals and commit.
+    // Proposing entries and advancing the commit index.
 
     pub(crate) fn propose(&self, core: &mut Core, payload: Bytes) -> Result<LogId, ProposeError> {
         self.accepts_proposals()?;
@@ -191,7 +192,8 @@ impl Leader {
         Ok(append(core, Kind::Normal, payload))
     }
 
-    /// See [`Raft::propose_long`](crate::Raft::propose_long).
+    /// Proposes an entry that is slow to apply, and remembers its index. See
+    /// [`Raft::propose_long`](crate::Raft::propose_long).
     pub(crate) fn propose_long(
         &mut self,
         core: &mut Core,
@@ -256,7 +258,7 @@ fn append(core: &mut Core, kind: Kind, payload: Bytes) -> LogId {
     id
 }
 
-// Stepping down.
+// The conditions under which the leader steps down.
 impl Leader {
     /// Why the leader must step down now, if it must. A leadership transfer in progress may finish
     /// first, unless the leader has lost its quorum.

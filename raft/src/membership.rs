@@ -274,7 +274,8 @@ mod tests {
         )
     }
 
-    /// The expected bytes follow `docs/internals/state-format.md`.
+    /// Checks the encoding of a membership against golden bytes, which follow
+    /// `docs/internals/state-format.md`.
     #[test]
     fn bytes_of_a_membership_never_change() {
         let membership = Membership {

@@ -18,7 +18,7 @@ pub enum Message {
         /// index.
         batches: Vec<Batch>,
     },
-    /// The follower's reply to an append.
+    /// The follower's reply to an append or to a snapshot offer.
     AppendReply { term: Term, outcome: AppendOutcome, report: PeerReport },
     /// The leader's heartbeat. Replies to it also confirm read-index requests and extend the
     /// leader's lease.

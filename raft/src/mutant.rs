@@ -22,7 +22,7 @@ macro_rules! mutants {
 
         #[cfg(feature = "mutants")]
         impl Mutant {
-            /// Every mutant.
+            /// Every deliberate bug that this crate can inject.
             pub const ALL: [Mutant; [$(Mutant::$name),+].len()] = [$(Mutant::$name),+];
         }
 
@@ -92,8 +92,8 @@ mutants! {
     LeaseKeptInTransfer lease_kept_in_transfer
     /// A node grants votes while it is recovering from data loss.
     VotesInDoubt votes_in_doubt
-    /// A node ends its recovery from data loss as soon as it hears from a leader, without waiting
-    /// for its barrier entry.
+    /// A node ends its recovery from data loss as soon as it hears from a leader. It does not wait
+    /// for its barrier, the log entry that the leader appends to end the recovery.
     DoubtEndsAtOnce doubt_ends_at_once
     /// A change of voters is completed before its joint step has committed.
     LeavesJointEarly leaves_joint_early
@@ -111,7 +111,8 @@ mutants! {
     VoteForgottenInTerm vote_forgotten_in_term
     /// Granting a pre-vote enters the proposed term.
     PreVoteRaisesTerm pre_vote_raises_term
-    /// A stale rejection lowers the leader's next index.
+    /// A stale rejection, which answers an earlier probe instead of the latest one, lowers the
+    /// leader's next index for the peer.
     StaleRejectionLowers stale_rejection_lowers
     /// A heartbeat reply also confirms the reads that arrived after the heartbeat was sent.
     EarlierRoundConfirms earlier_round_confirms

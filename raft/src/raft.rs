@@ -97,7 +97,7 @@ impl Raft {
         }
     }
 
-    // Messages.
+    // Handling of incoming messages.
 
     /// Handles a message that arrived on `link`. The message is dropped as stale unless `link` is
     /// the connection last passed to [`Raft::peer_up`]. After an error the caller must close the
@@ -118,7 +118,7 @@ impl Raft {
     fn check_term(&mut self, from: NodeId, message: &Message) -> bool {
         let term = message.term();
         if matches!(message, Message::PreVote { .. } | Message::PreVoteReply { .. }) {
-            return true; // The term of a pre-vote is only a proposal.
+            return true; // Always handle a pre-vote or its reply: its term is only a proposal.
         }
         let is_vote = matches!(message, Message::Vote { transfer: false, .. });
         if is_vote && self.core.withholds_vote() {
@@ -185,7 +185,8 @@ impl Raft {
                 Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_),
                 Message::TimeoutNow { .. },
             ) => {
-                // The voters still hear the old leader, so a pre-vote would fail.
+                // The leader is transferring leadership to this node, so campaign immediately. Skip
+                // the pre-vote, which would fail because the voters still hear the old leader.
                 next = core.may_campaign().then_some(Next::Candidate { transfer: true });
             }
             (_, Message::Vote { last, .. }) => core.handle_vote(from, last),
@@ -248,7 +249,7 @@ impl Raft {
         }
     }
 
-    // Role changes.
+    // Transitions between the follower, pre-candidate, candidate and leader roles.
 
     /// Accepts `from` as the leader of the current term, and records that it is alive.
     fn follow(&mut self, from: NodeId) -> Result<(), StepError> {
@@ -306,7 +307,7 @@ impl Raft {
         }
     }
 
-    // Connections, the disk, and the state machine.
+    // Reports from the caller about connections, the disk and the state machine.
 
     /// Reports a new connection to `peer`, which carries all messages to that peer until it is
     /// lost. The peer need not be a known member, because a lagging node may have to vote for a
@@ -450,7 +451,7 @@ impl Raft {
         }
     }
 
-    // Requests to a leader.
+    // Proposals, leadership transfers, reads and outgoing snapshots.
 
     /// Borrows the leader state and the core. If this node is not the leader, returns an error with
     /// the current leader's ID, if known.

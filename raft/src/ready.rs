@@ -24,7 +24,8 @@ pub struct Ready {
     pub loads: Vec<Load>,
     /// Snapshot transfers to start or stop.
     pub snapshots: Vec<SnapshotOrder>,
-    /// Notifications for waiting requests, metrics and logs. Safety never depends on them.
+    /// Notifications that the caller uses to complete waiting requests and to update metrics and
+    /// logs. Safety never depends on them.
     pub events: Vec<Event>,
 }
 
@@ -61,8 +62,8 @@ pub struct Write {
     pub reset: Option<SnapshotMeta>,
     /// Removes the entries from this index on. `batches` then start exactly at this index.
     pub truncate_from: Option<LogIndex>,
-    /// Good copies of unreadable entries, to be written in any order. A repair does not change the
-    /// log's logical contents.
+    /// Good copies of unreadable log entries, to be written in any order. Such a repair does not
+    /// change the log's logical contents.
     pub repairs: Vec<Batch>,
     /// Entries to append.
     pub batches: Vec<Batch>,
@@ -83,7 +84,8 @@ pub struct Envelope {
 /// A message's priority class, which keeps heartbeats and elections from queueing behind entries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Lane {
-    /// Small, time-critical messages.
+    /// Small, time-critical messages: heartbeats, election messages and read-index requests, with
+    /// their replies.
     Urgent,
     /// Appends, their replies, and snapshot offers.
     Bulk,
@@ -131,7 +133,8 @@ pub enum SnapshotOrder {
     StopInstalling { id: InstallId },
 }
 
-/// A notification for waiting requests, metrics and logs.
+/// A notification from the core, which the caller uses to complete waiting requests and to update
+/// metrics and logs.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Event {
     /// This node's role, the term or the known leader changed.

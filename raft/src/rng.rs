@@ -1,4 +1,5 @@
-//! The source of election timeouts: splitmix64, seeded by the caller and part of the state.
+//! The source of election timeouts and recovery IDs: splitmix64, seeded by the caller and part of
+//! the node's state.
 
 /// A pseudorandom generator. Good enough for timeout jitter; not cryptographically secure.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -80,7 +80,7 @@ pub struct Micros(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReadToken(pub u64);
 
-/// Identifies one [`Load`](crate::Load).
+/// Identifies one [`Load`](crate::Load), a request to read log entries from disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LoadId(pub u64);
 

@@ -17,7 +17,7 @@ use raft::{
     RoleKind, StepDownCause, Term,
 };
 
-// Section 5.1: terms.
+// Raft paper, section 5.1: terms.
 
 /// A node that sees a higher term adopts it.
 #[test]
@@ -60,7 +60,7 @@ fn stale_request_is_rejected_with_the_current_term() {
     assert!(!replies.iter().any(granted));
 }
 
-// Section 5.2: leader election.
+// Raft paper, section 5.2: leader election.
 
 /// A node always starts as a follower, whatever its previous role.
 #[test]
@@ -239,7 +239,7 @@ fn split_votes_end() {
     panic!("no leader");
 }
 
-// Section 5.3: log replication.
+// Raft paper, section 5.3: log replication.
 
 /// The leader sends a new entry to all followers before it is durable locally (thesis, section
 /// 10.2.1).
@@ -399,7 +399,7 @@ fn search_for_the_common_point_takes_a_round_trip_per_term_not_per_entry() {
     assert!((1..=2).contains(&refusals), "{refusals} rejections");
 }
 
-// Section 5.4: safety.
+// Raft paper, section 5.4: safety.
 
 /// A candidate with an older log gets no vote. The higher last term wins; with equal terms, the
 /// longer log does.
@@ -430,8 +430,8 @@ fn vote_is_denied_to_a_candidate_with_an_older_log() {
 /// An entry of an earlier term is not committed by counting replicas (figure 8).
 #[test]
 fn entry_of_an_earlier_term_is_not_committed_by_counting() {
-    // Node 1 leads term 3, and its no-op is entry 3. Both followers acknowledge only the earlier
-    // entries.
+    // Set up node 1 as the leader of term 3, with two entries from earlier terms. Its no-op becomes
+    // entry 3. At first, both followers acknowledge only the earlier entries.
     let mut world = world(3);
     world.restore(1, hard_state(2), &[1, 2]);
     world.campaign(1);
@@ -471,7 +471,7 @@ fn follower_commits_only_matching_entries() {
     }
 }
 
-// Sections 5.5 and 6: crashes and unreachable leaders.
+// Raft paper, sections 5.5 and 6: crashes and unreachable leaders.
 
 /// Appends are idempotent: a late or duplicate append changes nothing and never shortens a log.
 #[test]
@@ -540,7 +540,7 @@ fn leader_without_a_quorum_steps_down_and_falls_silent() {
     assert!(world.wire.is_empty());
 }
 
-// Section 7: snapshots.
+// Raft paper, section 7: snapshots.
 
 /// A follower that needs purged entries gets a snapshot instead, and replication continues from
 /// there.
@@ -564,7 +564,7 @@ fn snapshot_reaches_a_follower_whose_entries_are_gone_from_the_leaders_log() {
     assert_eq!(world.node(3).state, leaders);
 }
 
-// Section 8 and thesis 6.4: clients.
+// Raft paper, section 8, and thesis, section 6.4: clients.
 
 /// A new leader learns the commit index by committing a no-op entry.
 #[test]

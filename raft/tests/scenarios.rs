@@ -53,7 +53,7 @@ fn entries_sent(world: &World, to: u64) -> Vec<(u64, u64)> {
     sent_messages(world, 1, to).iter().filter_map(span).collect()
 }
 
-// A: durability.
+// Group A of the rules in `docs/internals/raft.md`: durability.
 
 #[test]
 fn a1_single_voter_commits_nothing_before_its_own_disk_has_it() {
@@ -184,7 +184,7 @@ fn a6_acknowledging_a_write_twice_panics() {
     world.raft(1).wrote(WriteNumber(1));
 }
 
-// B: commit.
+// Group B of the rules in `docs/internals/raft.md`: commit.
 
 #[test]
 fn b1_heartbeat_commits_nothing_that_was_not_compared() {
@@ -220,7 +220,8 @@ fn b1_follower_answers_entries_and_probes_but_no_commit_notice() {
     world.settle();
     world.wire.clear();
     let notice = append(1, proposed, proposed.index.0, vec![]);
-    // An empty append is a commit notice if it advances the commit index, and a probe otherwise.
+    // Use a second cluster, whose follower has not learned of the commit yet. An empty append is a
+    // commit notice if it advances the commit index, and a probe otherwise.
     let mut fresh = self::world(3);
     step(&mut fresh, 2, 1, append(1, id(0, 0), 0, vec![batch(1, 1, 2)])).unwrap();
     fresh.ready(1);
@@ -253,7 +254,7 @@ fn b1_idle_leader_sends_one_commit_notice_per_peer() {
     }
 }
 
-// C: reads.
+// Group C of the rules in `docs/internals/raft.md`: reads.
 
 #[test]
 fn c1_read_waits_until_an_entry_of_the_leaders_own_term_has_committed() {
@@ -496,7 +497,8 @@ fn b_follower_that_had_lost_its_leader_learns_of_a_commit_while_nothing_is_propo
         world.deliver_at(at);
     }
     world.wire.clear();
-    // Send the overdue heartbeat before anything else.
+    // Tick the leader until a heartbeat is due, so that the heartbeat is its first message to node
+    // 3.
     let now = world.now;
     (0..10).for_each(|_| world.raft(1).tick(now));
     world.settle_among(&[1, 3]);
@@ -515,7 +517,7 @@ fn offer_for_an_unknown_snapshot_send_is_ignored() {
     }
 }
 
-// D: elections.
+// Group D of the rules in `docs/internals/raft.md`: elections.
 
 /// One node has the more up-to-date log but a low term. Another has an older log but a higher term,
 /// and the third is down. The two would reject each other forever if rejections did not carry a
@@ -679,7 +681,8 @@ fn d8_leader_survives_the_slow_transfer_of_a_large_entry() {
             world.deliver_part(1, peer);
             world.ready(peer);
         }
-        // The followers' replies are small and travel the other way, so they are not delayed.
+        // Deliver all messages to the leader. The followers' replies are small and travel in the
+        // opposite direction to the large entry, so they are not delayed.
         while let Some(at) = world.wire.iter().position(|in_flight| in_flight.envelope.to.0 == 1) {
             world.deliver_at(at);
         }
@@ -750,7 +753,7 @@ fn a10_recovering_member_does_not_vote() {
     scripted::recovering_member_does_not_vote(&|_| {});
 }
 
-// E: flow control.
+// Group E of the rules in `docs/internals/raft.md`: flow control.
 
 #[test]
 fn e1_window_is_empty_after_a_lost_connection_and_entries_are_sent_again() {
@@ -1093,7 +1096,7 @@ fn e6_next_entries_are_read_back_while_others_are_applied() {
     assert_eq!(world.raft(2).applied_index(), LogIndex(11));
 }
 
-// F: snapshots.
+// Group F of the rules in `docs/internals/raft.md`: snapshots.
 
 fn meta(term: u64, index: u64) -> SnapshotMeta {
     let membership = Membership::of_voters((1..=3).map(NodeId));

@@ -97,7 +97,8 @@ impl Credentials {
             is_due
         };
         if is_due {
-            // A hung disk must not block a runtime thread.
+            // Reload the files on a blocking thread, so that a hung disk cannot block a runtime
+            // thread.
             let shared = Arc::clone(&self.0);
             tokio::task::spawn_blocking(move || shared.reload()).await.ok();
         }
@@ -134,8 +135,9 @@ impl Shared {
                 }
                 (state.material, state.loaded) = (Arc::new(next), stamps);
             }
-            // Keep `loaded` unchanged, so that the next check retries the reload: a certificate can
-            // become valid without a change to its file.
+            // Log a rejected reload once per version of the files. Keep `loaded` unchanged, so that
+            // the next check retries the reload: a certificate can become valid without a change to
+            // its file.
             Err(error) if state.rejected != stamps => {
                 tracing::warn!(%error, "cannot reload certificates; the previous ones remain in use");
                 state.rejected = stamps;

@@ -114,7 +114,8 @@ impl Material {
                 .expect("the provider supports TLS 1.3")
                 .with_client_cert_verifier(self.verifier(auth))
                 .with_cert_resolver(self.resolver().expect("a port has a certificate"));
-            // No resumption: a returning client's certificate may have expired.
+            // Disable session resumption, because a returning client's certificate may have
+            // expired.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
             Arc::new(config)

@@ -58,7 +58,8 @@ pub(crate) fn describe(error: &Error) -> String {
 
 fn describe_certificate(why: &CertificateError) -> String {
     match why {
-        // A bad signature means that the issuer is a different CA with the same name.
+        // Report both errors as an untrusted issuer. A bad signature means that the issuer is a
+        // different CA with the same name as a trusted one.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "is not signed by a trusted CA".to_owned()
         }

@@ -100,7 +100,8 @@ impl<'a> Chain<'a> {
                 if is_out_of_date(error) { Severity::OutOfDate } else { Severity::Invalid };
             Some((severity, format!("{subject} {}", describe(error))))
         };
-        // `verify` checks for server usage, which a client certificate does not need.
+        // Ignore a wrong key usage for a client certificate. `verify` checks for server usage,
+        // which a client certificate does not need.
         let applies = |error: &Error| *role != Role::Client || !is_wrong_usage(error);
         if let Some(error) = defect(&self.path[..1]).filter(applies) {
             return failure("the certificate", &error);

@@ -197,7 +197,7 @@ fn file_error_names_file_and_problem() {
         let error = Port::new(&identity, &Callers::Anyone, false).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
-    // Some editors save files with a byte-order mark.
+    // Prepend a byte-order mark, as some editors do. The certificate must still load.
     let marked = [b"\xef\xbb\xbf".as_slice(), &fs::read(&one.cert).unwrap()].concat();
     fs::write(&one.cert, marked).unwrap();
     Port::new(&one, &Callers::Anyone, false).unwrap();

@@ -99,8 +99,8 @@ impl Core {
         }
     }
 
-    /// Adds a call to a send queue. Calls for the leader and calls for a specific endpoint have
-    /// separate queues.
+    /// Adds a call to a send queue: `pinned` if the call is for a specific endpoint, or `waiting`
+    /// if it is for the leader.
     fn queue(&mut self, ticket: Ticket) {
         let pending = self.pending.get(&ticket).expect("only pending calls are queued");
         if pending.endpoint.is_some() {
@@ -201,7 +201,9 @@ impl Core {
             Phase::Opening | Phase::Open => {
                 session.held_back.insert((share, ticket));
                 let is_release = matches!(pending.request, Request::LockRelease { .. });
-                // Never reject a lock release, because the lock would stay held.
+                // Fail the call if a blocking lock acquisition holds up the session's sequence
+                // numbers. A lock release waits instead, because rejecting it would leave the lock
+                // held.
                 if !is_release && self.is_behind_acquire(key) {
                     self.reject_behind_acquire(ticket);
                 }
@@ -238,9 +240,9 @@ impl Core {
     /// Requeues the calls of a session that were waiting for a sequence number. It normally
     /// requeues only as many calls as there are free numbers.
     pub(super) fn release_held_back(&mut self, key: SessionKey) {
-        // While the session waits for a lock, no sequence numbers may become free for a long time.
-        // In that case, requeue all postponed calls, so that the excess calls fail instead of
-        // waiting.
+        // Check whether the session's oldest unanswered request is a blocking lock acquisition. If
+        // so, no sequence numbers may become free for a long time. The loop below then requeues all
+        // postponed calls, so that the excess calls fail instead of waiting.
         let is_behind_acquire = self.is_behind_acquire(key);
         let Some(session) = self.sessions.get_mut(&key) else {
             return;
@@ -292,8 +294,8 @@ impl Core {
             let Some(pending) = self.pending.get(&ticket) else { continue };
             let is_connected = self.conns.values().any(|conn| conn.phase == ConnPhase::Ready);
             let error = match &self.login_rejection {
-                // A node rejected the credentials and the other nodes were unreachable. Report the
-                // rejection, because a timeout would hide the cause.
+                // A node rejected the credentials, and no node is connected. Report the rejection,
+                // because a timeout would hide the cause.
                 Some(rejection) if !is_connected && pending.endpoint.is_none() => {
                     pending.final_error(rejection.clone())
                 }
@@ -358,8 +360,9 @@ impl Core {
         };
         let may_be_held = pending.sent_on.is_some() || pending.maybe_done;
         let is_release = matches!(pending.request, Request::LockRelease { .. });
-        // A release without a session is a forced revocation. It must not take effect after its
-        // caller has stopped waiting.
+        // Two kinds of call must outlive their caller: a release in a session, and an acquire that
+        // may have been applied. A release without a session is a forced revocation, which must not
+        // take effect after its caller has stopped waiting.
         let must_complete = is_release && pending.session.is_some()
             || pending.request.acquire().is_some() && may_be_held;
         if must_complete && pending.role == Role::Caller {
@@ -371,8 +374,8 @@ impl Core {
         must_complete
     }
 
-    /// Removes an abandoned acquire from the lock's wait queue by resending it with
-    /// `Wait::NO_LONGER`.
+    /// Removes an abandoned acquire from the lock's wait queue, by resending the request with the
+    /// shortest possible wait (`Wait::NO_LONGER`).
     fn withdraw(&mut self, ticket: Ticket) {
         let pending =
             self.pending.get_mut(&ticket).expect("the caller checked that the entry exists");

@@ -14,9 +14,9 @@ use super::{Micros, Ticket};
 const RESOLVING_US_MAX: u64 = 30_000_000;
 /// How long the client waits for a handshake before it also tries other nodes, in microseconds.
 pub(super) const SLOW_CONNECT_US: u64 = 1_000_000;
-/// A shorter form of `SLOW_CONNECT_US`: how long the client waits for a handshake before it also
-/// tries other nodes, in microseconds. It applies if the node has failed before or another node is
-/// connected. The shorter wait helps to keep sessions from expiring.
+/// How long the client waits for a handshake before it also tries other nodes, in microseconds.
+/// This value replaces the longer `SLOW_CONNECT_US` if the node has failed before or another node
+/// is connected. The shorter wait helps to keep sessions from expiring.
 pub(super) const SLOW_CONNECT_SHORT_US: u64 = 200_000;
 /// The client pings a node that has requests in flight after this much silence, in microseconds.
 const PING_AFTER_US: u64 = 400_000;
@@ -77,7 +77,8 @@ impl LinkEstimate {
         }
     }
 
-    /// Adjusts the handshake timeout after a handshake that took `took_us`.
+    /// Sets the handshake timeout to twice `took_us`, the duration of the last handshake, within
+    /// the timeout's bounds.
     fn record_handshake(&mut self, took_us: u64) {
         let twice = took_us.saturating_mul(2);
         self.handshake_us_max =
@@ -86,7 +87,8 @@ impl LinkEstimate {
 
     /// Updates the bandwidth estimate after a request of `bytes` bytes completed in `took_us`.
     fn record_transfer(&mut self, bytes: u64, took_us: u64) {
-        // A small request's duration is mostly latency, so it says nothing about bandwidth.
+        // Update the estimate only for a large request. A small request's duration is mostly
+        // latency, so it says nothing about bandwidth.
         if bytes >= BUFFERED_BYTES_MAX / 4 {
             let rate = bytes.saturating_mul(1_000_000) / took_us.max(1) / 2;
             self.bytes_per_second =
@@ -94,8 +96,9 @@ impl LinkEstimate {
         }
     }
 
-    /// Makes the link estimate more pessimistic after a connection timed out in `phase`. The next
-    /// connection then gets a longer timeout in that phase.
+    /// Makes the link estimate more pessimistic after a connection timed out in `phase`. Halves the
+    /// estimated bandwidth if the connection was ready, and otherwise doubles the handshake
+    /// timeout.
     fn record_timeout(&mut self, phase: Phase) {
         if phase == Phase::Ready {
             let rate = self.bytes_per_second / 2;
@@ -204,8 +207,9 @@ impl SentKind {
 /// The priority class of a request. Classes are sent in declaration order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Class {
-    /// Keep-alives, lock releases and requests to close a session. They are sent first, because a
-    /// delay could expire a session or block other clients.
+    /// Keep-alives, lock releases, requests to close a session, and the withdrawal of abandoned
+    /// lock acquisitions. They are sent first, because a delay could expire a session or block
+    /// other clients.
     Urgent,
     /// Requests that complete promptly and are not urgent, such as reads and writes.
     Ordinary,
@@ -343,7 +347,8 @@ impl Conn {
     }
 
     /// Returns the latency and bandwidth estimate to use for the next connection to this node. If
-    /// this connection timed out, the estimate allows more time.
+    /// this connection timed out, the estimate gives the next connection more time than this one
+    /// had.
     pub(super) fn estimate(&self, reason: CloseReason) -> LinkEstimate {
         let mut estimate = self.estimate;
         if reason == CloseReason::Unresponsive {
@@ -573,7 +578,7 @@ pub(super) enum TimerAction {
     Ping,
     /// The connection is slow to establish: try other nodes in parallel.
     Slow,
-    /// The idle timeout has expired.
+    /// The connection has had no request in flight for `IDLE_US_MAX`.
     Idle,
     /// The node has timed out: close the connection.
     TimedOut,

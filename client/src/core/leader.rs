@@ -264,8 +264,9 @@ impl Core {
         self.leader_failures += 1;
         let hinted = hint.and_then(|hint| self.endpoints.learn(&hint.addr));
         if let Some(leader) = hinted
-            // The leader hint can name the endpoint that sent it. This happens if one address, such
-            // as a load balancer's, serves all nodes.
+            // Forward requests through this node if the hinted leader is unreachable, or if the
+            // hint names this same endpoint. The latter happens if one address, such as a load
+            // balancer's, serves all nodes.
             && (leader == endpoint || self.endpoints.get(leader).is_unreachable(now))
             && self.conn_mut(conn).begin_relaying(now)
         {

@@ -16,13 +16,15 @@ const KEEP_ALIVES_PER_TTL: u64 = 3;
 pub(super) const RESERVED_SEQUENCES: u64 = 64;
 
 /// Whether a call may use its session's reserved sequence numbers. A session has a limited window
-/// of numbers, and reserves some of them for lock releases and deletes.
+/// of numbers, and reserves some of them for lock releases and for transactions that store no
+/// value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum WindowShare {
     /// The call may use all of the session's sequence numbers, including the reserved ones. This
     /// applies to lock releases and to transactions that store no value.
     Whole,
-    /// The call must not use the sequence numbers that its session reserves for lock releases.
+    /// The call must not use the sequence numbers that its session reserves for lock releases and
+    /// for transactions that store no value.
     Unreserved,
 }
 

@@ -32,8 +32,9 @@ impl Core {
         (session, ticket)
     }
 
-    /// Closes a session and releases its locks. New calls in the session fail immediately. The core
-    /// reports the session as lost when the server responds or the deadline passes.
+    /// Closes a session, which releases its locks and deletes its ephemeral keys. New calls in the
+    /// session fail immediately. The core reports the session as lost when the server responds or
+    /// the deadline passes.
     pub fn close_session(&mut self, now: Micros, session: SessionKey, deadline: Micros) -> Ticket {
         let open = self.sessions.get_mut(&session).filter(|state| state.phase == Phase::Open);
         let Some(state) = open else {

@@ -41,7 +41,8 @@ struct World {
     /// The open or opening connections, by node address.
     links: BTreeMap<String, ConnId>,
     arrived: BTreeMap<ConnId, Vec<ReceivedRequest>>,
-    /// The stream requests that the nodes have received, with their IDs.
+    /// The requests to open, cancel or query a watch stream that the nodes have received, with
+    /// their request IDs.
     stream_requests: BTreeMap<ConnId, Vec<(u64, StreamRequest)>>,
     done: BTreeMap<Ticket, Result<Response, Error>>,
     lost: Vec<SessionKey>,
@@ -235,7 +236,8 @@ impl World {
         self.drain_outputs();
     }
 
-    /// Advances the clock by `micros`, ticking the core at every wake-up time on the way.
+    /// Advances the clock by `micros`, and ticks the core whenever one of its timers expires on the
+    /// way.
     fn advance(&mut self, micros: u64) {
         let until = self.now.plus(micros);
         let mut turns = 0;
@@ -586,8 +588,8 @@ fn read_fails_over_after_ping_timeout() {
     assert_eq!(world.take("a:1").request, Request::Ping);
     world.advance(400 * MS);
     world.welcome("b:1", 2, None);
-    // Node 2 does not answer the status request that looks for a new leader, so only the ping
-    // timeout triggers the failover.
+    // Node 2 receives the status request that looks for a new leader. The test leaves that request
+    // unanswered, so only the ping timeout triggers the failover.
     assert_eq!(world.take("b:1").request, Request::Status);
     world.advance(200 * MS);
     assert!(!world.links.contains_key("a:1"));
@@ -933,7 +935,8 @@ fn session_is_lost_one_ttl_after_last_acknowledged_keep_alive_was_sent() {
     let (mut world, session) = World::with_session();
     world.advance(4_000 * MS);
     let sent_at = Micros(world.now.0 - 4_000 * MS + 10_000 * MS / 3);
-    // The response to the keep-alive is delayed. The delay counts against the renewed TTL.
+    // Hold the keep-alive at the node for 300 ms before answering it. The delay counts against the
+    // renewed TTL.
     let keep_alive = world.take("a:1");
     world.advance(300 * MS);
     while world.has_request("a:1") {

@@ -108,7 +108,7 @@ impl Subscription {
     }
 
     /// Decodes `batch` and merges it with further buffered batches, up to `RANGE_PAGE_BYTES_MAX` in
-    /// total. A slow consumer thus gets fewer and larger deliveries.
+    /// total. A slow consumer thus gets one large delivery instead of many small ones.
     fn merge_batches(&mut self, mut batch: EventBatch, mut bytes: usize) -> Result<Delivery> {
         let mut events = Vec::new();
         loop {

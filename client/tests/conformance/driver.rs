@@ -29,8 +29,8 @@ enum Object {
 #[derive(Clone)]
 struct Handle {
     object: Object,
-    /// Signals that the client was closed. The client and all objects created from it share this
-    /// sender. Each call in flight holds a receiver.
+    /// Signals that the client was closed. The client and all objects created from it (sessions,
+    /// transactions, locks and watchers) share this sender. Each call in flight holds a receiver.
     closed: watch::Sender<bool>,
 }
 

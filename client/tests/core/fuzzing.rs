@@ -14,7 +14,8 @@ use protocol::{
     frame, kind,
 };
 
-/// The input size limit. Longer inputs add no coverage.
+/// The size limit of a fuzz input, in bytes. Bytes beyond the limit are ignored, because they add
+/// no coverage.
 const BYTES_MAX: usize = 4_096;
 /// The maximum number of consecutive wake-ups without the clock advancing. Reaching this limit
 /// means that the core is in a busy loop.
@@ -104,7 +105,8 @@ impl World {
         self.drain_outputs();
     }
 
-    /// Advances the clock by `us` microseconds, ticking the core at every wake-up time on the way.
+    /// Advances the clock by `us` microseconds, and ticks the core whenever one of its timers
+    /// expires on the way.
     fn advance(&mut self, us: u64) {
         let until = self.now.plus(us);
         let mut wakes = 0;

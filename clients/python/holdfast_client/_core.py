@@ -71,7 +71,7 @@ def then(flow: Flow[S], make: Callable[[S], T]) -> Flow[T]:
 
 
 def immediately(function: Callable[[], T]) -> Flow[T]:
-    """Wraps `function` in a generator, so that a runner can execute it. The generator does no I/O and never waits."""
+    """Wraps `function` in a generator, the form in which the client executes calls. The generator does no I/O and never waits."""
     yield from ()
     return function()
 
@@ -158,7 +158,7 @@ class Core:
         """The node that the client last asked for the addresses of the other nodes."""
 
     def until(self, timeout: Optional[float]) -> float:
-        """The deadline of a call that starts now."""
+        """The deadline of a call that starts now. Without a `timeout`, the client's default timeout applies."""
         return self.now + (self.timeout if timeout is None else timeout)
 
     def on_welcome(self, welcome: Welcome) -> None:

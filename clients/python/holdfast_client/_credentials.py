@@ -107,7 +107,7 @@ def _first_line(variable: str, reread: bool) -> Optional[str]:
     if reread and not os.path.isfile(path):
         raise ValueError(f"{path} is not a regular file, so it can be read only once")
     data = b""
-    # Unbuffered, because the file may be a pipe that stays open after the first line.
+    # Open the secret file unbuffered, because it may be a pipe that stays open after the first line.
     with open(path, "rb", buffering=0) as file:
         while b"\n" not in data and len(data) < SECRET_FILE_BYTES_MAX and (chunk := file.read(SECRET_FILE_BYTES_MAX)):
             data += chunk

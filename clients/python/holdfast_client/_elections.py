@@ -63,7 +63,8 @@ class LeadershipState(LockState):
         yield from self.release(timeout)
 
     def exit(self) -> Flow[None]:
-        # A caller that has already resigned must not release again. Another thread or task may now be the leader through this object.
+        # Skip the release if the calling thread or task has already resigned. Another one may now be the leader through this
+        # object.
         if self._core.caller() in self._resigned:
             self._resigned.discard(self._core.caller())
         elif self._granted():

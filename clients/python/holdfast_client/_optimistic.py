@@ -63,7 +63,7 @@ class OptimisticTxnState:
         while (yield from self._checked(stream.fetch())):
             pass
         self._revision = stream.revision
-        # The range condition detects new and modified keys; the per-key conditions detect deleted keys.
+        # Require at commit that no key in the range is new or modified. The per-key conditions below detect deleted keys.
         self._read(ModRevision(keys) < self._revision + 1)
         for key, item in stream.ready:
             self._read(ModRevision(key) == item.mod_revision)

@@ -22,7 +22,7 @@ _PROCESSES: dict[int, Process] = {}
 
 
 def current_process() -> Process:
-    # The process id detects forks that bypass Python's hooks, such as those of uWSGI.
+    # Look up the process by its ID, which also detects forks that bypass Python's fork hooks, such as those of uWSGI.
     pid = os.getpid()
     return _PROCESSES.get(pid) or _PROCESSES.setdefault(pid, Process(pid))
 

@@ -140,7 +140,7 @@ class SessionState(Writes):
         return self.state() is state
 
     def close(self, timeout: Optional[float]) -> Flow[None]:
-        """Ends the session and releases its locks. After a failure it keeps trying in the background."""
+        """Ends the session, which releases its locks and deletes its ephemeral keys. Retries in the background after a failure."""
         if self._may_exist() and not self._core.stopped:
             try:
                 self.mark_closed("it was closed")

@@ -57,7 +57,7 @@ def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
     try:
         found: Union[list[Any], Exception] = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
-        # A DNS lookup cannot be cancelled, so it runs in its own thread.
+        # Run the DNS lookup in its own thread, because it cannot be cancelled at the deadline.
         try:
             _thread.start_new_thread(resolve, ())
         except RuntimeError:  # Python 3.12 starts no threads in exit handlers.

@@ -128,7 +128,7 @@ class Connection(asyncio.Protocol):
     def _pump(self) -> None:
         """Writes pending bytes, delivers responses, and schedules the next liveness check."""
         self._pump_handle = None
-        # uvloop raises on a write to a closing transport.
+        # Write pending bytes unless the transport is closing, because uvloop raises on a write to a closing transport.
         if self.state.outgoing and not self._transport.is_closing():
             self._transport.write(bytes(self.state.outgoing))
             self.state.outgoing.clear()
@@ -256,7 +256,8 @@ async def _open(state: ConnectionState, tls: Optional[ssl.SSLContext], until: fl
     loop, (host, port) = asyncio.get_running_loop(), split_endpoint(state.address)
     if isinstance(loop, asyncio.BaseEventLoop):
         return (await loop.create_connection(lambda: Connection(state), host, port, ssl=tls, happy_eyeballs_delay=HEAD_START_SECONDS))[1]
-    # uvloop does not implement `happy_eyeballs_delay`. Each address gets an equal share of the remaining time.
+    # Resolve the host here and try its addresses one by one, because uvloop does not implement `happy_eyeballs_delay`. Each address
+    # gets an equal share of the remaining time.
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     problem: Exception = OSError("the host name resolved to no addresses")
     for tried, (*_, place) in enumerate(found):

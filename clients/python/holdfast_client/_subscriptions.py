@@ -59,7 +59,7 @@ class Subscription:
         return self._replies[0][0] if self._replies else None
 
     def take(self) -> Optional[Any]:
-        """Like `peek`, but removes the reply."""
+        """Removes and returns the watch stream's next reply, or returns `None` if there is none."""
         if self.peek() is None:
             return None
         reply, size = self._replies.popleft()

@@ -275,7 +275,7 @@ Operation = Union[If, Require, Put, Delete, Add, Read, PutSequential, Advance]
 
 
 def stores(operation: Operation) -> bool:
-    """Whether the operation may write a value."""
+    """Whether a transaction operation may write a value. Deletes, reads and conditions do not."""
     if isinstance(operation, If):
         return any(map(stores, (*operation.then, *operation.otherwise)))
     return not isinstance(operation, (Require, Delete, Read))

@@ -1,4 +1,4 @@
-"""Public data types: keys, ranges, items and events."""
+"""Public data types: keys, ranges, read options, items, events and change feed positions."""
 
 from __future__ import annotations
 

@@ -74,7 +74,7 @@ class WatchStream(Stream[Event]):
         return self
 
     def mirror(self) -> WatchStream:
-        """Makes the watch deliver the current keys first."""
+        """Makes the watch deliver the existing keys of its range as put events, before any changes."""
         scan = messages.Scan(Consistency.LINEARIZABLE, 0, self._watch.keys, Order.ASCENDING, 0, self._watch.keys_only, EVERYTHING)
         self._keys = RangeStream(self._core, self._timeout, scan)
         return self
@@ -235,7 +235,8 @@ class WatchStream(Stream[Event]):
                 reply, after = yield from self._request(core.until(self._timeout), wait=True)
                 if isinstance(reply, Events):
                     self._apply(reply, after)
-                    # Keep polling if the reply only reports progress, because the application may not call `next` for a long time.
+                    # Stop once a long poll has returned events. Keep polling if the reply only reports progress, because the
+                    # application may not call `next` for a long time.
                     if reply.events:
                         return
                     continue
@@ -316,11 +317,12 @@ class WatchStream(Stream[Event]):
                 reply, _ = yield from self._core.exchange(build, until, *expected, cancel=self._closed, as_stream=wait, hold_seconds=hold)
                 return reply, after
             except Compacted:
-                # A concurrent request may have advanced the position beyond the compaction.
+                # Report the compaction only if the watch's position is unchanged. A concurrent request may have advanced it beyond
+                # the compaction.
                 if self._watch.after == after:
                     raise
                 if hold:
-                    # The node may have held the long poll beyond the original deadline.
+                    # Start a new deadline for the retry, because the node may have held the long poll beyond the original one.
                     until = self._core.until(self._timeout)
 
     def _apply(self, reply: Events, after: Optional[ChangePosition]) -> bool:

@@ -75,7 +75,7 @@ class Connections(unittest.TestCase):
                 self.assertEqual(call([node.endpoint], "put", "city", b"x" * (1 << 20)), 9)
 
     def test_error_names_the_unreachable_node(self) -> None:
-        # The port is bound but not listening.
+        # Create an endpoint that refuses connections: its port is bound but not listening.
         with socket.socket() as deaf:
             deaf.bind(("127.0.0.1", 0))
             endpoint = f"127.0.0.1:{deaf.getsockname()[1]}"

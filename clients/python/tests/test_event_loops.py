@@ -20,7 +20,7 @@ class EventLoops(unittest.TestCase):
     def setUp(self) -> None:
         self.client = aio.Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(lambda: asyncio.run(self.client.close()))
-        # asyncio warns about each transport that was still open when its loop was closed.
+        # Ignore asyncio's warning about each transport that was still open when its event loop was closed.
         warnings.filterwarnings("ignore", category=ResourceWarning)
 
     def check_successive_loops(self, run: Callable[[Any], Any]) -> None:

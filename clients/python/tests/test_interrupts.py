@@ -24,7 +24,7 @@ class Interrupts(unittest.TestCase):
     def setUp(self) -> None:
         self.client = Client(cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
-        # The garbage collector closes a socket that an interrupt has orphaned.
+        # Ignore the warning when the garbage collector closes a socket that an interrupt has orphaned.
         warnings.filterwarnings("ignore", category=ResourceWarning)
 
     def check(self, make: Callable[[str], Any]) -> None:

@@ -86,7 +86,7 @@ class ConnectionStates(unittest.TestCase):
         # A pong is enough to keep a long wait alive.
         self.state.receive(frame(ping.request_id, m.Pong()), PING_SECONDS)
         self.assertFalse(self.state.responses)
-        # The next ping comes after twice the interval.
+        # The client waits twice as long before its second ping as before its first.
         self.state.check(3 * PING_SECONDS)
         self.state.check(3 * PING_SECONDS + DEAD_SECONDS / 2)
         self.assertIsNone(self.state.ended)

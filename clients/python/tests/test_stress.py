@@ -63,7 +63,7 @@ class Stress(unittest.TestCase):
         self.addCleanup(self.observer.close)
         self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())
         sys.setswitchinterval(1e-5)
-        # The garbage collector closes a socket that an interrupt has orphaned.
+        # Ignore the warning when the garbage collector closes a socket that an interrupt has orphaned.
         warnings.filterwarnings("ignore", category=ResourceWarning)
 
     def wait_until_released(self, prefix: str) -> None:

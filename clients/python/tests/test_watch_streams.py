@@ -156,7 +156,7 @@ class ThreadStreams(unittest.TestCase):
         return result
 
     def watch(self, **options: Any) -> Any:
-        """Returns a watcher that the node has registered."""
+        """Opens a watch, waits until the fake node has registered it, and returns the watcher."""
         known = len(self.node.streams) + len(self.node.polls)
         watcher = self.done(self.client.watch("k", **options))
         self.assertEqual(self.done(watcher.next(timeout=0.01)), [])

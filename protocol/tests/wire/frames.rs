@@ -103,8 +103,8 @@ fn any_bit_flip_is_detected_in_every_message() {
             let mut wire = whole.clone();
             wire[bit / 8] ^= 1 << (bit % 8);
             let decoded = frame::decode(&mut wire, CAP);
-            // A flip can increase the length field. The decoder then either waits for more bytes or
-            // rejects the frame as too large.
+            // A flip in the length field (bits 64 to 95) can make the frame look incomplete, so
+            // that the decoder waits for more bytes. Any other outcome must be an error.
             let waits = (64..96).contains(&bit) && decoded == Ok(None);
             assert!(waits || decoded.is_err(), "{name}: bit {bit} gave {decoded:?}");
         }

@@ -1,4 +1,5 @@
-//! Tests of the wire format: golden bytes, validation, and agreement with the protocol reference.
+//! Tests of the wire format: golden bytes, framing, validation, the fuzz corpus, public names, and
+//! agreement with the protocol reference.
 
 // Use the same crate name as the rest of the workspace.
 extern crate holdfast_protocol as protocol;

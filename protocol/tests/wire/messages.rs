@@ -427,7 +427,8 @@ fn every_frame_type_has_at_most_one_decoder() {
     }
 }
 
-/// Clients and scripts depend on these numbers and names. Add rows; never change one.
+/// Every error code with its wire number and name. Clients and scripts depend on these numbers and
+/// names. Add rows; never change one.
 const STABLE_ERROR_CODES: [(ErrorCode, u16, &str); 30] = [
     (ErrorCode::BadFrame, 100, "bad_frame"),
     (ErrorCode::BadRequest, 101, "bad_request"),

@@ -21,7 +21,7 @@ pub(crate) enum Message {
     StreamResponse(StreamResponse),
 }
 
-/// The request ID of every sample.
+/// The request ID with which every sample message is encoded.
 pub(crate) const REQUEST_ID: u64 = 0x0102_0304_0506_0708;
 
 impl Message {
@@ -168,8 +168,8 @@ fn on_values() -> Vec<Operation> {
     vec![Operation::Require(all_done)]
 }
 
-/// Returns sample operations for a transaction. Together with `on_values`, they cover every type of
-/// operation and condition.
+/// Returns sample operations for a transaction. Together with the range-value condition from
+/// `on_values`, they cover every type of operation and condition.
 fn operations() -> Vec<Operation> {
     let jobs = || KeyRange::prefix("jobs/");
     let every = |property, relation, number| Condition::every(jobs(), property, relation, number);

@@ -52,8 +52,9 @@ impl Core {
             let bytes = if let Some(newest) = self.replay.loaded.back() {
                 let upto = upto.min(newest.last());
                 let loaded = self.replay.loaded.iter().filter(|batch| batch.last() >= next);
-                // Entries read back from disk are already limited by `load_bytes_max`, so hand them
-                // all out. The caller can then read the next entries while it applies these.
+                // Hand out all entries that were read back from disk, without a byte limit, because
+                // `load_bytes_max` has already bounded them. The caller can then read the next
+                // entries while it applies these.
                 crate::batch::take_front(loaded, next, upto, u64::MAX, out)
             } else if self.log.cached_from() <= next {
                 self.log.cache.take(next, upto, available_bytes, out)

@@ -63,7 +63,9 @@ impl Core {
             return Some(last.index);
         }
         if !ended.is_outdated {
-            // Reply even if no leader is known: the sender is waiting for this rejection.
+            // The install failed, so send a rejection to the snapshot's sender, with the committed
+            // entry as the hint. Send it even if no leader is known, because the sender is waiting
+            // for it.
             let hint = self.log.id(self.commit_index).expect("the log reaches the commit index");
             let outcome = AppendOutcome::Rejected { prev: last, hint };
             self.send(ended.from, self.append_reply(outcome));
@@ -84,7 +86,8 @@ impl Core {
             let was = self.log.membership().clone();
             self.log.covered_by_snapshot(meta);
             if *self.log.membership() != was {
-                // The snapshot covers a membership entry that was unreadable in the log.
+                // Report the new membership. It changed because the snapshot covers a membership
+                // entry that was unreadable in the log.
                 self.emit(Event::MembershipChanged);
             }
         } else {

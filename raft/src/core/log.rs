@@ -26,7 +26,7 @@ pub(crate) struct Log {
     pub(crate) writes: WriteStream,
 }
 
-// Queries.
+// Read-only queries of the log.
 impl Log {
     /// The ID of the entry just before the log's first entry.
     pub(crate) fn start(&self) -> LogId {
@@ -132,7 +132,7 @@ impl Log {
         self.writes.assert_invariants();
     }
 
-    // Mutations.
+    // Changes to the log.
 
     /// Creates a log whose entries are all durable and whose cache is empty.
     pub(super) fn recovered(

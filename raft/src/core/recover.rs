@@ -92,8 +92,8 @@ impl Stored {
         let is_in_log = |range: &(LogIndex, LogIndex)| {
             self.log_start.index < range.0 && range.0 <= range.1 && range.1 <= self.last_index
         };
-        // Entries applied after the snapshot must be readable: they are applied again when the
-        // snapshot is loaded.
+        // Find the snapshot's last index. Entries that were applied after it must be readable,
+        // because they are applied again when the snapshot is loaded.
         let snapshot = self.snapshot.last.index;
         let is_applied =
             |range: &(LogIndex, LogIndex)| range.1 > snapshot && range.0 <= self.applied;
@@ -130,13 +130,15 @@ impl Stored {
 }
 
 impl Core {
-    /// See [`Raft::recover`](crate::Raft::recover).
+    /// Validates the configuration and the stored state, and builds the core from them. See
+    /// [`Raft::recover`](crate::Raft::recover).
     pub(crate) fn recover(config: Config, stored: Stored, seed: u64) -> Result<Core, RecoverError> {
         config.validate()?;
         let runs = stored.validate()?;
-        // A crash can leave a received snapshot on disk without the hard state that records its
-        // sender's term. This node has cast no vote and acknowledged nothing in that term, so it
-        // can enter the term without a vote.
+        // Take the higher of the stored term and the last entry's term. A crash can leave a
+        // received snapshot on disk without the hard state that records its sender's term. This
+        // node has cast no vote and acknowledged nothing in that term, so it can enter the term
+        // without a vote.
         let known = stored.hard_state.term.max(runs.last_id().term);
         let is_behind = known > stored.hard_state.term;
         let snapshot = (stored.snapshot.last.index, stored.snapshot.membership);
@@ -151,8 +153,8 @@ impl Core {
             ticks: 0,
             election_at: 0,
             failover: None,
-            // The node may have acknowledged a heartbeat, and so granted a lease, just before it
-            // stopped.
+            // Withhold votes for one election timeout. The node may have acknowledged a heartbeat,
+            // and so granted a lease, just before it stopped.
             vote_withheld_until: u64::from(config.election_ticks),
             leaderless_since: u64::from(config.election_ticks),
             disk_progress_at: 0,

@@ -67,8 +67,8 @@ impl Core {
         }
     }
 
-    /// Returns true if this node's barrier entry is committed, durable and readable. The node may
-    /// then end its recovery from data loss.
+    /// Returns true if this node's barrier, the log entry that ends its recovery from data loss, is
+    /// committed, durable and readable. The node may then end the recovery.
     pub(crate) fn holds_barrier(&self) -> bool {
         let barrier = self.recovering.as_ref().and_then(|recovering| recovering.barrier);
         barrier.is_some_and(|barrier| barrier <= self.commit_index.min(self.log.intact_index()))

@@ -15,8 +15,9 @@ impl Leader {
     /// member has the entry but is still recovering after an election timeout, it gets a new
     /// barrier.
     pub(super) fn append_barriers(&mut self, core: &mut Core) {
-        // Append nothing during a leadership transfer, because the target must catch up with the
-        // whole log. The target appends the pending recovery barriers itself once it leads.
+        // Append no recovery barriers before the leader has committed an entry of its term, or
+        // during a leadership transfer. The transfer target must catch up with the whole log, and
+        // appends the pending barriers itself once it leads.
         if !self.is_ready(core) || self.transfer.is_some() {
             return;
         }

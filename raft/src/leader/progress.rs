@@ -46,7 +46,8 @@ pub(super) struct Progress {
 pub(super) struct Barrier {
     pub(super) recovery_id: RecoveryId,
     pub(super) index: LogIndex,
-    /// The tick at which the barrier was appended.
+    /// The tick at which the leader appended this barrier, the entry that ends a member's recovery
+    /// from data loss.
     pub(super) appended: u64,
 }
 
@@ -218,14 +219,15 @@ impl Progress {
         let sent = self.next_index.prev();
         self.heard = core.ticks();
         self.report.last_index = LogIndex(0);
-        // The leader resends the commit index, which is equivalent to a duplicated message.
+        // Forget the commit index that was sent, so that the leader sends it again. This is
+        // equivalent to a duplicated message.
         self.commit_sent = LogIndex(0);
         match &mut self.state {
             State::Probe { probed_at } => *probed_at = probed_at.map(|_| core.ticks()),
             State::Replicate(replicate) => {
                 replicate.waiting_since = core.long_ago();
-                // The model checker never reaches the limit on appends in flight. It only needs to
-                // know whether any append is in flight.
+                // Replace the appends in flight with a single one. The model checker never reaches
+                // the limit on appends in flight, and only needs to know whether there are any.
                 if !replicate.window.is_empty() {
                     replicate.window = Window::default();
                     replicate.window.push(sent, 0);

@@ -9,7 +9,7 @@ use crate::{
     PeerReport, Round, SendId, SnapshotMeta, SnapshotOrder, StepError,
 };
 
-// Inputs.
+// Inputs to the leader's replication: replies, lost connections, disk reads and snapshot results.
 impl Leader {
     pub(crate) fn handle_append_reply(
         &mut self,
@@ -110,7 +110,8 @@ impl Leader {
         let Some(progress) = self.progress.iter_mut().find(waits) else { return };
         let next = progress.next_index;
         if batches.is_none() {
-            // The caller has purged the entries but has not reported the purge yet.
+            // Send the peer a snapshot. The disk read returned nothing, because the caller has
+            // purged the entries but has not reported the purge yet.
             progress.order_snapshot(core);
         } else if let State::Replicate(replicate) = &mut progress.state {
             replicate.load = None;
@@ -142,14 +143,15 @@ impl Leader {
     }
 }
 
-// Replies from one peer.
+// Handling of one peer's replies to appends.
 impl Progress {
     fn handle_accepted(&mut self, core: &mut Core, match_index: LogIndex) {
         let probed_index = self.next_index.prev();
         self.acknowledged(match_index, core.ticks());
         match self.state {
-            // Either the peer cannot read the next entry, or this reply is unsolicited and the
-            // reply to the probe is still in flight.
+            // The peer acknowledged less than the probed index, so probe again from its match
+            // index. Either the peer cannot read the next entry, or this reply is unsolicited and
+            // the reply to the probe is still in flight.
             State::Probe { .. } if match_index < probed_index => {
                 self.become_probe(core, match_index.next(), Some(core.ticks()));
             }
@@ -160,7 +162,8 @@ impl Progress {
                 self.become_replicate(core);
             }
             State::Snapshot { offered: Some(offered), .. } if match_index >= offered => {
-                // The log was purged past the snapshot during the transfer.
+                // The peer has installed the snapshot, but the leader's log was purged past it
+                // during the transfer. Probe again.
                 self.become_probe(core, core.log.last_index().next(), None);
             }
             State::Replicate(_) | State::Snapshot { .. } => {}
@@ -170,7 +173,8 @@ impl Progress {
     fn handle_rejected(&mut self, core: &mut Core, prev: LogId, hint: LogId) {
         let is_latest_probe = core.log.contains(prev) && prev.index.next() == self.next_index;
         match self.state {
-            // Only the reply to the latest probe counts.
+            // Move the probe position back only if this rejection answers the latest probe. A
+            // rejection of an earlier probe is stale.
             State::Probe { .. } if is_latest_probe || core.bugs().stale_rejection_lowers() => {
                 self.back_up(agreement_upto(core, hint).next());
             }
@@ -188,7 +192,7 @@ impl Progress {
         matches!(&self.state, State::Replicate(replicate) if replicate.load == Some(load))
     }
 
-    // Messages to one peer.
+    // Sending probes, entries, snapshots and heartbeats to one peer.
 
     /// Sends the peer a probe, entries or a snapshot, depending on its replication state. Appends
     /// announce `commit` as the commit index.
@@ -270,8 +274,9 @@ impl Progress {
         } else if core.log.cached_from() <= next {
             core.log.cache.take(next, last, bytes_max, &mut batches)
         } else {
-            // Do not load an unreadable entry: the next leader will send it, or a snapshot will
-            // cover it.
+            // Ask the caller to read the next entries from disk, unless a read is pending or the
+            // next entry is unreadable. The next leader will send an unreadable entry, or a
+            // snapshot will cover it.
             if replicate.load.is_none() && core.log.faulty().within(next, next).is_empty() {
                 replicate.load = Some(core.load(next, last));
             }

@@ -71,8 +71,9 @@ impl Leader {
     pub(super) fn maybe_send_timeout_now(&mut self, core: &mut Core) {
         let Some(Transfer { target, has_requested: false, .. }) = self.transfer else { return };
         let last = core.log.last_index();
-        // A leader with unreadable entries may be unable to replicate them to a quorum, so it
-        // leaves the commit to its successor.
+        // The transfer waits until the whole log is committed, unless the leader has unreadable
+        // entries. Such a leader may be unable to replicate them to a quorum, so it leaves the
+        // commit to its successor.
         let is_committed = core.commit_index() == last || !core.log.faulty().is_empty();
         let holds_all = |progress: &Progress| progress.id == target && progress.match_index == last;
         if is_committed && self.progress.iter().any(holds_all) {
@@ -101,7 +102,8 @@ impl Leader {
                 self.transfer = Some(Transfer { target, ..transfer });
             }
             None if should_resign => {
-                // If there is no eligible target, the leader steps down instead.
+                // Start a leadership transfer. Ignore the error if there is no eligible target,
+                // because the leader then steps down instead.
                 self.transfer(core, None).ok();
             }
             Some(_) | None => {}

@@ -58,8 +58,8 @@ impl Raft {
         }
     }
 
-    /// Fills the cache of a recovered node, so that it equals a node that never stopped. Requires:
-    /// `batches` are the whole log.
+    /// Fills the entry cache of a restarted node, so that the model checker sees the same state as
+    /// for a node that never stopped. Requires: `batches` are the whole log.
     pub fn fill_cache(&mut self, batches: impl Iterator<Item = Batch>) {
         batches.for_each(|batch| self.core.log.fill_cache(batch));
     }

@@ -6,7 +6,7 @@ use crate::{
     Config, LoadId, LogId, LogIndex, Membership, NodeId, PeerStatus, RecoveryId, RoleKind, Term,
 };
 
-// Elections and leadership.
+// Queries about elections and leadership.
 impl Raft {
     fn as_leader(&self) -> Option<&Leader> {
         if let Role::Leader(leader) = &self.role { Some(leader) } else { None }
@@ -46,8 +46,8 @@ impl Raft {
         }
     }
 
-    /// Whether this node is the leader or has heard from one within the election timeout. If so, it
-    /// rejects vote requests.
+    /// Whether this node is the leader, has heard from one within the election timeout, or must
+    /// still honour a leader's lease. If so, it rejects vote requests.
     pub fn hears_a_leader(&self) -> bool {
         let hears = match &self.role {
             Role::Leader(_) => true,
@@ -79,7 +79,7 @@ impl Raft {
         Some(self.as_leader()?.quorum_credit_bytes(&self.core))
     }
 
-    // Members.
+    // Queries about the members and about recovery from data loss.
 
     /// The status of every other member, sorted by ID.
     pub fn peers(&self) -> impl Iterator<Item = PeerStatus> + '_ {
@@ -122,7 +122,7 @@ impl Raft {
                 && self.leader().is_some())
     }
 
-    // The log.
+    // Queries about the log.
 
     /// The last entry known to be committed.
     pub fn commit_index(&self) -> LogIndex {

@@ -148,8 +148,8 @@ impl Checker {
         disks: &[&Disk],
     ) {
         let own = disks[usize::try_from(node.0 - 1).unwrap()];
-        // A commit is first observed on the leader, whose commit index points to an entry of its
-        // own term.
+        // Find the term in which the new entries were committed. A commit is first observed on the
+        // leader, whose commit index points to an entry of its own term.
         let by = own.volatile.id(upto).map(|id| id.term);
         while self.commit_index() < upto {
             let index = self.commit_index().next();

@@ -74,7 +74,7 @@ impl Image {
     }
 
     /// Applies at most `steps` steps of `write` and returns how many it applied. The hard state,
-    /// the reset, the truncation and each entry are one step each.
+    /// the reset, the truncation and each repaired or appended entry are one step each.
     fn apply(&mut self, write: &Write, steps: usize) -> usize {
         let mut left = steps;
         let mut step = || {
@@ -229,8 +229,8 @@ impl Disk {
     }
 
     /// Simulates a crash. The first `writes` unacknowledged writes survive. Of the next write, only
-    /// the first `steps` steps survive. The hard state, the reset, the truncation and each entry
-    /// are one step each.
+    /// the first `steps` steps survive. The hard state, the reset, the truncation and each repaired
+    /// or appended entry are one step each.
     pub(crate) fn crash(&mut self, writes: usize, steps: usize) {
         let kept: Vec<Write> = self.unacknowledged.drain(..).collect();
         for write in kept.iter().take(writes) {

@@ -85,10 +85,12 @@ enum Action {
     Fill,
 }
 
-/// The weight of each action. Unlisted actions never happen.
+/// The relative frequency of each action, such as a delivery or a crash, in one randomized run.
+/// Unlisted actions never happen.
 type Mix = Vec<(Action, u64)>;
 
-/// The limit on fuzzer input. Longer inputs add run time but no coverage.
+/// The size limit of a fuzz input, in bytes. Bytes beyond the limit are ignored, because they add
+/// run time but no coverage.
 const BYTES_MAX: usize = 4_000;
 
 struct Model {
@@ -97,7 +99,8 @@ struct Model {
     mix: Mix,
     /// The percentage of deliveries that reorder messages.
     reorder: u64,
-    /// The percentage of inputs after which the node's output is collected immediately.
+    /// The percentage of inputs after which the test collects the node's output (`Ready`)
+    /// immediately instead of in a later step.
     eager: u64,
     /// For each node, which side of the partition it is on.
     apart: Vec<bool>,
@@ -548,7 +551,8 @@ impl Model {
             let ready = self.world.leader().filter(|&id| self.world.raft(id).is_leader_ready());
             if let Some(id) = ready.filter(|_| wanted.is_none()) {
                 wanted = self.world.propose(id);
-                self.world.read(id); // Rejected only if the limit on pending reads is reached.
+                // Start a read too. It is rejected only if the limit on pending reads is reached.
+                self.world.read(id);
             }
         }
         panic!("the cluster does not recover:\n{}", self.world.describe());

@@ -186,7 +186,8 @@ pub(crate) fn loss_of_an_acknowledged_uncommitted_entry_is_detected(
         assert_eq!(acknowledged.map(|peer| peer.match_index), Some(proposed));
         world.crash(3, 0, 0);
         world.restore_old_copy(3, proposed);
-        // The leader's own write completes either before or after node 3 returns.
+        // With `leader_is_first`, the leader's own write completes before node 3 returns. Otherwise
+        // the leader's disk hangs until after that.
         world.node(1).disk_hangs = !leader_is_first;
         world.settle_among(&[1]);
         assert_eq!(world.raft(1).commit_index(), committed);

@@ -43,15 +43,16 @@ pub(crate) struct SnapshotInstall {
     pub(crate) send: SendId,
 }
 
-/// A node's action, recorded for the scenario trace.
+/// A node's action, recorded for the trace that scenario files show below each command.
 pub(crate) enum Recorded {
-    /// The core's output, and the membership in force at that time.
+    /// The output (`Ready`) of a node's Raft core, and the membership in force at that time.
     Output(NodeId, Box<Ready>, Membership),
     /// The node installed a snapshot.
     Installed(NodeId, LogId),
 }
 
-/// Values that must never decrease while a node runs.
+/// A node's term, commit index and applied index at the last check, which must never decrease while
+/// the node runs. `led` is the term that the node led at that check, if any.
 #[derive(Clone, Copy, Default)]
 struct Watermarks {
     term: Term,
@@ -155,8 +156,8 @@ pub(crate) struct World {
     /// The cluster's simulated time. A node's own clock runs ahead of it if that node has ticked
     /// more often.
     pub(crate) now: Micros,
-    /// The node actions recorded for the scenario trace and not yet collected. `None` if recording
-    /// is off.
+    /// The node actions that were recorded for a scenario file's trace and not yet collected.
+    /// `None` if recording is off.
     pub(crate) seen: Option<Vec<Recorded>>,
     /// Whether to print every step, for replaying a seed (`RAFT_TRACE`).
     is_tracing: bool,
@@ -292,7 +293,7 @@ impl World {
     }
 }
 
-// Starting, stopping, connecting.
+// Starting, stopping and connecting nodes.
 impl World {
     pub(crate) fn start(&mut self, id: u64) {
         self.print_trace(|| format!("{id} starts"));
@@ -313,8 +314,8 @@ impl World {
     }
 
     /// Crashes a node. The first `writes` unacknowledged writes survive. Of the next write, only
-    /// the first `steps` steps survive. The hard state, the reset, the truncation and each entry
-    /// are one step each.
+    /// the first `steps` steps survive. The hard state, the reset, the truncation and each repaired
+    /// or appended entry are one step each.
     pub(crate) fn crash(&mut self, id: u64, writes: usize, steps: usize) {
         self.print_trace(|| format!("{id} crashes, keeps {writes} writes and {steps} steps"));
         for peer in self.ids() {
@@ -386,7 +387,7 @@ impl World {
     }
 }
 
-// Inputs.
+// Inputs to a node, such as ticks, messages, completed writes, proposals and reads.
 impl World {
     pub(crate) fn tick(&mut self, id: u64) {
         let now = self.now;
@@ -421,7 +422,9 @@ impl World {
                 peer.0 == id || heard.is_some_and(|tick| node.ticks - tick < timeout)
             };
             let (members, since) = (raft.membership(), node.members.1);
-            // A newly added member counts as responsive for one election timeout.
+            // Require a responsive quorum only if the leader has been in office, with an unchanged
+            // membership, for a whole election timeout. A newly added member counts as responsive
+            // for that long.
             let is_sure = !is_new && *members == node.members.0 && node.ticks - since >= timeout;
             let is_fine = !is_sure || commits(members, is_heard);
             assert!(is_fine, "node {id} leads although a quorum is silent");
@@ -483,8 +486,9 @@ impl World {
             node.heard.insert(from, node.ticks);
         }
         node.note_role();
-        // Check only requests for a newer term: a vote in the leader's own term cannot unseat the
-        // leader.
+        // A node that hears a live leader must neither adopt a candidate's term nor grant its
+        // request. Check only requests for a newer term: a vote in the leader's own term cannot
+        // unseat the leader.
         if asks && is_sticky && message_term > term {
             assert_eq!(self.raft(to.0).term(), term, "node {to} lets a candidate depose a leader");
             self.ready(to.0);
@@ -727,7 +731,7 @@ impl World {
     }
 }
 
-// Outputs.
+// Collecting and checking the nodes' output.
 impl World {
     /// Collects and checks all of a node's output.
     pub(crate) fn ready(&mut self, id: u64) {

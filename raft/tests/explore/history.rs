@@ -5,7 +5,8 @@ use raft::RoleKind;
 use super::member::Facts;
 use super::terms::Terms;
 
-/// The irreversible facts of a run that the invariants depend on.
+/// The facts of a model checker run that the safety invariants depend on: the terms that have had a
+/// leader, and the committed entries.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct History {
     /// The terms that have had a leader, as a bit set.
@@ -45,8 +46,8 @@ impl History {
         if keepers.count() * 2 <= members.len() {
             return Err(format!("no majority stores {:?}, which is committed", self.committed));
         }
-        // The last committed entry was committed in its own term. Every leader of that term or a
-        // later one must therefore have all committed entries.
+        // Select the leaders whose term is at least that of the last committed entry. That entry
+        // was committed in its own term, so these leaders must have all committed entries.
         let elected = |f: &&&Facts| f.role == RoleKind::Leader && f.term >= self.committed.last();
         if !members.iter().filter(elected).all(|leader| leader.log.begins_with(self.committed)) {
             return Err(format!("a leader lacks some of {:?}, which is committed", self.committed));

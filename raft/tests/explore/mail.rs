@@ -13,7 +13,7 @@ const WORDS: usize = 16;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Mail([u64; WORDS]);
 
-/// The ID of an interned message set.
+/// The ID of an interned message set: the messages that may reach one member in the model checker.
 pub(crate) type MailId = u32;
 
 impl Mail {
@@ -53,7 +53,7 @@ pub(crate) struct Mails {
     permutations: Vec<[NodeId; MEMBERS]>,
 }
 
-/// The ID of the empty message set.
+/// The ID of the empty message set, which means that no message can reach the member.
 pub(crate) const NO_MAIL: MailId = 0;
 
 impl Mails {

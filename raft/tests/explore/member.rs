@@ -48,7 +48,8 @@ pub(crate) enum Input {
     Reconnect(NodeId),
 }
 
-/// The properties of a member that the invariants and the search use.
+/// A summary of one member's state, such as its term, role and log, for the model checker's
+/// invariants and search.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Facts {
     pub(crate) term: u64,

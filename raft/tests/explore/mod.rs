@@ -19,7 +19,7 @@ mod terms;
 use search::{Counters, Search};
 use space::Bounds;
 
-/// The number of states between two progress lines.
+/// The number of states that the model checker visits between two progress lines on standard error.
 const PROGRESS_EVERY: u64 = 1 << 20;
 
 const ONE_TERM: Bounds = Bounds { terms: 1, entries: 1, crashes: 1, reconnects: 0 };

@@ -27,16 +27,18 @@ impl Space {
         let cause = if facts.broken.is_some() {
             return None;
         } else if facts.writes > 0 && facts.role != RoleKind::Leader && !may_crash {
-            // Completing a write early hides no behaviour from the search. A slow write only delays
+            // The member has a pending write, is not the leader and cannot crash, so complete the
+            // write now. This hides no behaviour from the search: a slow write only delays
             // messages, and any message may be delayed anyway.
             Cause::Sync
         } else if is_idle && facts.term < self.bounds.terms {
-            // Starting a pre-vote early hides no behaviour from the search, because it changes
-            // neither the member's term nor its vote.
+            // The member is a follower without a leader, so start a pre-vote now. This hides no
+            // behaviour from the search, because it changes neither the member's term nor its vote.
             Cause::Silence
         } else if is_idle {
-            // The member is in the highest term that the search allows, so it cannot campaign.
-            // Learning who the leader is therefore disables no other step.
+            // Deliver a heartbeat of the member's term, if there is one. The member is in the
+            // highest term that the search allows, so it cannot campaign. Learning who the leader
+            // is therefore disables no other step.
             let (id, now) = (self.id(at), facts.term);
             let says_who_leads = |number: &usize| {
                 let message = self.mails.message(id, *number).1;

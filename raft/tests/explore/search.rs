@@ -15,7 +15,8 @@ use super::map::Map;
 use super::member::Facts;
 use super::space::{Bounds, MEMBERS, MemberId, Move, Space};
 
-/// One state of the cluster.
+/// One state of the cluster in the model checker: the members, the history that the invariants
+/// need, the deliverable messages and the remaining faults.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct State {
     pub(crate) members: [MemberId; MEMBERS],
@@ -33,10 +34,11 @@ pub(crate) struct Faults {
 
 struct Found {
     state: State,
-    /// The index of the predecessor state.
+    /// The index in `Search::found` of the state from which the search first reached this one.
     before: u32,
     /// The index of the next state in a linked list. All states in the list have the same members
-    /// and history, and differ only in their messages and remaining faults.
+    /// and the same history (past leaders and committed entries). They differ only in their
+    /// messages and remaining faults.
     next: Option<u32>,
     is_covered: bool,
 }
@@ -47,22 +49,25 @@ pub(crate) struct Search {
     pub(crate) histories: Vec<History>,
     history_ids: Map<History, u32>,
     found: Vec<Found>,
-    /// Maps each combination of member states and history to a linked list of cluster states. The
-    /// value is the index of the list's head, which is the newest state found.
+    /// Maps each combination of member states and history (past leaders and committed entries) to a
+    /// linked list of cluster states. The value is the index of the list's head, which is the
+    /// newest state found.
     heads: Map<([MemberId; MEMBERS], u32), u32>,
     /// The states that still need a visit. Those with the most remaining faults come first, then
     /// those with the least progress. This order tends to find more general states early, so that
     /// the states they subsume can be skipped.
     queue: BTreeMap<(Reverse<Faults>, u64), VecDeque<u32>>,
     pub(crate) counters: Counters,
-    /// Whether to verify the partial-order reduction during the search.
+    /// Whether to verify the partial-order reduction during the search: the steps that members take
+    /// before all others must hide no behaviour.
     pub(crate) verifies_reduction: bool,
 }
 
 /// Search statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Counters {
-    /// The number of distinct combinations of member states and history. Messages are ignored.
+    /// The number of distinct combinations of member states and history (past leaders and committed
+    /// entries). Messages are ignored.
     pub(crate) states: u64,
     /// The number of distinct states, including their messages. A state is not counted if another
     /// state allows all of its behaviours.
@@ -127,7 +132,9 @@ impl Search {
         for at in 0..MEMBERS {
             for step in self.space.moves(state.members[at], state.mails[at]).iter() {
                 if may_crash || !step.is_crash {
-                    // A crash can make old messages relevant again, so recheck them all.
+                    // Pass the predecessor to `settle`, so that it examines only what changed.
+                    // After a crash pass `None`, because a crash can make old messages relevant
+                    // again.
                     let settled = (!step.is_crash).then_some(state);
                     let next = self.moved(*state, at, step);
                     steps.push(self.settle(settled, next));
@@ -280,7 +287,7 @@ impl Search {
     }
 
     /// Whether `one` subsumes `other`: it allows every behaviour that `other` does. Both must have
-    /// the same members and history.
+    /// the same members and the same history (past leaders and committed entries).
     fn covers(&self, one: &State, other: &State) -> bool {
         let mut mails = one.mails.iter().zip(other.mails);
         one.faults.crashes >= other.faults.crashes
@@ -343,8 +350,8 @@ impl Search {
     }
 }
 
-/// Ranks a member's progress. The rank rarely decreases, so a search in rank order rarely visits a
-/// state twice.
+/// Ranks how far a member has advanced, by its term, its vote and the lengths of its logs. The rank
+/// rarely decreases, so a search in rank order rarely visits a state twice.
 fn progress(facts: &Facts) -> u64 {
     let counts = [facts.log, facts.kept, facts.committed].map(|log| u64::from(log.count()));
     let far = [facts.term, u64::from(facts.vote.is_some()), facts.log.last()];

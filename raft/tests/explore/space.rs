@@ -40,10 +40,11 @@ pub(crate) struct Move {
     pub(crate) is_crash: bool,
 }
 
-/// An input whose result is memoized.
+/// An input to one member whose result the model checker caches: a message, a reconnect, an
+/// election timeout or a completed write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Cause {
-    /// A message, identified by its number.
+    /// A message, identified by its number among the interned messages to this member.
     Message(usize),
     Reconnect(NodeId),
     /// The election timer fires.
@@ -73,7 +74,8 @@ pub(crate) struct Space {
     after: Map<(MemberId, Cause), Move>,
     moves: Map<(MemberId, MailId), Rc<[Move]>>,
     settled: Map<u128, (MailId, [MailId; MEMBERS])>,
-    /// The states for which the partial-order reduction has been verified.
+    /// The states for which the partial-order reduction has been verified: the steps that a member
+    /// takes before all others hide no behaviour. The flag is whether the member may still crash.
     pub(crate) confirmed: Set<(LocalState, bool)>,
     /// The number of times the Raft core actually ran. Memoized results are not counted.
     pub(crate) runs: u64,
@@ -194,7 +196,8 @@ impl Space {
         moves
     }
 
-    /// The memoized result of applying `cause` to a member state.
+    /// Returns the result of applying the input `cause` to the member state `at`. The result is
+    /// cached.
     pub(crate) fn after(&mut self, at: MemberId, cause: Cause) -> Move {
         if let Some(&known) = self.after.get(&(at, cause)) {
             return known;
@@ -226,9 +229,9 @@ impl Space {
         moves
     }
 
-    /// Simplifies the message set `mail` of one member. Returns the messages that can still have an
-    /// effect, and the messages that the member can send without changing state. `done` is the bit
-    /// set of members that no longer need replies.
+    /// Simplifies `mail`, the set of messages that may reach one member. Returns the messages that
+    /// can still have an effect, and the messages that the member can send without changing state.
+    /// `done` is the bit set of members that no longer need replies.
     pub(crate) fn settle(
         &mut self,
         at: MemberId,
@@ -311,7 +314,8 @@ fn matters(message: &Message, to: &Facts, sender_is_done: bool) -> bool {
         Message::HeartbeatReply { .. } | Message::PreVoteReply { .. } => is_news,
         Message::VoteReply { .. } => is_news || (term == to.term && to.role == RoleKind::Candidate),
         Message::AppendReply { .. } => is_news || (term == to.term && leads_or_may),
-        // A stale request still gets a reply that carries the newer term.
+        // A request matters even if its term is stale, as long as its sender can still use the
+        // reply, which carries the newer term.
         Message::PreVote { .. } => is_news || !sender_is_done,
         Message::Append { .. }
         | Message::Heartbeat { .. }

@@ -1,4 +1,5 @@
-//! Logs packed into integers.
+//! A compact form of a log for the model checker: the terms of its entries, packed into one
+//! integer.
 
 use raft::LogId;
 

@@ -80,7 +80,8 @@ impl Player {
         Player { world, cut: BTreeSet::new() }
     }
 
-    /// Executes one line and returns its trace.
+    /// Executes one line of a scenario and returns its trace: the resulting actions of the nodes,
+    /// one per line.
     fn play(&mut self, line: &str) -> Vec<String> {
         let (line, is_quiet) = match line.strip_prefix("quietly ") {
             Some(line) => (line, true),
@@ -104,7 +105,8 @@ impl Player {
         lines
     }
 
-    /// Executes a command and returns its direct output, without the nodes' trace.
+    /// Executes a scenario command and returns the lines that the command itself prints, such as a
+    /// status or a rejection. The nodes' resulting actions are not included.
     fn execute(&mut self, command: &Command<'_>) -> Vec<String> {
         let mut lines = Vec::new();
         match command.verb {
@@ -180,7 +182,7 @@ impl Player {
     }
 }
 
-// Time.
+// Scenario commands that advance time.
 impl Player {
     fn tick(&mut self, id: u64, count: u64) {
         for _ in 0..count {
@@ -202,7 +204,7 @@ impl Player {
     }
 }
 
-// Elections.
+// Scenario commands for elections.
 impl Player {
     /// Drops the node's earlier election messages, then ticks it until it starts a pre-vote.
     fn campaign(&mut self, id: u64) {
@@ -224,7 +226,7 @@ impl Player {
     }
 }
 
-// The network.
+// Scenario commands for the network.
 impl Player {
     /// Executes `deliver` or `drop`. `deliver 1→2 append` delivers all matching messages in flight;
     /// adding `oldest` or `newest` selects only one. `drop` discards the messages instead.
@@ -283,7 +285,7 @@ impl Player {
     }
 }
 
-// Disks.
+// Scenario commands for disks, crashes and restarts.
 impl Player {
     /// `log 1,2 t1/1..10 t2/11 term=3` sets the initial contents of the given nodes' disks.
     fn restore(&mut self, command: &Command<'_>) {
@@ -343,7 +345,7 @@ impl Player {
     }
 }
 
-// Clients.
+// Scenario commands for client requests.
 impl Player {
     /// `propose 1 a b` proposes one entry per word.
     fn propose(&mut self, command: &Command<'_>) -> Vec<String> {
@@ -358,7 +360,7 @@ fn refusal<T, E: std::fmt::Display>(id: u64, outcome: Result<T, E>) -> Option<St
     outcome.err().map(|error| format!("{id}: refused: {error}"))
 }
 
-// Node status.
+// Scenario commands that print a node's status.
 impl Player {
     /// Formats a node's status, such as `2: follows 1 t1, log t1/1..4, commit 3`.
     fn state(&self, id: u64) -> String {

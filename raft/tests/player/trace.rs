@@ -13,11 +13,12 @@ use crate::common::world::Recorded;
 /// The verbosity of a trace. Each level includes the ones before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Detail {
-    /// Shows only key outcomes: read results, membership changes and failures.
+    /// Shows only key outcomes: read results, membership changes, step-downs, failures and the end
+    /// of a recovery from data loss.
     Facts,
-    /// Everything but heartbeats.
+    /// Shows every write, message and event except heartbeats and their replies.
     News,
-    /// Everything, including heartbeats.
+    /// Shows every write, message and event, including heartbeats.
     All,
 }
 
@@ -112,7 +113,8 @@ impl Trace<'_> {
             Event::Truncated { from } => {
                 (Detail::News, format!("truncates its log from {from} on"))
             }
-            // `output` prints this event, together with the new membership.
+            // Print nothing here: `Trace::output` prints this event, together with the new
+            // membership.
             Event::MembershipChanged => return,
             Event::TransferFailed { target } => {
                 (Detail::Facts, format!("transfer to {target} failed"))

@@ -6,7 +6,8 @@
 
 use crate::{LogId, LogIndex, Term};
 
-/// The terms of all entries after `start`, run-length encoded.
+/// The terms of all log entries, run-length encoded. `start` is the entry just before the log's
+/// first entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct TermRuns {
     /// The entry before the log's first entry. Its term is known, but its payload is purged.
@@ -133,7 +134,8 @@ mod tests {
         LogId { term: Term(term), index: LogIndex(index) }
     }
 
-    /// Builds the runs of a log that starts after `start` and has one entry per element of `terms`.
+    /// Builds the run-length encoded terms of a log that starts after `start` and has one entry per
+    /// element of `terms`.
     fn build(start: LogId, terms: &[u64]) -> TermRuns {
         let mut runs = TermRuns::new(start);
         for &term in terms {

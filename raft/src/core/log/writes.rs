@@ -177,9 +177,10 @@ impl WriteStream {
         Some(Write { number, hard_state: changed, ..std::mem::take(&mut self.pending) })
     }
 
-    /// Records that the writes up to `upto` are durable.
+    /// Records that the writes up to number `upto` are durable.
     ///
-    /// Requires: `upto` was returned by `seal`, and is above every write acknowledged earlier.
+    /// Requires: `seal` has assigned the number `upto` to a write, and `upto` is above every write
+    /// acknowledged earlier.
     pub(in crate::core) fn wrote(&mut self, upto: WriteNumber) {
         assert!(upto <= self.newest);
         assert!(self.in_flight.front().is_some_and(|oldest| oldest.number <= upto));
@@ -404,7 +405,8 @@ mod tests {
         ]
     }
 
-    /// The stream under test, with a reference log and disk that receive the same steps.
+    /// The `WriteStream` under test, with a reference log and a reference disk that receive the
+    /// same steps.
     struct Model {
         stream: WriteStream,
         disk: Disk,
