@@ -214,7 +214,7 @@ pub enum Exit {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MachineRole {
     /// An initial member, which bootstraps the cluster.
-    MembershipGate,
+    InitialMember,
     /// A machine that has an empty disk and waits to be added to the cluster.
     Joining,
     /// A machine that was added to a running cluster.
@@ -277,7 +277,7 @@ impl Node {
         Node {
             id: NodeId(at as u64 + 1),
             machine_role: if at < plan.nodes {
-                MachineRole::MembershipGate
+                MachineRole::InitialMember
             } else {
                 MachineRole::Retired
             },
