@@ -14,6 +14,7 @@
 //! The protocol has no request IDs, so it uses a FIFO connection.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
 
@@ -82,7 +83,11 @@ impl Client {
                 let operations = vec![delete, Operation::put(bytes(to), bytes(value))];
                 Request::Transaction { origin, operations }
             }
-            ["session"] => Request::SessionOpen { nonce: 1, ttl_ms: 5_000, label: bytes("text") },
+            ["session"] => {
+                // Requests with the same nonce open the same session, so the nonce must be random.
+                let nonce = u128::from(RandomState::new().hash_one(self.last_id));
+                Request::SessionOpen { nonce, ttl_ms: 5_000, label: bytes("text") }
+            }
             ["ephemeral", key, value] => {
                 let (session, sequence) = (self.session?, self.last_id);
                 let origin = Origin { session, sequence, lowest_unanswered: sequence };
