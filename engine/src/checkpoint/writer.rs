@@ -353,8 +353,9 @@ impl CheckpointWriter {
         Ok(self.proceed(disk))
     }
 
-    /// Handles an I/O error. A full file system or a failed read-back fails only this checkpoint;
-    /// any other error halts the engine.
+    /// Handles an I/O error. A failed read-back fails only this checkpoint, and so does a full file
+    /// system while the file is created, filled or trimmed. A lack of space for the optional spare
+    /// bytes is ignored. Other errors halt the engine.
     fn handle_error(&mut self, error: io::Error, disk: &mut dyn Disk) -> Result<(), Fault> {
         let may_be_full = matches!(self.state, State::Creating | State::Filling | State::Trimming);
         if let Some(bytes) = self.spare_bytes.take()

@@ -67,9 +67,9 @@ impl Inspection {
 /// both checkpoints, and the log files that only checkpoints need. `dir_for_messages` is the path
 /// shown in errors.
 ///
-/// For some segments, no later segment header records where they end. There, a corrupt frame is
-/// detected only if a later frame records it as durable. The values in such a segment have their
-/// own checksums.
+/// A segment's end is normally recorded in the header of a later segment. If no such header exists,
+/// a corrupt frame in the segment is detected only if a later frame records it as durable. The
+/// values in such a segment have their own checksums.
 ///
 /// Errors: any error for which opening would reject the directory.
 pub fn verify<D: Disk>(mut disk: D, dir_for_messages: &Path) -> Result<Inspection, OpenError> {

@@ -41,7 +41,8 @@ impl Pins {
     }
 }
 
-/// Log files that are no longer needed, but that readers with an older pin may still read.
+/// Log files that the log no longer needs, but that cannot be reused yet. A reader that pinned the
+/// log before a file was retired may still read that file.
 #[derive(Debug, Default)]
 pub(crate) struct RetiredSlots {
     pins: Arc<Pins>,

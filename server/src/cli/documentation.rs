@@ -28,7 +28,7 @@ const PAGES: [&str; 7] = [
     "reference/cli.md",
 ];
 
-/// Returns the lines of all `sh` code blocks, with comments removed.
+/// Returns the lines of all `sh` code blocks, with trailing comments removed.
 fn shell_lines(text: &str) -> Vec<String> {
     let text = text.replace("\\\n", "");
     let blocks = text.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap());

@@ -64,7 +64,8 @@ pub struct Power {
 }
 
 impl Power {
-    /// Opens `disk` for a new process.
+    /// Opens `disk` for a new process. The power fails when `fuse`, a countdown of disk operations,
+    /// reaches zero.
     pub fn new(disk: &SimDisk, fuse: Fuse) -> Power {
         let (disk, handle) = (disk.clone(), disk.handle());
         Power { disk, handle, fuse, in_flight: BTreeSet::new() }
