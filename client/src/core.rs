@@ -41,7 +41,6 @@ use self::conn::{Class, Conn};
 use self::endpoints::Endpoints;
 use self::last_errors::LastErrors;
 use self::session::Session;
-pub(crate) use self::watches::WATCH_SILENCE_US_MAX;
 use self::watches::Watches;
 pub use self::watches::{WatchId, WatchOutput, WatchSpec};
 use crate::Error;
@@ -336,6 +335,7 @@ impl Core {
         let sessions = self.session_timers.first().map(|(at, _)| *at);
         let earliest = conns.chain(sessions).fold(deadline, Micros::min);
         let earliest = earliest.min(self.pinned_wake_at()).min(self.probe_wake_at());
+        let earliest = earliest.min(self.watches.wake_at());
         if self.waiting.is_empty() { earliest } else { earliest.min(self.leader_wake_at()) }
     }
 
@@ -345,6 +345,7 @@ impl Core {
         self.tick_sessions(now);
         self.tick_conns(now);
         self.tick_leader_probe(now);
+        self.tick_watches(now);
         self.send_waiting(now);
     }
 

@@ -10,8 +10,6 @@
 
 mod subscription;
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use protocol::{
     ChangePosition, Consistency, ConsumerOffset, Event, KeyRange, RangeItem, Request, Response,
@@ -22,7 +20,6 @@ use tokio::sync::oneshot;
 use self::subscription::{Delivery, Subscription};
 use crate::Result;
 use crate::client::{Client, closed, unexpected};
-use crate::core::WATCH_SILENCE_US_MAX;
 use crate::driver::Command;
 use crate::revisions::Pages;
 
@@ -254,7 +251,7 @@ impl Watcher {
         let reply = if let Some(reply) = &mut self.pending {
             reply
         } else {
-            let timeout = self.client.timeout() + Duration::from_micros(WATCH_SILENCE_US_MAX);
+            let timeout = self.client.timeout();
             let request = Request::Watch(self.watch.clone());
             self.pending.insert(self.client.start_call(None, request, Some(timeout))?)
         };

@@ -270,6 +270,9 @@ impl Core {
             pending.request.is_idempotent() || mutant::is(Mutant::RepeatedWithoutSession);
         if may_repeat && pending.endpoint.is_none() {
             pending.maybe_done |= pending.changes_state();
+            if let Role::Watch(id) = pending.role {
+                self.watches.record_failed_attempt(id);
+            }
             return self.queue(ticket);
         }
         let error = error();
@@ -281,6 +284,9 @@ impl Core {
     pub(super) fn requeue(&mut self, ticket: Ticket) {
         if let Some(pending) = self.pending.get_mut(&ticket) {
             pending.sent_on = None;
+            if let Role::Watch(id) = pending.role {
+                self.watches.record_failed_attempt(id);
+            }
             self.queue(ticket);
         }
     }

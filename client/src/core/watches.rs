@@ -4,13 +4,17 @@
 //! like any other call. The call becomes a stream if its connection accepts one, and a long poll
 //! otherwise.
 //!
+//! A node may leave a waiting request without a response for 31 s, so the call's first attempt gets
+//! that much extra time. After a failed attempt, the watch has only its timeout to get a response.
+//! Retries therefore do not wait for events, so that a healthy node responds immediately.
+//!
 //! Invariants:
 //! - Only the call's latest attempt delivers events, so no event is duplicated.
 //! - The position never decreases, and advances only together with an output.
 //! - A watch has no call while its consumer is too far behind, which bounds the buffered events
 //!   without stalling the connection.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use protocol::{ChangePosition, EventBatch, Request, Response, StreamRequest, Watch};
 
@@ -19,7 +23,7 @@ use super::{ConnId, Core, Micros, Role, Target, Ticket};
 use crate::Error;
 
 /// The longest time for which a node leaves a waiting watch without a response, in microseconds.
-pub(crate) const WATCH_SILENCE_US_MAX: u64 = 31_000_000;
+const WATCH_SILENCE_US_MAX: u64 = 31_000_000;
 
 /// The memory that a buffered batch of watch events needs in addition to the encoded events, in
 /// bytes.
@@ -41,7 +45,8 @@ pub struct WatchSpec {
     /// The node that serves the watch.
     pub target: Target,
     /// The watch fails once a response is overdue by this many microseconds. A response is due
-    /// within 31 s, or immediately after a progress request.
+    /// within 31 s while a node holds the watch. It is due immediately while the watch has no node,
+    /// after a lost connection or a rejection, and after a progress request.
     pub timeout_us: u64,
     /// The watch pauses when its unconsumed events exceed this many bytes, and resumes when they
     /// have dropped to half as many. See [`Core::watch_consumed`].
@@ -85,6 +90,9 @@ pub enum WatchOutput {
 pub(super) struct Watches {
     open: BTreeMap<WatchId, OpenWatch>,
     outputs: VecDeque<(WatchId, WatchOutput)>,
+    /// The watches with an attempt that has failed since the last tick. The next tick shortens
+    /// their deadlines.
+    interrupted: BTreeSet<WatchId>,
 }
 
 #[derive(Clone, Debug)]
@@ -95,6 +103,11 @@ struct OpenWatch {
     endpoint: Option<usize>,
     /// The stream or poll that delivers events; `None` while the watch is paused.
     call: Option<Ticket>,
+    /// Whether an attempt of `call` has failed since the last batch.
+    is_retrying: bool,
+    /// Whether the latest attempt of `call` is a poll that was sent after the pending progress
+    /// request, so that its response can answer that request.
+    call_answers_progress: bool,
     /// Whether a [`Core::request_progress`] call is still waiting for its result.
     wants_progress: bool,
     /// An extra, non-waiting poll that checks whether the watch has caught up, while `call` is a
@@ -109,13 +122,30 @@ impl OpenWatch {
         Watch { after: Some(self.spec.after), wait, ..self.spec.watch.clone() }
     }
 
+    /// Returns whether the node may delay its next response until there are events.
+    fn may_wait(&self) -> bool {
+        !self.wants_progress && !self.is_retrying
+    }
+
     fn deadline(&self, now: Micros) -> Micros {
-        let silence_us = if self.wants_progress { 0 } else { WATCH_SILENCE_US_MAX };
+        let silence_us = if self.may_wait() { WATCH_SILENCE_US_MAX } else { 0 };
         now.plus(silence_us).plus(self.spec.timeout_us)
     }
 }
 
 impl Watches {
+    /// Returns when [`Core::tick_watches`] must run: immediately after a failed attempt, otherwise
+    /// never.
+    pub(super) fn wake_at(&self) -> Micros {
+        if self.interrupted.is_empty() { Micros::NEVER } else { Micros(0) }
+    }
+
+    /// Records that an attempt of a watch's call has failed and will be retried.
+    pub(super) fn record_failed_attempt(&mut self, id: WatchId) {
+        self.get_mut(id).is_retrying = true;
+        self.interrupted.insert(id);
+    }
+
     fn get_mut(&mut self, id: WatchId) -> &mut OpenWatch {
         self.open.get_mut(&id).expect("a watch outlives its calls")
     }
@@ -138,6 +168,8 @@ impl Core {
             spec,
             endpoint,
             call: None,
+            is_retrying: false,
+            call_answers_progress: false,
             wants_progress: false,
             progress_poll: None,
             buffered_bytes: 0,
@@ -200,10 +232,23 @@ impl Core {
         self.watches.outputs.pop_front()
     }
 
+    /// Limits each interrupted watch to its timeout. This never postpones a deadline, so repeated
+    /// failures cannot keep a watch open.
+    pub(super) fn tick_watches(&mut self, now: Micros) {
+        while let Some(id) = self.watches.interrupted.pop_first() {
+            if let Some(watch) = self.watches.open.get(&id)
+                && let Some(ticket) = watch.call
+            {
+                let pending = self.pending.get(&ticket).expect("a watch's call is pending");
+                self.set_deadline(ticket, pending.deadline.min(watch.deadline(now)));
+            }
+        }
+    }
+
     fn start_watch_call(&mut self, now: Micros, id: WatchId) {
         let watch = self.watches.get_mut(id);
         let request = Request::Watch(watch.request(true));
-        let (endpoint, deadline) = (watch.endpoint, watch.deadline(now));
+        let (endpoint, deadline) = (watch.endpoint, now.plus(watch.spec.timeout_us));
         let ticket = self.enqueue(request, Role::Watch(id), None, endpoint, deadline);
         let previous = self.watches.get_mut(id).call.replace(ticket);
         assert!(previous.is_none(), "a watch has one call at a time");
@@ -246,7 +291,12 @@ impl Core {
         let watch = self.watches.get_mut(id);
         let wants_progress = watch.wants_progress;
         // The response to a non-waiting poll is linearizable, so it serves a progress request.
-        let request = watch.request(is_stream || !wants_progress);
+        watch.call_answers_progress = wants_progress && !is_stream;
+        let request = watch.request(!watch.is_retrying && !watch.call_answers_progress);
+        if watch.may_wait() {
+            let deadline = watch.deadline(now);
+            self.set_deadline(ticket, deadline);
+        }
         let pending = self.pending.get_mut(&ticket).expect("a waiting call is pending");
         pending.request = Request::Watch(request.clone());
         if !is_stream {
@@ -319,19 +369,19 @@ impl Core {
         // the batch has no events. Never move the watch backwards.
         batch.upto = batch.upto.max(watch.spec.after);
         watch.spec.after = batch.upto;
+        watch.is_retrying = false;
         let buffer_bytes = BATCH_OVERHEAD_BYTES + batch.encoded_bytes();
         watch.buffered_bytes += buffer_bytes;
         let is_full = watch.buffered_bytes > watch.spec.buffer_bytes_max;
-        let (deadline, is_caught_up) = (watch.deadline(now), !batch.more);
+        let deadline = watch.deadline(now);
+        let answers_progress = watch.call_answers_progress && !batch.more;
         self.watches.outputs.push_back((id, WatchOutput::Events { batch, buffer_bytes }));
 
         if is_stream && !is_full {
             return self.set_deadline(ticket, deadline);
         }
-        let request = self.pending.get(&ticket).map(|pending| &pending.request);
-        let is_linearizable = matches!(request, Some(Request::Watch(Watch { wait: false, .. })));
         self.stop_watch_calls(now, id);
-        if is_linearizable && is_caught_up {
+        if answers_progress {
             self.report_progress(now, id, ChangePosition::default());
         }
         if !is_full {

@@ -3,6 +3,7 @@
 use protocol::{ChangePosition, Event, KeyRange, StreamResponse, Watch};
 
 use super::*;
+use crate::core::conn::Phase;
 use crate::core::{WatchId, WatchOutput, WatchSpec};
 
 const ID: WatchId = WatchId(1);
@@ -19,6 +20,11 @@ enum Seen {
 
 fn watch_after(revision: u64) -> Watch {
     Watch::after(KeyRange::key("k"), revision)
+}
+
+/// The request of a watch after a failed attempt, which does not wait for events.
+fn retry_after(revision: u64) -> Watch {
+    Watch { wait: false, ..watch_after(revision) }
 }
 
 fn spec() -> WatchSpec {
@@ -74,6 +80,16 @@ impl World {
         id
     }
 
+    /// Checks that `watch` has arrived at `addr` as a stream or, on version 3, as a poll.
+    #[track_caller]
+    fn expect_watch(&mut self, addr: &str, watch: Watch) -> u64 {
+        if self.version >= StreamRequest::SINCE {
+            self.expect_stream_request(addr, &StreamRequest::Open(watch))
+        } else {
+            self.expect_poll(addr, watch)
+        }
+    }
+
     fn has_no_requests(&self, addr: &str) -> bool {
         let streams = self.stream_requests.get(&self.link(addr));
         streams.is_none_or(Vec::is_empty) && !self.has_request(addr)
@@ -105,6 +121,44 @@ impl World {
             self.advance(MS);
         }
         panic!("the core does not connect to {addr}");
+    }
+
+    /// Advances the clock while every connection and connection attempt fails.
+    fn outage(&mut self, millis: u64) {
+        for _ in 0..millis {
+            while let Some(addr) = self.links.keys().next().cloned() {
+                self.break_link(&addr);
+            }
+            self.advance(MS);
+        }
+    }
+
+    /// Continues an outage until the core connects to `addr`, and completes the handshake.
+    fn end_outage_at(&mut self, addr: &str) {
+        for _ in 0..1_000 {
+            if self.links.contains_key(addr) {
+                return self.welcome(addr, 2, None);
+            }
+            self.outage(1);
+        }
+        panic!("the core does not connect to {addr}");
+    }
+
+    /// Advances the clock while every node accepts connections and rejects every request.
+    fn reject_requests(&mut self, millis: u64) {
+        for _ in 0..millis {
+            for (addr, conn) in self.links.clone() {
+                if self.core.conn(conn).phase != Phase::Ready {
+                    self.welcome(&addr, 2, None);
+                }
+                let streams = self.stream_requests.remove(&conn).unwrap_or_default();
+                let polls = self.arrived.remove(&conn).unwrap_or_default();
+                for id in streams.iter().map(|(id, _)| *id).chain(polls.iter().map(|it| it.id)) {
+                    self.answer_to(&addr, id, &error(ErrorCode::Unavailable));
+                }
+            }
+            self.advance(MS);
+        }
     }
 
     /// Advances the clock while the first node answers only pings.
@@ -151,13 +205,13 @@ fn watch_resumes_from_its_position_across_protocol_versions() {
     world.break_link("a:1");
 
     world.await_connection("b:1", 3);
-    let poll = world.expect_poll("b:1", watch_after(6));
+    let poll = world.expect_poll("b:1", retry_after(6));
     world.answer_to("b:1", poll, &events(&[7], 8));
     world.expect_poll("b:1", watch_after(8));
     world.break_link("b:1");
 
     world.await_connection("a:1", 4);
-    world.expect_open("a:1", 8);
+    world.expect_watch("a:1", retry_after(8));
     assert_eq!(world.seen(), [Seen::Events(vec![6], 6), Seen::Events(vec![7], 8)]);
 }
 
@@ -171,7 +225,7 @@ fn stream_moves_to_another_node_after_a_retryable_error() {
         world.answer_to("a:1", id, &error(ErrorCode::ShuttingDown));
         world.await_connection("b:1", 4);
         world.advance(100 * MS);
-        world.expect_open("b:1", 9);
+        world.expect_watch("b:1", retry_after(9));
         assert_eq!(world.seen(), [Seen::Events(vec![], 9)]);
     }
 }
@@ -257,6 +311,80 @@ fn silent_stream_times_out_although_its_node_answers_pings() {
     world.expect_stream_request("a:1", &StreamRequest::Cancel { stream });
 }
 
+/// Regression: the 31 s for which a node may leave a watch without a response delayed the failure.
+#[test]
+fn watch_fails_one_timeout_after_losing_its_connection() {
+    for (version, idle_ms) in [(4, 0), (4, 20_000), (3, 0), (3, 20_000)] {
+        let mut world = World::with_watch(version, spec());
+        world.expect_watch("a:1", watch_after(5));
+        world.idle(idle_ms);
+        world.outage(TIMEOUT_MS - 1);
+        assert_eq!(world.seen(), []);
+        world.outage(1);
+        assert_eq!(world.seen(), [Seen::Failed(ErrorCode::Timeout)]);
+    }
+}
+
+/// Regression: a watch that was opened during an outage failed 31 s after its timeout.
+#[test]
+fn watch_that_cannot_connect_fails_after_the_timeout() {
+    let mut world = World::new(&["a:1", "b:1"]);
+    world.core.open_watch(world.now, ID, spec());
+    world.drain_outputs();
+    world.outage(TIMEOUT_MS - 1);
+    assert_eq!(world.seen(), []);
+    world.outage(1);
+    assert_eq!(world.seen(), [Seen::Failed(ErrorCode::Timeout)]);
+}
+
+/// Regression: a watch that every node rejected failed 31 s after its timeout.
+#[test]
+fn repeated_rejections_do_not_extend_the_timeout() {
+    for version in [4, 3] {
+        let mut world = World::with_watch(version, spec());
+        world.reject_requests(TIMEOUT_MS - 1);
+        assert_eq!(world.seen(), []);
+        world.reject_requests(1);
+        assert_eq!(world.seen(), [Seen::Failed(ErrorCode::Timeout)]);
+    }
+}
+
+/// Regression: a watch that was resent late in an idle period kept its old deadline, and timed out
+/// while the new node was waiting for events.
+#[test]
+fn idle_watch_survives_failovers_that_complete_within_the_timeout() {
+    for version in [4, 3] {
+        let mut world = World::with_watch(version, spec());
+        world.expect_watch("a:1", watch_after(5));
+        world.idle(30_000);
+        for addr in ["b:1", "a:1"] {
+            world.outage(TIMEOUT_MS - 1_000);
+            world.end_outage_at(addr);
+            let retry = world.expect_watch(addr, retry_after(5));
+            world.answer_to(addr, retry, &events(&[], 5));
+            assert_eq!(world.seen(), [Seen::Events(vec![], 5)]);
+        }
+        if version == 3 {
+            world.expect_poll("a:1", watch_after(5));
+        }
+        world.idle(31_000);
+        assert_eq!(world.seen(), []);
+    }
+}
+
+#[test]
+fn retry_does_not_answer_a_later_progress_request() {
+    let mut world = World::with_watch(3, spec());
+    world.end_outage_at("b:1");
+    let retry = world.expect_poll("b:1", retry_after(5));
+    world.request_progress();
+    world.expect_poll("b:1", Watch { keys_only: true, ..retry_after(5) });
+    world.answer_to("b:1", retry, &events(&[], 7));
+    assert_eq!(world.seen(), [Seen::Events(vec![], 7)]);
+    world.answer("b:1", events(&[], 9));
+    assert_eq!(world.seen(), [Seen::Events(vec![], 9), Seen::Progress(9)]);
+}
+
 #[test]
 fn active_stream_notices_a_silent_node_within_about_a_second() {
     let mut world = World::with_watch(4, spec());
@@ -296,7 +424,7 @@ fn progress_follows_the_events_before_it_and_moves_the_position() {
     assert_eq!(world.seen(), expected);
     world.break_link("a:1");
     world.await_connection("b:1", 4);
-    world.expect_open("b:1", 9);
+    world.expect_watch("b:1", retry_after(9));
     assert!(world.has_no_requests("b:1"));
 }
 
@@ -378,10 +506,10 @@ fn mismatched_response_on_a_stream_closes_the_connection() {
     let stream = world.expect_open("a:1", 5);
     world.answer_to("a:1", stream, &Response::Pong);
     world.await_connection("b:1", 4);
-    let stream = world.expect_open("b:1", 5);
+    let stream = world.expect_watch("b:1", retry_after(5));
     world.answer_stream_request("b:1", stream, StreamResponse::Canceled);
     world.await_connection("a:1", 4);
-    world.expect_open("a:1", 5);
+    world.expect_watch("a:1", retry_after(5));
     assert_eq!(world.seen(), []);
 }
 
