@@ -2,7 +2,9 @@
 //! network.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 
 use bytes::BytesMut;
 use protocol::{
@@ -126,9 +128,22 @@ impl Connections {
 
     /// Matches the open watches against new changes, and returns the connections that must be woken
     /// to send events.
+    ///
+    /// A progress request also matches changes, and wakes other connections only through their
+    /// queues. So every queue is polled, as the connection's task does in production.
     pub fn match_watches(&self, now: Micros, serving: &Service) -> Vec<ConnId> {
-        let woken = serving.match_watches(now).woken;
-        woken.iter().filter_map(|queue| self.by_client.get(&queue.client()).copied()).collect()
+        let pass = serving.match_watches(now);
+        let mut woken: Vec<ConnId> = (pass.woken.iter())
+            .filter_map(|queue| self.by_client.get(&queue.client()).copied())
+            .collect();
+        let mut context = Context::from_waker(Waker::noop());
+        for (id, conn) in &self.conns {
+            let Some(queue) = conn.connection.as_ref().map(Connection::queue) else { continue };
+            if pin!(queue.ready()).poll(&mut context).is_ready() && !woken.contains(id) {
+                woken.push(*id);
+            }
+        }
+        woken
     }
 
     /// Wakes a connection so that it sends its queued replies.

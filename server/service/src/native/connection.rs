@@ -12,6 +12,7 @@ use crate::authenticator::Caller;
 use crate::budget::SMALL_BYTES;
 use crate::dispatcher::{Dispatcher, Load};
 use crate::op::{Envelope, Order};
+use crate::queue::ClientQueue;
 use crate::service::Service;
 use crate::sink::ReplySink;
 
@@ -70,6 +71,11 @@ impl Connection {
     /// The ID under which the replica answers this connection.
     pub fn client(&self) -> ClientId {
         self.dispatcher.queue().client()
+    }
+
+    /// The queue that signals when [`Connection::take_answers`] must be called.
+    pub fn queue(&self) -> Arc<ClientQueue> {
+        self.dispatcher.queue()
     }
 
     /// Buffers bytes from the client.
