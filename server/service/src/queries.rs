@@ -23,7 +23,7 @@ mod locks;
 mod page;
 mod transaction;
 
-pub(crate) use events::last_revision_within;
+pub(crate) use events::{PageEnd, last_revision_within};
 pub use page::Fetch;
 use page::Page;
 pub use transaction::TxnRecord;
@@ -143,7 +143,7 @@ impl View<'_> {
             Query::Scan(scan) => self.answer_scan(scan),
             Query::Count(count) => self.answer_count(count),
             Query::History { key, before, limit } => Ok(self.answer_history(key, *before, *limit)),
-            Query::Watch(watch) => self.answer_watch(watch, u64::MAX),
+            Query::Watch(watch) => self.answer_watch(watch, PageEnd::FULL),
             Query::Transaction(record) => Ok(self.answer_transaction(record)),
             Query::Readers => Ok(QueryStep::Found(self.answer_readers())),
             Query::Lock { name } => Ok(QueryStep::Found(self.answer_lock(name))),
@@ -152,12 +152,12 @@ impl View<'_> {
         step.unwrap_or_else(|error| QueryStep::Found(Response::Error(revision_error(&error))))
     }
 
-    /// Reads the next page of a watch, which ends at revision `until` at the latest.
-    pub(crate) fn read_events(&self, watch: &Watch, until: u64) -> QueryStep {
+    /// Reads the next page of a watch, which ends at `end` at the latest.
+    pub(crate) fn read_events(&self, watch: &Watch, end: PageEnd) -> QueryStep {
         let step = if self.state.is_quarantined() {
             Err(Error::not_done(ErrorCode::Unavailable, QUARANTINED))
         } else {
-            self.answer_watch(watch, until).map_err(|error| revision_error(&error))
+            self.answer_watch(watch, end).map_err(|error| revision_error(&error))
         };
         step.unwrap_or_else(|error| QueryStep::Found(Response::Error(error)))
     }

@@ -15,7 +15,7 @@ use super::cursors::Cursor;
 use super::inflight::{PendingRequest, Slot};
 use super::{Dispatcher, no_memory};
 use crate::budget::SMALL_BYTES;
-use crate::queries::{Fetch, Query, QueryStep, View, last_revision_within};
+use crate::queries::{Fetch, PageEnd, Query, QueryStep, View, last_revision_within};
 use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::requests::hide_reserved_keys;
 use crate::sink::ReplySink;
@@ -25,6 +25,11 @@ use crate::watch::EventPage;
 /// changes. Otherwise the node's shared watch matcher (the hub) would have to rescan old changes,
 /// which would delay all other watches.
 const PARKED_LAG_MAX: u64 = 1_024;
+
+/// The size at which a stream's page takes no further revision, and at which a connection writes
+/// its events to the socket before it reads more. Buffers of this size are reused and stay in the
+/// CPU caches; with larger ones, copies and page faults dominate a fan-out.
+const STREAM_BATCH_BYTES: usize = 64 << 10;
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Starts a watch, as a stream or as a long poll.
@@ -130,12 +135,15 @@ impl<S: ReplySink> Dispatcher<S> {
         // Set aside the flag of an interrupted long read, so that such a read does not hold up this
         // connection's watches.
         let was_unfinished = std::mem::take(&mut self.is_unfinished);
+        let batch_end = self.out.sink.unwritten_bytes() + STREAM_BATCH_BYTES;
         while !self.is_unfinished
             && self.may_serve_watch()
             && let Some(key) = self.cursors.pop_ready()
         {
             self.read_watch(key);
             self.account(self.input_bytes);
+            self.is_unfinished |=
+                self.out.sink.unwritten_bytes() >= batch_end && self.may_serve_watch();
         }
         self.is_unfinished |= was_unfinished;
         self.hand_to_hub();
@@ -210,6 +218,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let state = service.replica.state.read();
         let Some(cursor) = self.authorize_watch(key, &state) else { return };
         let (watch, mut until) = (cursor.next_read(), cursor.until);
+        let bytes = if cursor.is_stream() && watch.wait { STREAM_BATCH_BYTES } else { usize::MAX };
         let bytes_max = if self.share.is_nearly_full() { SMALL_BYTES } else { usize::MAX };
         if let Some(page) = service.clients.watches.pages.get(&watch)
             && page.bytes() <= bytes_max
@@ -231,7 +240,8 @@ impl<S: ReplySink> Dispatcher<S> {
             }
         }
         let (reader, now_ms) = (&service.replica.reader, self.cluster_time_ms());
-        let step = View { state: &state, reader, now_ms }.read_events(&watch, until);
+        let end = PageEnd { revision: until, bytes };
+        let step = View { state: &state, reader, now_ms }.read_events(&watch, end);
         drop(state);
         let cursor = self.cursors.get_mut(key).expect("the cursor has just been authorized");
         match step {

@@ -12,6 +12,20 @@ use state::{ChangeRef, ItemRef, RevisionError, State};
 
 use super::{Page, Query, QueryStep, STEP_COST_MAX, View};
 
+/// Where a page of events ends at the latest.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageEnd {
+    /// The last revision that the page may include.
+    pub(crate) revision: u64,
+    /// The page takes no further revision once its events have this size.
+    pub(crate) bytes: usize,
+}
+
+impl PageEnd {
+    /// Ends a page only at the protocol's size limit.
+    pub(super) const FULL: PageEnd = PageEnd { revision: u64::MAX, bytes: usize::MAX };
+}
+
 /// The watch events collected under one lock of the state.
 struct Collected {
     events: Vec<Event>,
@@ -89,11 +103,11 @@ impl View<'_> {
     pub(super) fn answer_watch(
         &self,
         watch: &Watch,
-        until: u64,
+        end: PageEnd,
     ) -> Result<QueryStep, RevisionError> {
-        let newest = ChangePosition::from(self.state.revision().min(until));
+        let newest = ChangePosition::from(self.state.revision().min(end.revision));
         let after = watch.after.unwrap_or(newest);
-        let Collected { events, page, stopped_at } = self.collect_events(watch, after, until)?;
+        let Collected { events, page, stopped_at } = self.collect_events(watch, after, end)?;
         let (upto, more) = match stopped_at {
             Some(position) if mutant::is(Mutant::RestOfRevisionSkipped) => {
                 (ChangePosition::from(position.revision + u64::from(position.changes > 0)), true)
@@ -115,28 +129,30 @@ impl View<'_> {
         Ok(page.finish(Response::Events { upto, events, more }, self.reader))
     }
 
-    /// Collects the watch's events after the position `after`, up to revision `until`. Stops at a
-    /// revision boundary, unless a single revision exceeds the page size or the limit on work under
-    /// one state lock.
+    /// Collects the watch's events after the position `after`, up to `end`. Stops at a revision
+    /// boundary, unless a single revision exceeds the page size or the limit on work under one
+    /// state lock.
     fn collect_events(
         &self,
         watch: &Watch,
         after: ChangePosition,
-        until: u64,
+        end: PageEnd,
     ) -> Result<Collected, RevisionError> {
         let (mut events, mut page, mut at) = (Vec::new(), Page::new(0), after);
         // The event count, item count and position at the start of the revision being collected.
         let (mut complete_events, mut complete_items, mut revision_start) = (0, 0, after);
-        for (visited, change) in (0..).zip(changes_after(self.state, after, until)?) {
+        let mut bytes = 0;
+        for (visited, change) in (0..).zip(changes_after(self.state, after, end.revision)?) {
             if change.revision > at.revision + 1 {
                 at = ChangePosition::from(change.revision - 1);
                 (complete_events, complete_items, revision_start) =
                     (events.len(), page.items(), at);
+                if bytes >= end.bytes {
+                    return Ok(Collected { events, page, stopped_at: Some(at) });
+                }
             }
-            let is_watched = is_watched(watch, &change);
-            if visited == STEP_COST_MAX
-                || is_watched && !page.try_add(event_bytes(self.state, watch, &change))
-            {
+            let size = is_watched(watch, &change).then(|| event_bytes(self.state, watch, &change));
+            if visited == STEP_COST_MAX || size.is_some_and(|size| !page.try_add(size)) {
                 // The page is full or the work limit is reached. If earlier revisions are complete,
                 // drop the partly collected revision, so that the next page can deliver it whole.
                 if revision_start > after {
@@ -146,7 +162,8 @@ impl View<'_> {
                 }
                 return Ok(Collected { events, page, stopped_at: Some(at) });
             }
-            if is_watched {
+            if let Some(size) = size {
+                bytes += size;
                 events.push(self.build_event(watch, &change, &mut page));
             }
             at.changes += 1;
