@@ -70,23 +70,23 @@ fn send_hello(mut records: &[u8]) {
         listed: (1..=3).map(|id| (NodeId(id), format!("node-{id}:7401"))).collect(),
         joins,
     };
-    let mut founders = [
+    let mut gates = [
         MembershipGate::new(part(false), None),
         MembershipGate::new(part(true), None),
         MembershipGate::new(part(false), Some(&charter(3))),
     ];
     while let Some((_, body)) = next_record(&mut records) {
         let Some(PeerMessage::Hello(hello)) = message_of(HELLO, body) else { continue };
-        for founder in &mut founders {
-            if let Ok(HelloOutcome::Found(charter)) = founder.handle_hello(&hello) {
-                founder.become_member(&charter);
+        for gate in &mut gates {
+            if let Ok(HelloOutcome::Found(charter)) = gate.handle_hello(&hello) {
+                gate.become_member(&charter);
             }
             assert!(
-                !founder.dial_targets(DialScope::Everybody, |_| false).contains(&NodeId(1)),
+                !gate.dial_targets(DialScope::Everybody, |_| false).contains(&NodeId(1)),
                 "a node must not dial itself"
             );
-            founder.nodes();
-            let answer = encode(&PeerMessage::Hello(founder.hello(hello.from.id, "node-1:7400")));
+            gate.nodes();
+            let answer = encode(&PeerMessage::Hello(gate.hello(hello.from.id, "node-1:7400")));
             let mut answer = BytesMut::from(&answer.concat()[..]);
             let answer = decode(&mut answer, HELLO_BYTES_MAX);
             assert!(

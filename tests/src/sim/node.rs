@@ -447,11 +447,11 @@ impl Node {
         let host = host_of(self.id);
         ctx.network.set_power(host, NetPower::Up);
         let started_us = self.disk.now_us().max(ctx.now_us());
-        let charter = charter_of(&opened.engine)?;
-        let founder = self.founder(&opened.engine, charter.as_ref());
+        let membership = stored_membership(&opened.engine)?;
+        let gate = self.gate(&opened.engine, membership.as_ref());
         let links_random = self.random.split();
-        let charter = charter.or_else(|| founder.bootstrap_alone());
-        let links = Links::new(founder, address_of(self.id), started_us, links_random);
+        let membership = membership.or_else(|| gate.bootstrap_alone());
+        let links = Links::new(gate, address_of(self.id), started_us, links_random);
         let (hard_state, last) = (&opened.recovered.hard_state, opened.recovered.last);
         ctx.oracle.started(self.id, (hard_state.term, hard_state.vote), last.index);
         self.process = Some(Process {
@@ -477,8 +477,8 @@ impl Node {
             open_us: started_us,
             is_stopping: false,
         });
-        match charter {
-            Some(charter) => self.serve(&charter, ctx)?,
+        match membership {
+            Some(membership) => self.serve(&membership, ctx)?,
             None => self.after_links(ctx)?,
         }
         Ok(())
@@ -517,19 +517,19 @@ impl Node {
         heard.into_iter().any(|id| members.contains(id))
     }
 
-    fn founder(&self, engine: &Engine<Power>, charter: Option<&LocalMembership>) -> MembershipGate {
+    fn gate(&self, engine: &Engine<Power>, membership: Option<&LocalMembership>) -> MembershipGate {
         let part = LocalNode {
             me: Member { id: self.id, incarnation: engine.meta().incarnation },
             address: address_of(self.id),
             listed: self.peers.iter().map(|peer| (*peer, address_of(*peer))).collect(),
             joins: matches!(self.machine_role, MachineRole::Joining | MachineRole::Joined),
         };
-        MembershipGate::new(part, charter)
+        MembershipGate::new(part, membership)
     }
 
     /// Starts serving as a member: persists the membership record if it is new, and builds the
     /// replica.
-    fn serve(&mut self, charter: &LocalMembership, ctx: &mut Context) -> Result<(), Exit> {
+    fn serve(&mut self, membership: &LocalMembership, ctx: &mut Context) -> Result<(), Exit> {
         let Some(process) = &mut self.process else { return Ok(()) };
         let Phase::Founding { mut engine, recovered, loader } =
             std::mem::replace(&mut process.phase, Phase::Ended)
@@ -539,9 +539,9 @@ impl Node {
         let fuse = process.fuse.clone();
         if process.links.gate().view().is_none() {
             engine
-                .set_application_meta(charter.encode())
+                .set_application_meta(membership.encode())
                 .map_err(|error| exit_of(&fuse, &error))?;
-            process.links.become_member(charter);
+            process.links.become_member(membership);
         }
         if self.machine_role == MachineRole::Joining {
             self.machine_role = MachineRole::Joined;
@@ -570,11 +570,11 @@ impl Node {
             checkpoint_interval_bytes: self.plan.checkpoint_interval_bytes,
             history: history_limits(&mut self.random),
             advertise: address_of(self.id),
-            cluster_id: charter.founding.cluster_id(),
+            cluster_id: membership.founding.cluster_id(),
             seed: self.random.number(),
         };
         let stored = (recovered.as_ref(), loader);
-        let replica = Replica::new(options, *engine, stored, charter, SimOutbox::default());
+        let replica = Replica::new(options, *engine, stored, membership, SimOutbox::default());
         let mut replica = replica.map_err(|error| exit_of(&fuse, &error))?;
         replica.resume(std::mem::take(&mut self.renewals));
         replica.remove_in_portions_of(self.plan.turn_keys);
@@ -588,7 +588,7 @@ impl Node {
             gate: Arc::new(Mutex::new(process.links.gate().clone())),
             inline_slots: InlineSlots::default(),
             limits: Limits::default(),
-            cluster_id: charter.founding.cluster_id(),
+            cluster_id: membership.founding.cluster_id(),
             node: self.id.0,
         };
         let serving = Service::new(ReplicaView::of(&replica), options);
@@ -701,7 +701,9 @@ impl Node {
         let is_founding = matches!(process.phase, Phase::Founding { .. });
         for event in std::mem::take(&mut process.links.handshake_events) {
             match event {
-                HandshakeEvent::Found(charter) if is_founding => return self.serve(&charter, ctx),
+                HandshakeEvent::Found(membership) if is_founding => {
+                    return self.serve(&membership, ctx);
+                }
                 HandshakeEvent::Found(_) => {}
                 HandshakeEvent::Fatal(refusal) => return Err(Exit::Left(refusal.to_string())),
             }
@@ -966,7 +968,7 @@ fn check_state(state: &State, ctx: &mut Context) -> Result<(), String> {
 }
 
 /// The node's stored membership record, if it is a member.
-fn charter_of(engine: &Engine<Power>) -> Result<Option<LocalMembership>, Exit> {
+fn stored_membership(engine: &Engine<Power>) -> Result<Option<LocalMembership>, Exit> {
     let stored = &engine.meta().application;
     if stored.is_empty() {
         return Ok(None);

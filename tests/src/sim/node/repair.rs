@@ -55,12 +55,12 @@ impl Node {
         self.disk.clear_pending_faults();
         self.disk.write_file(META_PATH, backup);
         let changed = engine::change_meta(self.disk.handle(), Path::new("simulated"), |meta| {
-            let mut charter = LocalMembership::decode(&meta.application)
+            let mut membership = LocalMembership::decode(&meta.application)
                 .expect("the backup has a membership record");
-            charter.doubt = Some(doubt);
-            charter.admitted = charter.admitted.max(LogIndex(1));
+            membership.doubt = Some(doubt);
+            membership.admitted = membership.admitted.max(LogIndex(1));
             meta.log_id = log_id;
-            meta.application = charter.encode();
+            meta.application = membership.encode();
         });
         changed.expect("a disk without faults cannot fail");
     }
