@@ -26,6 +26,8 @@ pub(crate) struct Store {
     pub(crate) revision: u64,
     pub(crate) keys: Keys,
     pub(crate) history: Option<History>,
+    /// The revision below which clients have hidden the history; see [`Store::visible`].
+    pub(crate) hidden_below: Option<u64>,
     access_control: AccessControlCache,
 }
 
@@ -87,7 +89,7 @@ const FIRST_REVISION: u64 = 1;
 impl Store {
     pub(crate) fn new() -> Store {
         let (keys, access_control) = (Keys::new(), AccessControlCache::default());
-        Store { revision: FIRST_REVISION, keys, history: None, access_control }
+        Store { revision: FIRST_REVISION, keys, history: None, hidden_below: None, access_control }
     }
 
     /// Returns the access control table, and rebuilds it if a reserved key has changed.
@@ -147,6 +149,19 @@ impl Store {
             return Err(RevisionError::Compacted { revision, oldest });
         }
         Ok(revision)
+    }
+
+    /// Like [`Store::readable`], but also rejects a revision that is retained and hidden.
+    pub(crate) fn visible(&self, revision: u64) -> Result<u64, RevisionError> {
+        if revision != 0 && Some(revision) < self.hidden_below {
+            return Err(RevisionError::Compacted { revision, oldest: self.oldest_visible() });
+        }
+        self.readable(revision)
+    }
+
+    /// Returns the oldest revision that is neither compacted nor hidden.
+    pub(crate) fn oldest_visible(&self) -> u64 {
+        self.oldest_revision().max(self.hidden_below.unwrap_or(0))
     }
 
     /// Iterates over the changes after a position, in order. Fails if some of them have been

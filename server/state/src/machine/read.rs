@@ -101,6 +101,23 @@ impl State {
         self.store.oldest_revision()
     }
 
+    /// Like [`State::readable`], but also rejects a revision below [`State::hidden_below`]. Reads
+    /// through the etcd API use this check.
+    pub fn visible(&self, revision: u64) -> Result<u64, RevisionError> {
+        self.store.visible(revision)
+    }
+
+    /// Returns the oldest revision that is [visible](State::visible).
+    pub fn oldest_visible_revision(&self) -> u64 {
+        self.store.oldest_visible()
+    }
+
+    /// Returns the revision of the last Compact call of the etcd API, if there was one. Older
+    /// revisions are hidden from etcd clients, although backups and consumers may still read them.
+    pub fn hidden_below(&self) -> Option<u64> {
+        self.store.hidden_below
+    }
+
     /// Returns the item of a key at a revision.
     ///
     /// Requires: the revision is [readable](State::readable).
