@@ -29,6 +29,7 @@ use crate::output::{Output, OutputQueue};
 use crate::queue::{ClientQueue, Messages};
 use crate::service::{Service, shutting_down};
 use crate::sink::ReplySink;
+use crate::value::Value;
 
 mod answers;
 mod cursors;
@@ -447,6 +448,13 @@ impl<S: ReplySink> Dispatcher<S> {
         } else {
             self.count_done(pending);
         }
+    }
+
+    /// Answers an operation that the native protocol lacks.
+    #[allow(dead_code, reason = "the first such operation follows")]
+    fn reply_value(&mut self, pending: PendingRequest, value: Value) {
+        self.out.value(pending.id, value);
+        self.count_done(pending);
     }
 
     #[cold]

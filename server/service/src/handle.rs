@@ -111,7 +111,8 @@ impl Handle {
                 Ok(Response::Events { upto, more, events: page.events().to_vec() })
             }
             Output::Closed(error) => Err(error),
-            output @ (Output::WatchFailed { .. }
+            output @ (Output::Value { .. }
+            | Output::WatchFailed { .. }
             | Output::WatchCanceled { .. }
             | Output::Progress { .. }
             | Output::KeptAlive { .. }) => panic!("the connection was not idle: {output:?}"),

@@ -43,6 +43,7 @@ mod service;
 pub mod simulated;
 mod sink;
 pub mod socket;
+mod value;
 mod watch;
 
 /// The request and response types that operations carry.
@@ -56,4 +57,5 @@ pub use self::output::{Output, OutputQueue};
 pub use self::queue::ClientQueue;
 pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
 pub use self::sink::ReplySink;
+pub use self::value::Value;
 pub use self::watch::{EventPage, MatchPass};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use protocol::{Error, Response};
 
-use crate::sink::{OVERHEAD_BYTES, ReplySink, reply_bytes};
+use crate::sink::ReplySink;
+use crate::value::{OVERHEAD_BYTES, Value, reply_bytes};
 use crate::watch::EventPage;
 
 /// One element of a connection's ordered output.
@@ -21,6 +22,16 @@ pub enum Output {
         revision: u64,
         /// The operation's response, or its error.
         result: Result<Response, Error>,
+    },
+    /// The result of an operation that the native protocol lacks. If such an operation fails, it
+    /// gets a [`Output::Reply`] with the error instead.
+    Value {
+        /// The ID of the operation.
+        id: u64,
+        /// A revision that this node has applied, as in [`Output::Reply`].
+        revision: u64,
+        /// The operation's result.
+        value: Value,
     },
     /// Events of a watch stream, or the reply to a long poll. An empty page reports progress.
     Events {
@@ -76,11 +87,13 @@ pub struct OutputQueue {
 impl OutputQueue {
     /// Removes the oldest output. `revision` supplies the revision of a reply that has none yet.
     pub(crate) fn pop(&mut self, revision: impl FnOnce() -> u64) -> Option<Output> {
-        if let (Output::Reply { revision: 0, .. }, _) = self.outputs.front()? {
+        if let (Output::Reply { revision: 0, .. } | Output::Value { revision: 0, .. }, _) =
+            self.outputs.front()?
+        {
             // Read the current revision once, and assign it to all queued replies.
             let newest = revision();
             for (output, _) in &mut self.outputs {
-                if let Output::Reply { revision, .. } = output {
+                if let Output::Reply { revision, .. } | Output::Value { revision, .. } = output {
                     *revision = newest;
                 }
             }
@@ -105,6 +118,15 @@ impl ReplySink for OutputQueue {
         let bytes = reply_bytes(&reply);
         let result = if let Response::Error(error) = reply { Err(error) } else { Ok(reply) };
         self.push(Output::Reply { id, revision, result }, bytes);
+    }
+
+    fn value(&mut self, id: u64, value: Value) {
+        self.ordered_value(id, 0, value);
+    }
+
+    fn ordered_value(&mut self, id: u64, revision: u64, value: Value) {
+        let bytes = value.estimated_bytes();
+        self.push(Output::Value { id, revision, value }, bytes);
     }
 
     fn events(&mut self, id: u64, page: &Arc<EventPage>) {

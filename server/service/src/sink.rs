@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol::{Error, Item, ItemRef, OperationResult, RangeItem, Response};
+use protocol::{Error, Item, ItemRef, RangeItem, Response};
 
+use crate::value::Value;
 use crate::watch::EventPage;
-
-/// The estimated memory of a buffered reply, and of each item in it, excluding keys and values.
-pub(crate) const OVERHEAD_BYTES: usize = 128;
 
 /// Encodes the output of one connection, and buffers it until the client has read it.
 ///
@@ -22,6 +20,16 @@ pub trait ReplySink {
     /// written before it.
     fn ordered_reply(&mut self, request_id: u64, _revision: u64, reply: Response) {
         self.reply(request_id, &reply);
+    }
+
+    /// Writes the result of an operation that the native protocol lacks. A sink whose front end
+    /// submits such operations must implement this method and [`ReplySink::ordered_value`].
+    fn value(&mut self, _request_id: u64, _value: Value) {}
+
+    /// Writes the result of an operation that the native protocol lacks, on a FIFO connection. All
+    /// events up to `revision` have been written before it.
+    fn ordered_value(&mut self, request_id: u64, _revision: u64, value: Value) {
+        self.value(request_id, value);
     }
 
     /// Writes a [`Response::Get`] whose value is borrowed from the state or the log.
@@ -79,37 +87,4 @@ pub trait ReplySink {
 fn to_owned(item: ItemRef<'_>) -> Item {
     let ItemRef { value, create_revision, mod_revision, version, session } = item;
     Item { value: Bytes::copy_from_slice(value), create_revision, mod_revision, version, session }
-}
-
-/// Estimates the memory that a buffered reply holds.
-pub(crate) fn reply_bytes(reply: &Response) -> usize {
-    let value_bytes = |item: Option<&Item>| item.map_or(0, |item| item.value.len());
-    #[expect(clippy::wildcard_enum_match_arm, reason = "other replies are small")]
-    let payload = match reply {
-        Response::Get { item, .. } => value_bytes(item.as_ref()),
-        Response::Range { items, .. } => items_bytes(items),
-        Response::History { changes, .. } => {
-            changes.iter().map(|change| OVERHEAD_BYTES + value_bytes(change.item.as_ref())).sum()
-        }
-        Response::Transaction { results, .. } => results_bytes(results),
-        Response::Locks { locks, .. } => {
-            locks.iter().map(|lock| lock.name.len() + OVERHEAD_BYTES * lock.claims.len()).sum()
-        }
-        _ => 0,
-    };
-    OVERHEAD_BYTES + payload
-}
-
-fn items_bytes(items: &[RangeItem]) -> usize {
-    items.iter().map(|it| OVERHEAD_BYTES + it.key.len() + it.item.value.len()).sum()
-}
-
-fn results_bytes(results: &[OperationResult]) -> usize {
-    let nested_bytes = |result: &OperationResult| match result {
-        OperationResult::If { results, .. } => results_bytes(results),
-        OperationResult::Read { items, .. } => items_bytes(items),
-        OperationResult::Created(key) => key.len(),
-        OperationResult::Done | OperationResult::Deleted(_) | OperationResult::Added(_) => 0,
-    };
-    size_of_val(results) + results.iter().map(nested_bytes).sum::<usize>()
 }

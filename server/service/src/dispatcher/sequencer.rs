@@ -13,14 +13,15 @@ use protocol::{Error, ItemRef, Response};
 
 use crate::op::{Envelope, Op, Order};
 use crate::requests::{Access, access_of};
-use crate::sink::{ReplySink, reply_bytes};
+use crate::sink::ReplySink;
+use crate::value::Value;
 use crate::watch::EventPage;
 
 /// An operation that has started, but whose reply has not been sent yet.
 #[derive(Debug)]
 struct Started {
     id: u64,
-    reply: Option<Response>,
+    reply: Option<Value>,
 }
 
 /// Enforces FIFO order on a connection by delaying the start of operations and the sending of
@@ -50,14 +51,18 @@ impl Sequencer {
 /// Buffers each reply until all earlier replies have been sent.
 impl ReplySink for Sequencer {
     fn reply(&mut self, request_id: u64, reply: &Response) {
+        self.value(request_id, Value::Response(reply.clone()));
+    }
+
+    fn value(&mut self, request_id: u64, value: Value) {
+        self.reply_bytes += value.estimated_bytes();
         let mut unstamped = self.run.range_mut(self.revisions.len()..);
         match unstamped.find(|it| it.id == request_id && it.reply.is_none()) {
-            Some(started) => started.reply = Some(reply.clone()),
+            Some(started) => started.reply = Some(value),
             // No started operation has this ID, because the front end used one ID for both a watch
             // stream and a request. Queue the reply at the end.
-            None => self.run.push_back(Started { id: request_id, reply: Some(reply.clone()) }),
+            None => self.run.push_back(Started { id: request_id, reply: Some(value) }),
         }
-        self.reply_bytes += reply_bytes(reply);
     }
 
     fn unwritten_bytes(&self) -> usize {
@@ -131,8 +136,13 @@ impl<S: ReplySink> Outlet<S> {
         else {
             unreachable!("a stamped reply is complete")
         };
-        sequencer.reply_bytes -= reply_bytes(&reply);
-        self.sink.ordered_reply(id, revision, reply);
+        sequencer.reply_bytes -= reply.estimated_bytes();
+        #[allow(irrefutable_let_patterns, reason = "`Value` gains more variants")]
+        if let Value::Response(response) = reply {
+            self.sink.ordered_reply(id, revision, response);
+        } else {
+            self.sink.ordered_value(id, revision, reply);
+        }
     }
 
     /// Returns the ID of the operation that blocks a FIFO connection's output, if any. The oldest
@@ -161,6 +171,13 @@ impl<S: ReplySink> ReplySink for Outlet<S> {
         match &mut self.sequencer {
             Some(sequencer) => sequencer.reply(request_id, reply),
             None => self.sink.reply(request_id, reply),
+        }
+    }
+
+    fn value(&mut self, request_id: u64, value: Value) {
+        match &mut self.sequencer {
+            Some(sequencer) => sequencer.value(request_id, value),
+            None => self.sink.value(request_id, value),
         }
     }
 

@@ -1,0 +1,58 @@
+//! The results of operations, including those that the native protocol cannot express.
+
+use protocol::{Item, OperationResult, RangeItem, Response};
+
+/// The estimated memory of a buffered reply, and of each item in it, excluding keys and values.
+pub(crate) const OVERHEAD_BYTES: usize = 128;
+
+/// The result of a successful operation.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Value {
+    /// The result of an [`Op::Request`](crate::Op::Request). The service delivers it as an
+    /// [`Output::Reply`](crate::Output::Reply), never as an [`Output::Value`](crate::Output::Value).
+    Response(Response),
+}
+
+impl Value {
+    /// Estimates the memory that the value holds while it waits for the client to read it. The
+    /// estimate is never zero.
+    pub(crate) fn estimated_bytes(&self) -> usize {
+        match self {
+            Value::Response(response) => reply_bytes(response),
+        }
+    }
+}
+
+/// Estimates the memory that a buffered reply holds.
+pub(crate) fn reply_bytes(reply: &Response) -> usize {
+    let value_bytes = |item: Option<&Item>| item.map_or(0, |item| item.value.len());
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other replies are small")]
+    let payload = match reply {
+        Response::Get { item, .. } => value_bytes(item.as_ref()),
+        Response::Range { items, .. } => items_bytes(items),
+        Response::History { changes, .. } => {
+            changes.iter().map(|change| OVERHEAD_BYTES + value_bytes(change.item.as_ref())).sum()
+        }
+        Response::Transaction { results, .. } => results_bytes(results),
+        Response::Locks { locks, .. } => {
+            locks.iter().map(|lock| lock.name.len() + OVERHEAD_BYTES * lock.claims.len()).sum()
+        }
+        _ => 0,
+    };
+    OVERHEAD_BYTES + payload
+}
+
+fn items_bytes(items: &[RangeItem]) -> usize {
+    items.iter().map(|it| OVERHEAD_BYTES + it.key.len() + it.item.value.len()).sum()
+}
+
+fn results_bytes(results: &[OperationResult]) -> usize {
+    let nested_bytes = |result: &OperationResult| match result {
+        OperationResult::If { results, .. } => results_bytes(results),
+        OperationResult::Read { items, .. } => items_bytes(items),
+        OperationResult::Created(key) => key.len(),
+        OperationResult::Done | OperationResult::Deleted(_) | OperationResult::Added(_) => 0,
+    };
+    size_of_val(results) + results.iter().map(nested_bytes).sum::<usize>()
+}
