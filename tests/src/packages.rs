@@ -8,11 +8,12 @@ use serde_json::Value;
 
 mod image;
 
-const PUBLISHED: [&str; 13] = [
+const PUBLISHED: [&str; 14] = [
     "holdfast-backup",
     "holdfast-client",
     "holdfast-ctl",
     "holdfast-engine",
+    "holdfast-etcd-api",
     "holdfast-node",
     "holdfast-protocol",
     "holdfast-raft",

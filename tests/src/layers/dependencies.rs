@@ -21,6 +21,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("compat/protocol", &["protocol"]),
     ("compat/client", &["client"]),
 
+    ("server/etcd-api", &[]),
     ("server/support", &["engine", "raft", "protocol", "tls"]),
     ("server/state", &["engine", "protocol"]),
     ("server/replica", &["engine", "raft", "protocol", "server/support", "server/state"]),

@@ -1,0 +1,11 @@
+//! The messages of etcd's v3 API and of the gRPC health service, as [`prost`] types.
+//!
+//! `scripts/generate-etcd-api` generates them from the files in `proto/`. All protobuf packages
+//! share one namespace here. Each message also has a [`schema`], so that code such as a JSON
+//! gateway can handle every message without being compiled once per type.
+
+#[rustfmt::skip]
+mod generated;
+pub mod schema;
+
+pub use self::generated::*;
