@@ -8,7 +8,8 @@ use serde_json::Value;
 
 mod image;
 
-const PUBLISHED: [&str; 14] = [
+const PUBLISHED: [&str; 15] = [
+    "holdfast-access",
     "holdfast-backup",
     "holdfast-client",
     "holdfast-ctl",

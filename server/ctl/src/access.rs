@@ -110,7 +110,11 @@ impl Records {
             Record::User(user) | Record::Member { user, .. } | Record::Token { user, .. } => {
                 *user == name
             }
-            Record::Preparation | Record::Role(_) | Record::Grant { .. } => false,
+            Record::Preparation
+            | Record::Role(_)
+            | Record::Grant { .. }
+            | Record::AuthRevision
+            | Record::TokenEpoch => false,
         })
     }
 

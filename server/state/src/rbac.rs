@@ -86,7 +86,13 @@ impl AccessControl {
                 Some(Record::Member { user, role }) => memberships.push((user, role)),
                 Some(Record::Grant { role, grant }) => grants.entry(role).or_default().push(grant),
                 Some(Record::Preparation) => rights.is_preparing = true,
-                Some(Record::Role(_) | Record::Token { .. }) | None => {}
+                Some(
+                    Record::Role(_)
+                    | Record::Token { .. }
+                    | Record::AuthRevision
+                    | Record::TokenEpoch,
+                )
+                | None => {}
             }
         }
         for (user, role) in memberships {

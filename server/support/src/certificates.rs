@@ -81,6 +81,14 @@ impl Certificate {
     }
 }
 
+/// Returns the common name (CN) in the subject of a DER certificate, if it has one.
+pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    // With several common names, the last one is the most specific.
+    let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
+    (!name.is_empty()).then(|| name.to_owned())
+}
+
 /// Renewal is due 14 days before expiry, or in the last fifth of a shorter lifetime.
 const RENEWAL_MARGIN_SECONDS: i64 = 14 * 86_400;
 

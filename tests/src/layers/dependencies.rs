@@ -24,9 +24,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("server/etcd-api", &[]),
     ("server/support", &["engine", "raft", "protocol", "tls"]),
     ("server/state", &["engine", "protocol"]),
+    ("server/access", &["protocol", "server/support", "server/state"]),
     ("server/replica", &["engine", "raft", "protocol", "server/support", "server/state"]),
     ("server/service", &[
         "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
+        "server/access",
     ]),
     ("server/node", &[
         "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",

@@ -326,7 +326,11 @@ fn remove(
             Record::Role(role) | Record::Member { role, .. } | Record::Grant { role, .. } => {
                 role == name
             }
-            Record::Preparation | Record::User(_) | Record::Token { .. } => false,
+            Record::Preparation
+            | Record::User(_)
+            | Record::Token { .. }
+            | Record::AuthRevision
+            | Record::TokenEpoch => false,
         });
         if deleted.is_empty() {
             return Err(not_found("role", name));

@@ -37,7 +37,9 @@ impl Credential {
             Record::Preparation
             | Record::Member { .. }
             | Record::Role(_)
-            | Record::Grant { .. } => None,
+            | Record::Grant { .. }
+            | Record::AuthRevision
+            | Record::TokenEpoch => None,
         }
     }
 

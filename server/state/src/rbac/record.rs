@@ -1,6 +1,6 @@
 //! The encoding of access control records as reserved keys: users, roles, role assignments, grants,
-//! tokens, and the marker that postpones enforcement. Only password hashes and token labels are
-//! stored in values. `docs/internals/state-format.md` specifies the layout.
+//! tokens, and the marker that postpones enforcement. Permissions depend only on keys, never on
+//! values. `docs/internals/state-format.md` specifies the layout.
 
 use super::permission::Verb;
 
@@ -20,6 +20,8 @@ const MEMBER: u8 = b'm';
 const ROLE: u8 = b'r';
 const GRANT: u8 = b'g';
 const TOKEN: u8 = b't';
+const AUTH_REVISION: u8 = b'a';
+const TOKEN_EPOCH: u8 = b'e';
 const TOKEN_HASH_BYTES: usize = 32;
 
 /// A decoded reserved key.
@@ -53,6 +55,11 @@ pub enum Record<'a> {
         /// The name of the user that the token authenticates.
         user: &'a str,
     },
+    /// Counts the changes to users and roles that were made through the etcd API. The key's value
+    /// is the count in decimal.
+    AuthRevision,
+    /// Writing this key invalidates all login tokens of the etcd API.
+    TokenEpoch,
 }
 
 /// A set of actions, such as read and write, that is granted on a range of keys or locks.
@@ -82,6 +89,9 @@ pub enum ResourceKind {
 pub struct Verbs(u8);
 
 impl Verbs {
+    /// A flag that grants nothing; see [`Verbs::with_explicit_range`].
+    const EXPLICIT_RANGE: u8 = 1 << 7;
+
     /// Collects verbs into a set.
     pub fn of(verbs: impl IntoIterator<Item = Verb>) -> Verbs {
         Verbs(verbs.into_iter().fold(0, |bits, verb| bits | 1 << verb as u8))
@@ -95,6 +105,18 @@ impl Verbs {
     /// Iterates over the verbs in the set.
     pub fn iter(self) -> impl Iterator<Item = Verb> {
         Verb::ALL.into_iter().filter(move |verb| self.has(*verb))
+    }
+
+    /// Marks a grant that covers a single key, but was requested as a range. The etcd API
+    /// distinguishes the two forms.
+    #[must_use]
+    pub fn with_explicit_range(self) -> Verbs {
+        Verbs(self.0 | Verbs::EXPLICIT_RANGE)
+    }
+
+    /// Returns whether the set has the mark of [`Verbs::with_explicit_range`].
+    pub fn has_explicit_range(self) -> bool {
+        self.0 & Verbs::EXPLICIT_RANGE != 0
     }
 }
 
@@ -115,6 +137,8 @@ impl<'a> Record<'a> {
             Record::Role(name) => (ROLE, [name.as_bytes(), &[]]),
             Record::Grant { role, .. } => (GRANT, [role.as_bytes(), &[]]),
             Record::Token { hash, user } => (TOKEN, [hash, user.as_bytes()]),
+            Record::AuthRevision => (AUTH_REVISION, [&[], &[]]),
+            Record::TokenEpoch => (TOKEN_EPOCH, [&[], &[]]),
         };
         let [first, second] = parts;
         let mut key = [RESERVED_KEYS, &[kind], first].concat();
@@ -143,6 +167,8 @@ impl<'a> Record<'a> {
         };
         Some(match *kind {
             PREPARATION if rest.is_empty() => Record::Preparation,
+            AUTH_REVISION if rest.is_empty() => Record::AuthRevision,
+            TOKEN_EPOCH if rest.is_empty() => Record::TokenEpoch,
             USER => Record::User(name(rest)?),
             ROLE => Record::Role(name(rest)?),
             MEMBER => {
@@ -164,6 +190,16 @@ impl<'a> Record<'a> {
     /// Returns the common prefix of all user keys.
     pub fn users() -> Vec<u8> {
         [RESERVED_KEYS, &[USER]].concat()
+    }
+
+    /// Returns the common prefix of the keys that assign roles to `user`.
+    pub fn memberships_of(user: &str) -> Vec<u8> {
+        [RESERVED_KEYS, &[MEMBER], user.as_bytes(), &[0]].concat()
+    }
+
+    /// Returns the common prefix of the keys that grant permissions to `role`.
+    pub fn grants_of(role: &str) -> Vec<u8> {
+        [RESERVED_KEYS, &[GRANT], role.as_bytes(), &[0]].concat()
     }
 
     /// Returns the common prefix of all token keys.

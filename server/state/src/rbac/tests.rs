@@ -129,6 +129,8 @@ fn records_round_trip_and_invalid_keys_are_rejected() {
         Record::Grant { role: "r", grant },
         Record::Grant { role: "r", grant: Grant { end: None, ..grant } },
         Record::Token { hash: [7; 32], user: "u" },
+        Record::AuthRevision,
+        Record::TokenEpoch,
     ];
     for record in records {
         let key = record.to_key();
