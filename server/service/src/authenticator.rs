@@ -14,7 +14,7 @@ use protocol::{Error, ErrorCode, Login};
 use state::{ADMINISTRATOR, ADMINISTRATOR_NAME, Credential, Record, State, ValueRef};
 use support::certificates::{Certificate, USER_SCHEME};
 use support::password::{PasswordHash, token_hash};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::audit;
@@ -234,6 +234,27 @@ impl Authenticator {
         Err(error)
     }
 
+    /// Runs `hash`, which hashes a new password, under the same concurrency limit as logins.
+    pub(crate) async fn run_hash<T: Send + 'static>(
+        &self,
+        hash: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let permit = self.hashing_permit().await?;
+        let hashed = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            hash()
+        });
+        hashed.await.map_err(|error| Error::not_done(ErrorCode::Internal, error.to_string()))
+    }
+
+    /// Waits until fewer than `CONCURRENT_HASHES_MAX` passwords are being hashed.
+    async fn hashing_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+        let permit = timeout(HASHING_QUEUE_TIMEOUT, Arc::clone(&self.hashing).acquire_owned());
+        permit.await.ok().and_then(Result::ok).ok_or_else(|| {
+            retry_later("too many concurrent logins; try again later", HASHING_QUEUE_TIMEOUT)
+        })
+    }
+
     async fn check(
         &self,
         user: &str,
@@ -247,13 +268,7 @@ impl Authenticator {
         }
         self.check_repeated(user, fast_hash)?;
         self.check_backoff(user)?;
-        let permit = Arc::clone(&self.hashing).acquire_owned();
-        let Ok(permit) = timeout(HASHING_QUEUE_TIMEOUT, permit).await else {
-            return Err(retry_later(
-                "too many concurrent logins; try again later",
-                HASHING_QUEUE_TIMEOUT,
-            ));
-        };
+        let permit = self.hashing_permit().await?;
         // Check the password cache and the backoff again. While this login waited for a hashing
         // thread, concurrent logins may have verified the same password or triggered the backoff.
         if is_cached() {

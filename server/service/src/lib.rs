@@ -17,6 +17,7 @@
 
 pub mod admission;
 mod audit;
+pub mod auth;
 pub mod authenticator;
 pub mod authorizer;
 pub mod budget;
@@ -46,6 +47,8 @@ pub mod socket;
 mod value;
 mod watch;
 
+/// The users, roles and permissions that [`auth`] manages.
+pub use access;
 /// The request and response types that operations carry.
 pub use protocol;
 

@@ -106,6 +106,8 @@ pub struct Service {
     pub(crate) gate: Arc<Mutex<MembershipGate>>,
     pub(crate) inline_slots: InlineSlots,
     pub(crate) authenticator: Authenticator,
+    /// Held while a change to users and roles is planned and committed.
+    pub(crate) user_changes: tokio::sync::Mutex<()>,
     pub(crate) limits: Limits,
     pub(crate) cluster_id: ClusterId,
     pub(crate) node: u64,
@@ -124,6 +126,7 @@ impl Service {
             gate,
             inline_slots,
             authenticator: Authenticator::default(),
+            user_changes: tokio::sync::Mutex::default(),
             limits,
             cluster_id,
             node,
@@ -204,6 +207,11 @@ impl Service {
                 _ = closed(&mut closing) => return,
             }
         }
+    }
+
+    /// Waits for this node to apply everything that the leader has committed.
+    pub(crate) async fn catch_up(&self) -> Result<(), Error> {
+        if let Answer::Error(error) = self.call(Input::Read).await { Err(error) } else { Ok(()) }
     }
 
     /// The newest revision that this node has applied.

@@ -1,0 +1,39 @@
+//! The errors of authentication and user management.
+
+use access::AccessError;
+use support::password::BCRYPT_PASSWORD_BYTES_MAX;
+
+/// Why a client was not identified, or why its request about users and roles failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum AuthError {
+    /// Authentication is enabled, and the client presented no credentials.
+    #[error("authentication is required")]
+    Anonymous,
+    /// The common name of the client's certificate is not a user.
+    #[error("the client certificate does not name a user")]
+    UnknownUser,
+    /// The token is malformed, has expired, or was invalidated.
+    #[error("the token is not valid")]
+    InvalidToken,
+    /// The user lacks the permission for the request.
+    #[error("permission denied")]
+    Denied,
+    /// The client tried to log in while authentication is disabled.
+    #[error("authentication is not enabled")]
+    NotEnabled,
+    /// The user does not exist, or has another password.
+    #[error("wrong user or password")]
+    WrongPassword,
+    /// The client sent a password for a user who has none.
+    #[error("the user has no password")]
+    NoPassword,
+    /// A new password is too long for bcrypt.
+    #[error("the password is longer than {BCRYPT_PASSWORD_BYTES_MAX} bytes")]
+    PasswordTooLong,
+    /// The request is not valid for the current users and roles.
+    #[error(transparent)]
+    Rejected(#[from] AccessError),
+    /// The node could not execute the request.
+    #[error(transparent)]
+    Service(#[from] protocol::Error),
+}
