@@ -426,6 +426,11 @@ pub fn reply_for(outcome: Outcome) -> Response {
             Certainty::NotDone,
             "the sequence number is too far ahead of the session's oldest pending request",
         ),
+        Outcome::Lease(_) => error_reply(
+            ErrorCode::BadRequest,
+            Certainty::Unknown,
+            "the native protocol has no reply for a lease command",
+        ),
         Outcome::Queued => unreachable!("a queued acquire is answered when it is granted"),
     }
 }

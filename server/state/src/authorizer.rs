@@ -4,9 +4,10 @@
 
 use crate::command::CommandRef;
 use crate::entry::DecodedCommand;
+use crate::lease::LeaseCommand;
 use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL};
 use crate::mutant::{self, Mutant};
-use crate::rbac::{ADMINISTRATOR, AccessControl, Denial};
+use crate::rbac::{ADMINISTRATOR, AccessControl, Denial, Permission, RESERVED_KEYS, Verb};
 use crate::session::Sessions;
 use crate::store::Store;
 
@@ -53,11 +54,28 @@ impl<'a> Authorizer<'a> {
         let access_control = self.applicable_access_control(decoded)?;
         let DecodedCommand { user, command, .. } = *decoded;
         let denial = command.first_denial(|permission| access_control.permits(user, permission));
+        if let CommandRef::Lease(LeaseCommand::Revoke { id }) = command {
+            return self.lease_denial(access_control, user, id);
+        }
+        if let CommandRef::Lease(LeaseCommand::Renew { session }) = command {
+            return self.lease_denial(access_control, user, self.sessions.leases.get(session)?.id);
+        }
         if denial.is_some() || !matches!(command, CommandRef::Transaction { .. }) {
             return denial;
         }
         let is_foreign = |session| !access_control.may_use(user, self.owner_of(session));
         command.ephemeral_owners().any(is_foreign).then_some(Denial::Session)
+    }
+
+    /// Checks that `user` may write every key that is attached to the lease with this ID. Returns
+    /// `None` also if there is no such lease.
+    fn lease_denial(&self, access_control: &AccessControl, user: u64, id: i64) -> Option<Denial> {
+        let session = self.sessions.leases.session_of(id)?;
+        let permits = |permission| access_control.permits(user, &permission);
+        let mut keys = self.store.keys.expiry_index().keys_of_session(session);
+        let is_allowed = permits(Permission::keys(Verb::Write, &[0], Some(RESERVED_KEYS)))
+            || keys.all(|key| permits(Permission::key(Verb::Write, key)));
+        (!is_allowed).then_some(Denial::Keys(Verb::Write))
     }
 
     /// Returns the access control table that the command must be checked against. Returns `None` if

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use protocol::{LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
-use crate::level::{FIRST_LEVEL, HISTORY_LEVEL};
+use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
+use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL};
 
 /// The maximum length of a key, lock name or session label, in bytes.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
@@ -230,6 +231,8 @@ pub enum Command<B = Bytes> {
         /// generation, and the command does nothing if the generation has changed.
         generation: u64,
     },
+    /// Grants, renews or ends a lease. Requires [`LEASE_LEVEL`].
+    Lease(LeaseCommand),
     /// Acquires one or more locks. The acquire is identified by its session and sequence number.
     /// Locks are not reentrant: two acquires of the same session also exclude each other.
     LockAcquire {
@@ -351,6 +354,7 @@ impl Command {
             Command::SessionExpire { session, generation } => {
                 CommandRef::SessionExpire { session: *session, generation: *generation }
             }
+            Command::Lease(command) => CommandRef::Lease(*command),
             Command::LockAcquire { name, others, terms, wait } => {
                 CommandRef::LockAcquire { name, others, terms: *terms, wait: *wait }
             }
@@ -384,6 +388,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::Expire
             | CommandRef::SessionOpen { .. }
             | CommandRef::SessionClose { .. }
+            | CommandRef::Lease(_)
             | CommandRef::SessionExpire { .. }
             | CommandRef::LockAcquire { .. }
             | CommandRef::LockRelease { .. }
@@ -417,6 +422,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire
             | CommandRef::LockRevoke { .. } => HISTORY_LEVEL,
+            CommandRef::Lease(_) => LEASE_LEVEL,
         }
     }
 
@@ -441,6 +447,7 @@ impl<'a> CommandRef<'a> {
             self,
             CommandRef::Compact { by_leader: true, .. }
                 | CommandRef::Expire
+                | CommandRef::Lease(LeaseCommand::Expire { .. })
                 | CommandRef::SessionExpire { .. }
                 | CommandRef::LockCancel { .. }
         )
@@ -468,6 +475,9 @@ impl<'a> CommandRef<'a> {
             CommandRef::JumpAhead { number } if number > NUMBER_MAX => {
                 Err(CommandError::TooHigh { number, max: NUMBER_MAX })
             }
+            CommandRef::Lease(LeaseCommand::Grant { ttl_s, .. }) if ttl_s > LEASE_TTL_S_MAX => {
+                Err(CommandError::TooHigh { number: ttl_s, max: LEASE_TTL_S_MAX })
+            }
             CommandRef::KeepPlace { reader, .. } => {
                 check_name("reader name", reader)?;
                 at_most("reader name", reader, CONSUMER_NAME_BYTES_MAX)
@@ -482,6 +492,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::JumpAhead { .. }
             | CommandRef::Expire
             | CommandRef::SessionClose { .. }
+            | CommandRef::Lease(_)
             | CommandRef::SessionExpire { .. } => Ok(()),
             CommandRef::LockAcquire { .. } | CommandRef::LockRelease { .. }
                 if origin.session == 0 =>

@@ -55,6 +55,11 @@ impl ExpiryIndex {
         self.0.range(&start, end.as_deref()).map(|(index_key, ())| split_index_key(index_key))
     }
 
+    /// Iterates over the ephemeral keys of a session, in key order.
+    pub(crate) fn keys_of_session(&self, session: u64) -> impl Iterator<Item = &[u8]> {
+        self.range(Expiry::Session(session), Expiry::Session(session)).map(|(_, key)| key)
+    }
+
     pub(crate) fn count(&self, first: Expiry, last: Expiry) -> u64 {
         let (start, end) = index_range(first, last);
         self.0.count(&start, end.as_deref())

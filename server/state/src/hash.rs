@@ -36,6 +36,9 @@ pub(crate) enum Domain {
     User = 11,
     /// Derives the ID of a password or token. Not part of the state hash.
     Credential = 12,
+    Lease = 13,
+    /// Derives the ID of a lease. Not part of the state hash.
+    LeaseId = 14,
 }
 
 /// An incremental hasher. It is `Copy`, so two items with a common prefix can hash that prefix only

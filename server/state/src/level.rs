@@ -13,5 +13,9 @@ pub const HISTORY_LEVEL: u16 = 1;
 /// is still valid.
 pub const CREDENTIAL_LEVEL: u16 = 2;
 
+/// The feature level that the etcd API requires. It allows leases and the other commands of that
+/// API, and snapshots have version 4 from this level on.
+pub const LEASE_LEVEL: u16 = 3;
+
 /// The highest feature level that this release supports.
-pub const SUPPORTED_LEVEL: u16 = CREDENTIAL_LEVEL;
+pub const SUPPORTED_LEVEL: u16 = LEASE_LEVEL;

@@ -1,5 +1,5 @@
-//! The deterministic state machine: keys, their history, sessions with cached responses, locks,
-//! change feed consumers and access control.
+//! The deterministic state machine: keys, their history, sessions with cached responses, leases,
+//! locks, change feed consumers and access control.
 //!
 //! [`State::apply`] depends only on the entry and the preceding state. It uses no clock, random
 //! number, floating point or hash order, and does no I/O. Replicas that have applied the same
@@ -31,6 +31,7 @@ mod history;
 mod item;
 mod key;
 mod keys;
+mod lease;
 mod level;
 mod lock;
 mod machine;
@@ -43,6 +44,7 @@ mod record_size;
 mod restore;
 mod self_check;
 mod session;
+mod session_key;
 mod snapshot;
 mod source;
 mod store;
@@ -66,7 +68,8 @@ pub use entry::{
 pub use history::{HistoryExtent, Retention, RevisionMeta};
 pub use item::{INLINE_BYTES_MAX, ItemRef, LoadedValues};
 pub use keys::prefix_end;
-pub use level::{CREDENTIAL_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, SUPPORTED_LEVEL};
+pub use lease::{LEASE_TTL_S_MAX, Lease, LeaseCommand, LeaseOutcome, SHORT_LEASE_TTL_S_MAX};
+pub use level::{CREDENTIAL_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL};
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use machine::{ApplyError, State, bump_counter};
 pub use operation::{

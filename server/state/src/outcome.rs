@@ -1,5 +1,6 @@
 //! The outcomes of commands.
 
+use crate::lease::LeaseOutcome;
 use crate::rbac::Denial;
 
 /// An outcome, with the identity of the request that it answers.
@@ -110,6 +111,8 @@ pub enum Outcome {
         /// Whether this command ended the session.
         existed: bool,
     },
+    /// The result of a lease command.
+    Lease(LeaseOutcome),
     /// The lock was granted to the sender's acquire request.
     Granted {
         /// The fencing token of this grant, greater than every earlier token of any lock.
@@ -233,6 +236,7 @@ impl Outcome {
             | Outcome::Revoked { .. }
             | Outcome::SessionOpened { .. }
             | Outcome::SessionClosed { .. }
+            | Outcome::Lease(_)
             | Outcome::Cancelled { .. }
             | Outcome::SessionUnknown
             | Outcome::SessionEnded

@@ -32,6 +32,7 @@ use crate::store::Store;
 mod decoders;
 mod history;
 mod items;
+mod leases;
 mod locks;
 mod received;
 mod value_batcher;
@@ -304,6 +305,7 @@ impl Restorer {
         for (end, _) in owned {
             if let Expiry::Session(session) = end
                 && sessions.view(session).is_none()
+                && sessions.leases.get(session).is_none()
             {
                 return Err(RestoreError::Orphans { session });
             }
@@ -397,6 +399,7 @@ impl Restorer {
         let header = Header::decode(bytes).map_err(|error| match error {
             HeaderError::Magic => RestoreError::Magic,
             HeaderError::Version(found) => RestoreError::Version { found },
+            HeaderError::Level => RestoreError::Counter,
             HeaderError::Checksum => RestoreError::HeaderChecksum,
         })?;
         let Some(header) = header else { return Ok(None) };
@@ -432,6 +435,7 @@ impl Restorer {
         match place.kind {
             Kind::Consumer => self.take_consumer(body)?,
             Kind::Session => self.take_session(body)?,
+            Kind::Lease => leases::restore_lease(body, &mut self.sessions, self.store.revision)?,
             Kind::Lock => self.take_lock(body)?,
             Kind::Key | Kind::Previous | Kind::Change => return self.take_item(place.kind, body),
             Kind::RevisionMeta => return self.take_revision_meta(body),

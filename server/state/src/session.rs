@@ -19,9 +19,11 @@ use smallvec::SmallVec;
 
 use crate::command::{Origin, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW};
 use crate::hash::{Domain, ItemHash, low_word};
+use crate::lease::Leases;
 use crate::mutant::{self, Mutant};
 use crate::outcome::Outcome;
 use crate::self_check::{CheckStatus, Sum};
+use crate::session_key::{key_of, session_of_key};
 
 /// A borrowed view of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -141,18 +143,6 @@ enum WindowPosition {
     Above,
 }
 
-/// Encodes a session ID as a key of the session table.
-#[expect(clippy::big_endian_bytes, reason = "big-endian bytes sort like the numbers")]
-fn key_of(id: u64) -> [u8; 8] {
-    id.to_be_bytes()
-}
-
-/// The inverse of [`key_of`].
-#[expect(clippy::big_endian_bytes, reason = "the inverse of the big-endian encoding")]
-pub(crate) fn id_of(key: &[u8]) -> u64 {
-    u64::from_be_bytes(key.try_into().expect("a session key has eight bytes"))
-}
-
 fn hash_lowest(id: u64, lowest: u64) -> u128 {
     ItemHash::new(Domain::Lowest).words([id, lowest]).finish()
 }
@@ -169,7 +159,7 @@ pub(crate) enum Admission {
     Reply(Outcome),
 }
 
-/// The session table.
+/// The session table. Its methods see only native sessions; `leases` holds the other kind.
 ///
 /// Invariants:
 /// - `sum` is the sum of the hashes of all sessions, including their windows.
@@ -178,13 +168,21 @@ pub(crate) enum Admission {
 pub(crate) struct Sessions {
     pub(crate) table: Tree<Session>,
     nonces: BTreeMap<u128, u64>,
+    pub(crate) leases: Leases,
+    /// The highest session number issued, to a native session or a lease.
     pub(crate) opened: u64,
     sum: Sum,
 }
 
 impl Sessions {
     pub(crate) fn new() -> Sessions {
-        Sessions { table: Tree::new(), nonces: BTreeMap::new(), opened: 0, sum: Sum::default() }
+        Sessions {
+            table: Tree::new(),
+            nonces: BTreeMap::new(),
+            leases: Leases::default(),
+            opened: 0,
+            sum: Sum::default(),
+        }
     }
 
     pub(crate) fn sum(&self) -> u128 {
@@ -195,7 +193,7 @@ impl Sessions {
     /// sessions and cached responses; see [`super::self_check`].
     pub(crate) fn check(&mut self, items_max: usize) -> CheckStatus {
         self.sum.check(&self.table, items_max, |key, session| {
-            (session.hash_with_window(id_of(key)), 1 + session.window.len())
+            (session.hash_with_window(session_of_key(key)), 1 + session.window.len())
         })
     }
 
@@ -209,7 +207,8 @@ impl Sessions {
     }
 
     pub(crate) fn recompute_sum(&self) -> u128 {
-        let hash = |(key, session): (&[u8], &Session)| session.hash_with_window(id_of(key));
+        let hash =
+            |(key, session): (&[u8], &Session)| session.hash_with_window(session_of_key(key));
         self.table.iter().map(hash).fold(0, u128::wrapping_add)
     }
 
@@ -219,7 +218,7 @@ impl Sessions {
 
     /// Iterates over the sessions whose ID is at least `id`.
     pub(crate) fn from(&self, id: u64) -> impl Iterator<Item = SessionView<'_>> {
-        self.table.range(&key_of(id), None).map(|(key, session)| session.view(id_of(key)))
+        self.table.range(&key_of(id), None).map(|(key, session)| session.view(session_of_key(key)))
     }
 
     pub(crate) fn view(&self, id: u64) -> Option<SessionView<'_>> {

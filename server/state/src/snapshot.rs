@@ -1,7 +1,7 @@
 //! Serializes the state through a point-in-time view, while applying continues.
 //!
-//! The stream has a header with scalars and counts, followed by all consumers, sessions, locks,
-//! keys and retained changes, each kind in order. A view consists of copy-on-write clones, which
+//! The stream has a header with scalars and counts, followed by all consumers, sessions, leases,
+//! locks, keys and retained changes, each kind in order. A view consists of copy-on-write clones, which
 //! cost nothing until the state changes.
 //!
 //! The stream has two forms. A checkpoint stores each large value as a location in this node's log.
@@ -20,9 +20,11 @@ use engine::tree::Tree;
 use crate::consumers::Consumers;
 use crate::deferred_drop::DeferredDrop;
 use crate::item::{Item, hash_key};
+use crate::lease::Lease;
 use crate::lock::{Lock, Locks, hash_with_claims};
 use crate::mutant::{self, Mutant};
-use crate::session::{Session, Sessions, id_of};
+use crate::session::{Session, Sessions};
+use crate::session_key::session_of_key;
 use crate::store::Store;
 use changes::ChangesView;
 use records::{Framing, Header, Kind};
@@ -50,6 +52,7 @@ pub(crate) struct View {
     framing: Framing,
     consumers: Consumers,
     sessions: Tree<Session>,
+    leases: Tree<Lease>,
     locks: Tree<Lock>,
     keys: Tree<Item>,
     changes: ChangesView,
@@ -72,6 +75,7 @@ pub(crate) struct View {
 enum Stage {
     Header(Header),
     Sessions,
+    Leases,
     Locks,
     Keys,
     Changes,
@@ -93,6 +97,7 @@ impl View {
             stage: Stage::Header(header),
             consumers: consumers.clone(),
             sessions: sessions.table.clone(),
+            leases: sessions.leases.table.clone(),
             locks: locks.table.clone(),
             keys: store.keys.view(),
             changes: ChangesView::of(store.history.as_ref()),
@@ -139,8 +144,8 @@ impl View {
     }
 
     pub(crate) fn into_deferred_drop(self) -> DeferredDrop {
-        let View { sessions, locks, keys, changes, .. } = self;
-        let trees = DeferredDrop::default().with(sessions).with(locks).with(keys);
+        let View { sessions, leases, locks, keys, changes, .. } = self;
+        let trees = DeferredDrop::default().with(sessions).with(leases).with(locks).with(keys);
         trees.with_changes(changes.into_changes())
     }
 
@@ -159,10 +164,21 @@ impl View {
             }
             Stage::Sessions => {
                 let flow = stream(&self.sessions, next_key, |key, session| {
-                    let id = id_of(key);
+                    let id = session_of_key(key);
                     self.left = self.left.wrapping_sub(session.hash_with_window(id));
                     framing
                         .put(Kind::Session, out, |out| records::encode_session(id, session, out));
+                    out.len() < limit
+                });
+                (flow, Stage::Leases)
+            }
+            Stage::Leases => {
+                let flow = stream(&self.leases, next_key, |key, lease| {
+                    let session = session_of_key(key);
+                    self.left = self.left.wrapping_sub(lease.hash(session));
+                    let encode =
+                        |out: &mut Vec<u8>| records::put_words(lease.to_words(session), out);
+                    framing.put(Kind::Lease, out, encode);
                     out.len() < limit
                 });
                 (flow, Stage::Locks)

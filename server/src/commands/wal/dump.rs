@@ -10,7 +10,7 @@ use engine::{
 };
 use replica::log_store::kind_of;
 use serde_json::{Map, Value, json};
-use state::{CommandRef, EntryReader};
+use state::{CommandRef, EntryReader, LeaseCommand};
 use support::json::insert_bytes;
 
 use super::{CommonArgs, InspectedDir, State, kind_name, operations, unreadable};
@@ -141,6 +141,10 @@ impl<'a> Summary<'a> {
             CommandRef::SessionOpen { label, .. } => ("open session", label, None),
             CommandRef::SessionClose { .. } => ("close session", &[][..], None),
             CommandRef::SessionExpire { .. } => ("expire session", &[][..], None),
+            CommandRef::Lease(LeaseCommand::Grant { .. }) => ("grant lease", &[][..], None),
+            CommandRef::Lease(LeaseCommand::Revoke { .. }) => ("revoke lease", &[][..], None),
+            CommandRef::Lease(LeaseCommand::Renew { .. }) => ("renew lease", &[][..], None),
+            CommandRef::Lease(LeaseCommand::Expire { .. }) => ("expire lease", &[][..], None),
             CommandRef::LockAcquire { name, .. } => ("acquire lock", name, None),
             CommandRef::LockRelease { name, .. } => ("release lock", name, None),
             CommandRef::LockRevoke { name, .. } => ("revoke lock", name, None),

@@ -10,6 +10,7 @@ use crate::bytes_reader::{Cursor, length_u32};
 use crate::command::{
     COMMAND_ALIGN_BYTES, Command, CommandRef, ExpectRef, LockTerms, Origin, Wait,
 };
+use crate::lease::LeaseCommand;
 use crate::rbac::Credential;
 
 /// The offset of the kind byte within a command.
@@ -32,6 +33,10 @@ const HAS_PRINCIPAL: u8 = 0x80;
 const SESSION_OPEN: u8 = 16;
 pub(super) const SESSION_CLOSE: u8 = 17;
 pub(super) const SESSION_EXPIRE: u8 = 18;
+const LEASE_GRANT: u8 = 20;
+pub(super) const LEASE_REVOKE: u8 = 21;
+const LEASE_RENEW: u8 = 22;
+pub(super) const LEASE_EXPIRE: u8 = 23;
 pub(super) const LOCK_ACQUIRE: u8 = 32;
 const LOCK_RELEASE: u8 = 33;
 const LOCK_CANCEL: u8 = 34;
@@ -173,6 +178,7 @@ impl<'a> Parts<'a> {
                 let value = eight_bytes(number, generation);
                 Parts { kind: SESSION_EXPIRE, argument: session, value, ..NO_PARTS }
             }
+            CommandRef::Lease(command) => Parts::of_lease(command, number),
             CommandRef::LockAcquire { name: key, others: value, terms, wait } => {
                 let variant = match wait {
                     Wait::Try => WAIT_TRY,
@@ -192,6 +198,21 @@ impl<'a> Parts<'a> {
                 Parts { kind: LOCK_CANCEL, argument: session, key: name, value, ..NO_PARTS }
             }
         }
+    }
+
+    fn of_lease(command: LeaseCommand, number: &'a mut [u8; 16]) -> Parts<'a> {
+        let (kind, argument, value): (u8, u64, &[u8]) = match command {
+            LeaseCommand::Grant { id, ttl_s, remaining_ms } => {
+                *number = (u128::from(ttl_s) | u128::from(remaining_ms) << 64).to_le_bytes();
+                (LEASE_GRANT, id.cast_unsigned(), number)
+            }
+            LeaseCommand::Revoke { id } => (LEASE_REVOKE, id.cast_unsigned(), &[]),
+            LeaseCommand::Renew { session } => (LEASE_RENEW, session, &[]),
+            LeaseCommand::Expire { session, deadline_ms } => {
+                (LEASE_EXPIRE, session, eight_bytes(number, deadline_ms))
+            }
+        };
+        Parts { kind, argument, value, ..NO_PARTS }
     }
 
     fn of_compare_and_set(
@@ -259,6 +280,7 @@ impl<'a> Parts<'a> {
                 let generation = u64::from_le_bytes(value.try_into().ok()?);
                 CommandRef::SessionExpire { session: argument, generation }
             }
+            (LEASE_GRANT..=LEASE_EXPIRE, 0) => CommandRef::Lease(self.to_lease_command()?),
             (LOCK_ACQUIRE, variant @ (WAIT_TRY | WAIT_QUEUE)) => {
                 let wait = if variant == WAIT_TRY { Wait::Try } else { Wait::Queue };
                 let terms = LockTerms::from_word(argument);
@@ -273,6 +295,20 @@ impl<'a> Parts<'a> {
             _ => return None,
         };
         Some(command)
+    }
+
+    fn to_lease_command(&self) -> Option<LeaseCommand> {
+        let (id, session) = (self.argument.cast_signed(), self.argument);
+        let mut value = Cursor::new(self.value);
+        Some(match self.kind {
+            LEASE_GRANT => {
+                LeaseCommand::Grant { id, ttl_s: value.u64()?, remaining_ms: value.u64()? }
+            }
+            LEASE_REVOKE => LeaseCommand::Revoke { id },
+            LEASE_RENEW => LeaseCommand::Renew { session },
+            LEASE_EXPIRE => LeaseCommand::Expire { session, deadline_ms: value.u64()? },
+            _ => return None,
+        })
     }
 
     /// Returns true if re-encoding `command` reproduces these raw fields. That proves that all

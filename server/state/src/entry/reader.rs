@@ -3,13 +3,14 @@
 use super::decoded::{DecodedCommand, check_command, decode_command};
 use super::error::EntryError;
 use super::layout::{
-    COMPACT, DELETE_RANGE, EXPIRE, SESSION_CLOSE, SESSION_EXPIRE, TRANSACTION, is_value_compared,
-    peek_command,
+    COMPACT, DELETE_RANGE, EXPIRE, LEASE_EXPIRE, LEASE_REVOKE, SESSION_CLOSE, SESSION_EXPIRE,
+    TRANSACTION, is_value_compared, peek_command,
 };
 use super::{COMMAND_HEADER_BYTES, ENTRY_HEADER_BYTES, ENTRY_VERSION};
 use crate::bytes_reader::{Cursor, length_u32};
 use crate::command::CommandRef;
 use crate::keys::DeleteSet;
+use crate::lease::{LeaseCommand, Leases};
 use crate::level::FIRST_LEVEL;
 
 /// A fully validated entry.
@@ -155,9 +156,19 @@ impl<'a> EntryReader<'a> {
     pub(crate) fn delete_set(
         payload: &'a [u8],
         time_ms: u64,
+        leases: &'a Leases,
     ) -> impl Iterator<Item = DeleteSet<'a>> + use<'a> {
-        let removes =
-            |kind, _| matches!(kind, DELETE_RANGE | EXPIRE | SESSION_CLOSE | SESSION_EXPIRE);
+        let removes = |kind, _| {
+            matches!(
+                kind,
+                DELETE_RANGE
+                    | EXPIRE
+                    | SESSION_CLOSE
+                    | SESSION_EXPIRE
+                    | LEASE_REVOKE
+                    | LEASE_EXPIRE
+            )
+        };
         let now_ms = time_ms.max(time_of(payload));
         EntryReader::select(payload, removes).filter_map(move |decoded| {
             if decoded.command == CommandRef::Expire {
@@ -166,8 +177,12 @@ impl<'a> EntryReader<'a> {
             if let CommandRef::DeleteRange { start, end } = decoded.command {
                 return Some(DeleteSet::Range(start, end));
             }
-            let (CommandRef::SessionClose { session } | CommandRef::SessionExpire { session, .. }) =
-                decoded.command
+            if let CommandRef::Lease(LeaseCommand::Revoke { id }) = decoded.command {
+                return leases.session_of(id).map(DeleteSet::of_session);
+            }
+            let (CommandRef::SessionClose { session }
+            | CommandRef::SessionExpire { session, .. }
+            | CommandRef::Lease(LeaseCommand::Expire { session, .. })) = decoded.command
             else {
                 return None;
             };

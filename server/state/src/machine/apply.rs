@@ -14,7 +14,7 @@ use crate::compare;
 use crate::compare::Ranges;
 use crate::entry::{DecodedCommand, EntryError, EntryReader};
 use crate::item::LoadedValues;
-use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL};
+use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, LEASE_LEVEL};
 use crate::mutant::{self, Mutant};
 use crate::outcome::Applied;
 use crate::rbac::Credential;
@@ -66,7 +66,7 @@ impl State {
     /// Returns true if the entry's range deletes, TTL expiries and session ends would delete more
     /// keys than the budget allows in one apply step. Deletes inside transactions are not counted.
     pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
-        let delete_set = EntryReader::delete_set(payload, self.time_ms);
+        let delete_set = EntryReader::delete_set(payload, self.time_ms, &self.sessions.leases);
         !budget
             .covers(delete_set.map(|delete_set| self.store.keys.count_delete_set(delete_set)).sum())
     }
@@ -168,6 +168,11 @@ impl State {
         }
         if self.level < CREDENTIAL_LEVEL
             && let Some(position) = commands.iter().position(|it| it.credential != Credential::NONE)
+        {
+            return Err(EntryError::TooEarly { position: length_u32(position) });
+        }
+        if self.level < LEASE_LEVEL
+            && let Some(position) = commands.iter().position(|it| it.command.level() >= LEASE_LEVEL)
         {
             return Err(EntryError::TooEarly { position: length_u32(position) });
         }

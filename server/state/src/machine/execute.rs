@@ -14,12 +14,13 @@ use crate::entry::DecodedCommand;
 use crate::history::{History, RevisionMeta};
 use crate::item::NewValue;
 use crate::keys::DeleteSet;
+use crate::lease::{Lease, LeaseCommand, LeaseOutcome};
 use crate::level::FIRST_LEVEL;
 use crate::lock::{Claim, EndReason, LockGrant, NotHolder};
 use crate::mutant::{self, Mutant};
 use crate::outcome::{Applied, Outcome, RESOLVED};
 use crate::rbac::RESERVED_KEYS;
-use crate::session::{Admission, CachedResponse};
+use crate::session::{Admission, CachedResponse, Sessions};
 use crate::source::EntrySource;
 use crate::transaction;
 
@@ -87,6 +88,9 @@ impl State {
                     }
                     _ => Outcome::SessionClosed { session, existed: false },
                 }
+            }
+            CommandRef::Lease(command) => {
+                Outcome::Lease(self.execute_lease(command, meta, budget)?)
             }
             CommandRef::LockCancel { name, session, sequence } => {
                 self.cancel(name, Claim { session, sequence })
@@ -213,6 +217,7 @@ impl State {
             | CommandRef::SessionOpen { .. }
             | CommandRef::SessionClose { .. }
             | CommandRef::SessionExpire { .. }
+            | CommandRef::Lease(_)
             | CommandRef::LockRevoke { .. }
             | CommandRef::LockCancel { .. } => {
                 unreachable!("these commands bypass the deduplication window")
@@ -271,6 +276,7 @@ impl State {
             return Outcome::RevisionAhead { revision: newest };
         }
         let oldest = self.store.history.as_mut().map(|history| history.compact(revision, newest));
+        self.forget_ended_leases();
         Outcome::Compacted { revision: oldest.unwrap_or(newest) }
     }
 
@@ -325,6 +331,51 @@ impl State {
         Some(Outcome::SessionClosed { session, existed })
     }
 
+    fn execute_lease(
+        &mut self,
+        command: LeaseCommand,
+        meta: RevisionMeta,
+        budget: &mut ApplyBudget,
+    ) -> Option<LeaseOutcome> {
+        let leases = &mut self.sessions.leases;
+        let ending = match command {
+            LeaseCommand::Grant { id, ttl_s, remaining_ms } => {
+                return Some(self.grant_lease(id, ttl_s, remaining_ms));
+            }
+            LeaseCommand::Renew { session } => return Some(leases.renew(session, self.time_ms)),
+            LeaseCommand::Revoke { id } => leases.session_of(id),
+            LeaseCommand::Expire { session, deadline_ms } => {
+                let is_due = |lease: Lease| lease.deadline_ms == deadline_ms;
+                leases.get(session).is_some_and(is_due).then_some(session)
+            }
+        };
+        let Some(session) = ending else { return Some(LeaseOutcome::NotFound) };
+        self.remove(DeleteSet::of_session(session), meta, budget)?;
+        self.sessions.leases.end(session, self.store.revision);
+        self.forget_ended_leases();
+        Some(LeaseOutcome::Ended { session, revision: self.store.revision })
+    }
+
+    fn grant_lease(&mut self, id: i64, ttl_s: u64, remaining_ms: u64) -> LeaseOutcome {
+        let Sessions { leases, opened, .. } = &mut self.sessions;
+        if leases.session_of(id).is_some() {
+            return LeaseOutcome::Exists;
+        }
+        *opened += 1;
+        let (session, granted_revision) = (*opened, self.store.revision);
+        let id = if id == 0 { leases.unused_id(session, self.time_ms) } else { id };
+        let lease = Lease { id, ttl_s, deadline_ms: 0, granted_revision, ended_revision: None };
+        leases.grant(session, lease, self.time_ms, remaining_ms);
+        LeaseOutcome::Granted { id, session }
+    }
+
+    /// Forgets the ended leases to which the retained history no longer refers.
+    fn forget_ended_leases(&mut self) {
+        if let Some(history) = &self.store.history {
+            self.sessions.leases.forget_ended_before(history.kept_from());
+        }
+    }
+
     /// Withdraws the waiting lock acquisitions that a client has abandoned. The client abandons
     /// them by advancing its session's deduplication window past their sequence numbers.
     fn withdraw_evicted(&mut self, session: u64) {
@@ -369,6 +420,7 @@ impl State {
             let revision = self.store.revision;
             *history = History::new(revision, revision + 1);
         }
+        self.forget_ended_leases();
     }
 
     /// Raises the revision, fencing token and session ID counters to at least `number`. Fails if
@@ -389,6 +441,7 @@ impl State {
             // The skipped revisions belong to another cluster, so they must not be readable.
             history.compact(revision + 1, revision);
         }
+        self.forget_ended_leases();
         Outcome::JumpedAhead { revision }
     }
 

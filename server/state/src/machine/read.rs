@@ -5,12 +5,13 @@ use crate::changes::ChangeSlice;
 use std::sync::Arc;
 
 use engine::tree::Hint;
-use protocol::ChangePosition;
+use protocol::{ChangePosition, Expiry};
 
 use super::State;
 use crate::changes::{Change, ChangeRef};
 use crate::history::{History, HistoryExtent, RevisionMeta};
 use crate::item::{Item, ItemRef};
+use crate::lease::Lease;
 use crate::lock::{Lock, LockView};
 use crate::rbac::AccessControl;
 use crate::session::SessionView;
@@ -215,6 +216,43 @@ impl State {
     /// Returns the live session with this ID.
     pub fn session(&self, session: u64) -> Option<SessionView<'_>> {
         self.sessions.view(session)
+    }
+
+    /// Returns the session number of the live lease with this ID.
+    pub fn lease_session(&self, id: i64) -> Option<u64> {
+        self.sessions.leases.session_of(id)
+    }
+
+    /// Returns the live lease with this ID.
+    pub fn lease(&self, id: i64) -> Option<Lease> {
+        self.lease_of_session(self.lease_session(id)?)
+    }
+
+    /// Returns the live lease with this session number.
+    pub fn lease_of_session(&self, session: u64) -> Option<Lease> {
+        self.sessions.leases.get(session)
+    }
+
+    /// Returns the lease ID of an item with the expiry `end`, or 0 if the item has no lease. The
+    /// item may be an old version or part of a retained change, and its lease may have ended.
+    pub fn lease_id(&self, end: Expiry) -> i64 {
+        self.sessions.leases.id_of(end)
+    }
+
+    /// Iterates over the leases whose session number is at least `session`, in that order. This
+    /// includes the ended leases to which the retained history may refer.
+    pub fn leases_from(&self, session: u64) -> impl Iterator<Item = (u64, Lease)> {
+        self.sessions.leases.from(session)
+    }
+
+    /// Returns the number of live leases.
+    pub fn leases_count(&self) -> usize {
+        self.sessions.leases.live_count()
+    }
+
+    /// Iterates over the keys of the lease with this session number, in key order.
+    pub fn lease_keys(&self, session: u64) -> impl Iterator<Item = &[u8]> {
+        self.store.keys.expiry_index().keys_of_session(session)
     }
 
     /// Iterates over the locks from the name `start` on, with their holders and waiters.

@@ -69,7 +69,7 @@ impl State {
         let replaced_store = self.replaced_store.map(|replaced_store| *replaced_store);
         let stores = [Some(self.store), incremental_delete, replaced_store].into_iter().flatten();
         let tables = DeferredDrop::default().with(self.sessions.table).with(self.locks.table);
-        stores.map(Store::dismantle).chain([tables])
+        stores.map(Store::dismantle).chain([tables.with(self.sessions.leases.table)])
     }
 
     /// Returns the bytes that current values occupy in one log slot (log file) of this node.

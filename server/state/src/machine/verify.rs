@@ -13,6 +13,7 @@ enum Table {
     #[default]
     Keys,
     Sessions,
+    Leases,
     Locks,
 }
 
@@ -36,6 +37,7 @@ impl State {
     pub fn recompute_hash(&self) -> u128 {
         let keys = self.store.keys.recompute_sum();
         let sum = keys.wrapping_add(self.sessions.recompute_sum());
+        let sum = sum.wrapping_add(self.sessions.leases.recompute_sum());
         sum.wrapping_add(self.locks.recompute_sum()).wrapping_add(self.hash_scalars())
     }
 
@@ -47,7 +49,8 @@ impl State {
 
     /// Returns the contribution of keys, sessions and locks to the state hash.
     pub(super) fn hash_items(&self) -> u128 {
-        self.store.keys.sum().wrapping_add(self.sessions.sum()).wrapping_add(self.locks.sum())
+        let sessions = self.sessions.sum().wrapping_add(self.sessions.leases.sum());
+        self.store.keys.sum().wrapping_add(sessions).wrapping_add(self.locks.sum())
     }
 
     fn hash_scalars(&self) -> u128 {
@@ -67,7 +70,8 @@ impl State {
     pub fn check(&mut self, items_max: usize) -> CheckStatus {
         let (checked, next) = match self.check.table {
             Table::Keys => (self.store.keys.check(items_max), Table::Sessions),
-            Table::Sessions => (self.sessions.check(items_max), Table::Locks),
+            Table::Sessions => (self.sessions.check(items_max), Table::Leases),
+            Table::Leases => (self.sessions.leases.check(items_max), Table::Locks),
             Table::Locks => (self.locks.check(items_max), Table::Keys),
         };
         if checked != CheckStatus::Sound {

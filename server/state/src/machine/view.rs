@@ -76,7 +76,7 @@ impl State {
             (header.counts.sum() - header.counts.changes) * header.framing().prefix_bytes() as u64;
         let changes = self.store.history.as_ref().map_or(0, History::encoded_bytes_max);
         let others = sessions.sum::<u64>() + locks.sum::<u64>() + consumers.sum::<u64>();
-        let others = others + heads + changes;
+        let others = others + heads + changes + header.counts.leases * records::LEASE_BYTES as u64;
         header.bytes() as u64 + others + self.store.keys.encoded_bytes()
     }
 
@@ -92,6 +92,7 @@ impl State {
             counts: Counts {
                 consumers: self.consumers.len() as u64,
                 sessions: self.sessions.table.len(),
+                leases: self.sessions.leases.table.len(),
                 locks: self.locks.table.len(),
                 keys: self.store.keys.len(),
                 changes: history.map_or(0, History::len),

@@ -6,6 +6,7 @@ use std::fmt;
 use protocol::{Condition, Lifetime};
 
 use crate::command::{CommandRef, LockNames};
+use crate::lease::LeaseCommand;
 use crate::operation::{Operation, Operations};
 
 /// An action that a role can grant.
@@ -124,8 +125,15 @@ impl<'a> CommandRef<'a> {
             // after its user has lost the permission to acquire them.
             CommandRef::LockRelease { .. }
             | CommandRef::SessionOpen { .. }
-            | CommandRef::SessionClose { .. } => None,
+            | CommandRef::SessionClose { .. }
+            // The permissions on a lease's keys depend on the state, and are checked separately.
+            | CommandRef::Lease(
+                LeaseCommand::Grant { .. }
+                | LeaseCommand::Revoke { .. }
+                | LeaseCommand::Renew { .. },
+            ) => None,
             CommandRef::Compact { .. }
+            | CommandRef::Lease(LeaseCommand::Expire { .. })
             | CommandRef::JumpAhead { .. }
             | CommandRef::LockRevoke { .. }
             | CommandRef::Expire

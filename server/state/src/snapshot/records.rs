@@ -1,7 +1,7 @@
 //! The snapshot format: the encoding and framing of the header and the records.
 //!
-//! `docs/internals/state-format.md` specifies the layout. In version 3, each record has a prefix
-//! with its kind and length, so a reader can skip it without decoding it. In version 2, the kind
+//! `docs/internals/state-format.md` specifies the layout. From version 3, each record has a
+//! prefix with its kind and length, so a reader can skip it without decoding it. In version 2, the kind
 //! follows from the header's counts, and the length from the record's fields.
 
 use crate::bytes_reader::{Cursor, length_u32};
@@ -9,6 +9,7 @@ use crate::command::{CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_WINDOW, VAL
 use crate::history::RevisionMeta;
 use crate::item::Item;
 use crate::key::Key;
+use crate::level::LEASE_LEVEL;
 use crate::lock::{Claim, Holder, Lock, Waiter};
 use crate::mutant::{self, Mutant};
 use crate::record_size::{
@@ -17,8 +18,10 @@ use crate::record_size::{
 use crate::session::Session;
 use crate::value::ValueRef;
 
-/// The format version of a snapshot with history.
-pub const SNAPSHOT_VERSION: u32 = 3;
+/// The newest snapshot format version, which is written from [`LEASE_LEVEL`] on.
+pub const SNAPSHOT_VERSION: u32 = 4;
+/// The snapshot format version at the feature levels that have history but no leases.
+const SNAPSHOT_VERSION_HISTORY: u32 = 3;
 /// The snapshot format version at the cluster's initial feature level, where no history is kept.
 pub(crate) const SNAPSHOT_VERSION_MIN: u32 = 2;
 
@@ -26,9 +29,12 @@ pub(crate) const MAGIC: [u8; 8] = *b"hfstate\0";
 /// The header size in version 2. Version 3 adds three words.
 const HEADER_BYTES_MIN: usize = 112;
 const HISTORY_BOUNDS_BYTES: usize = 24;
+/// The number of words that version 4 adds to the header of version 3.
+const V4_WORDS: usize = 1;
 /// The size of the fields that end the header: its checksum and a zero `u32`.
 const HEADER_END_BYTES: usize = 8;
 pub(crate) const SESSION_HEADER_BYTES: usize = 56;
+pub(crate) const LEASE_BYTES: usize = 48;
 pub(crate) const RESPONSE_BYTES: usize = 32;
 /// The size of a lock header in version 2, which includes the lock's only holder.
 pub(crate) const V2_LOCK_HEADER_BYTES: usize = 40;
@@ -61,12 +67,15 @@ pub(crate) enum Kind {
     RevisionMeta = 6,
     /// The name and offset of a change feed consumer.
     Consumer = 7,
+    /// A live lease, or an ended one to which the history may refer.
+    Lease = 8,
 }
 
 impl Kind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Session => "session",
+            Kind::Lease => "lease",
             Kind::Lock => "lock",
             Kind::Key => "key",
             Kind::Previous => "previous version",
@@ -88,6 +97,7 @@ impl Kind {
                 let responses = usize::try_from(SESSION_WINDOW).ok()?;
                 Some(SESSION_HEADER_BYTES + KEY_BYTES_MAX + USER_BYTES + responses * RESPONSE_BYTES)
             }
+            Kind::Lease => Some(LEASE_BYTES),
             Kind::Lock => None,
             Kind::Key | Kind::Previous | Kind::Change => {
                 Some(ITEM_HEADER_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX)
@@ -99,7 +109,7 @@ impl Kind {
 
     fn from_u32(kind: u32) -> Option<Kind> {
         let items = [Kind::Key, Kind::Previous, Kind::Change, Kind::RevisionMeta];
-        let others = [Kind::Session, Kind::Lock, Kind::Consumer];
+        let others = [Kind::Session, Kind::Lease, Kind::Lock, Kind::Consumer];
         items.into_iter().chain(others).find(|known| *known as u32 == kind)
     }
 }
@@ -138,6 +148,7 @@ pub(crate) struct HistoryBounds {
 pub(crate) struct Counts {
     pub(crate) consumers: u64,
     pub(crate) sessions: u64,
+    pub(crate) leases: u64,
     pub(crate) locks: u64,
     pub(crate) keys: u64,
     pub(crate) changes: u64,
@@ -149,17 +160,23 @@ pub(crate) enum HeaderError {
     Magic,
     Version(u32),
     Checksum,
+    /// The version is not the one that is written at the header's feature level.
+    Level,
 }
 
 impl Header {
     fn version(&self) -> u32 {
-        if self.history_bounds.is_some() { SNAPSHOT_VERSION } else { SNAPSHOT_VERSION_MIN }
+        match self.history_bounds {
+            None => SNAPSHOT_VERSION_MIN,
+            Some(_) if self.level < LEASE_LEVEL => SNAPSHOT_VERSION_HISTORY,
+            Some(_) => SNAPSHOT_VERSION,
+        }
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         let Header { applied_index, time_ms, revision, grants, sessions_opened, .. } = *self;
-        let Counts { consumers, sessions, locks, keys, changes } = self.counts;
+        let Counts { consumers, sessions, leases, locks, keys, changes } = self.counts;
         out.extend_from_slice(&MAGIC);
         put_lengths([self.version()], out);
         let consumers = u16::try_from(consumers).expect("there are at most 1,000 consumers");
@@ -170,6 +187,9 @@ impl Header {
         out.extend_from_slice(&self.hash.to_le_bytes());
         if let Some(HistoryBounds { floor, kept_from }) = self.history_bounds {
             put_words([floor, kept_from, changes], out);
+        }
+        if self.version() == SNAPSHOT_VERSION {
+            put_words::<V4_WORDS>([leases], out);
         }
         put_lengths([crc32fast::hash(&out[start..]), 0], out);
         assert_eq!(out.len() - start, self.bytes());
@@ -188,21 +208,32 @@ impl Header {
             return Err(HeaderError::Version(version));
         }
         let Some(header) = read_header(&mut reader, version) else { return Ok(None) };
-        let checked = bytes.get(..header.bytes() - HEADER_END_BYTES).map(crc32fast::hash);
+        let checked = bytes.get(..header_bytes(version) - HEADER_END_BYTES).map(crc32fast::hash);
         let Some((checksum, end)) = reader.u32().zip(reader.u32()) else { return Ok(None) };
         if checked != Some(checksum) || end != 0 {
             return Err(HeaderError::Checksum);
+        }
+        if header.version() != version {
+            return Err(HeaderError::Level);
         }
         Ok(Some(header))
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        HEADER_BYTES_MIN + if self.history_bounds.is_some() { HISTORY_BOUNDS_BYTES } else { 0 }
+        header_bytes(self.version())
     }
 
     /// Returns the record framing of this snapshot's version.
     pub(crate) fn framing(&self) -> Framing {
         if self.history_bounds.is_some() { Framing::Prefixed } else { Framing::Unprefixed }
+    }
+}
+
+fn header_bytes(version: u32) -> usize {
+    match version {
+        SNAPSHOT_VERSION_MIN => HEADER_BYTES_MIN,
+        SNAPSHOT_VERSION_HISTORY => HEADER_BYTES_MIN + HISTORY_BOUNDS_BYTES,
+        _ => HEADER_BYTES_MIN + HISTORY_BOUNDS_BYTES + V4_WORDS * size_of::<u64>(),
     }
 }
 
@@ -220,16 +251,20 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
             locks: reader.u64()?,
             keys: reader.u64()?,
             changes: 0,
+            leases: 0,
             consumers: consumers.into(),
         },
         located_bytes: reader.u64()?,
         hash: reader.u128()?,
         history_bounds: None,
     };
-    if version == SNAPSHOT_VERSION {
+    if version >= SNAPSHOT_VERSION_HISTORY {
         header.history_bounds =
             Some(HistoryBounds { floor: reader.u64()?, kept_from: reader.u64()? });
         header.counts.changes = reader.u64()?;
+    }
+    if version == SNAPSHOT_VERSION {
+        header.counts.leases = reader.u64()?;
     }
     Some(header)
 }
@@ -239,7 +274,7 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
 pub(crate) enum Framing {
     /// Version 2: records have no prefix.
     Unprefixed,
-    /// Version 3: each record has a prefix with its kind and length.
+    /// From version 3: each record has a prefix with its kind and length.
     Prefixed,
 }
 
@@ -309,10 +344,11 @@ pub(crate) const TOO_LONG: Problem = "its declared length exceeds the limit";
 impl Counts {
     /// Returns the kind of the next expected record, or `None` after the last.
     pub(crate) fn next_kind(&self) -> Option<Kind> {
-        let Counts { consumers, sessions, locks, keys, changes } = *self;
+        let Counts { consumers, sessions, leases, locks, keys, changes } = *self;
         let kinds = [
             (consumers, Kind::Consumer),
             (sessions, Kind::Session),
+            (leases, Kind::Lease),
             (locks, Kind::Lock),
             (keys, Kind::Key),
             (changes, Kind::Change),
@@ -324,6 +360,7 @@ impl Counts {
         match kind {
             Kind::Consumer => self.consumers,
             Kind::Session => self.sessions,
+            Kind::Lease => self.leases,
             Kind::Lock => self.locks,
             Kind::Key => self.keys,
             Kind::Previous | Kind::Change | Kind::RevisionMeta => self.changes,
@@ -337,6 +374,7 @@ impl Counts {
         match kind {
             Kind::Consumer => self.consumers -= 1,
             Kind::Session => self.sessions -= 1,
+            Kind::Lease => self.leases -= 1,
             Kind::Lock => self.locks -= 1,
             Kind::Key => self.keys -= 1,
             Kind::Change => self.changes -= 1,
@@ -345,8 +383,8 @@ impl Counts {
     }
 
     pub(crate) fn sum(&self) -> u64 {
-        let Counts { consumers, sessions, locks, keys, changes } = *self;
-        [consumers, locks, keys, changes].into_iter().fold(sessions, u64::saturating_add)
+        let Counts { consumers, sessions, leases, locks, keys, changes } = *self;
+        [consumers, leases, locks, keys, changes].into_iter().fold(sessions, u64::saturating_add)
     }
 }
 
@@ -373,7 +411,7 @@ fn unprefixed_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> 
             let is_located = form == VALUE_LOCATED as usize;
             Some(ITEM_HEADER_BYTES + key + if is_located { LOCATION_BYTES } else { value })
         }
-        Kind::RevisionMeta | Kind::Consumer => {
+        Kind::RevisionMeta | Kind::Consumer | Kind::Lease => {
             return Err("its kind requires a later snapshot version");
         }
     };

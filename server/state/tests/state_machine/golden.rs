@@ -8,7 +8,8 @@ use std::path::Path;
 use bytes::Bytes;
 use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
 use state::{
-    Command, ENTRY_HEADER_BYTES, Expect, HISTORY_LEVEL, LockTerms, Origin, Wait, encode_lock_names,
+    Command, ENTRY_HEADER_BYTES, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand, LockTerms,
+    Origin, Wait, encode_lock_names,
 };
 
 use crate::harness::*;
@@ -185,6 +186,37 @@ fn a_snapshot_with_history_keeps_its_bytes() {
     check("snapshot_history.bin", &snapshot(&node));
 }
 
+/// Returns the lease commands. Applied after [`every_command`], they leave a live short lease, a
+/// live long lease and an ended lease.
+fn lease_commands() -> Vec<(Origin, Command)> {
+    let grant =
+        |id, ttl_s, remaining_ms| Command::Lease(LeaseCommand::Grant { id, ttl_s, remaining_ms });
+    let commands = [
+        grant(-7, 10, u64::MAX),
+        grant(0, 3_600, 5_000),
+        grant(9, 600, u64::MAX),
+        put("later", "1"),
+        Command::Lease(LeaseCommand::Revoke { id: 9 }),
+        Command::Lease(LeaseCommand::Renew { session: 100 }),
+        Command::Lease(LeaseCommand::Expire { session: 100, deadline_ms: 5 }),
+    ];
+    commands.map(|command| (Origin::NONE, command)).into()
+}
+
+#[test]
+fn an_entry_of_every_lease_command_keeps_its_bytes() {
+    check("entry_leases.bin", &entry(1_700_000_000_004, &lease_commands()));
+}
+
+#[test]
+fn a_snapshot_with_leases_keeps_its_bytes() {
+    let mut node = Node::new();
+    node.raise(LEASE_LEVEL);
+    node.apply(&every_command());
+    node.apply(&lease_commands());
+    check("snapshot_leases.bin", &snapshot(&node));
+}
+
 fn document() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/state-format.md");
     std::fs::read_to_string(path).unwrap()
@@ -204,7 +236,8 @@ fn documented_commands_all_have_golden_bytes() {
     let kind_of_row = |row: &str| row.split(' ').nth(1)?.parse().ok();
     let documented: BTreeSet<u8> = table.lines().filter_map(kind_of_row).collect();
     let transaction = (Origin::NONE, transaction(&[]));
-    let commands = [every_command(), history_commands(), vec![transaction]].concat();
+    let commands =
+        [every_command(), history_commands(), lease_commands(), vec![transaction]].concat();
     let kind = |command| entry(1, &[command])[ENTRY_HEADER_BYTES + 4];
     assert_eq!(documented, commands.into_iter().map(kind).collect());
 }

@@ -257,7 +257,9 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         Command::LockRevoke { .. }
     ] but not [
         // Only the leader issues these commands.
-        Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. }
+        Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. },
+        // The permissions for a lease depend on its keys; see `leases.rs`.
+        Command::Lease(_)
     ]);
     commands
 }

@@ -137,8 +137,8 @@ fn an_error_is_reported_again_by_every_later_call() {
 #[test]
 fn unsupported_version_is_rejected() {
     let mut bytes = snapshot(&some_node());
-    bytes[8] = 4;
-    assert_eq!(try_restore([bytes.as_slice()]).err(), Some(RestoreError::Version { found: 4 }));
+    bytes[8] = 5;
+    assert_eq!(try_restore([bytes.as_slice()]).err(), Some(RestoreError::Version { found: 5 }));
 }
 
 /// The position of the applied index in the header.
