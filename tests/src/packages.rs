@@ -8,11 +8,13 @@ use serde_json::Value;
 
 mod image;
 
-const PUBLISHED: [&str; 13] = [
+const PUBLISHED: [&str; 15] = [
+    "holdfast-access",
     "holdfast-backup",
     "holdfast-client",
     "holdfast-ctl",
     "holdfast-engine",
+    "holdfast-etcd-api",
     "holdfast-node",
     "holdfast-protocol",
     "holdfast-raft",

@@ -17,6 +17,7 @@
 
 pub mod admission;
 mod audit;
+pub mod auth;
 pub mod authenticator;
 pub mod authorizer;
 pub mod budget;
@@ -43,8 +44,11 @@ mod service;
 pub mod simulated;
 mod sink;
 pub mod socket;
+mod value;
 mod watch;
 
+/// The users, roles and permissions that [`auth`] manages.
+pub use access;
 /// The request and response types that operations carry.
 pub use protocol;
 
@@ -56,4 +60,5 @@ pub use self::output::{Output, OutputQueue};
 pub use self::queue::ClientQueue;
 pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
 pub use self::sink::ReplySink;
+pub use self::value::Value;
 pub use self::watch::{EventPage, MatchPass};
