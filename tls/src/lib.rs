@@ -1,4 +1,4 @@
-//! TLS 1.3 between clients, nodes and peers.
+//! TLS 1.3 between clients, nodes and peers. Ports for other projects' clients also accept TLS 1.2.
 //!
 //! Certificates and keys are PEM files. They are reloaded when they change, so they can be renewed
 //! without a restart. If a reload fails, the error is logged and the previous files remain in use.

@@ -32,6 +32,16 @@ pub enum ClientAuth {
     Peer,
 }
 
+/// The TLS versions and application protocols that a port offers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Dialect {
+    /// TLS 1.3 without ALPN.
+    #[default]
+    Native,
+    /// TLS 1.2 and 1.3, with HTTP/2 and HTTP/1.1 offered through ALPN.
+    Http,
+}
+
 /// The certificate, key and CA files to load, and how to verify them.
 #[derive(Debug)]
 pub(crate) struct Sources {
@@ -50,8 +60,8 @@ pub(crate) struct Material {
     pub(crate) path: Vec<CertificateDer<'static>>,
     pub(crate) problems: Vec<Problem>,
     client: OnceLock<Arc<ClientConfig>>,
-    /// The lazily built server configurations, indexed by [`ClientAuth`].
-    servers: [OnceLock<Arc<ServerConfig>>; 4],
+    /// The lazily built server configurations, indexed by [`Dialect`] and [`ClientAuth`].
+    servers: [[OnceLock<Arc<ServerConfig>>; 4]; 2],
 }
 
 impl Sources {
@@ -107,17 +117,22 @@ impl Material {
         }))
     }
 
-    pub(crate) fn server_config(&self, auth: ClientAuth) -> Arc<ServerConfig> {
-        Arc::clone(self.servers[auth as usize].get_or_init(|| {
+    pub(crate) fn server_config(&self, dialect: Dialect, auth: ClientAuth) -> Arc<ServerConfig> {
+        Arc::clone(self.servers[dialect as usize][auth as usize].get_or_init(|| {
+            let (versions, protocols) = match dialect {
+                Dialect::Native => (VERSIONS, Vec::new()),
+                Dialect::Http => (rustls::ALL_VERSIONS, vec![b"h2".to_vec(), b"http/1.1".to_vec()]),
+            };
             let mut config = ServerConfig::builder_with_provider(provider())
-                .with_protocol_versions(VERSIONS)
-                .expect("the provider supports TLS 1.3")
+                .with_protocol_versions(versions)
+                .expect("the provider supports TLS 1.2 and 1.3")
                 .with_client_cert_verifier(self.verifier(auth))
                 .with_cert_resolver(self.resolver().expect("a port has a certificate"));
             // Disable session resumption, because a returning client's certificate may have
             // expired.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
+            config.alpn_protocols = protocols;
             Arc::new(config)
         }))
     }

@@ -8,7 +8,7 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 
 use crate::credentials::Credentials;
 use crate::files::{FileError, IdentityFiles};
-use crate::material::{ClientAuth, Sources};
+use crate::material::{ClientAuth, Dialect, Sources};
 use crate::stream::Stream;
 use crate::verify::Role;
 
@@ -37,6 +37,7 @@ pub struct Port {
     tls: Option<(Credentials, ClientAuth)>,
     /// Whether the port accepts plaintext connections as well as TLS.
     allows_plaintext: bool,
+    dialect: Dialect,
 }
 
 /// The result of accepting a connection.
@@ -73,7 +74,19 @@ impl Port {
         auth: ClientAuth,
         allows_plaintext: bool,
     ) -> Port {
-        Port { tls: Some((credentials.clone(), auth)), allows_plaintext }
+        Port { tls: Some((credentials.clone(), auth)), allows_plaintext, dialect: Dialect::Native }
+    }
+
+    /// Makes the port suit HTTP and gRPC clients: it also accepts TLS 1.2, and offers HTTP/2 and
+    /// HTTP/1.1 through ALPN.
+    #[must_use]
+    pub fn for_http(self) -> Port {
+        Port { dialect: Dialect::Http, ..self }
+    }
+
+    /// The port's certificate, key and CA; `None` without TLS.
+    pub fn credentials(&self) -> Option<&Credentials> {
+        self.tls.as_ref().map(|(credentials, _)| credentials)
     }
 
     /// Accepts a connection. For a TLS connection, completes the handshake and any client
@@ -91,7 +104,7 @@ impl Port {
                 Arrival::Bare(stream)
             });
         }
-        let config = credentials.current().await.server_config(*auth);
+        let config = credentials.current().await.server_config(self.dialect, *auth);
         let stream = TlsAcceptor::from(config).accept(stream).await?;
         Ok(Arrival::Taken(Stream::Tls(Box::new(TlsStream::Server(stream)))))
     }
