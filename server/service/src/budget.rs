@@ -113,6 +113,38 @@ impl Drop for ConnectionGuard {
     }
 }
 
+/// The part of the budget that a front end holds for the buffers of one connection, in addition to
+/// the fixed cost of that connection. It is released on drop.
+#[derive(Debug)]
+pub struct Reservation {
+    share: BudgetShare,
+    _connection: ConnectionGuard,
+}
+
+impl Reservation {
+    pub(crate) fn new(budget: &Arc<Budget>) -> Reservation {
+        Reservation {
+            share: BudgetShare::new(Arc::clone(budget)),
+            _connection: budget.connection(),
+        }
+    }
+
+    /// Sets the number of bytes that the front end holds.
+    pub fn hold(&mut self, bytes: usize) {
+        self.share.hold(bytes);
+    }
+
+    /// Returns whether the budget has room for another buffer of this size.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.share.has_room(bytes)
+    }
+
+    /// Returns whether memory is so short that only small requests and replies fit.
+    pub fn is_nearly_full(&self) -> bool {
+        self.share.is_nearly_full()
+    }
+}
+
 /// One connection's share of the budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct BudgetShare {

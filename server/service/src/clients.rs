@@ -134,6 +134,10 @@ impl Clients {
         self.leader.subscribe()
     }
 
+    pub(crate) fn has_leader(&self) -> bool {
+        self.leader.borrow().is_some()
+    }
+
     pub(crate) fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
     }

@@ -154,6 +154,11 @@ impl ConnectionSlot {
         Ok(())
     }
 
+    /// Counts the connection as accepted in the node's metrics.
+    pub fn count_accepted(&self) {
+        self.slots.counters.connections.accept();
+    }
+
     fn reclassify(&mut self, table: &mut Table, class: EvictionClass) {
         // If the entry is missing, the connection was evicted and its task is being aborted.
         if let Some(task) = table.tasks.remove(&(self.class, self.id)) {

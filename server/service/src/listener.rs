@@ -76,39 +76,80 @@ fn bootstrap_reason(gate: &MembershipGate) -> String {
     format!("the cluster is bootstrapping: waiting for nodes {}", missing.join(", "))
 }
 
-/// Accepts clients on all `listeners`, which share one connection limit. Never returns.
+/// Accepts the clients of all of a node's ports, which share one connection limit.
+#[derive(Debug)]
+pub struct Acceptor {
+    slots: Arc<ConnectionSlots>,
+    counters: Arc<ClientCounters>,
+    next_id: AtomicU64,
+}
+
+impl Acceptor {
+    /// Creates an acceptor for up to `connections_max` concurrent connections.
+    pub fn new(connections_max: usize, counters: Arc<ClientCounters>) -> Arc<Acceptor> {
+        let slots = Arc::new(ConnectionSlots::new(connections_max, Arc::clone(&counters)));
+        Arc::new(Acceptor { slots, counters, next_id: AtomicU64::new(1) })
+    }
+
+    /// Accepts clients on all `listeners`, and runs `serve` for each in a new task. The task is
+    /// aborted if the connection is evicted. Never returns.
+    pub async fn run<Served>(
+        &self,
+        mut listeners: Vec<TcpListener>,
+        serve: impl Fn(TcpStream, ConnectionSlot) -> Served + Clone + Send + 'static,
+    ) where
+        Served: Future<Output = io::Result<()>> + Send + 'static,
+    {
+        loop {
+            let stream = match accept_any(&mut listeners).await {
+                Ok(stream) => stream,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a client connection");
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
+                    continue;
+                }
+            };
+            let id = ClientId(self.next_id.fetch_add(1, Ordering::Relaxed));
+            let (from, serve) = (stream.peer_addr().ok(), serve.clone());
+            self.slots.serve(id, move |slot| async move {
+                if let Err(error) = serve(stream, slot).await {
+                    if let Some((reason, from)) = tls::refusal(&error).zip(from) {
+                        audit::rejected("nobody", format_args!("connection from {from}: {reason}"));
+                    }
+                    tracing::debug!(%error, client = id.0, "client connection closed");
+                }
+            });
+        }
+    }
+
+    /// Accepts clients of the native protocol on all `listeners`. Never returns.
+    pub async fn run_native(
+        self: Arc<Self>,
+        listeners: Vec<TcpListener>,
+        port: Port,
+        phase: Arc<RwLock<Phase>>,
+    ) {
+        let shared = Arc::new((port, phase, Arc::clone(&self.counters)));
+        let serve = move |stream, slot| {
+            let shared = Arc::clone(&shared);
+            async move {
+                let (port, phase, counters) = &*shared;
+                serve(stream, slot, port, phase, counters).await
+            }
+        };
+        self.run(listeners, serve).await;
+    }
+}
+
+/// Accepts clients of the native protocol, with a connection limit of their own. Never returns.
 pub async fn accept(
-    mut listeners: Vec<TcpListener>,
+    listeners: Vec<TcpListener>,
     port: Port,
     phase: Arc<RwLock<Phase>>,
     connections_max: usize,
     counters: Arc<ClientCounters>,
 ) {
-    let slots = Arc::new(ConnectionSlots::new(connections_max, Arc::clone(&counters)));
-    let next = AtomicU64::new(1);
-    loop {
-        let stream = match accept_any(&mut listeners).await {
-            Ok(stream) => stream,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a client connection");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
-                continue;
-            }
-        };
-        let id = ClientId(next.fetch_add(1, Ordering::Relaxed));
-        let (phase, port) = (Arc::clone(&phase), port.clone());
-        let counters = Arc::clone(&counters);
-        let from = stream.peer_addr().ok();
-        slots.serve(id, move |slot| async move {
-            let served = serve(stream, slot, &port, &phase, &counters).await;
-            if let Err(error) = served {
-                if let Some((reason, from)) = tls::refusal(&error).zip(from) {
-                    audit::rejected("nobody", format_args!("connection from {from}: {reason}"));
-                }
-                tracing::debug!(%error, client = id.0, "client connection closed");
-            }
-        });
-    }
+    Acceptor::new(connections_max, counters).run_native(listeners, port, phase).await;
 }
 
 /// Accepts a connection from any listener. Rotates the listeners, so that a busy one does not

@@ -83,6 +83,6 @@ async fn log_in(
     let caller = service.authenticate(credentials).await?;
     let is_anonymous = caller == Caller::Nobody;
     slot.admit(if is_anonymous { EvictionClass::Nobody } else { EvictionClass::Known })?;
-    service.clients.counters.connections.accept();
+    slot.count_accepted();
     Ok(caller)
 }

@@ -19,7 +19,7 @@ use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use crate::authenticator::Authenticator;
-use crate::budget::Budget;
+use crate::budget::{Budget, Reservation};
 use crate::clients::{Clients, Closing, closed};
 use crate::inbox::Inbox;
 use crate::inline_slots::InlineSlots;
@@ -147,6 +147,21 @@ impl Service {
             term: self.clients.term(),
             revision: self.revision(),
         }
+    }
+
+    /// This node's Raft term. Cheaper than [`Service::view`].
+    pub fn term(&self) -> u64 {
+        self.clients.term()
+    }
+
+    /// Whether this node knows a leader. Cheaper than [`Service::view`].
+    pub fn has_leader(&self) -> bool {
+        self.clients.has_leader()
+    }
+
+    /// Opens an account in the client memory budget, for buffers that a front end keeps itself.
+    pub fn reservation(&self) -> Reservation {
+        Reservation::new(&self.budget)
     }
 
     /// Returns a receiver that is notified when this node learns of another leader, or loses its

@@ -17,7 +17,7 @@ pub enum Value {
 impl Value {
     /// Estimates the memory that the value holds while it waits for the client to read it. The
     /// estimate is never zero.
-    pub(crate) fn estimated_bytes(&self) -> usize {
+    pub fn estimated_bytes(&self) -> usize {
         match self {
             Value::Response(response) => reply_bytes(response),
         }
