@@ -8,12 +8,13 @@ use serde_json::Value;
 
 mod image;
 
-const PUBLISHED: [&str; 15] = [
+const PUBLISHED: [&str; 16] = [
     "holdfast-access",
     "holdfast-backup",
     "holdfast-client",
     "holdfast-ctl",
     "holdfast-engine",
+    "holdfast-etcd",
     "holdfast-etcd-api",
     "holdfast-node",
     "holdfast-protocol",

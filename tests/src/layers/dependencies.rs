@@ -30,9 +30,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
         "server/access",
     ]),
+    ("server/etcd", &["protocol", "tls", "server/etcd-api", "server/service"]),
     ("server/node", &[
         "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
-        "server/service",
+        "server/service", "server/etcd",
     ]),
 
     ("server/ctl", &[

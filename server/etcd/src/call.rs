@@ -1,0 +1,139 @@
+//! One remote procedure call, as its handler sees it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_api::ResponseHeader;
+use http::{HeaderMap, HeaderValue};
+use protocol::{Certainty, Error, ErrorCode};
+use service::{Handle, Op, Service};
+use tokio::time::{Instant, sleep};
+
+use crate::connection::Connection;
+use crate::errors;
+use crate::identity::{self, Identity};
+use crate::memory::Memory;
+pub(crate) use crate::multiplexer::Reply;
+use crate::options::Options;
+use crate::status::Status;
+
+/// How long an operation is retried while the cluster has no leader. This is etcd's default
+/// request timeout.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(7);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The connection, credentials and metadata of one call. A clone stays usable after the call and
+/// its connection have ended.
+#[derive(Clone)]
+pub(crate) struct Call {
+    connection: Arc<Connection>,
+    /// The value of the `token` or `authorization` header.
+    token: Option<HeaderValue>,
+    requires_leader: bool,
+}
+
+impl Call {
+    /// Creates a call from its gRPC metadata or HTTP headers.
+    pub(crate) fn new(connection: Arc<Connection>, headers: &HeaderMap) -> Result<Call, Status> {
+        let mut call = Call { connection, token: None, requires_leader: false };
+        // A call has few headers, so one pass is cheaper than a hash lookup for each name.
+        for (name, value) in headers {
+            match name.as_str() {
+                "token" => call.token = Some(value.clone()),
+                "authorization" if call.token.is_none() => call.token = Some(value.clone()),
+                "hasleader" | "grpc-metadata-hasleader" => call.requires_leader = value == "true",
+                "client-api-version" if str::from_utf8(value.as_bytes()).is_err() => {
+                    return Err(errors::INVALID_CLIENT_API_VERSION);
+                }
+                _ => {}
+            }
+        }
+        Ok(call)
+    }
+
+    pub(crate) fn service(&self) -> &Arc<Service> {
+        &self.connection.service
+    }
+
+    pub(crate) fn options(&self) -> &Options {
+        &self.connection.options
+    }
+
+    /// The memory account of the call's connection.
+    pub(crate) fn memory(&self) -> &Arc<Memory> {
+        &self.connection.memory
+    }
+
+    /// Whether the client has asked that the call fail while this node has no leader.
+    pub(crate) fn requires_leader(&self) -> bool {
+        self.requires_leader
+    }
+
+    /// Fails if the client requires a leader and this node has none.
+    pub(crate) fn check_leader(&self) -> Result<(), Status> {
+        if self.lacks_required_leader() { Err(errors::NO_LEADER) } else { Ok(()) }
+    }
+
+    /// The header of a response at `revision`.
+    #[expect(clippy::unnecessary_wraps, reason = "every response has the header as an `Option`")]
+    pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: self.connection.cluster_id,
+            member_id: self.connection.member_id,
+            revision: revision.cast_signed(),
+            raft_term: self.service().term(),
+        })
+    }
+
+    /// Executes an operation that has exactly one reply, on the connection's shared handle.
+    pub(crate) async fn execute(&self, op: impl Into<Op>) -> Result<Reply, Status> {
+        Ok(self.execute_op(op.into()).await?)
+    }
+
+    /// Like [`Call::execute`], for handlers that translate some errors themselves.
+    pub(crate) async fn try_execute(&self, op: impl Into<Op>) -> Result<Reply, Error> {
+        self.execute_op(op.into()).await
+    }
+
+    /// Opens a separate handle with the call's identity, for watch streams and keep-alives.
+    pub(crate) async fn open(&self) -> Result<Handle, Status> {
+        Ok(identity::connect(self.service(), &self.identity()).await?)
+    }
+
+    /// Executes an operation. etcd holds requests during an election, and its clients do not retry
+    /// writes, so this method retries an operation that certainly had no effect.
+    async fn execute_op(&self, op: Op) -> Result<Reply, Error> {
+        let mut deadline = None;
+        loop {
+            let multiplexer = self.connection.multiplexer(&self.identity()).await?;
+            let error = match multiplexer.execute(op.clone()).await {
+                Err(error) if is_transient(&error) && !self.lacks_required_leader() => error,
+                result => return result,
+            };
+            let now = Instant::now();
+            if now >= *deadline.get_or_insert(now + RETRY_TIMEOUT) {
+                let is_leaderless = error.code != ErrorCode::UpgradePending;
+                let code = if is_leaderless { ErrorCode::Timeout } else { error.code };
+                return Err(Error { code, ..error });
+            }
+            Box::pin(sleep(RETRY_INTERVAL)).await;
+        }
+    }
+
+    fn identity(&self) -> Identity {
+        let token = self.token.as_ref().map(HeaderValue::as_bytes);
+        identity::identify(token, self.connection.certificate.as_ref())
+    }
+
+    fn lacks_required_leader(&self) -> bool {
+        self.requires_leader && !self.service().has_leader()
+    }
+}
+
+/// Whether an operation had no effect, and may succeed once the cluster has elected a leader or
+/// raised its feature level.
+fn is_transient(error: &Error) -> bool {
+    use ErrorCode::{LeadershipLost, NotLeader, Unavailable, UpgradePending};
+    error.certainty == Certainty::NotDone
+        && matches!(error.code, NotLeader | Unavailable | LeadershipLost | UpgradePending)
+}

@@ -1,0 +1,79 @@
+//! The state that the calls of one client connection share.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use protocol::Error;
+use service::Service;
+use tls::CertificateDer;
+
+use crate::identity::{self, Identity};
+use crate::memory::Memory;
+use crate::multiplexer::Multiplexer;
+use crate::options::Options;
+
+/// The most identities for which a connection keeps a shared handle. A proxy may send the calls of
+/// many users over one connection.
+const IDENTITIES_MAX: usize = 16;
+
+/// One client connection. It belongs to one run of the replica, and closes when that run ends.
+pub(crate) struct Connection {
+    pub(crate) service: Arc<Service>,
+    pub(crate) options: Arc<Options>,
+    pub(crate) memory: Arc<Memory>,
+    /// The client certificate, which the TLS handshake has verified.
+    pub(crate) certificate: Option<CertificateDer<'static>>,
+    /// The cluster ID in etcd's 64-bit form.
+    pub(crate) cluster_id: u64,
+    pub(crate) member_id: u64,
+    /// The shared handle of each identity, oldest first.
+    multiplexers: Mutex<VecDeque<(Identity, Multiplexer)>>,
+}
+
+impl Connection {
+    pub(crate) fn new(
+        service: Arc<Service>,
+        options: Arc<Options>,
+        certificate: Option<CertificateDer<'static>>,
+    ) -> Arc<Connection> {
+        let view = service.view();
+        Arc::new(Connection {
+            memory: Memory::new(service.reservation()),
+            service,
+            options,
+            certificate,
+            cluster_id: short_cluster_id(view.cluster_id),
+            member_id: view.node,
+            multiplexers: Mutex::default(),
+        })
+    }
+
+    /// Returns the shared handle of `identity`, and opens one if there is none or it was closed.
+    pub(crate) async fn multiplexer(&self, identity: &Identity) -> Result<Multiplexer, Error> {
+        if let Some(multiplexer) = self.find(identity) {
+            return Ok(multiplexer);
+        }
+        // Boxed, so that this rare step does not enlarge the future of every call.
+        let handle = Box::pin(identity::connect(&self.service, identity)).await?;
+        let multiplexer = Multiplexer::spawn(handle, Arc::clone(&self.memory));
+        let mut multiplexers = self.multiplexers.lock();
+        multiplexers.retain(|(other, it)| other != identity && !it.is_closed());
+        if multiplexers.len() == IDENTITIES_MAX {
+            multiplexers.pop_front();
+        }
+        multiplexers.push_back((identity.clone(), multiplexer.clone()));
+        Ok(multiplexer)
+    }
+
+    fn find(&self, identity: &Identity) -> Option<Multiplexer> {
+        let multiplexers = self.multiplexers.lock();
+        let (_, found) = multiplexers.iter().find(|(other, _)| other == identity)?;
+        (!found.is_closed()).then(|| found.clone())
+    }
+}
+
+/// Shortens a cluster ID to its upper 64 bits. Never returns 0, which etcd clients treat as unset.
+pub(crate) fn short_cluster_id(cluster_id: u128) -> u64 {
+    u64::try_from(cluster_id >> 64).expect("64 bits remain").max(1)
+}

@@ -1,0 +1,30 @@
+//! The front end for etcd's v3 API: gRPC, the JSON gateway and etcd's HTTP routes, on one port.
+//!
+//! A request passes through three layers:
+//!
+//! 1. `transport` speaks HTTP/2 and HTTP/1.1, and enforces deadlines and memory limits.
+//! 2. `routes` finds the method and decodes its request. One table serves gRPC and JSON.
+//! 3. A handler, in one module per gRPC service, translates the request to operations of the
+//!    [`service`] interface. It reaches the node only through its `Call`.
+//!
+//! Clients match the codes and texts of errors, so those in [`errors`] are part of the interface.
+
+#![allow(dead_code, reason = "the handlers follow")]
+
+mod call;
+mod connection;
+pub mod errors;
+mod http;
+mod identity;
+mod memory;
+mod message;
+mod multiplexer;
+mod options;
+mod route;
+mod routes;
+mod status;
+mod transport;
+
+pub use self::options::Options;
+pub use self::status::{Code, Status};
+pub use self::transport::Server;

@@ -1,0 +1,183 @@
+//! Encodes and decodes protobuf messages, and defines the message streams of handlers.
+//!
+//! A decoded message can be a hundred times larger than its encoding, so a large request is
+//! measured, and its memory reserved, before it is decoded.
+
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use etcd_api::TxnRequest;
+use etcd_api::schema::{Described, Kind, Label, Schema};
+use futures_core::Stream;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::{DecodeError, Message};
+
+use crate::errors;
+use crate::memory::{Charge, Memory};
+use crate::options::Options;
+use crate::status::{Code, Status};
+
+/// The size of gRPC's message prefix: a compression flag and a big-endian 32-bit length.
+pub(crate) const PREFIX_BYTES: usize = 5;
+/// A request of at most this size is decoded without being measured first.
+const UNMEASURED_BYTES_MAX: usize = 512;
+/// An upper bound on the decoded size of one element of a repeated field, without its payload.
+const ELEMENT_BYTES: usize = 256;
+/// The nesting depth of messages at which prost stops decoding.
+const DEPTH_MAX: usize = 100;
+
+/// The messages that a client sends on a stream.
+pub(crate) type Requests<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+/// The messages that a handler sends on a stream. An error ends the call with that status.
+pub(crate) type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// A response that a handler can return: a message, or an [`Encoded`] one.
+pub(crate) trait Response: Send + 'static {
+    /// The schema of the message.
+    fn response_schema() -> &'static Schema;
+
+    /// Encodes the message behind its gRPC prefix.
+    fn into_frame(self) -> Result<Frame, Status>;
+}
+
+/// An encoded message behind its gRPC prefix.
+#[derive(Debug)]
+pub(crate) struct Frame(Bytes);
+
+/// A message of type `T` that is already encoded, so that many streams can share parts of it.
+#[derive(Debug)]
+pub(crate) struct Encoded<T> {
+    pieces: Vec<Bytes>,
+    message: PhantomData<fn() -> T>,
+}
+
+impl<T: Message + Described + 'static> Response for T {
+    fn response_schema() -> &'static Schema {
+        T::schema()
+    }
+
+    fn into_frame(self) -> Result<Frame, Status> {
+        let mut frame = begin_frame(self.encoded_len())?;
+        self.encode_raw(&mut frame);
+        Ok(Frame(frame.freeze()))
+    }
+}
+
+impl<T> Encoded<T> {
+    /// Requires: the concatenation of `pieces` is the protobuf encoding of a `T`.
+    pub(crate) fn new(pieces: Vec<Bytes>) -> Encoded<T> {
+        Encoded { pieces, message: PhantomData }
+    }
+}
+
+impl<T: Described + 'static> Response for Encoded<T> {
+    fn response_schema() -> &'static Schema {
+        T::schema()
+    }
+
+    fn into_frame(self) -> Result<Frame, Status> {
+        let mut frame = begin_frame(self.pieces.iter().map(Bytes::len).sum())?;
+        for piece in &self.pieces {
+            frame.extend_from_slice(piece);
+        }
+        Ok(Frame(frame.freeze()))
+    }
+}
+
+impl Frame {
+    /// The prefix and the message, as gRPC sends them.
+    pub(crate) fn into_bytes(self) -> Bytes {
+        self.0
+    }
+
+    /// The protobuf encoding of the message.
+    pub(crate) fn message(&self) -> &[u8] {
+        &self.0[PREFIX_BYTES..]
+    }
+}
+
+fn begin_frame(message_bytes: usize) -> Result<BytesMut, Status> {
+    let Ok(length) = i32::try_from(message_bytes) else {
+        let max = i32::MAX;
+        let text =
+            format!("grpc: trying to send message larger than max ({message_bytes} vs. {max})");
+        return Err(Status::new(Code::ResourceExhausted, text));
+    };
+    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + message_bytes);
+    frame.put_u8(0);
+    frame.put_i32(length);
+    Ok(frame)
+}
+
+/// Checks the limits on an encoded request, and reserves the memory that decoding it takes.
+pub(crate) fn admit(
+    schema: &'static Schema,
+    message: &[u8],
+    options: &Options,
+    memory: &Arc<Memory>,
+) -> Result<Option<Charge>, Status> {
+    if message.len() <= UNMEASURED_BYTES_MAX {
+        return Ok(None);
+    }
+    let elements = count_elements(schema, message, options.txn_ops_max, 0)?;
+    memory.reserve(message.len() + elements * ELEMENT_BYTES).map(Some)
+}
+
+/// Decodes a request that [`admit`] has accepted.
+pub(crate) fn decode<T: Message + Default>(message: Bytes) -> Result<T, Status> {
+    T::decode(message).map_err(|error| malformed(&error))
+}
+
+/// Counts the elements of all repeated fields in an encoded message and its nested messages.
+fn count_elements(
+    schema: &'static Schema,
+    mut message: &[u8],
+    txn_ops_max: usize,
+    depth: usize,
+) -> Result<usize, Status> {
+    if depth > DEPTH_MAX {
+        return Err(errors::TOO_MANY_OPS);
+    }
+    let is_txn = std::ptr::eq(schema, TxnRequest::schema());
+    // The lengths of a transaction's three lists, indexed by field number.
+    let (mut elements, mut list_lengths) = (0, [0; 4]);
+    while !message.is_empty() {
+        let (number, payload) = next_field(&mut message).map_err(|error| malformed(&error))?;
+        let Some(field) = schema.field(number) else { continue };
+        elements += usize::from(field.label == Label::Repeated);
+        if is_txn && let Some(length) = list_lengths.get_mut(number as usize) {
+            *length += 1;
+            if *length > txn_ops_max {
+                return Err(errors::TOO_MANY_OPS);
+            }
+        }
+        if let Kind::Message(nested) = field.kind {
+            elements += count_elements(nested(), payload, txn_ops_max, depth + 1)?;
+        }
+    }
+    Ok(elements)
+}
+
+/// Removes the first field from `message`. Returns its number, and its payload if it is
+/// length-delimited.
+fn next_field<'a>(message: &mut &'a [u8]) -> Result<(u32, &'a [u8]), DecodeError> {
+    let (number, wire_type) = decode_key(message)?;
+    let mut value = *message;
+    skip_field(wire_type, number, message, DecodeContext::default())?;
+    if wire_type != WireType::LengthDelimited {
+        return Ok((number, &[]));
+    }
+    decode_varint(&mut value)?;
+    Ok((number, &value[..value.len() - message.len()]))
+}
+
+fn malformed(error: &DecodeError) -> Status {
+    let text = error.to_string();
+    // Only transactions nest, and etcd counts their depth against the limit on operations.
+    if text.ends_with("recursion limit reached") {
+        return errors::TOO_MANY_OPS;
+    }
+    Status::new(Code::Internal, format!("grpc: error unmarshalling request: {text}"))
+}

@@ -1,0 +1,163 @@
+//! Shares one [`Handle`] among the concurrent calls of a connection.
+//!
+//! A task owns the handle. It submits all operations that have arrived before it polls the handle
+//! again, so that they reach the replica as one batch. The task ends when the handle is closed, or
+//! when the last [`Multiplexer`] is dropped and no operation is in flight.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use protocol::{Error, ErrorCode};
+use service::{Handle, Op, Output, Value};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::memory::{Charge, Memory, Usage};
+
+/// The result of an operation.
+#[derive(Debug)]
+pub(crate) struct Reply {
+    /// A revision that this node has applied, and that includes everything that the reply shows.
+    pub(crate) revision: u64,
+    pub(crate) response: Value,
+}
+
+/// Receives the result of an operation, and the charge for its memory while it is in the channel.
+type ReplySender = oneshot::Sender<Result<(Reply, Charge), Error>>;
+
+/// Submits operations to a shared handle.
+#[derive(Clone, Debug)]
+pub(crate) struct Multiplexer {
+    /// The limit on calls per connection bounds this channel.
+    operations: mpsc::UnboundedSender<(Op, ReplySender)>,
+}
+
+/// The task that owns the handle.
+struct Driver {
+    handle: Handle,
+    memory: Arc<Memory>,
+    /// The operations that wait for capacity in the handle.
+    backlog: VecDeque<(Op, ReplySender)>,
+    /// The receivers of the operations in flight, indexed by operation ID.
+    inflight: Vec<Option<ReplySender>>,
+    free_ids: Vec<usize>,
+}
+
+impl Multiplexer {
+    /// Starts the task that drives `handle`.
+    pub(crate) fn spawn(handle: Handle, memory: Arc<Memory>) -> Multiplexer {
+        let (operations, receiver) = mpsc::unbounded_channel();
+        let (backlog, inflight, free_ids) = Default::default();
+        tokio::spawn(Driver { handle, memory, backlog, inflight, free_ids }.run(receiver));
+        Multiplexer { operations }
+    }
+
+    /// Whether the handle has been closed, so that it accepts no more operations.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.operations.is_closed()
+    }
+
+    /// Executes an operation that has exactly one reply. If the returned future is dropped, the
+    /// operation may still take effect.
+    pub(crate) async fn execute(&self, op: Op) -> Result<Reply, Error> {
+        let (sender, receiver) = oneshot::channel();
+        if self.operations.send((op, sender)).is_err() {
+            return Err(Error::not_done(ErrorCode::Unavailable, "the connection was closed"));
+        }
+        let stopped = |_| Error::unknown(ErrorCode::ShuttingDown, "this node is shutting down");
+        receiver.await.map_err(stopped)?.map(|(reply, _charge)| reply)
+    }
+}
+
+impl Driver {
+    async fn run(mut self, mut operations: mpsc::UnboundedReceiver<(Op, ReplySender)>) {
+        let mut is_open = true;
+        let error = loop {
+            self.backlog.extend(std::iter::from_fn(|| operations.try_recv().ok()));
+            self.submit_backlog();
+            if !is_open && self.inflight.len() == self.free_ids.len() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                output = self.next_output() => {
+                    if let Err(error) = self.deliver_batch(output) {
+                        break error;
+                    }
+                }
+                operation = operations.recv(), if is_open => {
+                    is_open = operation.is_some();
+                    self.backlog.extend(operation);
+                }
+            }
+        };
+        operations.close();
+        while let Some(operation) = operations.recv().await {
+            self.backlog.push_back(operation);
+        }
+        self.fail_all(&error);
+    }
+
+    fn submit_backlog(&mut self) {
+        while self.handle.has_capacity()
+            && let Some((op, sender)) = self.backlog.pop_front()
+        {
+            if sender.is_closed() {
+                continue;
+            }
+            let id = self.free_ids.pop().unwrap_or_else(|| {
+                self.inflight.push(None);
+                self.inflight.len() - 1
+            });
+            self.inflight[id] = Some(sender);
+            self.handle.submit(id as u64, op).expect("the handle has capacity");
+        }
+        // A client that cancels its calls can start new ones, so canceled operations must not
+        // accumulate while the handle is full.
+        self.backlog.retain(|(_, sender)| !sender.is_closed());
+    }
+
+    async fn next_output(&mut self) -> Output {
+        self.memory.room_for_reply().await;
+        self.handle.next().await
+    }
+
+    /// Delivers `first` and all other outputs that are ready. Fails if the handle is closed.
+    fn deliver_batch(&mut self, first: Output) -> Result<(), Error> {
+        self.deliver(first)?;
+        while let Some(output) = self.next_output().now_or_never() {
+            self.deliver(output)?;
+        }
+        Ok(())
+    }
+
+    fn deliver(&mut self, output: Output) -> Result<(), Error> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "streams use handles of their own")]
+        let (id, revision, result) = match output {
+            Output::Reply { id, revision, result } => (id, revision, result.map(Value::Response)),
+            Output::Value { id, revision, value } => (id, revision, Ok(value)),
+            Output::Closed(error) => return Err(error),
+            other => unreachable!("a shared handle has no streams, but produced {other:?}"),
+        };
+        let id = usize::try_from(id).expect("the ID is an index");
+        let sender = self.inflight[id].take().expect("an operation has one reply");
+        self.free_ids.push(id);
+        let result = result.map(|response| {
+            let charge = self.memory.charge(Usage::Reply, response.estimated_bytes());
+            (Reply { revision, response }, charge)
+        });
+        // The send fails if the client has canceled the call.
+        sender.send(result).ok();
+        Ok(())
+    }
+
+    fn fail_all(self, error: &Error) {
+        let unsubmitted = Error::not_done(error.code, error.message.clone());
+        for (_, sender) in self.backlog {
+            sender.send(Err(unsubmitted.clone())).ok();
+        }
+        for sender in self.inflight.into_iter().flatten() {
+            sender.send(Err(error.clone())).ok();
+        }
+    }
+}

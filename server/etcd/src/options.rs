@@ -1,0 +1,36 @@
+//! The settings of the etcd port that affect how it answers requests.
+
+/// How far a gRPC message may exceed [`Options::request_bytes_max`], as in etcd. A write within
+/// this margin gets `request is too large`; a larger message gets gRPC's own error.
+const MESSAGE_MARGIN_BYTES: usize = 512 << 10;
+
+/// The settings of the etcd port. The default limits on requests are etcd's.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Options {
+    /// The URLs at which etcd clients reach this node.
+    pub advertise: Vec<String>,
+    /// The maximum encoded size of a write request, in bytes.
+    pub request_bytes_max: usize,
+    /// The maximum number of comparisons, and of operations per branch, in a transaction.
+    pub txn_ops_max: usize,
+    /// The maximum number of concurrent calls on one HTTP/2 connection.
+    pub streams_max: u32,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            advertise: Vec::new(),
+            request_bytes_max: 1536 << 10,
+            txn_ops_max: 128,
+            streams_max: 16_384,
+        }
+    }
+}
+
+impl Options {
+    /// The maximum size of any request message, in bytes.
+    pub(crate) fn message_bytes_max(&self) -> usize {
+        self.request_bytes_max + MESSAGE_MARGIN_BYTES
+    }
+}

@@ -1,0 +1,130 @@
+//! Wraps a typed handler as a [`Route`], which takes and returns encoded messages.
+//!
+//! Only the thin wrappers here are compiled once per method. gRPC and the JSON gateway are compiled
+//! once for all methods.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use etcd_api::schema::{Described, Schema};
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use prost::Message;
+use service::clients::closed;
+use tokio::time::timeout;
+
+use crate::call::Call;
+use crate::errors;
+use crate::memory::Charge;
+use crate::message::{self, Frame, Requests, Response, Responses};
+use crate::status::Status;
+
+/// How long a stream that requires a leader outlives the loss of the leader. etcd waits for three
+/// election timeouts, which is 3 s by default.
+const LEADERLESS_MAX: Duration = Duration::from_secs(3);
+
+/// One method of the API.
+pub(crate) struct Route {
+    /// The gRPC path: `/package.Service/Method`.
+    pub(crate) path: &'static str,
+    /// The path in the JSON gateway; empty if the gateway lacks the method.
+    pub(crate) gateway_path: &'static str,
+    pub(crate) request: &'static Schema,
+    pub(crate) response: &'static Schema,
+    pub(crate) handler: Handler,
+}
+
+/// A handler that takes encoded input of type `I`.
+type Erased<I, O> = Box<dyn Fn(Call, I) -> BoxFuture<'static, Result<O, Status>> + Send + Sync>;
+
+/// A handler, by the shape of its method. Each request must have passed [`Route::admit`].
+pub(crate) enum Handler {
+    Unary(Erased<Bytes, Frame>),
+    ServerStream(Erased<Bytes, Responses<Frame>>),
+    Bidirectional(Erased<Requests<Bytes>, Responses<Frame>>),
+}
+
+impl Route {
+    /// A method with one request and one response.
+    pub(crate) fn unary<Q, R, F>(
+        path: &'static str,
+        gateway_path: &'static str,
+        handler: fn(Call, Q) -> F,
+    ) -> Route
+    where
+        Q: Message + Described + Default + 'static,
+        R: Response,
+        F: Future<Output = Result<R, Status>> + Send + 'static,
+    {
+        let handler = Handler::Unary(Box::new(move |call, request| {
+            Box::pin(async move { handler(call, message::decode(request)?).await?.into_frame() })
+        }));
+        Route { path, gateway_path, request: Q::schema(), response: R::response_schema(), handler }
+    }
+
+    /// A method with one request and a stream of responses.
+    pub(crate) fn server_stream<Q, R, F>(
+        path: &'static str,
+        gateway_path: &'static str,
+        handler: fn(Call, Q) -> F,
+    ) -> Route
+    where
+        Q: Message + Described + Default + 'static,
+        R: Response,
+        F: Future<Output = Result<Responses<R>, Status>> + Send + 'static,
+    {
+        let handler = Handler::ServerStream(Box::new(move |call, request| {
+            Box::pin(async move { handler(call, message::decode(request)?).await.map(encode_all) })
+        }));
+        Route { path, gateway_path, request: Q::schema(), response: R::response_schema(), handler }
+    }
+
+    /// A method with a stream of requests and a stream of responses.
+    pub(crate) fn bidirectional<Q, R, F>(
+        path: &'static str,
+        gateway_path: &'static str,
+        handler: fn(Call, Requests<Q>) -> F,
+    ) -> Route
+    where
+        Q: Message + Described + Default + 'static,
+        R: Response,
+        F: Future<Output = Result<Responses<R>, Status>> + Send + 'static,
+    {
+        let handler = Handler::Bidirectional(Box::new(move |call, requests: Requests<Bytes>| {
+            let requests = Box::pin(requests.map(|request| message::decode(request?)));
+            Box::pin(async move { handler(call, requests).await.map(encode_all) })
+        }));
+        Route { path, gateway_path, request: Q::schema(), response: R::response_schema(), handler }
+    }
+
+    /// Checks the limits on an encoded request, and reserves the memory that decoding it takes.
+    pub(crate) fn admit(&self, call: &Call, request: &[u8]) -> Result<Option<Charge>, Status> {
+        message::admit(self.request, request, call.options(), call.memory())
+    }
+}
+
+fn encode_all<R: Response>(responses: Responses<R>) -> Responses<Frame> {
+    Box::pin(responses.map(|response| response?.into_frame()))
+}
+
+/// Returns a future that completes when a streaming call must end: the replica has stopped, or the
+/// call requires a leader and this node has had none for [`LEADERLESS_MAX`].
+pub(crate) fn interruption(call: &Call) -> Pin<Box<dyn Future<Output = Status> + Send>> {
+    let (mut closing, mut leader) = (call.service().closing(), call.service().leader_changes());
+    let requires_leader = call.requires_leader();
+    let leader_lost = async move {
+        while leader.wait_for(Option::is_none).await.is_ok() {
+            if timeout(LEADERLESS_MAX, leader.wait_for(Option::is_some)).await.is_err() {
+                break;
+            }
+        }
+    };
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            _ = closed(&mut closing) => errors::STOPPED,
+            () = leader_lost, if requires_leader => errors::NO_LEADER,
+        }
+    })
+}

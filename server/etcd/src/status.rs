@@ -1,0 +1,89 @@
+//! The gRPC status with which a call fails.
+
+use std::borrow::Cow;
+use std::fmt;
+
+/// A gRPC status code. The discriminant is the number on the wire.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[expect(missing_docs, reason = "the gRPC specification defines the codes")]
+pub enum Code {
+    Ok = 0,
+    Canceled = 1,
+    Unknown = 2,
+    InvalidArgument = 3,
+    DeadlineExceeded = 4,
+    NotFound = 5,
+    AlreadyExists = 6,
+    PermissionDenied = 7,
+    ResourceExhausted = 8,
+    FailedPrecondition = 9,
+    Aborted = 10,
+    OutOfRange = 11,
+    Unimplemented = 12,
+    Internal = 13,
+    Unavailable = 14,
+    DataLoss = 15,
+    Unauthenticated = 16,
+}
+
+impl Code {
+    /// All codes, indexed by their numbers.
+    pub const ALL: [Code; 17] = [
+        Code::Ok,
+        Code::Canceled,
+        Code::Unknown,
+        Code::InvalidArgument,
+        Code::DeadlineExceeded,
+        Code::NotFound,
+        Code::AlreadyExists,
+        Code::PermissionDenied,
+        Code::ResourceExhausted,
+        Code::FailedPrecondition,
+        Code::Aborted,
+        Code::OutOfRange,
+        Code::Unimplemented,
+        Code::Internal,
+        Code::Unavailable,
+        Code::DataLoss,
+        Code::Unauthenticated,
+    ];
+}
+
+/// The code and the message of a failed call.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Status {
+    code: Code,
+    message: Cow<'static, str>,
+}
+
+impl Status {
+    /// Creates a status.
+    pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
+        Status { code, message: message.into() }
+    }
+
+    /// Creates a status in a constant.
+    pub const fn constant(code: Code, message: &'static str) -> Status {
+        Status { code, message: Cow::Borrowed(message) }
+    }
+
+    /// The status code.
+    pub fn code(&self) -> Code {
+        self.code
+    }
+
+    /// The message, which etcd clients compare exactly.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+}
+
+/// Formats the status as Go's gRPC library does. etcd embeds this form in some responses, such as
+/// the reason why a watch was canceled.
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "rpc error: code = {:?} desc = {}", self.code, self.message)
+    }
+}
+
+impl std::error::Error for Status {}

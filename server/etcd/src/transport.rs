@@ -1,0 +1,157 @@
+//! Accepts connections on the etcd port, and determines which protocol each one speaks.
+//!
+//! The first bytes decide, not ALPN, so that plaintext and TLS connections take the same path.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use parking_lot::RwLock;
+use protocol::{Error, ErrorCode};
+use service::Service;
+use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
+use tls::{Arrival, Port, Stream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use self::socket::Socket;
+use crate::connection::Connection;
+use crate::options::Options;
+
+mod grpc;
+mod http1;
+mod http2;
+mod reader;
+mod socket;
+mod writer;
+
+/// The first bytes of every HTTP/2 connection.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The time limit for the TLS handshake, and again for the first bytes after it.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an HTTP/2 connection waits for a starting node before it is closed.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a rejected client gets to read the reason.
+const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The etcd port of a node. It outlives restarts of the replica.
+pub struct Server {
+    options: Arc<Options>,
+    port: Port,
+    phase: Arc<RwLock<Phase>>,
+    /// Each connection that serves requests holds a receiver, so that a shutdown can wait for it.
+    connections: watch::Sender<()>,
+}
+
+/// The protocol of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Protocol {
+    Http1,
+    Http2,
+    /// holdfast's native protocol, or anything else that is not HTTP.
+    Other,
+}
+
+impl Server {
+    /// Creates a server that uses the service that `phase` holds when a client connects.
+    pub fn new(options: Options, port: Port, phase: Arc<RwLock<Phase>>) -> Arc<Server> {
+        let (options, connections) = (Arc::new(options), watch::Sender::new(()));
+        Arc::new(Server { options, port, phase, connections })
+    }
+
+    /// Accepts clients on `listeners`, within the connection limit of `acceptor`. Never returns.
+    pub async fn accept(self: Arc<Self>, listeners: Vec<TcpListener>, acceptor: Arc<Acceptor>) {
+        acceptor.run(listeners, move |stream, slot| Arc::clone(&self).serve(stream, slot)).await;
+    }
+
+    /// Waits until all connections have sent their last responses, after the replica has stopped.
+    pub async fn drained(&self) {
+        self.connections.closed().await;
+    }
+
+    async fn serve(self: Arc<Self>, stream: TcpStream, mut slot: ConnectionSlot) -> io::Result<()> {
+        service::socket::prepare(&stream)?;
+        // Boxed, so that the handshake's memory is freed when it completes.
+        let arrival = timeout(HANDSHAKE_TIMEOUT, Box::pin(self.port.accept(stream))).await??;
+        let (mut stream, lacks_tls) = match arrival {
+            Arrival::Taken(stream) => (stream, false),
+            Arrival::Bare(stream) => (Stream::Plain(stream), true),
+        };
+        let mut input = BytesMut::with_capacity(PREFACE.len());
+        let protocol = timeout(HANDSHAKE_TIMEOUT, detect(&mut stream, &mut input)).await??;
+        if protocol == Protocol::Other {
+            return reject(stream, &wrong_port()).await;
+        }
+        if lacks_tls {
+            return reject(stream, b"HTTP/1.0 400 Bad Request\r\n\r\nthis port requires TLS\n")
+                .await;
+        }
+        let certificate = stream.certificate().cloned();
+        let class =
+            if certificate.is_some() { EvictionClass::Known } else { EvictionClass::Nobody };
+        slot.admit(class).map_err(io::Error::other)?;
+        slot.count_accepted();
+        let socket = Socket::new(stream, input.freeze());
+        let connect = |service| Connection::new(service, Arc::clone(&self.options), certificate);
+        if protocol == Protocol::Http1 {
+            let (service, _open) = (self.phase.read().service(), self.connections.subscribe());
+            return Box::pin(http1::serve(socket, service.map(connect))).await;
+        }
+        let service = timeout(STARTUP_TIMEOUT, self.started()).await?;
+        let _open = self.connections.subscribe();
+        Box::pin(http2::serve(socket, connect(service))).await
+    }
+
+    /// Waits until the node serves clients. A gRPC client sends its calls to other nodes until the
+    /// HTTP/2 handshake completes, which is better than failing them here.
+    async fn started(&self) -> Arc<Service> {
+        loop {
+            let service = self.phase.read().service();
+            match service {
+                Ok(service) => return service,
+                Err(_) => sleep(STARTUP_POLL_INTERVAL).await,
+            }
+        }
+    }
+}
+
+/// Reads the first bytes of a connection into `input`, until they identify the protocol.
+async fn detect(stream: &mut Stream, input: &mut BytesMut) -> io::Result<Protocol> {
+    loop {
+        if stream.read_buf(input).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if input.starts_with(PREFACE) {
+            return Ok(Protocol::Http2);
+        }
+        if !PREFACE.starts_with(input) && input.len() >= 3 {
+            // An HTTP method has at least three capital letters.
+            let is_http = input[..3].iter().all(u8::is_ascii_uppercase);
+            return Ok(if is_http { Protocol::Http1 } else { Protocol::Other });
+        }
+    }
+}
+
+/// The error frame that tells a client of the native protocol that it has the wrong port.
+fn wrong_port() -> BytesMut {
+    let message = "this port serves the etcd API (--etcd-listen); connect to the node's native \
+        client port (--listen)";
+    let mut output = BytesMut::new();
+    Error::not_done(ErrorCode::BadFrame, message).encode_into(0, &mut output);
+    output
+}
+
+/// Sends `reason` and closes the connection.
+async fn reject(mut stream: Stream, reason: &[u8]) -> io::Result<()> {
+    let rejection = async {
+        stream.write_all(reason).await?;
+        stream.shutdown().await?;
+        // Closing a socket with unread input resets the connection, which can discard the reason.
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
+    };
+    timeout(LINGER_TIMEOUT, rejection).await.unwrap_or(Ok(()))
+}

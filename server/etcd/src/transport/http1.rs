@@ -1,0 +1,127 @@
+//! Serves an HTTP/1.1 connection, which carries the JSON gateway and the plain HTTP routes.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http::{Request, Response};
+use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use service::clients::closed;
+use tokio::time::timeout;
+
+use super::socket::Socket;
+use super::writer::Chunk;
+use crate::connection::Connection;
+use crate::errors;
+use crate::http::{Body, handle, handle_while_starting};
+use crate::memory::{Memory, Usage};
+use crate::message::Requests;
+use crate::status::Status;
+
+/// The size of each of the connection's two buffers, which also limits the headers of a request.
+const BUFFER_BYTES_MAX: usize = 32 << 10;
+/// How long a connection may be idle between requests, or take to send a request's headers.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
+/// How long the request in flight gets to complete when the connection must close.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A response body whose chunks are charged to the connection's memory account.
+struct ChargedBody {
+    body: Option<Body>,
+    memory: Arc<Memory>,
+}
+
+/// Serves a connection until the client closes it or the replica stops. If the node is not serving
+/// yet, `connection` is the reason, and the connection serves one request.
+pub(super) async fn serve(
+    socket: Socket,
+    connection: Result<Arc<Connection>, String>,
+) -> io::Result<()> {
+    let mut builder = Builder::new();
+    builder
+        .max_buf_size(BUFFER_BYTES_MAX)
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT);
+    let connection = match connection {
+        Ok(connection) => connection,
+        Err(reason) => return serve_while_starting(socket, builder, &reason).await,
+    };
+    let mut closing = connection.service.closing();
+    let service = service_fn(|request| respond(Arc::clone(&connection), request));
+    let mut served = pin!(builder.serve_connection(TokioIo::new(socket), service));
+    tokio::select! {
+        result = served.as_mut() => return result.map_err(io::Error::other),
+        error = connection.memory.stall() => return Err(error),
+        _ = closed(&mut closing) => served.as_mut().graceful_shutdown(),
+    }
+    timeout(DRAIN_TIMEOUT, served).await?.map_err(io::Error::other)
+}
+
+async fn serve_while_starting(
+    socket: Socket,
+    mut builder: Builder,
+    reason: &str,
+) -> io::Result<()> {
+    let service = service_fn(|request: Request<Incoming>| {
+        std::future::ready(Ok::<_, Infallible>(handle_while_starting(request.uri().path(), reason)))
+    });
+    let served = builder.keep_alive(false).serve_connection(TokioIo::new(socket), service);
+    timeout(DRAIN_TIMEOUT, served).await?.map_err(io::Error::other)
+}
+
+async fn respond(
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Result<Response<ChargedBody>, Infallible> {
+    let memory = Arc::clone(&connection.memory);
+    let response = handle(connection, request.map(chunks)).await;
+    Ok(response.map(|body| ChargedBody { body: Some(body), memory }))
+}
+
+fn chunks(body: Incoming) -> Requests<Bytes> {
+    let next = |mut body: Incoming| async move {
+        let frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await?;
+        let chunk = frame.map(|frame| frame.into_data().unwrap_or_default());
+        Some((chunk.map_err(|_| errors::CANCELED), body))
+    };
+    Box::pin(stream::unfold(body, next).fuse())
+}
+
+impl hyper::body::Body for ChargedBody {
+    type Data = Chunk;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Chunk>, Status>>> {
+        let next = match &mut self.body {
+            Some(Body::Stream(parts)) => ready!(parts.poll_next_unpin(cx)),
+            Some(Body::Full(bytes)) => {
+                let bytes = std::mem::take(bytes);
+                self.body = None;
+                Some(Ok(bytes))
+            }
+            None => None,
+        };
+        let frame = |bytes| Frame::data(Chunk::new(bytes, Usage::Stream, &self.memory));
+        Poll::Ready(next.map(|bytes| bytes.map(frame)))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.body {
+            Some(Body::Full(bytes)) => SizeHint::with_exact(bytes.len() as u64),
+            Some(Body::Stream(_)) => SizeHint::default(),
+            None => SizeHint::with_exact(0),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Serves an HTTP/2 connection.
+//!
+//! One task runs the connection and all its calls. Each wakeup reads all requests that have
+//! arrived, advances the calls, and sends all their output in one write.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt, StreamExt};
+use h2::RecvStream;
+use h2::server::{Builder, SendResponse};
+use http::{Method, Request, Response};
+use service::clients::closed;
+use tokio::task::coop::unconstrained;
+use tokio::time::timeout;
+
+use super::grpc;
+use super::reader::{STREAM_WINDOW_BYTES, next_chunk};
+use super::socket::{Batching, Socket};
+use super::writer::{Chunk, send_all};
+use crate::connection::Connection;
+use crate::http::Body;
+use crate::memory::Usage;
+use crate::message::Requests;
+
+/// The flow control window for all requests of a connection together.
+const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// The maximum size of the headers of one request.
+const HEADERS_BYTES_MAX: u32 = 16 << 10;
+/// A stream pauses while `h2` buffers this many bytes of its output.
+const SEND_BUFFER_BYTES_MAX: usize = 128 << 10;
+/// The estimated memory of an open call with a small request.
+const CALL_BYTES: usize = 4 << 10;
+/// How long the calls in flight get to complete after the replica has stopped.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Task {
+    connection: Arc<Connection>,
+    h2: h2::server::Connection<Batching, Chunk>,
+    socket: Batching,
+    calls: FuturesUnordered<BoxFuture<'static, ()>>,
+}
+
+/// Serves a connection until the client closes it or the replica stops.
+pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Result<()> {
+    let (socket, streams_max) = (Batching::new(socket), connection.options.streams_max);
+    let handshake = Builder::new()
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_header_list_size(HEADERS_BYTES_MAX)
+        .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
+        .max_concurrent_streams(streams_max)
+        // A well-behaved client may cancel all its calls at once, and may do so repeatedly.
+        .max_pending_accept_reset_streams(streams_max as usize)
+        .max_local_error_reset_streams(None)
+        .handshake(socket.clone());
+    let h2 = handshake.await.map_err(io::Error::other)?;
+    let (mut closing, memory) = (connection.service.closing(), Arc::clone(&connection.memory));
+    let mut task = Task { connection, h2, socket, calls: FuturesUnordered::new() };
+    tokio::select! {
+        biased;
+        result = poll_fn(|cx| task.poll(cx)) => return result,
+        error = memory.stall() => return Err(error),
+        _ = closed(&mut closing) => {}
+    }
+    // GOAWAY makes the client send new calls to another node, or reconnect to the new replica.
+    task.h2.graceful_shutdown();
+    timeout(DRAIN_TIMEOUT, poll_fn(|cx| task.poll(cx))).await?
+}
+
+impl Task {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.poll_h2(cx)?.is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        // Tokio's cooperative budget is per task. Once it was spent, every remaining call would be
+        // polled in vain. Streams yield on their own instead.
+        let calls = poll_fn(|cx| {
+            while self.calls.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
+            Poll::Ready(())
+        });
+        assert!(pin!(unconstrained(calls)).poll(cx).is_ready());
+        let started = self.calls.len();
+        if self.poll_h2(cx)?.is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        if self.calls.len() > started {
+            cx.waker().wake_by_ref();
+        }
+        match self.socket.poll_send(cx) {
+            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+            Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
+        }
+    }
+
+    /// Lets `h2` read and write frames, and starts the calls that have arrived. Returns `Ready`
+    /// once the connection has closed.
+    fn poll_h2(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Some(accepted) = std::task::ready!(self.h2.poll_accept(cx)) {
+            let (request, responder) = accepted.map_err(io::Error::other)?;
+            self.start(request, responder);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn start(&mut self, request: Request<RecvStream>, mut responder: SendResponse<Chunk>) {
+        let (connection, is_grpc) = (Arc::clone(&self.connection), grpc::is_call(&request));
+        match connection.memory.reserve(CALL_BYTES) {
+            Ok(charge) if is_grpc => self.calls.push(Box::pin(async move {
+                grpc::serve(&connection, request, responder).await;
+                drop(charge);
+            })),
+            Ok(charge) => {
+                let served = serve_http(connection, request, responder);
+                self.calls.push(Box::pin(served.map(|_| drop(charge))));
+            }
+            Err(status) if is_grpc => grpc::fail(responder, &status),
+            Err(_) => responder.send_reset(h2::Reason::REFUSED_STREAM),
+        }
+    }
+}
+
+/// Serves a request that is not a gRPC call. Fails if the client has canceled it.
+async fn serve_http(
+    connection: Arc<Connection>,
+    request: Request<RecvStream>,
+    mut responder: SendResponse<Chunk>,
+) -> Result<(), h2::Error> {
+    let (memory, is_head) = (Arc::clone(&connection.memory), request.method() == Method::HEAD);
+    let request = request.map(|body| -> Requests<_> {
+        let next = |mut body| async move { Some((next_chunk(&mut body).await?, body)) };
+        Box::pin(stream::unfold(body, next).fuse())
+    });
+    let (head, body) = tokio::select! {
+        response = crate::http::handle(connection, request) => response.into_parts(),
+        reset = poll_fn(|cx| responder.poll_reset(cx)) => return reset.map(drop),
+    };
+    let mut stream = responder.send_response(Response::from_parts(head, ()), is_head)?;
+    let last = match body {
+        _ if is_head => return Ok(()),
+        Body::Full(bytes) => bytes,
+        Body::Stream(parts) => match send_all(&mut stream, parts, &memory).await {
+            Ok(()) => bytes::Bytes::new(),
+            // Dropping the unfinished stream resets it.
+            Err(_) => return Ok(()),
+        },
+    };
+    stream.send_data(Chunk::new(last, Usage::Reply, &memory), true)
+}

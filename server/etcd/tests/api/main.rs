@@ -1,0 +1,6 @@
+//! Tests of the etcd API through real sockets, against a simulated cluster.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod harness;
+mod transport;
