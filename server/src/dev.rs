@@ -48,8 +48,11 @@ pub async fn run(options: Options) -> Result<Exit, Failure> {
         banner::notice(&format!("warning: {warning}"));
     }
     let cluster_dir = ClusterDir::open(options.dir.clone())?;
-    let plan = Plan::new(&options, cluster_dir.nodes_count(options.nodes)?);
+    let mut plan = Plan::new(&options, cluster_dir.nodes_count(options.nodes)?);
     plan.check_ports()?;
+    for warning in plan.assign_etcd_ports() {
+        banner::notice(&format!("warning: {warning}"));
+    }
     let mut nodes = Nodes::start(&plan, &cluster_dir)?;
     let result = tokio::select! {
         result = supervise(&plan, &cluster_dir, &mut nodes) => result,

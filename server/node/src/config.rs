@@ -17,6 +17,7 @@ use tls::IdentityFiles;
 
 mod effective;
 mod error;
+mod etcd;
 mod file;
 mod layers;
 mod origin;
@@ -25,6 +26,7 @@ mod tls_files;
 mod validate;
 mod variables;
 
+pub use self::etcd::{EtcdConfig, EtcdTls};
 pub use error::{ConfigError, ConfigErrors};
 use layers::Layers;
 pub use layers::{ExplicitValue, Loaded};
@@ -36,6 +38,10 @@ pub use support::units::{parse_bytes, parse_duration};
 pub use variables::unknown_variables;
 
 const MIB: u64 = 1 << 20;
+
+/// Space that one log write needs in addition to the largest value. It covers the headers and the
+/// largest key.
+const FRAME_SLACK_BYTES: u64 = 64 << 10;
 
 /// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 9;
@@ -146,6 +152,8 @@ pub struct NodeConfig {
     pub tls: Option<TlsConfig>,
     /// Whether the node may listen on non-loopback addresses without TLS.
     pub insecure: bool,
+    /// The port that serves etcd's API.
+    pub etcd: EtcdConfig,
     /// The I/O backend for the log.
     pub io: IoBackend,
     /// Maximum size of a value, in bytes. The limit can be set from 1 B to 8 MiB.

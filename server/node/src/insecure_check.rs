@@ -8,6 +8,7 @@
 
 use engine::disk::offline::OfflineDisk;
 use replica::membership::LocalMembership;
+use tls::Callers;
 
 use crate::config::{NodeConfig, is_local};
 
@@ -27,11 +28,13 @@ pub enum Verdict {
 /// flags or the data directory permit that.
 pub fn check(config: &NodeConfig) -> Verdict {
     // Collect the listen addresses that other machines can reach. `--metrics-listen` is exempt,
-    // because it serves only public data.
+    // because it serves only public data. `check_etcd` covers the etcd port.
     let open: Vec<String> = config
         .listeners()
         .into_iter()
-        .filter(|(flag, address)| *flag != "--metrics-listen" && !is_local(address))
+        .filter(|(flag, address)| {
+            !["--metrics-listen", "--etcd-listen"].contains(flag) && !is_local(address)
+        })
         .map(|(flag, address)| format!("{flag} {address}"))
         .collect();
     let open = open.join(" and ");
@@ -50,6 +53,30 @@ pub fn check(config: &NodeConfig) -> Verdict {
         }
         None => Verdict::Refused(format!(
             "refusing to listen without TLS: {open} would be reachable from other machines"
+        )),
+    }
+}
+
+/// Checks whether the etcd port is reachable from other machines without TLS, or without the client
+/// certificate that the native port requires. No exemption of the other ports applies to it.
+pub fn check_etcd(config: &NodeConfig) -> Verdict {
+    let etcd = &config.etcd;
+    let Some(address) = etcd.listen.as_ref().filter(|address| !is_local(address)) else {
+        return Verdict::None;
+    };
+    match &etcd.tls {
+        Some(tls) if matches!(tls.callers, Callers::Certified(_)) => Verdict::None,
+        Some(_) => Verdict::Warned(format!(
+            "the etcd port does not require client certificates: until authentication is enabled, \
+             anyone who can reach --etcd-listen {address} has full access"
+        )),
+        None if etcd.plaintext => Verdict::Warned(format!(
+            "--etcd-plaintext: anyone who can reach --etcd-listen {address} can connect, and \
+             traffic is not encrypted"
+        )),
+        None => Verdict::Refused(format!(
+            "refusing to listen without TLS: --etcd-listen {address} would be reachable from other \
+             machines"
         )),
     }
 }
@@ -75,6 +102,22 @@ mod tests {
 
     const OPEN: (&str, &str) = ("listen", "10.0.0.1:7400");
     const CERTIFICATES: [(&str, &str); 3] = [("tls-cert", "a"), ("tls-key", "b"), ("tls-ca", "c")];
+
+    #[test]
+    fn etcd_port_inherits_no_exemption_from_tls() {
+        let open = ("etcd-listen", "10.0.0.1:2379");
+        let [cert, key, ca] = CERTIFICATES;
+        assert_eq!(check_etcd(&config(&[("etcd-listen", "127.0.0.1:2379")])), Verdict::None);
+        assert!(matches!(check_etcd(&config(&[open, ("insecure", "true")])), Verdict::Refused(_)));
+        let plaintext = config(&[open, cert, key, ca, ("etcd-plaintext", "true")]);
+        assert!(
+            matches!(check_etcd(&plaintext), Verdict::Warned(_)) && plaintext.etcd.tls.is_none()
+        );
+        let migrating = config(&[open, cert, key, ca, ("tls-optional", "true")]);
+        assert_eq!(check_etcd(&migrating), Verdict::None);
+        let optional = config(&[open, cert, key, ca, ("etcd-client-certs", "optional")]);
+        assert!(matches!(check_etcd(&optional), Verdict::Warned(_)));
+    }
 
     #[test]
     fn reachable_new_node_requires_tls_or_insecure() {

@@ -21,16 +21,18 @@ use replica::StateReloads;
 use service::admission;
 use service::budget::Budget;
 use service::counters::ClientCounters;
-use service::listener::{self, Phase};
+use service::listener::{Acceptor, Phase};
 use support::certificates::{self, EarliestExpiry};
 use support::clock::Clock;
 use tls::Port;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 pub use self::error::{Ids, NodeError};
 use self::listeners::{Listeners, look_up};
-use self::replica_thread::ReplicaRun;
+use self::replica_thread::{CLOSE_TIMEOUT, ReplicaRun};
 use crate::admin::{self, Admin, AdminPort};
 use crate::config::NodeConfig;
 use crate::descriptors;
@@ -64,21 +66,22 @@ fn run_on(
     let (clock, counters) =
         (Clock::start(), Arc::new(ClientCounters::with_slow_threshold(slow_us)));
     let budget = Arc::new(Budget::new(config.client_bytes_max));
-    let accepts = {
+    let acceptor = Acceptor::new(connections_max, Arc::clone(&counters));
+    let etcd =
+        etcd::Server::new(config.etcd.options.clone(), ports.etcd.clone(), Arc::clone(phase));
+    let mut accepting = JoinSet::new();
+    {
         let _guard = runtime.enter();
-        let sockets = listeners.clients.into_iter().map(TcpListener::from_std);
-        let sockets = sockets.collect::<io::Result<_>>()?;
-        let counters = Arc::clone(&counters);
-        let port = ports.clients.clone();
-        listener::accept(sockets, port, Arc::clone(phase), connections_max, counters)
-    };
-    let acceptor = runtime.spawn(accepts);
+        if !listeners.etcd.is_empty() {
+            let sockets = register(listeners.etcd)?;
+            accepting.spawn(Arc::clone(&etcd).accept(sockets, Arc::clone(&acceptor)));
+        }
+        let sockets = register(listeners.clients)?;
+        accepting.spawn(acceptor.run_native(sockets, ports.clients.clone(), Arc::clone(phase)));
+    }
     let certificate_expiry = EarliestExpiry::default();
-    runtime.spawn(certificates::monitor(
-        ports.credentials.clone(),
-        certificate_expiry.clone(),
-        clock,
-    ));
+    let credentials = ports.credentials.iter().chain(ports.etcd.credentials()).cloned().collect();
+    runtime.spawn(certificates::monitor(credentials, certificate_expiry.clone(), clock));
     runtime.spawn(admission::adjust_limits(Arc::clone(&budget), Arc::clone(&counters), clock));
     let node = metrics::Node {
         counters: Arc::clone(&counters),
@@ -119,11 +122,17 @@ fn run_on(
             outcome.close(&runtime)?;
             continue;
         }
-        acceptor.abort();
+        accepting.abort_all();
         let result = outcome.close(&runtime);
+        runtime.block_on(async { timeout(CLOSE_TIMEOUT, etcd.drained()).await.ok() });
         runtime.shutdown_background();
         return result;
     }
+}
+
+/// Registers listening sockets with the current runtime.
+fn register(sockets: Vec<StdListener>) -> io::Result<Vec<TcpListener>> {
+    sockets.into_iter().map(TcpListener::from_std).collect()
 }
 
 fn client_runtime(config: &NodeConfig) -> io::Result<Runtime> {
@@ -151,6 +160,7 @@ mod tests {
 
     use super::replica_thread::{join, spawn};
     use super::*;
+    use crate::config::EtcdConfig;
 
     /// The configuration of a single-node cluster on ephemeral ports.
     fn config(data: &Path) -> NodeConfig {
@@ -258,14 +268,15 @@ mod tests {
             peer_listen: name(),
             admin_listen: Some(name()),
             metrics_listen: Some(name()),
+            etcd: EtcdConfig { listen: Some(name()), ..EtcdConfig::default() },
             ..config(data.path())
         };
         let two = |_: &str| Ok(vec![([127, 0, 0, 1], 0).into(), ([127, 0, 0, 2], 0).into()]);
         let listeners = Listeners::bind(&config, &two).unwrap();
-        let Listeners { clients, peers, admin, metrics } = &listeners;
-        let sockets = [clients, peers, admin, metrics].into_iter().flatten();
+        let Listeners { clients, peers, admin, metrics, etcd } = &listeners;
+        let sockets = [clients, peers, admin, metrics, etcd].into_iter().flatten();
         let addresses: Vec<_> = sockets.map(|socket| socket.local_addr().unwrap()).collect();
-        assert_eq!(addresses.len(), 8);
+        assert_eq!(addresses.len(), 10);
         let ((handle, stop), phase) = (Stop::manual(), Arc::new(RwLock::new(Phase::Opening)));
         let main = move || run_on(&config, (&Ports::default(), listeners), stop, &phase);
         let node = spawn("node", main).unwrap();

@@ -17,6 +17,8 @@ pub struct Ports {
     /// The admin port. With TLS it requires a client certificate, because most of its routes have
     /// no login.
     pub admin: Port,
+    /// The etcd port.
+    pub etcd: Port,
     /// Outgoing connections to peers.
     pub dialler: Dialler,
     /// The certificates, keys and CAs used with clients and with peers. Empty without TLS.
@@ -35,13 +37,17 @@ impl Ports {
     /// Loads and verifies the certificates of a node. If TLS is not configured, every port is plain
     /// TCP.
     pub fn load(config: &NodeConfig) -> Result<Ports, FileError> {
-        let Some(tls) = &config.tls else { return Ok(Ports::default()) };
+        let etcd = match &config.etcd.tls {
+            Some(tls) => Port::new(&tls.identity, &tls.callers, false)?.for_http(),
+            None => Port::default(),
+        };
+        let Some(tls) = &config.tls else { return Ok(Ports { etcd, ..Ports::default() }) };
         let host = |address: &String| host_of(address).to_owned();
         let advertised = Some(&config.advertise).filter(|address| !is_wildcard(address));
         let server = Role::Server { host: advertised.map(host) };
         let own = config.peers.get(&config.id);
         let peer = Role::Peer { host: own.map(host), has_peers: config.peers.len() > 1 };
-        Ports::with_roles(tls, server, peer)
+        Ok(Ports { etcd, ..Ports::with_roles(tls, server, peer)? })
     }
 
     /// Loads the certificates for clients and for peers, and verifies each for its role.
@@ -57,6 +63,7 @@ impl Ports {
             clients: Port::with_credentials(&clients, ClientAuth::Optional, takes_both),
             admin: Port::with_credentials(&clients, ClientAuth::Required, takes_both),
             peers: Port::with_credentials(&peers, ClientAuth::Peer, takes_both),
+            etcd: Port::default(),
             dialler: Dialler { tls: Some(Connector::with_credentials(&peers)), takes_both },
             credentials: vec![clients, peers],
         })

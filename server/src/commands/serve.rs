@@ -80,7 +80,8 @@ fn serve(args: &Args, loaded: &Loaded, log: &LogOutput) -> Result<(), Failure> {
     let ports = report.ports.expect("certificates that cannot be loaded prevent the start");
     args.parent.die_with_parent()?;
     start_logging(log, config.log_format)?;
-    let fields = ["id", "data", "listen", "peer-listen", "admin-listen", "metrics-listen"];
+    let fields =
+        ["id", "data", "listen", "peer-listen", "admin-listen", "metrics-listen", "etcd-listen"];
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         node = config.id,
@@ -89,6 +90,7 @@ fn serve(args: &Args, loaded: &Loaded, log: &LogOutput) -> Result<(), Failure> {
         peer_listen = config.peer_listen,
         admin_listen = config.admin_listen,
         metrics_listen = config.metrics_listen,
+        etcd_listen = config.etcd.listen,
         settings = loaded.overrides(&fields),
         "starting"
     );

@@ -16,6 +16,15 @@ pub(super) fn text(plan: &Plan, cluster_dir: &ClusterDir, nodes: &Nodes) -> Stri
     let holdfast = shell::word(program());
     let endpoints = plan.client_addresses().join(",");
     let admin = plan.admin_address(1);
+    let etcd: Vec<String> = plan.ids().filter_map(|id| plan.etcd_address(id)).collect();
+    let etcdctl = if etcd.is_empty() {
+        String::new()
+    } else {
+        format!(
+            "\nOr with any etcd client:\n  etcdctl --endpoints {} get greeting\n",
+            etcd.join(",")
+        )
+    };
     let fate = if cluster_dir.is_temporary() {
         "removed on exit; use --dir to keep them"
     } else {
@@ -30,7 +39,7 @@ Try it in another terminal:
   {holdfast} range gr
   {holdfast} lock job -- sh -c 'echo fencing token $HOLDFAST_FENCE'
   {holdfast} status
-
+{etcdctl}
 Web console: http://{admin}/
 Prometheus metrics: http://{admin}/metrics
 

@@ -127,9 +127,10 @@ impl Node {
             .args(["--io", &plan.io.to_string()])
             .args(exec::parent_flag())
             .env_remove("HOLDFAST_CONFIG")
-            // Remove `HOLDFAST_METRICS_LISTEN`, or all nodes would try to bind the same metrics
-            // address.
+            // Remove these addresses, or all nodes would use the same ones.
             .env_remove("HOLDFAST_METRICS_LISTEN")
+            .env_remove("HOLDFAST_ETCD_LISTEN")
+            .env_remove("HOLDFAST_ETCD_ADVERTISE")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log_file)
@@ -137,13 +138,17 @@ impl Node {
             // nodes.
             .process_group(0)
             .kill_on_drop(true);
+        if let Some(address) = plan.etcd_address(id) {
+            command.args(["--etcd-listen", &address]);
+        }
         if !is_set("HOLDFAST_CHECKPOINT_INTERVAL_BYTES") {
             command.args(["--checkpoint-interval-bytes", "256MiB"]);
         }
         // Use small log files only for a new data directory without custom size settings. An
         // existing directory keeps its file size, and a custom value size limit may need larger
         // files.
-        let others = ["HOLDFAST_SLOT_BYTES", "HOLDFAST_VALUE_BYTES_MAX"];
+        let others =
+            ["HOLDFAST_SLOT_BYTES", "HOLDFAST_VALUE_BYTES_MAX", "HOLDFAST_ETCD_REQUEST_BYTES_MAX"];
         if !cluster_dir.has_data(id) && !others.into_iter().any(is_set) {
             command.args(["--slot-bytes", SLOT_BYTES]);
         }

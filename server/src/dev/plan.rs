@@ -1,5 +1,6 @@
 //! Assigns ports to the nodes of a development cluster.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 
@@ -12,6 +13,8 @@ use super::Options;
 const PEER_PORT_OFFSET: u16 = 10;
 /// The offset of a node's admin port from its client port.
 const ADMIN_PORT_OFFSET: u16 = 20;
+/// The offset of a node's etcd port from its client port.
+const ETCD_PORT_OFFSET: u16 = 30;
 
 /// The size, ports and I/O backend of the cluster to start.
 #[derive(Clone, Debug)]
@@ -19,11 +22,13 @@ pub(super) struct Plan {
     nodes: usize,
     base_port: u16,
     pub(super) io: IoBackend,
+    /// The etcd ports that are free, by node id.
+    etcd_ports: BTreeMap<usize, u16>,
 }
 
 impl Plan {
     pub(super) fn new(options: &Options, nodes: usize) -> Plan {
-        Plan { nodes, base_port: options.base_port, io: options.io }
+        Plan { nodes, base_port: options.base_port, io: options.io, etcd_ports: BTreeMap::new() }
     }
 
     /// The ids of all nodes, starting at 1.
@@ -49,6 +54,29 @@ impl Plan {
     /// A node's admin HTTP address.
     pub(super) fn admin_address(&self, id: usize) -> String {
         address(self.client_port(id) + ADMIN_PORT_OFFSET)
+    }
+
+    /// A node's etcd address; `None` if the port is not available.
+    pub(super) fn etcd_address(&self, id: usize) -> Option<String> {
+        self.etcd_ports.get(&id).copied().map(address)
+    }
+
+    /// Assigns each node its etcd port if that port is free. Returns a warning for each other node,
+    /// which runs without the etcd API.
+    pub(super) fn assign_etcd_ports(&mut self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for id in self.ids() {
+            let port = u32::from(self.client_port(id)) + u32::from(ETCD_PORT_OFFSET);
+            let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
+            match u16::try_from(port).ok().filter(is_free) {
+                Some(port) => drop(self.etcd_ports.insert(id, port)),
+                None => warnings.push(format!(
+                    "port {port} is not available, so node {id} does not serve the etcd API; \
+                     choose other ports with --base-port"
+                )),
+            }
+        }
+        warnings
     }
 
     /// The peer addresses of all nodes, in the format of `serve --peers`.
@@ -115,6 +143,16 @@ mod tests {
     fn highest_base_port_has_room_for_nine_nodes() {
         let plan = plan(65_506, 9);
         assert_eq!(plan.admin_address(9), "127.0.0.1:65534");
+    }
+
+    #[test]
+    fn node_runs_without_an_etcd_port_that_is_busy_or_out_of_range() {
+        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+        for base_port in [taken.local_addr().unwrap().port() - ETCD_PORT_OFFSET, 65_506] {
+            let mut plan = plan(base_port, 1);
+            assert_eq!(plan.assign_etcd_ports().len(), 1);
+            assert_eq!(plan.etcd_address(1), None);
+        }
     }
 
     #[test]

@@ -106,6 +106,10 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "clean-bytes-per-second" => size(config.clean_bytes_per_second),
         "scrub-bytes-per-second" => size(config.scrub_bytes_per_second),
         "recovery-threads" => config.recovery_threads.to_string(),
+        "etcd-advertise" if config.etcd.listen.is_some() => config.etcd.options.advertise.join(","),
+        "etcd-request-bytes-max" => size(config.etcd.options.request_bytes_max as u64),
+        "etcd-txn-ops-max" => config.etcd.options.txn_ops_max.to_string(),
+        "etcd-streams-max" => config.etcd.options.streams_max.to_string(),
         _ => return None,
     })
 }
@@ -205,6 +209,13 @@ mod tests {
             "insecure",
             "space_max",
             "lease_reads",
+            "etcd_listen",
+            "etcd_advertise",
+            "etcd_tls_cert",
+            "etcd_tls_key",
+            "etcd_tls_ca",
+            "etcd_client_certs",
+            "etcd_plaintext",
         ];
         assert_eq!(unknown, without_default);
     }

@@ -13,11 +13,14 @@ use service::budget::Budget;
 use support::address::{check_address, is_local, is_name, wildcard_of};
 use support::units::{parse_bytes, parse_duration};
 
+use super::etcd::{EtcdConfig, EtcdTlsFiles};
 use super::tls_files::TlsFiles;
-use super::{IoBackend, LogFormat, MIB, NODES_MAX, NodeConfig};
+use super::{FRAME_SLACK_BYTES, IoBackend, LogFormat, MIB, NODES_MAX, NodeConfig};
+
+mod etcd;
 
 /// One setting of a node.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Setting {
     /// The flag name, without the dashes.
     pub flag: &'static str,
@@ -78,7 +81,9 @@ pub(super) struct Draft {
     advertise: Option<String>,
     slot_bytes: Option<u64>,
     checkpoint_interval_bytes: Option<u64>,
+    value_bytes_max: Option<usize>,
     tls: TlsFiles,
+    etcd_tls: EtcdTlsFiles,
 }
 
 impl Default for Draft {
@@ -95,6 +100,7 @@ impl Default for Draft {
             join: false,
             tls: None,
             insecure: false,
+            etcd: EtcdConfig::default(),
             io: IoBackend::Auto,
             value_bytes_max: 1 << 20,
             checkpoint_interval_bytes: 1 << 30,
@@ -126,7 +132,9 @@ impl Default for Draft {
             advertise: None,
             slot_bytes: None,
             checkpoint_interval_bytes: None,
+            value_bytes_max: None,
             tls: TlsFiles::default(),
+            etcd_tls: EtcdTlsFiles::default(),
         }
     }
 }
@@ -157,6 +165,8 @@ impl Draft {
             config.peer_listen = if is_name(own) { wildcard_of(own) } else { own.clone() };
         }
         config.advertise = advertise.unwrap_or_else(|| config.listen.clone());
+        let native_tls = config.tls.as_ref().map(|tls| (&tls.identity, &tls.ca));
+        config.etcd.finish(self.etcd_tls, native_tls, &config.advertise, conflicts);
         let slot_bytes = self.slot_bytes.or_else(|| slot_bytes_of(&config.data));
         if config.space_bytes_max > 0 {
             // Limit the default log file size to 1/32 of the quota, but not below 8 MiB. Space is
@@ -173,6 +183,7 @@ impl Draft {
         // the default size, which applies if `--slot-bytes` is unset and there is no existing log.
         let fitting = config.checkpoint_interval_bytes / MIB * MIB;
         config.slot_bytes = slot_bytes.unwrap_or(config.slot_bytes.min(fitting));
+        config.value_bytes_max = self.value_bytes_max.unwrap_or(default_value_bytes_max(&config));
         if let Some(limits) = &mut config.history
             && config.space_bytes_max > 0
         {
@@ -180,6 +191,17 @@ impl Draft {
         }
         config
     }
+}
+
+/// The default limit on values. With the etcd port, it admits every value that an etcd request can
+/// carry, as far as the log file size allows.
+fn default_value_bytes_max(config: &NodeConfig) -> usize {
+    if config.etcd.listen.is_none() {
+        return config.value_bytes_max;
+    }
+    let fitting = (config.slot_bytes / 4).saturating_sub(FRAME_SLACK_BYTES);
+    let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
+    config.etcd.options.request_bytes_max.min(fitting).max(config.value_bytes_max)
 }
 
 /// The log file size of an existing data directory. `None` if the directory does not exist or is
@@ -203,7 +225,16 @@ fn loopback_conflict(own: &str, config: &NodeConfig) -> Option<String> {
 }
 
 /// All settings of a node, in the order in which the help lists them.
-pub const SETTINGS: &[Setting] = &[
+pub const SETTINGS: &[Setting] = &{
+    let mut all = [GENERAL[0]; GENERAL.len() + etcd::SETTINGS.len()];
+    let (general, rest) = all.split_at_mut(GENERAL.len());
+    general.copy_from_slice(GENERAL);
+    rest.copy_from_slice(etcd::SETTINGS);
+    all
+};
+
+/// The settings that do not belong to the etcd port.
+const GENERAL: &[Setting] = &[
     Setting {
         flag: "id",
         value_name: "N",
@@ -337,10 +368,10 @@ pub const SETTINGS: &[Setting] = &[
         flag: "value-bytes-max",
         value_name: "BYTES",
         help: "Maximum size of a value, up to 8MiB. Use the same limit on every node [default: \
-               1MiB]",
+               1MiB; with --etcd-listen, --etcd-request-bytes-max if that is larger]",
         set: |draft, text| {
             size(text, 1..=8 << 20).map(|bytes| {
-                draft.config.value_bytes_max = usize::try_from(bytes).expect("at most 8 MiB");
+                draft.value_bytes_max = Some(usize::try_from(bytes).expect("at most 8 MiB"));
             })
         },
     },

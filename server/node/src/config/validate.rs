@@ -5,11 +5,7 @@ use std::collections::BTreeMap;
 use support::address::is_wildcard;
 
 use super::settings::join;
-use super::{MIB, NODES_MAX, NodeConfig};
-
-/// Space that one log write needs in addition to the largest value. It covers the headers and the
-/// largest key.
-const FRAME_SLACK_BYTES: u64 = 64 << 10;
+use super::{FRAME_SLACK_BYTES, MIB, NODES_MAX, NodeConfig};
 
 /// One message per violated rule. Messages refer to settings by flag.
 #[derive(Default)]
@@ -91,7 +87,8 @@ impl NodeConfig {
         let always = [("--listen", &self.listen), ("--peer-listen", &self.peer_listen)];
         let admin = self.admin_listen.iter().map(|address| ("--admin-listen", address));
         let metrics = self.metrics_listen.iter().map(|address| ("--metrics-listen", address));
-        let all = always.into_iter().chain(admin).chain(metrics);
+        let etcd = self.etcd.listen.iter().map(|address| ("--etcd-listen", address));
+        let all = always.into_iter().chain(admin).chain(metrics).chain(etcd);
         all.map(|(flag, address)| (flag, address.as_str())).collect()
     }
 

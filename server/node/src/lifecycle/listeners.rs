@@ -28,6 +28,8 @@ pub(super) struct Listeners {
     pub(super) admin: Vec<TcpListener>,
     /// The sockets of the metrics port. Empty without `--metrics-listen`.
     pub(super) metrics: Vec<TcpListener>,
+    /// The sockets of the etcd port. Empty without `--etcd-listen`.
+    pub(super) etcd: Vec<TcpListener>,
 }
 
 impl Listeners {
@@ -49,6 +51,7 @@ impl Listeners {
             peers: bind(Some(&config.peer_listen), "--peer-listen")?,
             admin: bind(config.admin_listen.as_ref(), "--admin-listen")?,
             metrics: bind(config.metrics_listen.as_ref(), "--metrics-listen")?,
+            etcd: bind(config.etcd.listen.as_ref(), "--etcd-listen")?,
         })
     }
 }

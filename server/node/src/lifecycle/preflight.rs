@@ -88,6 +88,15 @@ pub fn check(config: &NodeConfig) -> Report {
             add("exposure", Severity::Fatal, why, &format!("{make}; --insecure runs without TLS"));
         }
     }
+    let secure = "set --etcd-tls-cert, --etcd-tls-key and --etcd-tls-ca to require certificates";
+    match insecure_check::check_etcd(config) {
+        Verdict::None => {}
+        Verdict::Warned(why) => add("exposure", Severity::Warning, why, secure),
+        Verdict::Refused(why) => {
+            let hint = format!("{secure}; --etcd-plaintext runs without TLS");
+            add("exposure", Severity::Fatal, why, &hint);
+        }
+    }
     let show = "`holdfast cert show FILE` prints the contents of a certificate file";
     let ports = Ports::load(config)
         .inspect_err(|error| add("certificate", Severity::Fatal, error.to_string(), show))

@@ -25,7 +25,7 @@ use crate::peer::PeerEvent;
 use crate::ports::Ports;
 
 /// How long a stopping node waits for its connections to write their last responses.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One run of the replica, which lasts until shutdown or until the state must be reloaded from
 /// disk. Holds the replica's thread and the main thread's channels to it.

@@ -1,0 +1,94 @@
+//! The settings of the etcd port.
+
+use support::address::check_address;
+
+use super::{Setting, number, path, size, switch};
+
+/// The settings of the etcd port, in the order in which the help lists them.
+pub(super) const SETTINGS: &[Setting] = &[
+    Setting {
+        flag: "etcd-listen",
+        value_name: "ADDR",
+        help: "Address to listen on for etcd clients: gRPC, the JSON gateway and etcd's HTTP \
+               routes [default: disabled]",
+        set: |draft, text| check_address(text).map(|addr| draft.config.etcd.listen = Some(addr)),
+    },
+    Setting {
+        flag: "etcd-advertise",
+        value_name: "URL,…",
+        help: "URLs at which etcd clients reach this node, as the member list reports them \
+               [default: --etcd-listen, with the host of --advertise in place of a wildcard]",
+        set: |draft, text| urls(text).map(|urls| draft.config.etcd.options.advertise = urls),
+    },
+    Setting {
+        flag: "etcd-tls-cert",
+        value_name: "FILE",
+        help: "TLS certificate (PEM) for the etcd port [default: --tls-cert]",
+        set: |draft, text| path(text).map(|file| draft.etcd_tls.cert = Some(file)),
+    },
+    Setting {
+        flag: "etcd-tls-key",
+        value_name: "FILE",
+        help: "Private key for --etcd-tls-cert [default: --tls-key]",
+        set: |draft, text| path(text).map(|file| draft.etcd_tls.key = Some(file)),
+    },
+    Setting {
+        flag: "etcd-tls-ca",
+        value_name: "FILE",
+        help: "CA certificate that verifies etcd clients [default: --tls-ca]",
+        set: |draft, text| path(text).map(|file| draft.etcd_tls.ca = Some(file)),
+    },
+    Setting {
+        flag: "etcd-client-certs",
+        value_name: "MODE",
+        help: "Whether etcd clients must present a certificate: required, optional or off \
+               [default: required if the etcd port has a CA, otherwise off]",
+        set: |draft, text| text.parse().map(|mode| draft.etcd_tls.client_certs = Some(mode)),
+    },
+    Setting {
+        flag: "etcd-plaintext",
+        value_name: "",
+        help: "Serve the etcd port without TLS, even on a non-loopback address or with --tls-cert. \
+               Until authentication is enabled, anyone who can reach the port has full access",
+        set: |draft, text| switch(text).map(|plaintext| draft.config.etcd.plaintext = plaintext),
+    },
+    Setting {
+        flag: "etcd-request-bytes-max",
+        value_name: "BYTES",
+        help: "Maximum size of an etcd write request, up to 8MiB; etcd's --max-request-bytes \
+               [default: 1536KiB]",
+        set: |draft, text| {
+            let bytes = usize::try_from(size(text, 1..=8 << 20)?).expect("at most 8 MiB");
+            draft.config.etcd.options.request_bytes_max = bytes;
+            Ok(())
+        },
+    },
+    Setting {
+        flag: "etcd-txn-ops-max",
+        value_name: "N",
+        help: "Maximum number of comparisons, and of operations per branch, in an etcd \
+               transaction; etcd's --max-txn-ops [default: 128]",
+        set: |draft, text| {
+            number(text, 1..=1 << 20).map(|count| draft.config.etcd.options.txn_ops_max = count)
+        },
+    },
+    Setting {
+        flag: "etcd-streams-max",
+        value_name: "N",
+        help: "Maximum number of concurrent calls on one etcd connection; further calls wait in \
+               the client [default: 16384]",
+        set: |draft, text| {
+            number(text, 1..=u32::MAX).map(|count| draft.config.etcd.options.streams_max = count)
+        },
+    },
+];
+
+/// Parses a comma-separated list of `http://HOST:PORT` or `https://HOST:PORT`.
+fn urls(text: &str) -> Result<Vec<String>, String> {
+    let url = |url: &str| {
+        let address = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+        address.and_then(|address| check_address(address).ok()).map(|_| url.to_owned())
+    };
+    let urls: Option<_> = text.split(',').map(|it| url(it.trim())).collect();
+    urls.ok_or_else(|| "a list of URLs such as https://db-1.example.org:2379".to_owned())
+}
