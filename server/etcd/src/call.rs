@@ -6,12 +6,12 @@ use std::time::Duration;
 use etcd_api::ResponseHeader;
 use http::{HeaderMap, HeaderValue};
 use protocol::{Certainty, Error, ErrorCode};
-use service::{Handle, Op, Service};
+use service::auth::{AuthError, Identity};
+use service::{Handle, Op, Order, Service};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::Connection;
 use crate::errors;
-use crate::identity::{self, Identity};
 use crate::memory::Memory;
 pub(crate) use crate::multiplexer::Reply;
 use crate::options::Options;
@@ -97,32 +97,80 @@ impl Call {
 
     /// Opens a separate handle with the call's identity, for watch streams and keep-alives.
     pub(crate) async fn open(&self) -> Result<Handle, Status> {
-        Ok(identity::connect(self.service(), &self.identity()).await?)
+        Ok(self.user().await?.connect(self.service(), Order::Any))
     }
 
-    /// Executes an operation. etcd holds requests during an election, and its clients do not retry
-    /// writes, so this method retries an operation that certainly had no effect.
-    async fn execute_op(&self, op: Op) -> Result<Reply, Error> {
+    /// Fails unless the client is a user, or authentication is disabled. Renews the call's token.
+    pub(crate) async fn require_user(&self) -> Result<(), Status> {
+        Ok(self.user().await.map(drop)?)
+    }
+
+    /// Fails unless the client is an administrator, or authentication is disabled.
+    pub(crate) async fn require_admin(&self) -> Result<(), Status> {
+        self.retry_auth(|| async { self.identity().await?.require_admin(self.service()).await })
+            .await
+    }
+
+    /// Identifies the client, in one attempt.
+    pub(crate) async fn identity(&self) -> Result<Identity, AuthError> {
+        let token = self.token.as_ref().map(HeaderValue::as_bytes);
+        self.connection.identities.identify(self.service(), token).await
+    }
+
+    /// Runs a request to [`service::auth`], and retries it like an operation.
+    pub(crate) async fn retry_auth<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, AuthError>>,
+    {
         let mut deadline = None;
         loop {
-            let multiplexer = self.connection.multiplexer(&self.identity()).await?;
-            let error = match multiplexer.execute(op.clone()).await {
-                Err(error) if is_transient(&error) && !self.lacks_required_leader() => error,
-                result => return result,
+            let error = match attempt().await {
+                Err(AuthError::Service(error)) => error,
+                result => return Ok(result?),
             };
-            let now = Instant::now();
-            if now >= *deadline.get_or_insert(now + RETRY_TIMEOUT) {
-                let is_leaderless = error.code != ErrorCode::UpgradePending;
-                let code = if is_leaderless { ErrorCode::Timeout } else { error.code };
-                return Err(Error { code, ..error });
-            }
-            Box::pin(sleep(RETRY_INTERVAL)).await;
+            self.await_retry(error, &mut deadline).await?;
         }
     }
 
-    fn identity(&self) -> Identity {
-        let token = self.token.as_ref().map(HeaderValue::as_bytes);
-        identity::identify(token, self.connection.certificate.as_ref())
+    async fn execute_op(&self, op: Op) -> Result<Reply, Error> {
+        let mut deadline = None;
+        loop {
+            let multiplexer = self.connection.multiplexer(&self.user().await?);
+            let error = match multiplexer.execute(op.clone()).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            self.await_retry(error, &mut deadline).await?;
+        }
+    }
+
+    /// Identifies the client of an operation.
+    async fn user(&self) -> Result<Identity, Error> {
+        let mut deadline = None;
+        loop {
+            let error = match self.identity().await {
+                Ok(identity) => return Ok(identity),
+                Err(error) => error.into(),
+            };
+            self.await_retry(error, &mut deadline).await?;
+        }
+    }
+
+    /// Waits before the next attempt, or fails if there is none. etcd holds requests during an
+    /// election, and its clients do not retry writes, so a call retries what certainly had no
+    /// effect. The first failure sets `deadline`.
+    async fn await_retry(&self, error: Error, deadline: &mut Option<Instant>) -> Result<(), Error> {
+        if !is_transient(&error) || self.lacks_required_leader() {
+            return Err(error);
+        }
+        let now = Instant::now();
+        if now >= *deadline.get_or_insert(now + RETRY_TIMEOUT) {
+            let is_leaderless = error.code != ErrorCode::UpgradePending;
+            let code = if is_leaderless { ErrorCode::Timeout } else { error.code };
+            return Err(Error { code, ..error });
+        }
+        Box::pin(sleep(RETRY_INTERVAL)).await;
+        Ok(())
     }
 
     fn lacks_required_leader(&self) -> bool {

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use protocol::Error;
-use service::Service;
+use service::auth::Identity;
+use service::{Order, Service};
 use tls::CertificateDer;
 
-use crate::identity::{self, Identity};
+use crate::identity::Identities;
 use crate::memory::Memory;
 use crate::multiplexer::Multiplexer;
 use crate::options::Options;
@@ -22,8 +22,7 @@ pub(crate) struct Connection {
     pub(crate) service: Arc<Service>,
     pub(crate) options: Arc<Options>,
     pub(crate) memory: Arc<Memory>,
-    /// The client certificate, which the TLS handshake has verified.
-    pub(crate) certificate: Option<CertificateDer<'static>>,
+    pub(crate) identities: Identities,
     /// The cluster ID in etcd's 64-bit form.
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
@@ -35,14 +34,14 @@ impl Connection {
     pub(crate) fn new(
         service: Arc<Service>,
         options: Arc<Options>,
-        certificate: Option<CertificateDer<'static>>,
+        certificate: Option<&CertificateDer<'_>>,
     ) -> Arc<Connection> {
         let view = service.view();
         Arc::new(Connection {
             memory: Memory::new(service.reservation()),
             service,
             options,
-            certificate,
+            identities: Identities::new(certificate),
             cluster_id: short_cluster_id(view.cluster_id),
             member_id: view.node,
             multiplexers: Mutex::default(),
@@ -50,26 +49,22 @@ impl Connection {
     }
 
     /// Returns the shared handle of `identity`, and opens one if there is none or it was closed.
-    pub(crate) async fn multiplexer(&self, identity: &Identity) -> Result<Multiplexer, Error> {
-        if let Some(multiplexer) = self.find(identity) {
-            return Ok(multiplexer);
-        }
-        // Boxed, so that this rare step does not enlarge the future of every call.
-        let handle = Box::pin(identity::connect(&self.service, identity)).await?;
-        let multiplexer = Multiplexer::spawn(handle, Arc::clone(&self.memory));
+    pub(crate) fn multiplexer(&self, identity: &Identity) -> Multiplexer {
         let mut multiplexers = self.multiplexers.lock();
-        multiplexers.retain(|(other, it)| other != identity && !it.is_closed());
+        let is_usable = |(other, it): &&(Identity, Multiplexer)| {
+            other.is_same_caller(identity) && !it.is_closed()
+        };
+        if let Some((_, multiplexer)) = multiplexers.iter().find(is_usable) {
+            return multiplexer.clone();
+        }
+        let handle = identity.connect(&self.service, Order::Any);
+        let multiplexer = Multiplexer::spawn(handle, Arc::clone(&self.memory));
+        multiplexers.retain(|(_, it)| !it.is_closed());
         if multiplexers.len() == IDENTITIES_MAX {
             multiplexers.pop_front();
         }
         multiplexers.push_back((identity.clone(), multiplexer.clone()));
-        Ok(multiplexer)
-    }
-
-    fn find(&self, identity: &Identity) -> Option<Multiplexer> {
-        let multiplexers = self.multiplexers.lock();
-        let (_, found) = multiplexers.iter().find(|(other, _)| other == identity)?;
-        (!found.is_closed()).then(|| found.clone())
+        multiplexer
     }
 }
 

@@ -5,6 +5,9 @@
 #![expect(missing_docs, reason = "the text of each error describes it")]
 
 use protocol::{Certainty, Error, ErrorCode};
+use service::access::AccessError;
+use service::auth::AuthError;
+use service::authenticator::authentication_required;
 
 use crate::status::{Code, Status};
 
@@ -97,6 +100,7 @@ impl From<Error> for Status {
             ErrorCode::FutureRevision => FUTURE_REV,
             ErrorCode::TooLarge => REQUEST_TOO_LARGE,
             ErrorCode::ResourceExhausted => NO_SPACE,
+            ErrorCode::Unauthenticated if error == authentication_required() => USER_EMPTY,
             ErrorCode::Unauthenticated => INVALID_AUTH_TOKEN,
             ErrorCode::PermissionDenied => PERMISSION_DENIED,
             ErrorCode::SessionUnknown | ErrorCode::SessionExpired => LEASE_NOT_FOUND,
@@ -114,6 +118,51 @@ impl From<Error> for Status {
             ErrorCode::BadRequest => Status::new(Code::InvalidArgument, error.message),
             ErrorCode::Internal => Status::new(Code::Internal, error.message),
             _ => Status::new(Code::Unknown, error.message),
+        }
+    }
+}
+
+/// Translates the error of an Auth call, or of a check for an administrator.
+impl From<AuthError> for Status {
+    fn from(error: AuthError) -> Status {
+        match error {
+            AuthError::Anonymous => USER_EMPTY,
+            AuthError::UnknownUser => USER_NOT_FOUND,
+            AuthError::InvalidToken => INVALID_AUTH_TOKEN,
+            AuthError::Denied => PERMISSION_DENIED,
+            AuthError::NotEnabled => AUTH_NOT_ENABLED,
+            AuthError::WrongPassword => AUTH_FAILED,
+            AuthError::NoPassword => Status::constant(
+                Code::Unknown,
+                "auth: authentication failed, password was given for no password user",
+            ),
+            AuthError::PasswordTooLong => {
+                Status::constant(Code::Unknown, "bcrypt: password length exceeds 72 bytes")
+            }
+            AuthError::Rejected(error) => error.into(),
+            AuthError::Service(error) => error.into(),
+        }
+    }
+}
+
+impl From<AccessError> for Status {
+    fn from(error: AccessError) -> Status {
+        match error {
+            AccessError::UserNameEmpty => USER_EMPTY,
+            AccessError::RoleNameEmpty => ROLE_EMPTY,
+            AccessError::UserExists => USER_ALREADY_EXIST,
+            AccessError::RoleExists => ROLE_ALREADY_EXIST,
+            AccessError::UserNotFound => USER_NOT_FOUND,
+            AccessError::RoleNotFound => ROLE_NOT_FOUND,
+            AccessError::RoleNotGranted => ROLE_NOT_GRANTED,
+            AccessError::PermissionNotGranted => PERMISSION_NOT_GRANTED,
+            AccessError::RootUserMissing => ROOT_USER_NOT_EXIST,
+            AccessError::RootRoleMissing => ROOT_ROLE_NOT_EXIST,
+            AccessError::NameTooLong | AccessError::RangeTooLong => REQUEST_TOO_LARGE,
+            AccessError::RangeEmpty
+            | AccessError::HashInvalid
+            | AccessError::AdministratorNeeded
+            | AccessError::NativeAdministrator => INVALID_AUTH_MGMT,
         }
     }
 }

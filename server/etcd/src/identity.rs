@@ -1,28 +1,69 @@
 //! Determines the user of a call from its token or from the connection's client certificate.
+//!
+//! The service decides who a client is. This module caches those decisions per connection, so that
+//! most calls cost one comparison of the token.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
 
-use protocol::Error;
-use service::{Credentials, Handle, Order, Service};
+use parking_lot::Mutex;
+use service::Service;
+use service::auth::{AuthError, Claims, Identity, common_name};
 use tls::CertificateDer;
 
-/// The user of a call. The calls of one connection share a [`Handle`] if their identities are equal.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Identity {
-    Anonymous,
+/// The most tokens for which a connection keeps the identity. A proxy may send the calls of many
+/// users over one connection.
+const TOKENS_MAX: usize = 16;
+/// Longer tokens are not cached. They are never valid, but are ignored while authentication is
+/// disabled.
+const TOKEN_BYTES_MAX: usize = 64;
+
+/// The identities that the calls of one connection have proved.
+pub(crate) struct Identities {
+    /// The common name of the client certificate.
+    common_name: Option<String>,
+    /// The identity for each token, oldest first.
+    verified: Mutex<VecDeque<(Option<Vec<u8>>, Identity)>>,
 }
 
-/// Identifies the user of a call. `certificate` has been verified by the TLS handshake.
-pub(crate) fn identify(
-    _token: Option<&[u8]>,
-    _certificate: Option<&CertificateDer<'_>>,
-) -> Identity {
-    Identity::Anonymous
-}
+impl Identities {
+    /// Creates the cache of a connection. The TLS handshake must have verified `certificate`.
+    pub(crate) fn new(certificate: Option<&CertificateDer<'_>>) -> Identities {
+        Identities { common_name: certificate.and_then(common_name), verified: Mutex::default() }
+    }
 
-/// Opens a connection to the service with the permissions of `identity`.
-pub(crate) async fn connect(service: &Arc<Service>, identity: &Identity) -> Result<Handle, Error> {
-    match identity {
-        Identity::Anonymous => service.connect(Credentials::default(), Order::Any).await,
+    /// Identifies the user of a call. `header` is its `token` or `authorization` header.
+    pub(crate) async fn identify(
+        &self,
+        service: &Service,
+        header: Option<&[u8]>,
+    ) -> Result<Identity, AuthError> {
+        let token = header.map(|header| header.strip_prefix(b"Bearer ").unwrap_or(header));
+        // A client library that has no token may still send the header.
+        let token = token.filter(|token| !token.is_empty());
+        if let Some(identity) = self.find(service, token) {
+            return Ok(identity);
+        }
+        let claims = Claims { token, common_name: self.common_name.as_deref() };
+        // Boxed, so that this rare step does not enlarge the future of every call.
+        let identity = Box::pin(Identity::verify(service, claims)).await?;
+        if token.is_none_or(|token| token.len() <= TOKEN_BYTES_MAX) {
+            self.insert(token, identity.clone());
+        }
+        Ok(identity)
+    }
+
+    fn find(&self, service: &Service, token: Option<&[u8]>) -> Option<Identity> {
+        let verified = self.verified.lock();
+        let (_, identity) = verified.iter().rfind(|(other, _)| other.as_deref() == token)?;
+        identity.is_current(service).then(|| identity.clone())
+    }
+
+    fn insert(&self, token: Option<&[u8]>, identity: Identity) {
+        let mut verified = self.verified.lock();
+        verified.retain(|(other, _)| other.as_deref() != token);
+        if verified.len() == TOKENS_MAX {
+            verified.pop_front();
+        }
+        verified.push_back((token.map(<[u8]>::to_vec), identity));
     }
 }

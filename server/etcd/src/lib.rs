@@ -11,6 +11,7 @@
 
 #![allow(dead_code, reason = "the handlers follow")]
 
+mod auth;
 mod call;
 mod connection;
 pub mod errors;

@@ -1,5 +1,7 @@
 //! The settings of the etcd port that affect how it answers requests.
 
+use std::time::Duration;
+
 /// How far a gRPC message may exceed [`Options::request_bytes_max`], as in etcd. A write within
 /// this margin gets `request is too large`; a larger message gets gRPC's own error.
 const MESSAGE_MARGIN_BYTES: usize = 512 << 10;
@@ -15,6 +17,8 @@ pub struct Options {
     pub txn_ops_max: usize,
     /// The maximum number of concurrent calls on one HTTP/2 connection.
     pub streams_max: u32,
+    /// How long a login token stays valid without being used.
+    pub token_ttl: Duration,
 }
 
 impl Default for Options {
@@ -24,6 +28,7 @@ impl Default for Options {
             request_bytes_max: 1536 << 10,
             txn_ops_max: 128,
             streams_max: 16_384,
+            token_ttl: Duration::from_mins(5),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use crate::auth;
 use crate::route::Route;
 use crate::status::{Code, Status};
 
@@ -21,6 +22,23 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     // Maintenance
 
     // Auth
+    Route::unary("/etcdserverpb.Auth/AuthEnable", "/v3/auth/enable", auth::enable),
+    Route::unary("/etcdserverpb.Auth/AuthDisable", "/v3/auth/disable", auth::disable),
+    Route::unary("/etcdserverpb.Auth/AuthStatus", "/v3/auth/status", auth::status),
+    Route::unary("/etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate", auth::authenticate),
+    Route::unary("/etcdserverpb.Auth/UserAdd", "/v3/auth/user/add", auth::user_add),
+    Route::unary("/etcdserverpb.Auth/UserGet", "/v3/auth/user/get", auth::user_get),
+    Route::unary("/etcdserverpb.Auth/UserList", "/v3/auth/user/list", auth::user_list),
+    Route::unary("/etcdserverpb.Auth/UserDelete", "/v3/auth/user/delete", auth::user_delete),
+    Route::unary("/etcdserverpb.Auth/UserChangePassword", "/v3/auth/user/changepw", auth::user_change_password),
+    Route::unary("/etcdserverpb.Auth/UserGrantRole", "/v3/auth/user/grant", auth::user_grant_role),
+    Route::unary("/etcdserverpb.Auth/UserRevokeRole", "/v3/auth/user/revoke", auth::user_revoke_role),
+    Route::unary("/etcdserverpb.Auth/RoleAdd", "/v3/auth/role/add", auth::role_add),
+    Route::unary("/etcdserverpb.Auth/RoleGet", "/v3/auth/role/get", auth::role_get),
+    Route::unary("/etcdserverpb.Auth/RoleList", "/v3/auth/role/list", auth::role_list),
+    Route::unary("/etcdserverpb.Auth/RoleDelete", "/v3/auth/role/delete", auth::role_delete),
+    Route::unary("/etcdserverpb.Auth/RoleGrantPermission", "/v3/auth/role/grant", auth::role_grant_permission),
+    Route::unary("/etcdserverpb.Auth/RoleRevokePermission", "/v3/auth/role/revoke", auth::role_revoke_permission),
 
     // Health
 ]);

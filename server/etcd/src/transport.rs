@@ -96,7 +96,8 @@ impl Server {
         slot.admit(class).map_err(io::Error::other)?;
         slot.count_accepted();
         let socket = Socket::new(stream, input.freeze());
-        let connect = |service| Connection::new(service, Arc::clone(&self.options), certificate);
+        let connect =
+            |service| Connection::new(service, Arc::clone(&self.options), certificate.as_ref());
         if protocol == Protocol::Http1 {
             let (service, _open) = (self.phase.read().service(), self.connections.subscribe());
             return Box::pin(http1::serve(socket, service.map(connect))).await;

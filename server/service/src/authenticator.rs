@@ -386,6 +386,13 @@ pub fn permissions_changed() -> Error {
     Error::not_done(ErrorCode::Unavailable, message)
 }
 
+/// Returns the error for an anonymous client while access control is enforced.
+pub fn authentication_required() -> Error {
+    unauthenticated(
+        "authentication required: log in as a user, or present a user's client certificate",
+    )
+}
+
 const WRONG_PASSWORD: &str = "wrong user or password";
 
 fn retry_later(message: &str, backoff: Duration) -> Error {

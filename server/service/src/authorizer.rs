@@ -14,7 +14,9 @@ use state::{
 };
 
 use crate::audit;
-use crate::authenticator::{Caller, permissions_changed, users_not_loaded};
+use crate::authenticator::{
+    Caller, authentication_required, permissions_changed, users_not_loaded,
+};
 use crate::queries::Query;
 use crate::service::Service;
 
@@ -143,16 +145,11 @@ impl Authorizer {
 
     #[cold]
     fn not_logged_in(&self) -> Error {
-        let message = match &self.caller {
-            Caller::User { name, .. } => format!(
-                "the login of {name} is no longer valid: the user, password or token has changed; \
-                 log in again"
-            ),
-            Caller::Nobody | Caller::Administrator => {
-                "authentication required: log in as a user, or present a user's client certificate"
-                    .to_owned()
-            }
-        };
+        let Caller::User { name, .. } = &self.caller else { return authentication_required() };
+        let message = format!(
+            "the login of {name} is no longer valid: the user, password or token has changed; log \
+             in again"
+        );
         Error::not_done(ErrorCode::Unauthenticated, message)
     }
 

@@ -1,7 +1,10 @@
 //! The errors of authentication and user management.
 
 use access::AccessError;
+use protocol::{Error, ErrorCode};
 use support::password::BCRYPT_PASSWORD_BYTES_MAX;
+
+use crate::authenticator::authentication_required;
 
 /// Why a client was not identified, or why its request about users and roles failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -35,5 +38,23 @@ pub enum AuthError {
     Rejected(#[from] AccessError),
     /// The node could not execute the request.
     #[error(transparent)]
-    Service(#[from] protocol::Error),
+    Service(#[from] Error),
+}
+
+/// Converts to the error with which an operation of the same client would fail.
+impl From<AuthError> for Error {
+    fn from(error: AuthError) -> Error {
+        let code = match error {
+            AuthError::Service(error) => return error,
+            AuthError::Anonymous => return authentication_required(),
+            AuthError::InvalidToken | AuthError::WrongPassword | AuthError::NoPassword => {
+                ErrorCode::Unauthenticated
+            }
+            AuthError::UnknownUser | AuthError::Denied => ErrorCode::PermissionDenied,
+            AuthError::NotEnabled | AuthError::PasswordTooLong | AuthError::Rejected(_) => {
+                ErrorCode::BadRequest
+            }
+        };
+        Error::not_done(code, error.to_string())
+    }
 }

@@ -29,7 +29,8 @@ pub struct Claims<'a> {
 /// A front end may reuse an identity for the same claims while [`Identity::is_current`] is true.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    caller: Caller,
+    /// Shared, because a front end clones the identity for every call.
+    caller: Arc<Caller>,
     /// The node's permissions version when the claims were verified.
     permissions_version: u64,
     /// When the token must be verified and renewed again.
@@ -70,7 +71,7 @@ impl Identity {
     /// Opens a connection. If the user is deleted or changes its password, the connection's
     /// operations and streams fail. The expiry of a token does not affect the connection.
     pub fn connect(&self, service: &Arc<Service>, order: Order) -> Handle {
-        Handle::new(service, self.caller.clone(), order)
+        Handle::new(service, Caller::clone(&self.caller), order)
     }
 
     /// Fails unless the client is an administrator, or authentication is disabled.
@@ -87,24 +88,14 @@ impl Identity {
         if is_admin { Ok(()) } else { Err(self.deny("perform administrative operations")) }
     }
 
-    /// Returns the error for an operation that failed with
-    /// [`Unauthenticated`](protocol::ErrorCode::Unauthenticated) after this identity was verified.
-    pub fn revoked(&self) -> AuthError {
-        match &self.caller {
-            Caller::User { proof: Proof::Certificate { .. }, .. } => AuthError::UnknownUser,
-            Caller::User { .. } => AuthError::InvalidToken,
-            Caller::Nobody | Caller::Administrator => AuthError::Anonymous,
-        }
-    }
-
     /// Returns whether the client has all permissions in `state`. Fails if it is no longer admitted.
     pub(super) fn is_admin(&self, state: &State) -> Result<bool, AuthError> {
         let access_control = state.access_control();
         if !access_control.is_enforced() {
             return Ok(true);
         }
-        match self.caller.clone().user_id(state) {
-            0 => Err(self.revoked()),
+        match Caller::clone(&self.caller).user_id(state) {
+            0 => Err(self.rejection()),
             user => Ok(access_control.permits(user, &Permission::ADMIN)),
         }
     }
@@ -120,6 +111,15 @@ impl Identity {
         AuthError::Denied
     }
 
+    /// Returns the error for a caller that is not a valid user while authentication is enabled.
+    fn rejection(&self) -> AuthError {
+        match &*self.caller {
+            Caller::User { proof: Proof::Certificate { .. }, .. } => AuthError::UnknownUser,
+            Caller::User { .. } => AuthError::InvalidToken,
+            Caller::Nobody | Caller::Administrator => AuthError::Anonymous,
+        }
+    }
+
     /// Checks the claims against this node's state, which may lag.
     fn verify_locally(service: &Service, claims: Claims<'_>) -> Result<Identity, AuthError> {
         // Read the version before the state, so that a change in between outdates the identity.
@@ -129,7 +129,7 @@ impl Identity {
         if let Some(login) = token.and_then(|token| token.verify(&state)) {
             drop(state);
             let renew_at = Some(login.renew(service));
-            return Ok(Identity { caller: login.caller, permissions_version, renew_at });
+            return Ok(Identity { caller: login.caller.into(), permissions_version, renew_at });
         }
         if claims.token.is_some() && state.access_control().is_enforced() {
             return Err(AuthError::InvalidToken);
@@ -138,7 +138,7 @@ impl Identity {
             let name = Namespace::Users.to_stored(name).into_owned();
             Caller::User { proof: Proof::Certificate { names: vec![name.clone()] }, name }
         });
-        let identity = Identity { caller, permissions_version, renew_at: None };
+        let identity = Identity { caller: caller.into(), permissions_version, renew_at: None };
         identity.is_admin(&state).map(|_| identity)
     }
 }

@@ -56,13 +56,13 @@ pub(super) struct VerifiedLogin {
 pub async fn log_in(
     service: &Service,
     user: &str,
-    password: String,
+    password: &str,
     ttl: Duration,
 ) -> Result<String, AuthError> {
     service.catch_up().await?;
     let user = Namespace::Users.to_stored(user).into_owned();
     check_has_password(&service.replica.state.read(), &user)?;
-    let login = Login::Password { user, password };
+    let login = Login::Password { user, password: password.to_owned() };
     let caller = service.authenticator.authenticate(login, &service.replica.state, true).await;
     let caller = caller.map_err(|error| {
         let is_wrong = error.code == ErrorCode::Unauthenticated;

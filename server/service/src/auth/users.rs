@@ -9,7 +9,7 @@ use std::sync::Arc;
 use access::{Catalog, Change, KeyPermission, Namespace, NewPassword};
 use bytes::Bytes;
 use protocol::{Error, ErrorCode, Operation, Origin, Request, Response};
-use state::{ItemRef, RESERVED_KEYS, Record, SUPPORTED_LEVEL, State, ValueRef};
+use state::{ItemRef, LEASE_LEVEL, RESERVED_KEYS, Record, State, ValueRef};
 use support::password::PasswordHash;
 use support::random::random;
 
@@ -80,9 +80,10 @@ impl Users {
     }
 
     /// Hashes a new password on a blocking thread. Requires an administrator.
-    pub async fn hash_password(&self, password: String) -> Result<NewPassword, AuthError> {
+    pub async fn hash_password(&self, password: &str) -> Result<NewPassword, AuthError> {
         self.identity.require_admin(&self.service).await?;
         let salt = random().map_err(|it| Error::not_done(ErrorCode::Internal, it.to_string()))?;
+        let password = password.to_owned();
         let hash = move || PasswordHash::bcrypt(&password, salt);
         let hash = self.service.authenticator.run_hash(hash).await?;
         hash.map(NewPassword::from).ok_or(AuthError::PasswordTooLong)
@@ -127,7 +128,7 @@ impl Users {
     /// Submits a planned transaction, and returns its revision. Returns `None` if the transaction
     /// had no effect because users or roles have changed since it was planned.
     async fn commit(&self, operations: Vec<Operation>) -> Result<Option<u64>, Error> {
-        if self.service.replica.state.read().level() < SUPPORTED_LEVEL {
+        if self.service.replica.state.read().level() < LEASE_LEVEL {
             let message = "a member runs a release that does not support this request; upgrade \
                 all members first";
             return Err(Error::not_done(ErrorCode::UpgradePending, message));

@@ -1,0 +1,265 @@
+//! The Auth service, and the identity of calls.
+
+use std::time::Duration;
+
+use base64ct::{Base64, Encoding};
+use etcd::{Code, Status, errors};
+use etcd_api::permission::Type;
+use etcd_api::{
+    AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
+    AuthRoleListResponse, AuthRoleRevokePermissionRequest, AuthStatusResponse, AuthUserAddRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse,
+    AuthUserGrantRoleRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
+    Permission, UserAddOptions,
+};
+use futures_util::future::join_all;
+use prost::Message;
+use protocol::Login;
+use service::auth::{AuthError, Claims, Identity};
+use service::{Credentials, Order};
+
+use crate::harness::{Client, Cluster};
+
+/// The password of every user, and its bcrypt hash at the lowest cost.
+const PASSWORD: &str = "secret";
+const HASH: &str = "$2a$04$sn/7tQKnNykVlcuocRIB1.OLP/a3ZoFeRZNZXebxU/uYqv6eC5cwu";
+
+/// Makes an Auth call, and discards its response.
+async fn auth(client: &Client, method: &str, request: impl Message) -> Result<(), Status> {
+    client.call(&format!("Auth/{method}"), request).await
+}
+
+async fn add_user(client: &Client, name: &str) -> Result<(), Status> {
+    let hashed_password = Base64::encode_string(HASH.as_bytes());
+    let request = AuthUserAddRequest { name: name.into(), hashed_password, ..Default::default() };
+    auth(client, "UserAdd", request).await
+}
+
+async fn grant_role(client: &Client, user: &str, role: &str) {
+    let request = AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
+    auth(client, "UserGrantRole", request).await.unwrap();
+}
+
+async fn authenticate(client: &Client, name: &str, password: &str) -> Result<String, Status> {
+    let request = AuthenticateRequest { name: name.into(), password: password.into() };
+    Ok(client.call::<AuthenticateResponse>("Auth/Authenticate", request).await?.token)
+}
+
+async fn log_in(client: &Client, name: &str) -> Client {
+    client.with("token", &authenticate(client, name, PASSWORD).await.unwrap())
+}
+
+async fn roles_of(client: &Client, name: &str) -> Result<Vec<String>, Status> {
+    let request = AuthUserGetRequest { name: name.into() };
+    Ok(client.call::<AuthUserGetResponse>("Auth/UserGet", request).await?.roles)
+}
+
+async fn permissions_of(client: &Client, role: &str) -> Result<Vec<Permission>, Status> {
+    let request = AuthRoleGetRequest { role: role.into() };
+    Ok(client.call::<AuthRoleGetResponse>("Auth/RoleGet", request).await?.perm)
+}
+
+async fn status(client: &Client) -> AuthStatusResponse {
+    client.call("Auth/AuthStatus", ()).await.unwrap()
+}
+
+fn app_permission() -> Permission {
+    Permission { perm_type: Type::Readwrite.into(), key: "app/".into(), range_end: "app0".into() }
+}
+
+/// Adds `root`, and the user `app` with access to the prefix `app/`. Then enables authentication,
+/// and returns an anonymous client of node 1.
+async fn enable(cluster: &Cluster) -> Client {
+    let client = cluster.client(1).await;
+    auth(&client, "RoleAdd", AuthRoleAddRequest { name: "app".into() }).await.unwrap();
+    let grant = AuthRoleGrantPermissionRequest { name: "app".into(), perm: Some(app_permission()) };
+    auth(&client, "RoleGrantPermission", grant).await.unwrap();
+    for name in ["root", "app"] {
+        add_user(&client, name).await.unwrap();
+        grant_role(&client, name, name).await;
+    }
+    auth(&client, "AuthEnable", ()).await.unwrap();
+    client
+}
+
+#[tokio::test]
+async fn users_are_enforced_only_between_enable_and_disable() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    assert_eq!(auth(&client, "AuthEnable", ()).await, Err(errors::ROOT_USER_NOT_EXIST));
+    assert_eq!(authenticate(&client, "root", PASSWORD).await, Err(errors::AUTH_NOT_ENABLED));
+    enable(&cluster).await;
+    let enabled = status(&client).await;
+    assert_eq!((enabled.enabled, enabled.auth_revision), (true, 7));
+    assert_eq!(auth(&client, "UserList", ()).await, Err(errors::USER_EMPTY));
+    let app = log_in(&client, "app").await;
+    assert_eq!(auth(&app, "AuthDisable", ()).await, Err(errors::PERMISSION_DENIED));
+
+    auth(&log_in(&client, "root").await, "AuthDisable", ()).await.unwrap();
+    for client in [&client, &app, &client.with("token", "nonsense")] {
+        let list: AuthUserListResponse = client.call("Auth/UserList", ()).await.unwrap();
+        assert_eq!(list.users, ["app", "root"]);
+    }
+    auth(&client, "AuthEnable", ()).await.unwrap();
+    assert_eq!(roles_of(&app, "app").await, Err(errors::INVALID_AUTH_TOKEN));
+}
+
+#[tokio::test]
+async fn token_is_accepted_by_every_node_and_uses_no_revision() {
+    let cluster = Cluster::start(3).await;
+    let client = enable(&cluster).await;
+    let before = status(&client).await;
+    let token = authenticate(&cluster.client(cluster.follower()).await, "app", PASSWORD).await;
+    let token = token.unwrap();
+    for node in 1..=3 {
+        let client = cluster.client(node).await;
+        let bearer = client.with("authorization", &format!("Bearer {token}"));
+        for client in [client.with("token", &token), bearer] {
+            assert_eq!(roles_of(&client, "app").await.unwrap(), ["app"]);
+        }
+    }
+    assert_eq!(status(&client).await.header.unwrap().revision, before.header.unwrap().revision);
+}
+
+#[tokio::test]
+async fn altered_token_is_rejected() {
+    let cluster = Cluster::start(1).await;
+    let client = enable(&cluster).await;
+    let app = authenticate(&client, "app", PASSWORD).await.unwrap();
+    let root = authenticate(&client, "root", PASSWORD).await.unwrap();
+    let ((secret, _), (_, session)) = (app.split_once('.').unwrap(), root.split_once('.').unwrap());
+    for token in [&format!("{secret}.{session}"), &format!("{secret}.0"), secret, "."] {
+        let client = client.with("token", token);
+        assert_eq!(roles_of(&client, "app").await, Err(errors::INVALID_AUTH_TOKEN), "{token}");
+    }
+}
+
+#[tokio::test]
+async fn token_expires_unless_it_is_used() {
+    let cluster = Cluster::start(1).await;
+    let client = enable(&cluster).await;
+    let used = authenticate(&client, "app", PASSWORD).await.unwrap();
+    let unused = log_in(&client, "app").await;
+    for _ in 0..2 {
+        cluster.advance(Duration::from_secs(160)).await;
+        // A new connection has no cached identity, whose lifetime is measured in real time.
+        roles_of(&cluster.client(1).await.with("token", &used), "app").await.unwrap();
+    }
+    assert_eq!(roles_of(&unused, "app").await, Err(errors::INVALID_AUTH_TOKEN));
+}
+
+#[tokio::test]
+async fn token_ends_with_its_password_or_user() {
+    let cluster = Cluster::start(1).await;
+    let client = enable(&cluster).await;
+    let (root, old) = (log_in(&client, "root").await, log_in(&client, "app").await);
+    let (name, password) = ("app".to_owned(), "new".to_owned());
+    let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+    let own_change = auth(&old, "UserChangePassword", change.clone()).await;
+    assert_eq!(own_change, Err(errors::PERMISSION_DENIED));
+    auth(&root, "UserChangePassword", change).await.unwrap();
+    assert_eq!(roles_of(&old, "app").await, Err(errors::INVALID_AUTH_TOKEN));
+    assert_eq!(authenticate(&old, "app", PASSWORD).await, Err(errors::AUTH_FAILED));
+
+    let new = client.with("token", &authenticate(&old, "app", "new").await.unwrap());
+    roles_of(&new, "app").await.unwrap();
+    auth(&root, "UserDelete", AuthUserDeleteRequest { name: "app".into() }).await.unwrap();
+    add_user(&root, "app").await.unwrap();
+    for client in [old, new] {
+        assert_eq!(roles_of(&client, "app").await, Err(errors::INVALID_AUTH_TOKEN));
+    }
+}
+
+#[tokio::test]
+async fn user_reads_only_its_own_record_and_roles() {
+    let cluster = Cluster::start(1).await;
+    let app = log_in(&enable(&cluster).await, "app").await;
+    assert_eq!(roles_of(&app, "app").await.unwrap(), ["app"]);
+    assert_eq!(permissions_of(&app, "app").await.unwrap(), [app_permission()]);
+    assert_eq!(roles_of(&app, "root").await, Err(errors::PERMISSION_DENIED));
+    assert_eq!(permissions_of(&app, "root").await, Err(errors::PERMISSION_DENIED));
+    assert_eq!(auth(&app, "RoleList", ()).await, Err(errors::PERMISSION_DENIED));
+    assert_eq!(add_user(&app, "other").await, Err(errors::PERMISSION_DENIED));
+}
+
+#[tokio::test]
+async fn invalid_requests_get_etcds_errors() {
+    let cluster = Cluster::start(1).await;
+    let root = log_in(&enable(&cluster).await, "root").await;
+    assert_eq!(add_user(&root, "app").await, Err(errors::USER_ALREADY_EXIST));
+    assert_eq!(add_user(&root, "").await, Err(errors::USER_EMPTY));
+    assert_eq!(add_user(&root, &"x".repeat(100_000)).await, Err(errors::REQUEST_TOO_LARGE));
+    assert_eq!(authenticate(&root, &"x".repeat(100_000), "").await, Err(errors::AUTH_FAILED));
+    assert_eq!(roles_of(&root, "").await, Err(errors::USER_NOT_FOUND));
+    assert_eq!(permissions_of(&root, &"x".repeat(100_000)).await, Err(errors::ROLE_NOT_FOUND));
+    let delete_root = AuthUserDeleteRequest { name: "root".into() };
+    assert_eq!(auth(&root, "UserDelete", delete_root).await, Err(errors::INVALID_AUTH_MGMT));
+    for (perm, error) in [
+        (None, errors::PERMISSION_NOT_GIVEN),
+        (Some(Permission::default()), errors::INVALID_AUTH_MGMT),
+        (Some(Permission { perm_type: 3, ..app_permission() }), errors::INVALID_AUTH_MGMT),
+    ] {
+        let grant = AuthRoleGrantPermissionRequest { name: "app".into(), perm };
+        assert_eq!(auth(&root, "RoleGrantPermission", grant).await, Err(error));
+    }
+    let revoke = AuthRoleRevokePermissionRequest { role: "app".into(), ..Default::default() };
+    let revoked = auth(&root, "RoleRevokePermission", revoke).await;
+    assert_eq!(revoked, Err(errors::PERMISSION_NOT_GRANTED));
+}
+
+#[tokio::test]
+async fn user_without_a_password_cannot_log_in() {
+    let cluster = Cluster::start(1).await;
+    let root = log_in(&enable(&cluster).await, "root").await;
+    let options = Some(UserAddOptions { no_password: true });
+    let add = AuthUserAddRequest { name: "cn".into(), options, ..Default::default() };
+    auth(&root, "UserAdd", add).await.unwrap();
+    assert_eq!(authenticate(&root, "cn", "").await.unwrap_err().code(), Code::Unknown);
+
+    let clear = AuthUserChangePasswordRequest { name: "app".into(), ..Default::default() };
+    auth(&root, "UserChangePassword", clear).await.unwrap();
+    assert_eq!(authenticate(&root, "app", "").await, Err(errors::AUTH_FAILED));
+}
+
+#[tokio::test]
+async fn concurrent_changes_on_all_nodes_are_serialized() {
+    let cluster = Cluster::start(3).await;
+    let clients = join_all((1..=3).map(|node| cluster.client(node))).await;
+    let adds = (0..4).flat_map(|role| clients.iter().map(move |client| (client, role)));
+    let adds = adds.map(|(client, role)| {
+        auth(client, "RoleAdd", AuthRoleAddRequest { name: role.to_string() })
+    });
+    let failures: Vec<_> = join_all(adds).await.into_iter().filter_map(Result::err).collect();
+    assert_eq!(failures, [errors::ROLE_ALREADY_EXIST; 8]);
+    let list: AuthRoleListResponse = clients[0].call("Auth/RoleList", ()).await.unwrap();
+    assert_eq!(list.roles, ["0", "1", "2", "3"]);
+    assert_eq!(status(&clients[0]).await.auth_revision, 5);
+}
+
+#[tokio::test]
+async fn native_port_enforces_the_same_users() {
+    let cluster = Cluster::start(1).await;
+    enable(&cluster).await;
+    let service = cluster.simulated().service(1).clone();
+    assert!(service.connect(Credentials::default(), Order::Any).await.is_err());
+    let login = Some(Login::Password { user: "app".into(), password: PASSWORD.into() });
+    service.connect(Credentials { login, ..Credentials::default() }, Order::Any).await.unwrap();
+}
+
+#[tokio::test]
+async fn certificate_identifies_only_the_user_in_its_common_name() {
+    let cluster = Cluster::start(1).await;
+    let service = cluster.simulated().service(1).clone();
+    let is_admin = async |name| {
+        let claims = Claims { token: None, common_name: Some(name) };
+        Identity::verify(&service, claims).await?.require_admin(&service).await
+    };
+    assert_eq!(is_admin("kube-apiserver").await, Ok(()), "authentication is disabled");
+    enable(&cluster).await;
+    assert_eq!(is_admin("root").await, Ok(()));
+    assert_eq!(is_admin("app").await, Err(AuthError::Denied));
+    // On the native port, a certificate for `admin` has all permissions.
+    for name in ["admin", "holdfast:admin", "kube-apiserver"] {
+        assert_eq!(is_admin(name).await, Err(AuthError::UnknownUser));
+    }
+}
