@@ -1,0 +1,97 @@
+// The differential test sends the same random requests to etcd and to a candidate server, and
+// compares replies, errors, revisions and watch events.
+//
+// The requests are divided into episodes. Each episode has its own seed and starts both servers
+// empty, so a difference is reproduced by replaying one episode. compare.go lists what is
+// normalized before the comparison.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+)
+
+var (
+	referenceProgram = flag.String("reference", "", "path of etcd")
+	candidateProgram = flag.String("candidate", "", "path of the server to test, which takes etcd's flags")
+	firstSeed        = flag.Uint64("seed", 1, "seed of the first episode")
+	requests         = flag.Int("requests", 1_000_000, "total number of requests")
+	episodeRequests  = flag.Int("episode", 2500, "number of requests in an episode")
+	workers          = flag.Int("workers", 4, "number of concurrent episodes")
+	keepGoing        = flag.Bool("keep-going", false, "continue after a difference, and group differences by kind")
+	verbose          = flag.Bool("verbose", false, "print every request and etcd's reply")
+)
+
+// difference is one disagreement between the servers.
+type difference struct {
+	// kind is equal for differences that probably have the same cause.
+	kind string
+	// report shows the request and both replies, and how to replay them.
+	report string
+}
+
+// results distributes seeds to the workers and collects what they find.
+type results struct {
+	sync.Mutex
+	nextSeed uint64
+	// planned counts the requests of finished and running episodes, sent those of finished ones.
+	planned, sent, events int
+	counts                map[string]int
+	shortestReports       map[string]string
+}
+
+func (r *results) claim() (seed uint64, count int) {
+	r.Lock()
+	defer r.Unlock()
+	if len(r.counts) > 0 && !*keepGoing {
+		return 0, 0
+	}
+	count = max(0, min(*episodeRequests, *requests-r.planned))
+	r.planned += count
+	r.nextSeed++
+	return r.nextSeed - 1, count
+}
+
+func (r *results) add(e *episode) {
+	r.Lock()
+	defer r.Unlock()
+	r.sent += e.sent
+	r.events += e.events
+	for _, found := range e.differences {
+		shortest, isKnown := r.shortestReports[found.kind]
+		if !isKnown || len(found.report) < len(shortest) {
+			r.shortestReports[found.kind] = found.report
+		}
+		r.counts[found.kind]++
+	}
+}
+
+func main() {
+	flag.Parse()
+	if *referenceProgram == "" || *candidateProgram == "" {
+		flag.Usage()
+		os.Exit(2)
+	}
+	all := &results{nextSeed: *firstSeed, counts: map[string]int{}, shortestReports: map[string]string{}}
+	var running sync.WaitGroup
+	for range *workers {
+		running.Go(func() {
+			for seed, count := all.claim(); count > 0; seed, count = all.claim() {
+				all.add(runEpisode(seed, count))
+			}
+		})
+	}
+	running.Wait()
+
+	for _, kind := range slices.Sorted(maps.Keys(all.counts)) {
+		fmt.Printf("difference: %s (%d times)\n%s\n", kind, all.counts[kind], all.shortestReports[kind])
+	}
+	fmt.Printf("result: %d requests, %d watch events, %d kinds of difference\n", all.sent, all.events, len(all.counts))
+	if len(all.counts) > 0 {
+		os.Exit(1)
+	}
+}

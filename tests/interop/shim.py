@@ -1,0 +1,188 @@
+"""Starts holdfast from etcd's flags. It only translates flags and answers no request.
+
+usage: shim.py HOLDFAST STATE_DIRECTORY [ETCD_FLAG...]
+
+The process becomes holdfast, so that signals reach the server itself. A child prints the line that etcd logs when it is ready.
+A flag that is not listed here is an error.
+"""
+
+import fcntl
+import os
+import re
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+VERSION = "3.7.4"
+READY_LINE = "ready to serve client requests"
+# etcd has no counterpart of the native port, nor by default of the metrics port. They get the client port's number on these addresses.
+NATIVE_HOST, METRICS_HOST = "127.0.0.2", "127.0.0.3"
+RENAMED = {
+    "name": "etcd-name",
+    "data-dir": "data",
+    "advertise-client-urls": "etcd-advertise",
+    "cert-file": "etcd-tls-cert",
+    "key-file": "etcd-tls-key",
+    "trusted-ca-file": "etcd-tls-ca",
+    "peer-cert-file": "tls-cert",
+    "peer-key-file": "tls-key",
+    "peer-trusted-ca-file": "tls-ca",
+    "max-request-bytes": "etcd-request-bytes-max",
+    "max-txn-ops": "etcd-txn-ops-max",
+    "max-concurrent-streams": "etcd-streams-max",
+    "quota-backend-bytes": "etcd-quota-bytes",
+    "watch-progress-notify-interval": "etcd-watch-progress-interval",
+    "heartbeat-interval": "heartbeat-ms",
+    "election-timeout": "election-timeout-ms",
+}
+# These flags tune etcd's storage, logs or password hashing, or ask for what holdfast always does.
+IGNORED = {
+    "bcrypt-cost",
+    "compaction-batch-limit",
+    "compaction-sleep-interval",
+    "enable-grpc-gateway",
+    "initial-cluster-token",
+    "log-level",
+    "peer-client-cert-auth",
+    "snapshot-catchup-entries",
+    "snapshot-count",
+}
+
+Flags = dict[str, str]
+
+
+def parse(arguments: list[str]) -> Flags:
+    flags: Flags = {}
+    while arguments:
+        name, equals, value = arguments.pop(0).lstrip("-").partition("=")
+        if not equals:
+            value = arguments.pop(0) if arguments and not arguments[0].startswith("-") else "true"
+        flags[name] = value
+    return flags
+
+
+def address(urls: str) -> str:
+    """The host and port of the first URL."""
+    return urls.split(",")[0].partition("://")[2]
+
+
+def listeners(flags: Flags) -> Flags:
+    urls = flags.pop("listen-client-urls")
+    port = address(urls).rpartition(":")[2]
+    settings = {
+        "etcd-listen": address(urls),
+        "peer-listen": address(flags.pop("listen-peer-urls")),
+        "listen": f"{NATIVE_HOST}:{port}",
+        "metrics-listen": f"{METRICS_HOST}:{port}",
+    }
+    if "," in urls or not urls.startswith("http"):
+        sys.exit(f"shim: holdfast has one etcd port, on TCP, and cannot listen on {urls}")
+    if urls.startswith("http://"):
+        settings["etcd-plaintext"] = "true"
+    return settings
+
+
+def membership(flags: Flags, state: Path) -> Flags:
+    """Numbers the first members from 1. A member that joins gets the next ID, as MemberAdd has reserved it."""
+    own = address(flags.pop("initial-advertise-peer-urls"))
+    peers = [address(member.partition("=")[2]) for member in flags.pop("initial-cluster").split(",")]
+    is_joining = flags.pop("initial-cluster-state", "new") == "existing"
+    data = Path(flags["data-dir"])
+    if not (data.is_dir() and any(data.iterdir())):
+        if is_joining:
+            highest = max(int(path.read_text()) for peer in peers if (path := state / f"{peer}.id").exists())
+            (state / f"{own}.id").write_text(str(highest + 1))
+        else:
+            for number, peer in enumerate(peers, 1):
+                (state / f"{peer}.id").write_text(str(number))
+    ids = {peer: (state / f"{peer}.id").read_text() for peer in peers}
+    return {"id": ids[own], "peers": ",".join(f"{number}={peer}" for peer, number in ids.items()), "join": str(is_joining).lower()}
+
+
+def generated_certificate(state: Path) -> tuple[str, str, str]:
+    """A certificate for localhost, its key and its CA, in place of the self-signed certificates that etcd generates."""
+    ca, ca_key, certificate, key = (str(state / name) for name in ("ca.crt", "ca.key", "auto.crt", "auto.key"))
+    if not os.path.exists(certificate):
+        create = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-noenc"]
+        subprocess.run([*create, "-subj", "/CN=ca", "-keyout", ca_key, "-out", ca], check=True, capture_output=True)
+        create += [
+            "-CA",
+            ca,
+            "-CAkey",
+            ca_key,
+            "-addext",
+            "basicConstraints=CA:FALSE",
+            "-addext",
+            "subjectAltName=DNS:localhost,IP:127.0.0.1",
+        ]
+        subprocess.run([*create, "-subj", "/CN=member", "-keyout", key, "-out", certificate], check=True, capture_output=True)
+    return certificate, key, ca
+
+
+def security(flags: Flags, state: Path) -> Flags:
+    settings: Flags = {}
+    if flags.pop("auto-tls", None):
+        flags["cert-file"], flags["key-file"], _ = generated_certificate(state)
+    if flags.pop("peer-auto-tls", None):
+        flags["peer-cert-file"], flags["peer-key-file"], flags["peer-trusted-ca-file"] = generated_certificate(state)
+    # etcd requires client certificates as soon as it has a CA.
+    is_required = flags.pop("client-cert-auth", None) or "trusted-ca-file" in flags
+    if "cert-file" in flags:
+        settings["etcd-client-certs"] = "required" if is_required else "off"
+    if ttl := flags.pop("auth-token-ttl", None):
+        settings["etcd-token-ttl"] = f"{ttl}s"
+    if jwt_ttl := re.search(r"\bttl=(\w+)", flags.pop("auth-token", "")):
+        settings["etcd-token-ttl"] = jwt_ttl[1]
+    return settings
+
+
+def translate(flags: Flags, state: Path) -> Flags:
+    settings = listeners(flags) | membership(flags, state) | security(flags, state)
+    # Small log files keep the data directories, which are on tmpfs, small.
+    settings["slot-bytes"] = "16MiB"
+    if flags.pop("strict-reconfig-check", "true") == "false":
+        settings["etcd-reconfig-stable-ms"] = "0"
+    if unknown := flags.keys() - RENAMED.keys() - IGNORED:
+        sys.exit(f"shim: holdfast has no counterpart of --{min(unknown)}")
+    return settings | {RENAMED[name]: value for name, value in flags.items() if name in RENAMED}
+
+
+def is_ready(metrics_address: str) -> bool:
+    host, _, port = metrics_address.rpartition(":")
+    try:
+        with socket.create_connection((host, int(port)), timeout=5) as connection:
+            connection.sendall(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            return connection.recv(64).startswith(b"HTTP/1.1 200")
+    except OSError:
+        return False
+
+
+def announce_readiness(server: int, metrics_address: str) -> None:
+    while os.getppid() == server:
+        if is_ready(metrics_address):
+            print(READY_LINE, file=sys.stderr, flush=True)
+            return
+        time.sleep(0.02)
+
+
+def main() -> None:
+    holdfast, state, flags = sys.argv[1], Path(sys.argv[2]), parse(sys.argv[3:])
+    if "version" in flags:
+        print(f"etcd Version: {VERSION}")
+        return
+    # The members of a cluster start concurrently and share the state directory.
+    with (state / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        settings = translate(flags, state)
+    server = os.getpid()
+    if os.fork() == 0:
+        announce_readiness(server, settings["metrics-listen"])
+        return
+    arguments = [f"--{name}" if value == "true" else f"--{name}={value}" for name, value in settings.items() if value != "false"]
+    os.execv(holdfast, [holdfast, "serve", *arguments])
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,121 @@
+"""The suites of `scripts/interop`. Each function downloads and builds what its suite needs, and returns the jobs."""
+
+import re
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import tools
+from sandbox import BIN_PLACEHOLDER, Job
+
+SERVER = f"{BIN_PLACEHOLDER}/etcd"
+# The tests of etcd's e2e package that go through a client. The others test etcd's own files, flags, upgrades and proxies.
+CLIENT_FACING = r"Test(CtlV3|CurlV3|CurlWatch|Watch|HTTP|Lease|Txn|Delete|Resume|StartWatcher)"
+URL = "http://127.0.0.1:2379"
+
+
+@dataclass(frozen=True)
+class Options:
+    jobs: int
+    seed: int
+    requests: int
+    runs: int
+    minutes: float
+
+
+def script(name: str, *arguments: str | Path) -> list[str | Path]:
+    return [sys.executable, "-u", tools.HERE / name, *arguments]
+
+
+def go_jobs(tests: tuple[Path, Path], pattern: str, *flags: str) -> list[Job]:
+    """One job per test, so that a panic or a leftover server affects no other test."""
+    program, directory = tests
+    names = re.findall(r"^Test\w+$", tools.output(program, "-test.list", f"^{pattern}", cwd=directory), re.MULTILINE)
+    return [Job(name, [program, *flags, "-test.v", "-test.timeout=15m", f"-test.run=^{name}$"], 1000, directory) for name in names]
+
+
+def differential(options: Options) -> list[Job]:
+    program = tools.go_build("etcd", "./differential", "differential")
+    sizes = [f"-seed={options.seed}", f"-requests={options.requests}", f"-workers={2 * options.jobs}"]
+    return [Job("differential", [program, "-reference", tools.BIN / "etcd", "-candidate", SERVER, "-keep-going", *sizes], None)]
+
+
+def robustness(options: Options) -> list[Job]:
+    program = tools.go_build("etcd", "./robustness", "robustness")
+    sizes = [f"-seed={options.seed}", f"-runs={options.runs}", f"-workers={options.jobs}"]
+    return [Job("robustness", [program, "-program", SERVER, *sizes], None)]
+
+
+def etcd_common(_: Options) -> list[Job]:
+    return go_jobs(tools.go_tests("etcd", "go.etcd.io/etcd/tests/v3/common", "-tags=e2e"), "Test", f"-bin-dir={BIN_PLACEHOLDER}")
+
+
+def etcd_e2e(_: Options) -> list[Job]:
+    return go_jobs(tools.go_tests("etcd", "go.etcd.io/etcd/tests/v3/e2e"), CLIENT_FACING, f"-bin-dir={BIN_PLACEHOLDER}")
+
+
+def kubernetes_storage(_: Options) -> list[Job]:
+    return go_jobs(tools.go_tests("kubernetes", "k8s.io/apiserver/pkg/storage/etcd3"), "Test")
+
+
+def kubernetes_cacher(_: Options) -> list[Job]:
+    return go_jobs(tools.go_tests("kubernetes", "k8s.io/apiserver/pkg/storage/cacher"), "Test")
+
+
+def pytest_job(package: str, tests: str, variable: str) -> Job:
+    environment = tools.python_environment()
+    pytest: list[str | Path] = [environment / "bin" / "python", "-m", "pytest", "-v", "--timeout=60", "-p", "no:cacheprovider", "--no-cov"]
+    return Job(package, script("with_server.py", "--", *pytest, tests), 1800, environment / "sources" / package, {variable: URL})
+
+
+def aetcd(_: Options) -> list[Job]:
+    return [pytest_job("aetcd", "tests", "TEST_ETCD_HTTP_URL")]
+
+
+def etcd3gw(_: Options) -> list[Job]:
+    return [pytest_job("etcd3gw", "etcd3gw/tests", "TOOZ_TEST_HTTP_URL")]
+
+
+def rust_client(_: Options) -> list[Job]:
+    """The server settings are those that the crate's own CI uses."""
+    client, namespace = tools.rust_client_tests()
+
+    def job(name: str, flags: list[str], program: Path, *selection: str) -> Job:
+        server = ["--root-password=rootpwd", "--auth-token-ttl=2", *flags]
+        return Job(name, script("with_server.py", *server, "--", program, "--test-threads=1", "--include-ignored", *selection), 600)
+
+    return [
+        job("client", [], client, "--exact", "--skip=test_get_stream_chunked", "--skip=test_cluster"),
+        job("namespace", [], namespace),
+        job("chunked", ["--max-request-bytes=10240"], client, "--exact", "test_get_stream_chunked"),
+    ]
+
+
+def patroni(_: Options) -> list[Job]:
+    return [Job("patroni", script("patroni_cluster.py", tools.python_environment(), tools.conda(tools.POSTGRESQL)), 900)]
+
+
+def kubernetes(options: Options) -> list[Job]:
+    command = script("kubernetes_cluster.py", tools.conda(tools.KUBERNETES), "load", str(options.minutes))
+    return [Job("kubernetes", command, options.minutes * 60 + 1800)]
+
+
+def kubernetes_import(_: Options) -> list[Job]:
+    return [Job("kubernetes-import", script("kubernetes_cluster.py", tools.conda(tools.KUBERNETES), "import"), 1800)]
+
+
+SUITES: dict[str, Callable[[Options], list[Job]]] = {
+    "differential": differential,
+    "etcd-common": etcd_common,
+    "etcd-e2e": etcd_e2e,
+    "kubernetes-storage": kubernetes_storage,
+    "kubernetes-cacher": kubernetes_cacher,
+    "aetcd": aetcd,
+    "etcd3gw": etcd3gw,
+    "rust-client": rust_client,
+    "patroni": patroni,
+    "kubernetes": kubernetes,
+    "kubernetes-import": kubernetes_import,
+    "robustness": robustness,
+}
