@@ -16,14 +16,15 @@ use protocol::{ErrorCode, Response};
 use raft::{Lane, Link, LogId, LogIndex, Micros, NodeId};
 use state::mutant::{self, Mutant};
 use state::{
-    Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, HISTORY_LEVEL, Outcome, strip_credential,
+    Applied, COMMAND_HEADER_BYTES, CREDENTIAL_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, Outcome,
+    strip_credential,
 };
 
 use crate::answers::forward_outcome_unknown;
 use crate::context::Context;
 use crate::input::{Answer, Outbox, Proposal, ReplyTo};
 use crate::latency::StageTimes;
-use crate::peer_message::{Forward, ForwardReply, PeerMessage};
+use crate::peer_message::{Forward, ForwardReply, LeaseTimerRequest, PeerMessage};
 use crate::waiters::{Waiter, Waiters};
 
 /// Timeout for a forwarded request while the leader stays the same. It covers the leader's response
@@ -235,6 +236,16 @@ impl Forwarder {
         self.send(cx, reply_to, HISTORY_LEVEL, Forward::KeepAlive { session });
     }
 
+    /// Forwards a request for the timer of a lease to the leader.
+    pub(crate) fn forward_lease_timer(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        reply_to: ReplyTo,
+        request: LeaseTimerRequest,
+    ) {
+        self.send(cx, reply_to, LEASE_LEVEL, Forward::LeaseTimer(request));
+    }
+
     /// Requests the member list from the leader, which alone tracks replication lag.
     pub(crate) fn forward_member_list(
         &mut self,
@@ -263,6 +274,7 @@ impl Forwarder {
                 self.handle_position(cx, id, (entry, position), applied, waiters, times);
             }
             ForwardReply::Alive { ttl_ms } => self.complete(cx, id, Answer::Alive { ttl_ms }),
+            ForwardReply::LeaseTimer(lease) => self.complete(cx, id, Answer::LeaseTimer(lease)),
             ForwardReply::Members(members) => {
                 self.complete(cx, id, Answer::Reply(Box::new(Response::Members(members))));
             }

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::latency::LatencyBreakdown;
 use crate::membership::{ClusterView, KnownNodes, MemberTable};
-use crate::peer_message::{PeerMessage, SpaceNeed};
+use crate::peer_message::{LeaseTimer, LeaseTimerRequest, PeerMessage, SpaceNeed};
 use crate::report::ReportTo;
 
 /// Identifies a client connection within one run of this node.
@@ -66,6 +66,13 @@ pub enum Input {
         if_not_leader: IfNotLeader,
         /// The session ID.
         session: u64,
+    },
+    /// Reads or renews the timer of a lease. A follower forwards the request to the leader.
+    LeaseTimer {
+        /// The destination of the reply, which is an [`Answer::LeaseTimer`].
+        reply_to: ReplyTo,
+        /// The request.
+        request: LeaseTimerRequest,
     },
     /// Reads values from disk for a client request. The in-memory state holds only the disk
     /// locations of these values.
@@ -198,6 +205,8 @@ pub enum Answer {
         /// The session's TTL in milliseconds, counted from when the request was sent.
         ttl_ms: u64,
     },
+    /// The timer of a lease, or `None` if there is no such lease.
+    LeaseTimer(Option<LeaseTimer>),
     /// The fetched values, in request order.
     Values(Vec<Result<Bytes, ReadError>>),
     /// The latency breakdown of a slow request. The request's actual reply follows as a separate

@@ -17,7 +17,7 @@ mod tests;
 
 pub(crate) use self::codec::decode_snapshot_meta;
 pub use self::codec::encode_snapshot_meta;
-pub use self::forward::{Forward, ForwardReply, SpaceNeed};
+pub use self::forward::{Forward, ForwardReply, LeaseTimer, LeaseTimerRequest, SpaceNeed};
 #[cfg(feature = "simulated")]
 pub(crate) use self::framing::encode_frame;
 pub use self::framing::{

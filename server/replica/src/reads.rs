@@ -12,7 +12,7 @@ use crate::answers::shutting_down;
 use crate::context::{Context, Requester};
 use crate::input::{Answer, Outbox, ReplyTo};
 use crate::latency::LatencyBreakdown;
-use crate::peer_message::ForwardReply;
+use crate::peer_message::{ForwardReply, LeaseTimerRequest};
 use crate::sessions::Deadlines;
 
 /// How long a read on a follower waits for the follower to apply up to the read index. If the
@@ -29,6 +29,10 @@ enum Reader {
     KeepAlive(ReplyTo, u64),
     /// A session keep-alive that another node forwarded.
     Forwarded(Requester, u64),
+    /// A request for the timer of a lease, which only a confirmed leader may answer.
+    Lease(ReplyTo, LeaseTimerRequest),
+    /// A request for the timer of a lease that another node forwarded.
+    ForwardedLease(Requester, LeaseTimerRequest),
 }
 
 /// The linearizable reads that are waiting for their read index, or for entries to be applied.
@@ -56,6 +60,18 @@ impl Reads {
 
     pub(crate) fn open_forwarded(&mut self, requester: Requester, session: u64) {
         self.open.push(Reader::Forwarded(requester, session));
+    }
+
+    pub(crate) fn open_lease(&mut self, reply_to: ReplyTo, request: LeaseTimerRequest) {
+        self.open.push(Reader::Lease(reply_to, request));
+    }
+
+    pub(crate) fn open_forwarded_lease(
+        &mut self,
+        requester: Requester,
+        request: LeaseTimerRequest,
+    ) {
+        self.open.push(Reader::ForwardedLease(requester, request));
     }
 
     /// Requests one read index for all reads that have arrived since the last call. `request`
@@ -137,6 +153,9 @@ impl Reads {
                 Reader::KeepAlive(_, session) | Reader::Forwarded(_, session) => {
                     deadlines.renew(cx, session)
                 }
+                Reader::Lease(_, request) | Reader::ForwardedLease(_, request) => {
+                    deadlines.lease_timer(cx, request)
+                }
             };
             reply(cx, reader, answer);
         }
@@ -167,14 +186,23 @@ impl Reads {
 /// Sends a reply to a local client, or to the peer that forwarded the request.
 fn reply(cx: &mut Context<'_, impl Disk, impl Outbox>, reader: Reader, answer: Answer) {
     match (reader, answer) {
-        (Reader::State(reply_to) | Reader::KeepAlive(reply_to, _), answer) => {
+        (
+            Reader::State(reply_to) | Reader::KeepAlive(reply_to, _) | Reader::Lease(reply_to, _),
+            answer,
+        ) => {
             cx.out.answer(reply_to, answer);
         }
         (Reader::Forwarded(requester, _), Answer::Alive { ttl_ms }) => {
             cx.respond(requester, ForwardReply::Alive { ttl_ms });
         }
-        (Reader::Forwarded(requester, _), Answer::Error(error)) => cx.reject(requester, error),
-        (Reader::Forwarded(..), answer) => {
+        (Reader::ForwardedLease(requester, _), Answer::LeaseTimer(timer)) => {
+            cx.respond(requester, ForwardReply::LeaseTimer(timer));
+        }
+        (
+            Reader::Forwarded(requester, _) | Reader::ForwardedLease(requester, _),
+            Answer::Error(error),
+        ) => cx.reject(requester, error),
+        (Reader::Forwarded(..) | Reader::ForwardedLease(..), answer) => {
             unreachable!("invalid reply to a keep-alive: {answer:?}")
         }
     }

@@ -303,9 +303,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Returns additional statistics as name-value pairs. `NodeStatus` has no fields for them.
     fn figures(&self) -> Vec<Stat> {
-        let (retained, token) = {
+        let (retained, token, leases) = {
             let state = self.state.read();
-            (state.retained(), state.grants())
+            (state.retained(), state.grants(), state.leases_count() as u64)
         };
         let history = retained.into_iter().flat_map(|retained| {
             let age_ms = retained.ms.map_or(0, |ms| self.clock.timestamp_ms().saturating_sub(ms));
@@ -316,7 +316,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             ]
         });
         let figures = history
-            .chain([("fencing_token", token)])
+            .chain([("fencing_token", token), ("leases", leases)])
             .chain([("clock_ms", self.clock.timestamp_ms())])
             .chain(self.self_check.figures());
         let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });
@@ -337,6 +337,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
             refuses_data: cluster_space_level(&self.raft, &self.engine) != SpaceLevel::Plenty,
             lock_waiters: self.state.read().lock_waits() as u64,
+            leases: self.state.read().leases_count() as u64,
+            lease_counters: self.deadlines.lease_counters(),
             checks: self.checks(),
             engine,
         }

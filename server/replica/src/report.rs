@@ -28,6 +28,10 @@ pub struct Report {
     pub refuses_data: bool,
     /// The number of queued lock acquires.
     pub lock_waiters: u64,
+    /// The number of live leases.
+    pub leases: u64,
+    /// What has happened to leases on this node.
+    pub lease_counters: LeaseCounters,
     /// The readiness checks, in the order in which a starting node passes them.
     pub checks: Vec<Check>,
 }
@@ -46,6 +50,19 @@ impl Check {
     pub fn new(name: &'static str, holds: bool, problem: impl FnOnce() -> String) -> Check {
         Check { name, problem: (!holds).then(problem) }
     }
+}
+
+/// Lease events since the replica started.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LeaseCounters {
+    /// The grants that this node has applied.
+    pub granted: u64,
+    /// The revocations and expiries that this node has applied.
+    pub ended: u64,
+    /// The keep-alives that this node has accepted as leader.
+    pub renewed: u64,
+    /// The leases that this node has expired as leader.
+    pub expired: u64,
 }
 
 /// Counters that a replica maintains for metrics.

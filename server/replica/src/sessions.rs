@@ -1,4 +1,4 @@
-//! The leader's timers for session expiry and lock acquire timeouts.
+//! The leader's timers for session and lease expiry, and for lock acquire timeouts.
 //!
 //! Deadlines are not replicated. When one passes, the leader proposes a command that names the
 //! exact session or acquire (pitfall P42). The deadline takes effect when that command is applied.
@@ -13,10 +13,15 @@ use engine::disk::Disk;
 use protocol::ErrorCode;
 use raft::Micros;
 use state::mutant::{self, Mutant};
-use state::{Command, Outcome};
+use state::{Command, LeaseOutcome, Outcome, State};
 
+use self::leases::LeaseTimers;
 use crate::context::Context;
 use crate::input::{Answer, Outbox};
+use crate::peer_message::LeaseTimerRequest;
+use crate::report::LeaseCounters;
+
+mod leases;
 
 /// The clock for session deadlines advances by at most this much per tick. A process pause
 /// therefore does not expire every session.
@@ -48,6 +53,8 @@ pub(crate) struct Deadlines {
     due_sessions: BTreeSet<(u64, u64)>,
     /// Sessions whose expiry is proposed but not applied. They can no longer be renewed.
     expiring: BTreeSet<u64>,
+    leases: LeaseTimers,
+    lease_counters: LeaseCounters,
     waits: BTreeMap<(u64, u64), (u64, Bytes)>,
     due_waits: BTreeSet<(u64, u64, u64)>,
     /// When the leader next checks for expired keys.
@@ -57,7 +64,8 @@ pub(crate) struct Deadlines {
 impl Deadlines {
     /// Discards all deadlines, when leadership ends.
     pub(crate) fn clear(&mut self) {
-        *self = Deadlines { next_key_check: self.next_key_check, ..Deadlines::default() };
+        let Deadlines { lease_counters, next_key_check, .. } = *self;
+        *self = Deadlines { lease_counters, next_key_check, ..Deadlines::default() };
     }
 
     /// Gives each session its full TTL when this node becomes leader. `sessions` yields (ID,
@@ -68,6 +76,11 @@ impl Deadlines {
         for (session, generation, ttl_ms) in sessions {
             self.open(self.clock_us, (session, generation, ttl_ms));
         }
+    }
+
+    /// Starts the timers of all leases when this node becomes leader at cluster time `now_ms`.
+    pub(crate) fn begin_leases(&mut self, state: &State, now_ms: u64) {
+        self.leases.begin(state, now_ms, self.clock_us);
     }
 
     /// Whether at least one session is still waiting for its first keep-alive since this node
@@ -145,6 +158,7 @@ impl Deadlines {
             let Some((_, session)) = due else { break };
             self.expire(session, &mut propose);
         }
+        self.leases.tick(self.clock_us, &mut propose);
         while let Some(wait) = pop_due(&mut self.due_waits, self.clock_us, |key| key.0) {
             self.cancel((wait.1, wait.2), &mut propose);
         }
@@ -208,6 +222,41 @@ impl Deadlines {
         if let Outcome::SessionClosed { session, existed: true } = outcome {
             self.ended(*session);
         }
+    }
+
+    /// Counts the outcome of a lease command and, on the leader, updates the lease's timer. The
+    /// caller has locked `state`.
+    pub(crate) fn observe_lease(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        state: &State,
+        outcome: LeaseOutcome,
+    ) {
+        self.lease_counters.granted += u64::from(matches!(outcome, LeaseOutcome::Granted { .. }));
+        self.lease_counters.ended += u64::from(matches!(outcome, LeaseOutcome::Ended { .. }));
+        if cx.raft.is_leader_ready() {
+            let has_expired = self.leases.observe(state, outcome, self.clock_at(cx.now));
+            self.lease_counters.expired += u64::from(has_expired);
+        }
+    }
+
+    /// Reads or renews the timer of a lease, after a heartbeat round has confirmed leadership. Like
+    /// [`Deadlines::renew`], fails if this node has stepped down since then.
+    pub(crate) fn lease_timer(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        request: LeaseTimerRequest,
+    ) -> Answer {
+        if !cx.raft.is_leader_ready() {
+            return Answer::Error(cx.not_leader());
+        }
+        let timer = self.leases.serve(&cx.state.read(), request, self.clock_at(cx.now));
+        self.lease_counters.renewed += u64::from(request.renew && timer.is_some());
+        Answer::LeaseTimer(timer)
+    }
+
+    pub(crate) fn lease_counters(&self) -> LeaseCounters {
+        self.lease_counters
     }
 
     /// Renews a session after a heartbeat round has confirmed leadership.

@@ -9,14 +9,15 @@ use std::sync::atomic::Ordering;
 
 use protocol::{Condition, Error, ErrorCode, KeyRange, Operation};
 use state::{
-    ADMINISTRATOR, AccessControl, CommandRef, Credential, Denial, Permission, State, Target,
-    UserPermissions, Verb,
+    ADMINISTRATOR, AccessControl, CommandRef, Credential, Denial, Permission, RESERVED_KEYS, State,
+    Target, UserPermissions, Verb,
 };
 
 use crate::audit;
 use crate::authenticator::{
     Caller, authentication_required, permissions_changed, users_not_loaded,
 };
+use crate::lease::LeaseQuery;
 use crate::queries::Query;
 use crate::service::Service;
 
@@ -215,6 +216,7 @@ impl Authorizer {
             Query::Count(count) => keys(Verb::Read, &count.range),
             Query::Watch(watch) => self.check_watch(&watch.range),
             Query::Transaction(record) => self.check_reads(&record.operations),
+            Query::Lease(_) => self.check_user(),
             Query::Readers => self.check(&Permission { verb: Verb::Tail, target: Target::Nothing }),
             Query::Lock { name } => self.check(&Permission::lock(Verb::Read, name)),
             Query::Locks { range, .. } => {
@@ -222,6 +224,34 @@ impl Authorizer {
                 self.check(&Permission { verb: Verb::Read, target })
             }
         }
+    }
+
+    /// Checks that the client may read the keys of the leases that `query` reports, if any.
+    #[inline]
+    pub(crate) fn check_lease_query(&self, state: &State, query: &Query) -> Result<(), Error> {
+        let Query::Lease(query) = query else { return Ok(()) };
+        match query {
+            LeaseQuery::Keys(timer) => self.check_lease_keys(state, Verb::Read, [timer.session]),
+            LeaseQuery::List => {
+                let sessions = state.leases_from(0).map(|(session, _)| session);
+                self.check_lease_keys(state, Verb::Read, sessions)
+            }
+        }
+    }
+
+    /// Checks that the client may apply `verb` to all keys of the leases with these session numbers.
+    pub(crate) fn check_lease_keys(
+        &self,
+        state: &State,
+        verb: Verb,
+        sessions: impl IntoIterator<Item = u64>,
+    ) -> Result<(), Error> {
+        self.check_user()?;
+        if self.permits(&Permission::keys(verb, &[0], Some(RESERVED_KEYS))) {
+            return Ok(());
+        }
+        let mut keys = sessions.into_iter().flat_map(|session| state.lease_keys(session));
+        keys.try_for_each(|key| self.check(&Permission::key(verb, key)))
     }
 
     /// Checks that the client may perform every read in a transaction, in all branches.

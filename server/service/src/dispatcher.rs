@@ -35,6 +35,7 @@ mod answers;
 mod cursors;
 mod execute;
 mod inflight;
+mod leases;
 mod reads;
 mod sequencer;
 #[cfg(test)]
@@ -451,7 +452,6 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Answers an operation that the native protocol lacks.
-    #[allow(dead_code, reason = "the first such operation follows")]
     fn reply_value(&mut self, pending: PendingRequest, value: Value) {
         self.out.value(pending.id, value);
         self.count_done(pending);

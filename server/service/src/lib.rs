@@ -30,6 +30,7 @@ mod dispatcher;
 mod handle;
 pub mod inbox;
 pub mod inline_slots;
+pub mod lease;
 pub mod listener;
 mod login;
 pub mod native;

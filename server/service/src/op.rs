@@ -2,6 +2,8 @@
 
 use protocol::{Expect, IfNotLeader, Request, StreamRequest, Tally, Watch, kind};
 
+use crate::lease::LeaseOp;
+
 /// The estimated memory of an operation in flight, excluding its keys and values.
 const OP_BYTES: u64 = 256;
 
@@ -28,6 +30,8 @@ pub enum Op {
     /// Requests a watch progress report. The reply is a linearizable revision. All previously
     /// opened watch streams of this connection have delivered their events up to that revision.
     Progress,
+    /// A lease operation, whose result is a [`Value::Lease`](crate::Value::Lease).
+    Lease(LeaseOp),
 }
 
 /// The order in which a connection executes and answers its operations.
@@ -70,6 +74,7 @@ impl Op {
             Op::Request(request) => request.kind(),
             Op::Watch(_) => kind::WATCH_OPEN,
             Op::CancelWatch { .. } => kind::WATCH_CANCEL,
+            Op::Lease(op) => op.kind(),
             Op::Progress => kind::WATCH_PROGRESS,
         }
     }
@@ -93,6 +98,12 @@ impl Op {
 impl From<Request> for Op {
     fn from(request: Request) -> Op {
         Op::Request(request)
+    }
+}
+
+impl From<LeaseOp> for Op {
+    fn from(op: LeaseOp) -> Op {
+        Op::Lease(op)
     }
 }
 

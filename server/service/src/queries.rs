@@ -16,7 +16,9 @@ use state::bytes_reader::length_u32;
 use state::mutant::{self, Mutant};
 use state::{ItemRef as StoredItem, LockView, Order, RevisionError, ScannedKey, State, ValueRef};
 
+use crate::lease::LeaseQuery;
 use crate::sink::ReplySink;
+use crate::value::Value;
 
 mod events;
 mod locks;
@@ -65,6 +67,8 @@ pub enum Query {
     Transaction(TxnRecord),
     /// Lists the stored offsets of the change feed consumers.
     Readers,
+    /// Reads leases.
+    Lease(LeaseQuery),
     /// Reads one page of locks, with their holders and waiters.
     Locks {
         /// The range of lock names.
@@ -145,6 +149,10 @@ impl View<'_> {
             Query::History { key, before, limit } => Ok(self.answer_history(key, *before, *limit)),
             Query::Watch(watch) => self.answer_watch(watch, PageEnd::FULL),
             Query::Transaction(record) => Ok(self.answer_transaction(record)),
+            Query::Lease(query) => {
+                sink.value(request_id, Value::Lease(query.answer(self.state, self.now_ms)));
+                Ok(QueryStep::Answered)
+            }
             Query::Readers => Ok(QueryStep::Found(self.answer_readers())),
             Query::Lock { name } => Ok(QueryStep::Found(self.answer_lock(name))),
             Query::Locks { range, limit } => Ok(QueryStep::Found(locks::page(self, range, *limit))),
@@ -397,6 +405,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         Query::Watch(watch) => {
             events::event_sizes(state, watch).all(&mut take);
         }
+        Query::Lease(query) => return query.exceeds(state, bytes_max),
         // Never report these replies as too large: their size is bounded, and an applied
         // transaction must always get its reply.
         Query::Count(_)

@@ -10,8 +10,8 @@ use protocol::{
 };
 use replica::{AcquireWait, MembersRequest, SpaceNeed};
 use state::{
-    AbortReason, CommandRef, ExpectRef, LockTerms, Origin, Outcome, Wait, encode_command_ref,
-    encode_lock_names, encode_operations,
+    AbortReason, CommandRef, ExpectRef, LeaseCommand, LockTerms, Origin, Outcome, Wait,
+    encode_command_ref, encode_lock_names, encode_operations,
 };
 
 use crate::queries::{Count, Query};
@@ -282,6 +282,19 @@ fn plan_write(
     checked.map_err(|error| Error::not_done(ErrorCode::BadRequest, error.to_string()))?;
     encode_command_ref(origin, command, out.bytes);
     Ok(Plan::Write { room, wait: None, level: command.level(), operations: None })
+}
+
+/// Checks a lease command and encodes it into `bytes`.
+pub(crate) fn plan_lease_command(
+    command: LeaseCommand,
+    authorizer: &Authorizer,
+    bytes: &mut BytesMut,
+) -> Result<Plan, Error> {
+    // A renewal stores nothing new, and leases must survive a full disk.
+    let is_grant = matches!(command, LeaseCommand::Grant { .. });
+    let room = if is_grant { SpaceNeed::Needs } else { SpaceNeed::Frees };
+    let out = &mut CommandWriter { authorizer, bytes };
+    plan_write(protocol::Origin::NONE, room, &CommandRef::Lease(command), out)
 }
 
 fn plan_transaction(

@@ -2,6 +2,8 @@
 
 use protocol::{Item, OperationResult, RangeItem, Response};
 
+use crate::lease::LeaseReply;
+
 /// The estimated memory of a buffered reply, and of each item in it, excluding keys and values.
 pub(crate) const OVERHEAD_BYTES: usize = 128;
 
@@ -12,6 +14,8 @@ pub enum Value {
     /// The result of an [`Op::Request`](crate::Op::Request). The service delivers it as an
     /// [`Output::Reply`](crate::Output::Reply), never as an [`Output::Value`](crate::Output::Value).
     Response(Response),
+    /// The result of an [`Op::Lease`](crate::Op::Lease).
+    Lease(LeaseReply),
 }
 
 impl Value {
@@ -20,6 +24,7 @@ impl Value {
     pub fn estimated_bytes(&self) -> usize {
         match self {
             Value::Response(response) => reply_bytes(response),
+            Value::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
         }
     }
 }

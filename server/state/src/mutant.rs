@@ -121,12 +121,16 @@ pub enum Mutant {
     DenialNotConfirmed,
     /// A watch progress reply is sent before the earlier events of its connection's streams (P49).
     ProgressOvertakesEvents,
+    /// The leader acknowledges the keep-alive of a short lease without restarting its timer.
+    LeaseRenewalNotCounted,
+    /// The keep-alive of a long lease is acknowledged without being logged.
+    LeaseRenewalNotLogged,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Mutant; 50] = [
+    pub const ALL: [Mutant; 52] = [
         Mutant::AnswerForgotten,
         Mutant::SnapshotWithoutAnswers,
         Mutant::SnapshotWithoutLocks,
@@ -177,6 +181,8 @@ impl Mutant {
         Mutant::CredentialNotChecked,
         Mutant::DenialNotConfirmed,
         Mutant::ProgressOvertakesEvents,
+        Mutant::LeaseRenewalNotCounted,
+        Mutant::LeaseRenewalNotLogged,
     ];
 
     /// Enables this mutant for the whole process.

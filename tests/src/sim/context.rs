@@ -307,6 +307,7 @@ impl Context {
             | Answer::Waited { .. }
             | Answer::Took(_)
             | Answer::Alive { .. }
+            | Answer::LeaseTimer(_)
             | Answer::Status(_)
             | Answer::Reply(_) => false,
         };

@@ -424,6 +424,20 @@ pub(crate) const METRICS: &[Metric] = &[
         read: |snapshot| from_report(snapshot, |report| report.lock_waiters),
     },
     Metric {
+        name: "holdfast_leases",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Live leases of the etcd API",
+        read: |snapshot| from_report(snapshot, |report| report.leases),
+    },
+    Metric {
+        name: "holdfast_leases_expired_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "Leases that this node has expired as leader",
+        read: |snapshot| from_report(snapshot, |report| report.lease_counters.expired),
+    },
+    Metric {
         name: "holdfast_watches",
         kind: Kind::Gauge,
         labels: &[],

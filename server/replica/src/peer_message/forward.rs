@@ -13,11 +13,15 @@ const COMMAND_THAT_FREES: u8 = 1;
 const KEEP_ALIVE: u8 = 2;
 const SCAN: u8 = 3;
 const LIST_MEMBERS: u8 = 4;
+const READ_LEASE_TIMER: u8 = 5;
+const RENEW_LEASE_TIMER: u8 = 6;
 
 const PLACED: u8 = 0;
 const ALIVE: u8 = 1;
 const REFUSED: u8 = 2;
 const MEMBERS: u8 = 3;
+const LEASE_TIMER: u8 = 5;
+const NO_LEASE: u8 = 6;
 
 /// Whether a command needs additional disk space. When the disk fills up, commands that need space
 /// are rejected first.
@@ -28,6 +32,29 @@ pub enum SpaceNeed {
     /// The command adds no data. For example, it deletes keys, compacts history, releases or stops
     /// waiting for a lock, or closes a session.
     Frees,
+}
+
+/// A request for the timer that the leader keeps for a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaseTimerRequest {
+    /// The lease ID.
+    pub id: i64,
+    /// Whether to restart the timer of a short lease. The requester renews a long lease with a
+    /// command instead.
+    pub renew: bool,
+}
+
+/// The leader's report on a live lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaseTimer {
+    /// The session number of the lease.
+    pub session: u64,
+    /// The granted TTL, in seconds.
+    pub ttl_s: u64,
+    /// The time until the lease expires, in milliseconds.
+    pub remaining_ms: u64,
+    /// The leader's revision at the time of the report.
+    pub revision: u64,
 }
 
 /// A client request that is forwarded to the leader.
@@ -56,6 +83,8 @@ pub enum Forward {
     /// Requests the member list with each member's replication lag. Sent only to a leader that
     /// supports feature level (format version) 2.
     Members,
+    /// Reads or renews the timer of a lease. Sent only to a leader that supports feature level 3.
+    LeaseTimer(LeaseTimerRequest),
 }
 
 /// The leader's response to a forwarded request.
@@ -76,6 +105,8 @@ pub enum ForwardReply {
     },
     /// The member list, encoded as in the client protocol.
     Members(Box<Members>),
+    /// The timer of a lease, or `None` if there is no such lease.
+    LeaseTimer(Option<LeaseTimer>),
     /// The request was rejected and definitely not executed.
     Refused {
         /// The error code.
@@ -113,6 +144,10 @@ impl Forward {
                 body.push(SCAN);
                 put_u64(body, *revision);
             }
+            Forward::LeaseTimer(LeaseTimerRequest { id, renew }) => {
+                body.push(if *renew { RENEW_LEASE_TIMER } else { READ_LEASE_TIMER });
+                put_u64(body, id.cast_unsigned());
+            }
             Forward::Members => {
                 body.push(LIST_MEMBERS);
                 put_u64(body, 0);
@@ -134,6 +169,11 @@ impl Forward {
             SCAN => {
                 reader.finish(WHAT)?;
                 return Ok(Forward::Scan { revision: number });
+            }
+            READ_LEASE_TIMER | RENEW_LEASE_TIMER => {
+                reader.finish(WHAT)?;
+                let (id, renew) = (number.cast_signed(), kind == RENEW_LEASE_TIMER);
+                return Ok(Forward::LeaseTimer(LeaseTimerRequest { id, renew }));
             }
             LIST_MEMBERS if number == 0 => {
                 reader.finish(WHAT)?;
@@ -158,6 +198,13 @@ impl ForwardReply {
                 body.push(ALIVE);
                 put_u64(body, *ttl_ms);
             }
+            ForwardReply::LeaseTimer(None) => body.push(NO_LEASE),
+            ForwardReply::LeaseTimer(Some(timer)) => {
+                body.push(LEASE_TIMER);
+                for word in [timer.session, timer.ttl_s, timer.remaining_ms, timer.revision] {
+                    put_u64(body, word);
+                }
+            }
             ForwardReply::Members(members) => {
                 let mut frame = BytesMut::new();
                 Response::Members(members.clone()).encode_into(0, &mut frame);
@@ -181,6 +228,13 @@ impl ForwardReply {
                 position: reader.u32(WHAT)?,
             }),
             ALIVE => Ok(ForwardReply::Alive { ttl_ms: reader.u64(WHAT)? }),
+            NO_LEASE => Ok(ForwardReply::LeaseTimer(None)),
+            LEASE_TIMER => Ok(ForwardReply::LeaseTimer(Some(LeaseTimer {
+                session: reader.u64(WHAT)?,
+                ttl_s: reader.u64(WHAT)?,
+                remaining_ms: reader.u64(WHAT)?,
+                revision: reader.u64(WHAT)?,
+            }))),
             MEMBERS => {
                 let body = Bytes::copy_from_slice(reader.bytes(reader.remaining(), WHAT)?);
                 let Ok(Response::Members(members)) = Response::decode(kind::MEMBER_LIST, body)
@@ -202,6 +256,26 @@ impl ForwardReply {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lease_timer_requests_and_responses_have_fixed_bytes() {
+        for (renew, kind) in [(false, 5), (true, 6)] {
+            let (request, mut body) =
+                (Forward::LeaseTimer(LeaseTimerRequest { id: -2, renew }), vec![]);
+            request.encode_into(&mut body, &mut Vec::new());
+            assert_eq!(body, [kind, 254, 255, 255, 255, 255, 255, 255, 255]);
+            let frame = Bytes::from(body);
+            assert_eq!(Forward::decode(&frame, Reader::new(&frame)), Ok(request));
+        }
+        let timer = LeaseTimer { session: 1, ttl_s: 2, remaining_ms: 3, revision: 4 };
+        let words = [1, 2, 3, 4].map(u64::to_le_bytes).concat();
+        for (timer, bytes) in [(None, vec![6]), (Some(timer), [vec![5], words].concat())] {
+            let (response, mut body) = (ForwardReply::LeaseTimer(timer), Vec::new());
+            response.encode_into(&mut body);
+            assert_eq!(body, bytes);
+            assert_eq!(ForwardReply::decode(&mut Reader::new(&body)), Ok(response));
+        }
+    }
 
     #[test]
     fn member_list_request_and_response_have_fixed_bytes() {

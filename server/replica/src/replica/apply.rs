@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use engine::disk::Disk;
 use raft::{Batch, Kind, LogId, LogIndex};
-use state::{EntrySource, State, time_of};
+use state::{EntrySource, Outcome, State, time_of};
 
 use super::Replica;
 use crate::answers::leadership_lost;
@@ -100,6 +100,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.publish_members()?;
         }
         self.forwarder.applied(entry, self.applier.outcomes());
+        for applied in self.applier.outcomes() {
+            if let Outcome::Lease(outcome) = applied.outcome {
+                self.deadlines.observe_lease(&context!(self), state, outcome);
+            }
+        }
         self.counters.commands += self.waiters.complete_entry(
             &mut context!(self),
             (entry, payload),

@@ -25,7 +25,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 proposal.reply_to = proposal.reply_to.arrived(self.clock.arrived());
                 self.handle_proposal(proposal);
             }
-            Input::Read(reply_to) | Input::KeepAlive { reply_to, .. } if self.stop != Stop::No => {
+            Input::Read(reply_to)
+            | Input::KeepAlive { reply_to, .. }
+            | Input::LeaseTimer { reply_to, .. }
+                if self.stop != Stop::No =>
+            {
                 let error = shutting_down(Certainty::NotDone);
                 self.out.answer(reply_to, Answer::Error(error));
             }
@@ -46,6 +50,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     self.forwarder.forward_keep_alive(&mut context!(self), reply_to, session);
                 } else {
                     self.reads.open_keep_alive(reply_to, session);
+                }
+            }
+            Input::LeaseTimer { reply_to, request } => {
+                if self.should_forward(protocol::IfNotLeader::Relay) {
+                    self.forwarder.forward_lease_timer(&mut context!(self), reply_to, request);
+                } else {
+                    self.reads.open_lease(reply_to, request);
                 }
             }
             Input::Status(reply_to) => {
@@ -218,10 +229,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn handle_forward(&mut self, requester: Requester, relay: Forward) {
         let (room, wait_ms, command) = match relay {
             Forward::Command { room, wait_ms, command } => (room, wait_ms, command),
-            Forward::KeepAlive { .. } if self.stop != Stop::No => {
+            Forward::KeepAlive { .. } | Forward::LeaseTimer(_) if self.stop != Stop::No => {
                 return context!(self).reject(requester, shutting_down(Certainty::NotDone));
             }
             Forward::KeepAlive { session } => return self.reads.open_forwarded(requester, session),
+            Forward::LeaseTimer(request) => {
+                return self.reads.open_forwarded_lease(requester, request);
+            }
             Forward::Scan { revision } => return self.compactor.pin(revision),
             Forward::Members if self.raft.role() != RoleKind::Leader => {
                 let error = self.not_leader();

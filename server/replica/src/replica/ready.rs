@@ -111,7 +111,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn begin_leadership(&mut self) {
         self.clock.begin_leading();
         if !mutant::is(Mutant::DeadlinesForgotten) {
-            self.deadlines.begin(self.state.read().sessions());
+            let state = self.state.read();
+            self.deadlines.begin(state.sessions());
+            self.deadlines.begin_leases(&state, self.clock.timestamp_ms());
         }
     }
 

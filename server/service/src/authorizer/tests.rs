@@ -85,9 +85,9 @@ fn transactions_with(operation: Operation) -> Vec<Vec<Operation>> {
 /// Asserts that the test table `$rows` has a row for every listed enum variant. Fails to compile if
 /// a variant is not listed.
 macro_rules! assert_rows {
-    ($rows:ident: $($kind:pat_param),+) => {
+    ($rows:ident: $($kind:pat_param),+; except $($other:pat_param),+) => {
         for (row, ..) in &$rows {
-            let ($($kind)|+) = row;
+            let ($($kind)|+ | $($other)|+) = row;
         }
         $(assert!($rows.iter().any(|(row, ..)| matches!(row, $kind)), "no row: {}", stringify!($kind));)+
     };
@@ -127,7 +127,9 @@ fn queries() -> Vec<(Query, Scope, bool)> {
     }
     assert_rows!(queries:
         Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
-        Query::Transaction(_), Query::Readers, Query::Locks { .. }, Query::Lock { .. }
+        Query::Transaction(_), Query::Readers, Query::Locks { .. }, Query::Lock { .. };
+        // The permissions for a lease depend on its keys in the state.
+        except Query::Lease(_)
     );
     queries
 }

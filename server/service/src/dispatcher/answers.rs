@@ -58,6 +58,9 @@ impl<S: ReplySink> Dispatcher<S> {
             Some(Slot::Transaction { pending, operations }) => {
                 self.complete_transaction(pending.since(to.since), operations, answer);
             }
+            Some(Slot::Lease { pending, stage }) => {
+                self.continue_lease(pending.since(to.since), stage, answer);
+            }
             Some(Slot::Denial { pending, error, generation }) => {
                 self.complete_denial(pending, *error, generation, answer);
             }
@@ -83,7 +86,7 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    fn complete(&mut self, pending: PendingRequest, answer: Answer) {
+    pub(super) fn complete(&mut self, pending: PendingRequest, answer: Answer) {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the other answers belong to reads")]
         let response = match answer {
             Answer::Error(error) => Response::Error(error),

@@ -39,6 +39,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.count_done(pending);
                 self.finish_barriers();
             }
+            Op::Lease(op) => self.start_lease(pending, op),
             Op::Progress => {
                 self.authorizer.refresh(&self.service);
                 if let Err(error) = self.authorizer.check_user() {
@@ -159,7 +160,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 }
 
-fn overloaded() -> Error {
+pub(super) fn overloaded() -> Error {
     let message = "node is overloaded; retry later";
     Error::not_done(ErrorCode::TooManyRequests, message).with_retry_after_ms(RETRY_AFTER_MS)
 }

@@ -9,6 +9,7 @@ use raft::Micros;
 use state::{State, ValueRef};
 
 use crate::clients::Closing;
+use crate::lease::Stage;
 use crate::queries::{Fetch, Query};
 use crate::queue::WatchKey;
 
@@ -69,6 +70,8 @@ pub(super) enum Slot {
         /// The version of the permissions that denied the request.
         generation: Option<u64>,
     },
+    /// A step of a lease operation.
+    Lease { pending: PendingRequest, stage: Stage },
     /// A lock acquisition that may block until the lock is free.
     Acquire(PendingRequest),
     /// A read whose values come from disk.
@@ -255,6 +258,7 @@ impl Inflight {
             | Slot::Progress(pending)
             | Slot::Transaction { pending, .. }
             | Slot::Denial { pending, .. }
+            | Slot::Lease { pending, .. }
             | Slot::Fetch { pending, .. } => Some(*pending),
         }
     }
@@ -269,7 +273,7 @@ impl Inflight {
     pub(super) fn without_effect(&self, closing: Closing) -> Vec<u64> {
         let is_certain = |slot: &Slot| match slot {
             Slot::Free { .. } => false,
-            Slot::One(_) | Slot::Transaction { .. } | Slot::Acquire(_) => {
+            Slot::One(_) | Slot::Transaction { .. } | Slot::Lease { .. } | Slot::Acquire(_) => {
                 closing == Closing::Stopped
             }
             Slot::Reads(_)
@@ -293,7 +297,11 @@ impl Slot {
             | Slot::Progress(_)
             | Slot::Watches(_)
             | Slot::WatchFetch { .. } => 1,
-            Slot::Free { .. } | Slot::One(_) | Slot::Transaction { .. } | Slot::Acquire(_) => 0,
+            Slot::Free { .. }
+            | Slot::One(_)
+            | Slot::Transaction { .. }
+            | Slot::Lease { .. }
+            | Slot::Acquire(_) => 0,
         }
     }
 
@@ -310,6 +318,7 @@ impl Slot {
             | Slot::Progress(pending)
             | Slot::Transaction { pending, .. }
             | Slot::Denial { pending, .. }
+            | Slot::Lease { pending, .. }
             | Slot::Fetch { pending, .. } => (1, pending.bytes),
             Slot::Reads(reads) => (reads.len(), reads.iter().map(|read| read.pending.bytes).sum()),
         }

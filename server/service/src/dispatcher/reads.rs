@@ -141,7 +141,11 @@ impl<S: ReplySink> Dispatcher<S> {
     fn answer_from(&mut self, service: &Service, state: &State, read: &Read) {
         let pending = read.pending;
         self.authorizer.refresh_from(state);
-        if let Err(error) = self.authorizer.check_query(&read.query) {
+        if let Err(error) = self
+            .authorizer
+            .check_query(&read.query)
+            .and_then(|()| self.authorizer.check_lease_query(state, &read.query))
+        {
             self.is_logged_out |= error.code == ErrorCode::Unauthenticated;
             // A transaction has already been applied at this point, so the error must say so,
             // although the client may no longer read the results.

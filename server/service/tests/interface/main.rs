@@ -3,6 +3,7 @@
 #![cfg(test)]
 
 mod client;
+mod leases;
 mod order;
 mod sessions;
 mod watches;

@@ -1,0 +1,220 @@
+//! The leader's timers for lease expiry.
+//!
+//! All times are on the private clock of [`Deadlines`](super::Deadlines), so a jump of the leader's
+//! wall clock expires no lease. A new leader gives each short lease its full TTL, and derives the
+//! timer of a long lease from the deadline in the state.
+//!
+//! Invariant: `due` holds one entry for each timer, under the timer's `due_us`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use state::mutant::{self, Mutant};
+use state::{Command, Lease, LeaseCommand, LeaseOutcome, State};
+
+use super::{RETRY_US, TICK_EXPIRED_MAX, pop_due};
+use crate::peer_message::{LeaseTimer, LeaseTimerRequest};
+
+/// The minimum time that a new leader leaves to a long lease, so that a holder that could not reach
+/// the cluster can still renew it.
+const GRACE_MS: u64 = 3_000;
+
+#[derive(Clone, Copy, Debug)]
+struct Timer {
+    /// The deadline in the state, which the expiry command names.
+    deadline_ms: u64,
+    /// When the lease expires or, if it is expiring, when the expiry is proposed again.
+    due_us: u64,
+    /// Whether the expiry is proposed but not applied. The lease can then no longer be renewed.
+    is_expiring: bool,
+}
+
+/// The timers of all live leases, by session number. Empty on followers.
+#[derive(Debug, Default)]
+pub(super) struct LeaseTimers {
+    timers: BTreeMap<u64, Timer>,
+    due: BTreeSet<(u64, u64)>,
+}
+
+impl LeaseTimers {
+    /// Starts the timers of all leases when this node becomes leader at cluster time `now_ms`.
+    pub(super) fn begin(&mut self, state: &State, now_ms: u64, clock_us: u64) {
+        for (session, lease) in state.leases_from(0).filter(|(_, lease)| lease.is_live()) {
+            let remaining_ms = if lease.is_long() {
+                lease.remaining_ms(now_ms).clamp(GRACE_MS, lease.ttl_ms())
+            } else {
+                lease.ttl_ms()
+            };
+            self.start(session, &lease, clock_us, remaining_ms);
+        }
+    }
+
+    /// Updates the timers after a lease command. `state` includes the command's whole entry.
+    /// Returns whether the command ended a lease that had expired.
+    pub(super) fn observe(&mut self, state: &State, outcome: LeaseOutcome, clock_us: u64) -> bool {
+        match outcome {
+            LeaseOutcome::Granted { session, .. } | LeaseOutcome::Renewed { session } => {
+                if let Some(lease) = state.lease_of_session(session) {
+                    self.start(session, &lease, clock_us, lease.remaining_ms(state.time_ms()));
+                }
+                false
+            }
+            LeaseOutcome::Ended { session, .. } => {
+                self.stop(session).is_some_and(|timer| timer.is_expiring)
+            }
+            LeaseOutcome::Exists | LeaseOutcome::NotFound => false,
+        }
+    }
+
+    /// Returns the timer of a lease, after restarting it if the request renews a short lease.
+    /// Returns `None` if the lease does not exist, or if the request renews a lease that is
+    /// expiring.
+    pub(super) fn serve(
+        &mut self,
+        state: &State,
+        request: LeaseTimerRequest,
+        clock_us: u64,
+    ) -> Option<LeaseTimer> {
+        let session = state.lease_session(request.id)?;
+        let lease = state.lease_of_session(session)?;
+        let timer = *self.timers.get(&session)?;
+        if request.renew && timer.is_expiring {
+            return None;
+        }
+        let remaining_ms = if timer.is_expiring {
+            0
+        } else if request.renew && !lease.is_long() {
+            if !mutant::is(Mutant::LeaseRenewalNotCounted) {
+                self.start(session, &lease, clock_us, lease.ttl_ms());
+            }
+            lease.ttl_ms()
+        } else {
+            timer.due_us.saturating_sub(clock_us) / 1_000
+        };
+        Some(LeaseTimer { session, ttl_s: lease.ttl_s, remaining_ms, revision: state.revision() })
+    }
+
+    /// Calls `propose` with an expiry command for each overdue lease, up to a limit per tick.
+    pub(super) fn tick(&mut self, clock_us: u64, mut propose: impl FnMut(Command)) {
+        for _ in 0..TICK_EXPIRED_MAX {
+            let Some((_, session)) = pop_due(&mut self.due, clock_us, |key| key.0) else { break };
+            let timer = self.timers.get_mut(&session).expect("a due entry has a timer");
+            (timer.due_us, timer.is_expiring) = (clock_us + RETRY_US, true);
+            self.due.insert((timer.due_us, session));
+            let deadline_ms = timer.deadline_ms;
+            propose(Command::Lease(LeaseCommand::Expire { session, deadline_ms }));
+        }
+    }
+
+    fn start(&mut self, session: u64, lease: &Lease, clock_us: u64, remaining_ms: u64) {
+        self.stop(session);
+        let due_us = clock_us.saturating_add(remaining_ms.saturating_mul(1_000));
+        let timer = Timer { deadline_ms: lease.deadline_ms, due_us, is_expiring: false };
+        self.timers.insert(session, timer);
+        self.due.insert((due_us, session));
+    }
+
+    fn stop(&mut self, session: u64) -> Option<Timer> {
+        let timer = self.timers.remove(&session)?;
+        self.due.remove(&(timer.due_us, session));
+        Some(timer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use engine::Location;
+    use state::{EntryBuilder, LEASE_LEVEL, LoadedValues, Origin, Outcome};
+    use state::{encode_command, encode_raise};
+
+    use super::*;
+
+    const SECOND_US: u64 = 1_000_000;
+
+    /// A leader whose private clock and cluster time both start at 0.
+    struct Leader {
+        state: State,
+        timers: LeaseTimers,
+    }
+
+    impl Leader {
+        fn with_lease(id: i64, ttl_s: u64) -> Leader {
+            let mut leader = Leader { state: State::new(), timers: LeaseTimers::default() };
+            leader.apply_entry(0, &encode_raise(0, LEASE_LEVEL));
+            let grant = LeaseCommand::Grant { id, ttl_s, remaining_ms: u64::MAX };
+            leader.apply(0, &Command::Lease(grant));
+            leader
+        }
+
+        fn apply(&mut self, seconds: u64, command: &Command) {
+            let (mut encoded, mut entry) = (BytesMut::new(), EntryBuilder::new());
+            encode_command(Origin::NONE, command, &mut encoded);
+            entry.begin(seconds * 1_000);
+            entry.push(&encoded);
+            self.apply_entry(seconds, &entry.finish());
+        }
+
+        fn apply_entry(&mut self, seconds: u64, payload: &[u8]) {
+            let (index, mut out) = (self.state.applied_index() + 1, Vec::new());
+            let (place, loaded) = (Location::new(0, 1 << 16), LoadedValues::new());
+            self.state.apply(index, payload, place, &loaded, &mut out).unwrap();
+            for applied in out {
+                let Outcome::Lease(outcome) = applied.outcome else { panic!("{applied:?}") };
+                self.timers.observe(&self.state, outcome, seconds * SECOND_US);
+            }
+        }
+
+        fn elect(&mut self, seconds: u64) {
+            self.timers = LeaseTimers::default();
+            self.timers.begin(&self.state, seconds * 1_000, seconds * SECOND_US);
+        }
+
+        fn remaining_ms(&mut self, seconds: u64, id: i64, renew: bool) -> Option<u64> {
+            let request = LeaseTimerRequest { id, renew };
+            Some(self.timers.serve(&self.state, request, seconds * SECOND_US)?.remaining_ms)
+        }
+
+        fn due(&mut self, seconds: u64) -> Vec<Command> {
+            let mut due = Vec::new();
+            self.timers.tick(seconds * SECOND_US, |command| due.push(command));
+            due
+        }
+    }
+
+    #[test]
+    fn short_lease_expires_one_ttl_after_its_last_renewal() {
+        let mut leader = Leader::with_lease(7, 10);
+        assert_eq!(leader.remaining_ms(9, 7, true), Some(10_000));
+        assert_eq!(leader.due(18), []);
+        let due = leader.due(19);
+        assert_eq!(leader.remaining_ms(19, 7, true), None, "an expiring lease is not renewed");
+        assert_eq!(leader.due(20), due, "an expiry is proposed until it is applied");
+        leader.apply(20, &due[0]);
+        assert_eq!((leader.state.lease(7), leader.due(30)), (None, vec![]));
+    }
+
+    #[test]
+    fn new_leader_restarts_a_short_lease() {
+        let mut leader = Leader::with_lease(7, 60);
+        leader.elect(50);
+        assert_eq!(leader.remaining_ms(50, 7, false), Some(60_000));
+    }
+
+    #[test]
+    fn new_leader_continues_a_long_lease_and_leaves_it_a_grace_period() {
+        let mut leader = Leader::with_lease(7, 600);
+        leader.elect(500);
+        assert_eq!(leader.remaining_ms(500, 7, false), Some(100_000));
+        leader.elect(900);
+        assert_eq!(leader.remaining_ms(900, 7, false), Some(GRACE_MS));
+    }
+
+    #[test]
+    fn logged_renewal_overrides_an_expiry_that_follows_it_in_the_log() {
+        let mut leader = Leader::with_lease(7, 600);
+        let due = leader.due(600);
+        leader.apply(600, &Command::Lease(LeaseCommand::Renew { session: 1 }));
+        leader.apply(600, &due[0]);
+        assert_eq!(leader.remaining_ms(601, 7, false), Some(599_000));
+    }
+}

@@ -1,0 +1,122 @@
+//! Executes the steps of lease operations; [`crate::lease`] defines them.
+
+use protocol::{Error, IfNotLeader};
+use replica::{Answer, Input, Proposal};
+use state::mutant::{self, Mutant};
+use state::{LeaseCommand, LeaseOutcome, Outcome, Verb, set_principal};
+
+use super::Dispatcher;
+use super::execute::overloaded;
+use super::inflight::{PendingRequest, Read, Slot};
+use crate::budget::Work;
+use crate::clients::Closing;
+use crate::lease::{LeaseOp, Stage, Step};
+use crate::queries::Query;
+use crate::requests::{Plan, plan_lease_command};
+use crate::service::shutting_down;
+use crate::sink::ReplySink;
+use crate::value::Value;
+
+impl<S: ReplySink> Dispatcher<S> {
+    pub(super) fn start_lease(&mut self, pending: PendingRequest, op: LeaseOp) {
+        if self.closing != Closing::No {
+            return self.fail(pending, shutting_down());
+        }
+        self.authorizer.refresh(&self.service);
+        if let Err(error) = self.authorizer.check_user() {
+            self.is_logged_out = true;
+            return self.fail(pending, error);
+        }
+        // Keep-alives and revocations are exempt from load shedding, like those of sessions.
+        let work = match op {
+            LeaseOp::Grant { .. } => Some(Work::Write),
+            LeaseOp::TimeToLive { .. } | LeaseOp::List => Some(Work::Read),
+            LeaseOp::Revoke { .. } | LeaseOp::KeepAlive { .. } => None,
+        };
+        if work.is_some_and(|work| self.is_overloaded(work)) {
+            return self.fail(pending, overloaded());
+        }
+        self.take_lease_step(pending, op.first_step(self.authorizer.is_open()));
+    }
+
+    /// Continues a lease operation with the replica's answer to its current stage.
+    pub(super) fn continue_lease(&mut self, pending: PendingRequest, stage: Stage, answer: Answer) {
+        let revision = self.service.revision();
+        let step = match (answer, stage) {
+            (Answer::ReadNow, Stage::Authorize { id }) => {
+                self.check_renewal(id).map_or_else(Step::Fail, |()| Step::Await(Stage::renew(id)))
+            }
+            (Answer::LeaseTimer(timer), _) => stage.after_timer(timer, revision),
+            (Answer::Outcome(Outcome::Lease(outcome)), _) => {
+                Step::Reply(stage.after_command(outcome, revision))
+            }
+            (failure, _) => return self.complete(pending, failure),
+        };
+        self.take_lease_step(pending, step);
+    }
+
+    fn take_lease_step(&mut self, pending: PendingRequest, step: Step) {
+        match step {
+            Step::Reply(reply) => self.reply_value(pending, Value::Lease(reply)),
+            Step::Fail(error) => self.fail(pending, error),
+            Step::Await(_) | Step::Read(_) if self.closing != Closing::No => {
+                self.fail(pending, shutting_down());
+            }
+            Step::Read(query) => self.queue_read(Read { pending, query: Query::Lease(query) }),
+            Step::Await(stage @ Stage::Authorize { .. }) => {
+                let reply_to = self.register(Slot::Lease { pending, stage });
+                self.inputs.push(Input::Read(reply_to));
+            }
+            Step::Await(stage @ Stage::Timer { request, .. }) => {
+                let reply_to = self.register(Slot::Lease { pending, stage });
+                self.inputs.push(Input::LeaseTimer { reply_to, request });
+            }
+            Step::Await(stage @ Stage::Command(command)) => {
+                self.propose_lease_command(pending, stage, command);
+            }
+            Step::Await(stage @ Stage::Renewal(timer)) => {
+                let session = timer.session;
+                if mutant::is(Mutant::LeaseRenewalNotLogged) {
+                    let reply = stage.after_command(LeaseOutcome::Renewed { session }, 0);
+                    return self.reply_value(pending, Value::Lease(reply));
+                }
+                self.propose_lease_command(pending, stage, LeaseCommand::Renew { session });
+            }
+        }
+    }
+
+    fn propose_lease_command(
+        &mut self,
+        pending: PendingRequest,
+        stage: Stage,
+        command: LeaseCommand,
+    ) {
+        self.authorizer.refresh(&self.service);
+        let (room, level) = match plan_lease_command(command, &self.authorizer, &mut self.commands)
+        {
+            Ok(Plan::Write { room, level, .. }) => (room, level),
+            Ok(plan) => unreachable!("a command is planned as a write, not as {plan:?}"),
+            Err(error) => return self.fail(pending, error),
+        };
+        let user = self.authorizer.user();
+        if user != 0 {
+            set_principal(user, self.authorizer.credential(), &mut self.commands);
+        }
+        let proposal = Proposal {
+            reply_to: self.register(Slot::Lease { pending, stage }),
+            if_not_leader: IfNotLeader::Relay,
+            command: self.commands.split().freeze(),
+            room,
+            wait: None,
+            level,
+        };
+        self.inputs.push(Input::Propose(proposal));
+    }
+
+    /// Fails unless the client may write all keys of the lease.
+    fn check_renewal(&mut self, id: i64) -> Result<(), Error> {
+        let state = self.service.replica.state.read();
+        self.authorizer.refresh_from(&state);
+        self.authorizer.check_lease_keys(&state, Verb::Write, state.lease_session(id))
+    }
+}

@@ -1,0 +1,127 @@
+//! Leases through followers, elections and expiry.
+
+use protocol::{ErrorCode, Request, Response};
+use service::lease::{LeaseOp, LeaseResult};
+use service::simulated::Cluster;
+use service::{Output, Value};
+use state::mutant::Mutant;
+
+use crate::client::Client;
+
+fn call(cluster: &mut Cluster, node: u64, op: LeaseOp) -> LeaseResult {
+    let mut client = Client::of(cluster, node);
+    client.submit(op);
+    let output = client.next(cluster);
+    let Output::Value { value: Value::Lease(reply), .. } = output else { panic!("{output:?}") };
+    reply.result
+}
+
+fn call_follower(cluster: &mut Cluster, op: LeaseOp) -> LeaseResult {
+    let follower = cluster.follower();
+    call(cluster, follower, op)
+}
+
+fn with_lease(id: i64, ttl_s: u64) -> Cluster {
+    let mut cluster = Cluster::start(3);
+    let granted = call_follower(&mut cluster, LeaseOp::Grant { id, ttl_s });
+    assert_eq!(granted, LeaseResult::Granted { id });
+    cluster
+}
+
+/// Returns the whole seconds that a lease has left, or `None` if it has ended.
+fn remaining_s(cluster: &mut Cluster, id: i64) -> Option<u64> {
+    let result = call_follower(cluster, LeaseOp::TimeToLive { id, keys: true });
+    let LeaseResult::TimeToLive { remaining_ms, .. } = result else { return None };
+    Some(remaining_ms / 1_000)
+}
+
+fn wait(cluster: &mut Cluster, seconds: u64) {
+    (0..seconds * 100).for_each(|_| cluster.step_by(10_000));
+}
+
+/// Replaces the leader within five seconds.
+fn fail_over(cluster: &mut Cluster) {
+    let former = cluster.leader();
+    cluster.isolate(former);
+    wait(cluster, 4);
+    cluster.reconnect();
+    wait(cluster, 1);
+    assert_ne!(cluster.leader(), former);
+}
+
+#[test]
+fn short_lease_lives_exactly_while_it_is_kept_alive() {
+    let mut cluster = with_lease(-7, 2);
+    for _ in 0..5 {
+        wait(&mut cluster, 1);
+        let renewed = call_follower(&mut cluster, LeaseOp::KeepAlive { id: -7 });
+        assert_eq!(renewed, LeaseResult::Renewed { ttl_s: 2 });
+    }
+    wait(&mut cluster, 3);
+    assert_eq!(call_follower(&mut cluster, LeaseOp::KeepAlive { id: -7 }), LeaseResult::NotFound);
+    assert_eq!(call_follower(&mut cluster, LeaseOp::List), LeaseResult::List(Vec::new()));
+}
+
+#[test]
+fn election_restarts_a_short_lease() {
+    let mut cluster = with_lease(7, 30);
+    wait(&mut cluster, 20);
+    fail_over(&mut cluster);
+    assert!(remaining_s(&mut cluster, 7) >= Some(25));
+}
+
+#[test]
+fn long_lease_continues_from_its_last_renewal_after_an_election() {
+    let mut cluster = with_lease(7, 70);
+    wait(&mut cluster, 10);
+    let renewed = call_follower(&mut cluster, LeaseOp::KeepAlive { id: 7 });
+    assert_eq!(renewed, LeaseResult::Renewed { ttl_s: 70 });
+    wait(&mut cluster, 20);
+    fail_over(&mut cluster);
+    assert_eq!(remaining_s(&mut cluster, 7), Some(44));
+    wait(&mut cluster, 44);
+    assert_eq!(remaining_s(&mut cluster, 7), Some(0));
+    wait(&mut cluster, 2);
+    assert_eq!(remaining_s(&mut cluster, 7), None);
+}
+
+#[test]
+fn lease_operations_and_session_requests_do_not_reach_each_other() {
+    // The lease has session number 1, and the native session has number 2.
+    let mut cluster = with_lease(1, 30);
+    let mut client = Client::of(&cluster, cluster.follower());
+    client.submit(Request::SessionOpen { nonce: 1, ttl_ms: 30_000, label: "test".into() });
+    let Ok(Response::SessionOpened { session: 2, .. }) = client.reply(&mut cluster) else {
+        panic!()
+    };
+    client.submit(Request::SessionKeepAlive { session: 1 });
+    assert_eq!(client.reply(&mut cluster).unwrap_err().code, ErrorCode::SessionUnknown);
+    client.submit(Request::SessionClose { session: 1 });
+    assert_eq!(client.reply(&mut cluster), Ok(Response::SessionClosed { existed: false }));
+    let id = 2;
+    for op in
+        [LeaseOp::KeepAlive { id }, LeaseOp::TimeToLive { id, keys: false }, LeaseOp::Revoke { id }]
+    {
+        assert_eq!(call_follower(&mut cluster, op), LeaseResult::NotFound);
+    }
+    let LeaseResult::List(leases) = call_follower(&mut cluster, LeaseOp::List) else { panic!() };
+    assert!(leases.iter().map(|lease| lease.id).eq([1]));
+}
+
+#[test]
+fn isolated_leader_renews_no_lease() {
+    let mut cluster = with_lease(7, 30);
+    let leader = cluster.leader();
+    cluster.isolate(leader);
+    let mut client = Client::of(&cluster, leader);
+    client.submit(LeaseOp::KeepAlive { id: 7 });
+    assert!(client.reply(&mut cluster).is_err());
+}
+
+#[test]
+fn deliberate_lease_bugs_are_caught() {
+    let short = "leases::short_lease_lives_exactly_while_it_is_kept_alive";
+    Mutant::LeaseRenewalNotCounted.assert_caught_by(short);
+    let long = "leases::long_lease_continues_from_its_last_renewal_after_an_election";
+    Mutant::LeaseRenewalNotLogged.assert_caught_by(long);
+}
