@@ -17,6 +17,7 @@ mod connection;
 pub mod errors;
 mod http;
 mod identity;
+mod lease;
 mod memory;
 mod message;
 mod multiplexer;

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use crate::auth;
+use crate::lease;
 use crate::route::Route;
 use crate::status::{Code, Status};
 
@@ -14,6 +15,11 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     // Watch
 
     // Lease
+    Route::unary("/etcdserverpb.Lease/LeaseGrant", "/v3/lease/grant", lease::grant),
+    Route::unary("/etcdserverpb.Lease/LeaseRevoke", "/v3/lease/revoke", lease::revoke),
+    Route::bidirectional("/etcdserverpb.Lease/LeaseKeepAlive", "/v3/lease/keepalive", lease::keep_alive),
+    Route::unary("/etcdserverpb.Lease/LeaseTimeToLive", "/v3/lease/timetolive", lease::time_to_live),
+    Route::unary("/etcdserverpb.Lease/LeaseLeases", "/v3/lease/leases", lease::leases),
 
     // Lock and Election
 

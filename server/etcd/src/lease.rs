@@ -1,0 +1,119 @@
+//! The Lease service.
+//!
+//! An unknown lease is an error only for a revocation. A keep-alive reports it with TTL 0, and a
+//! request for the remaining time with TTL -1.
+
+use etcd_api::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use futures_util::StreamExt;
+use protocol::Certainty;
+use service::Value;
+use service::lease::{LEASE_TTL_S_MAX, LeaseOp, LeaseReply, LeaseResult};
+
+use crate::call::{Call, Reply};
+use crate::errors;
+use crate::message::{Requests, Responses};
+use crate::status::Status;
+
+/// A shorter TTL is raised to this many seconds, as in etcd with its default election timeout.
+const TTL_S_MIN: i64 = 2;
+
+/// The number of keep-alives that one stream has in flight. A client renews all its leases on one
+/// stream, and concurrent renewals share heartbeat rounds and disk writes.
+const KEEP_ALIVES_MAX: usize = 32;
+
+/// Grants a lease.
+pub(crate) async fn grant(
+    call: Call,
+    request: LeaseGrantRequest,
+) -> Result<LeaseGrantResponse, Status> {
+    let ttl = request.ttl.max(TTL_S_MIN);
+    let ttl_s = ttl.cast_unsigned();
+    if ttl_s > LEASE_TTL_S_MAX {
+        return Err(errors::LEASE_TTL_TOO_LARGE);
+    }
+    let reply = lease_reply(call.execute(LeaseOp::Grant { id: request.id, ttl_s }).await?);
+    let LeaseResult::Granted { id } = reply.result else { return Err(errors::LEASE_EXIST) };
+    Ok(LeaseGrantResponse { header: call.header(reply.revision), id, ttl, error: String::new() })
+}
+
+/// Revokes a lease, and deletes its keys.
+pub(crate) async fn revoke(
+    call: Call,
+    request: LeaseRevokeRequest,
+) -> Result<LeaseRevokeResponse, Status> {
+    let reply = lease_reply(call.execute(LeaseOp::Revoke { id: request.id }).await?);
+    if reply.result != LeaseResult::Revoked {
+        return Err(errors::LEASE_NOT_FOUND);
+    }
+    Ok(LeaseRevokeResponse { header: call.header(reply.revision) })
+}
+
+/// Renews the leases that the client names, and responds in the order of the requests.
+#[expect(clippy::unused_async, reason = "the route table takes async handlers")]
+pub(crate) async fn keep_alive(
+    call: Call,
+    requests: Requests<LeaseKeepAliveRequest>,
+) -> Result<Responses<LeaseKeepAliveResponse>, Status> {
+    let renewals = requests.map(move |request| renew(call.clone(), request));
+    Ok(Box::pin(renewals.buffered(KEEP_ALIVES_MAX)))
+}
+
+/// Reports the remaining time of a lease, and optionally its keys.
+pub(crate) async fn time_to_live(
+    call: Call,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Status> {
+    let LeaseTimeToLiveRequest { id, keys } = request;
+    let reply = execute_idempotent(&call, LeaseOp::TimeToLive { id, keys }).await?;
+    let header = call.header(reply.revision);
+    let LeaseResult::TimeToLive { ttl_s, remaining_ms, keys } = reply.result else {
+        return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() });
+    };
+    let (ttl, granted_ttl) = ((remaining_ms / 1_000).cast_signed(), ttl_s.cast_signed());
+    Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys })
+}
+
+/// Lists all leases, approximately in the order of their expiry.
+pub(crate) async fn leases(
+    call: Call,
+    _: LeaseLeasesRequest,
+) -> Result<LeaseLeasesResponse, Status> {
+    let reply = lease_reply(call.execute(LeaseOp::List).await?);
+    let LeaseResult::List(mut leases) = reply.result else {
+        unreachable!("a list operation returns a list")
+    };
+    leases.sort_by_key(|lease| lease.remaining_ms);
+    let leases = leases.iter().map(|lease| LeaseStatus { id: lease.id }).collect();
+    Ok(LeaseLeasesResponse { header: call.header(reply.revision), leases })
+}
+
+async fn renew(
+    call: Call,
+    request: Result<LeaseKeepAliveRequest, Status>,
+) -> Result<LeaseKeepAliveResponse, Status> {
+    let id = request?.id;
+    let reply = execute_idempotent(&call, LeaseOp::KeepAlive { id }).await?;
+    let ttl_s = if let LeaseResult::Renewed { ttl_s } = reply.result { ttl_s } else { 0 };
+    Ok(LeaseKeepAliveResponse { header: call.header(reply.revision), id, ttl: ttl_s.cast_signed() })
+}
+
+/// Executes an operation that is safe to repeat. Repeats it once if its outcome is unknown, so that
+/// the loss of a leader does not end a keep-alive stream.
+async fn execute_idempotent(call: &Call, op: LeaseOp) -> Result<LeaseReply, Status> {
+    let reply = match call.try_execute(op).await {
+        Err(error) if error.certainty == Certainty::Unknown => call.execute(op).await?,
+        result => result?,
+    };
+    Ok(lease_reply(reply))
+}
+
+fn lease_reply(reply: Reply) -> LeaseReply {
+    let Value::Lease(reply) = reply.response else {
+        unreachable!("a lease operation returns a lease reply")
+    };
+    reply
+}

@@ -1,0 +1,79 @@
+//! The Lease service.
+
+use std::time::Duration;
+
+use etcd::{Status, errors};
+use etcd_api::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+
+use crate::harness::{Client, Cluster};
+
+async fn grant(client: &Client, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
+    client.call("Lease/LeaseGrant", LeaseGrantRequest { ttl, id }).await
+}
+
+async fn revoke(client: &Client, id: i64) -> Result<LeaseRevokeResponse, Status> {
+    client.call("Lease/LeaseRevoke", LeaseRevokeRequest { id }).await
+}
+
+async fn time_to_live(client: &Client, id: i64) -> LeaseTimeToLiveResponse {
+    client.call("Lease/LeaseTimeToLive", LeaseTimeToLiveRequest { id, keys: true }).await.unwrap()
+}
+
+#[tokio::test]
+async fn grant_checks_the_ttl_and_the_id() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let chosen = grant(&client, 0, -5).await.unwrap();
+    assert!(chosen.id > 0);
+    assert_eq!((chosen.ttl, chosen.header.unwrap().revision), (2, 1));
+    assert_eq!(grant(&client, i64::MIN, 9_000_000_000).await.unwrap().id, i64::MIN);
+    assert_eq!(grant(&client, i64::MIN, 5).await, Err(errors::LEASE_EXIST));
+    assert_eq!(grant(&client, 1, 9_000_000_001).await, Err(errors::LEASE_TTL_TOO_LARGE));
+    assert_eq!(time_to_live(&client, i64::MIN).await.granted_ttl, 9_000_000_000);
+}
+
+#[tokio::test]
+async fn revoked_lease_is_unknown_and_its_id_is_free() {
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client(cluster.follower()).await;
+    grant(&client, 7, 600).await.unwrap();
+    revoke(&client, 7).await.unwrap();
+    assert_eq!(revoke(&client, 7).await, Err(errors::LEASE_NOT_FOUND));
+    let unknown = time_to_live(&client, 7).await;
+    assert_eq!((unknown.id, unknown.ttl, unknown.granted_ttl), (7, -1, 0));
+    grant(&client, 7, 900).await.unwrap();
+    assert_eq!(time_to_live(&client, 7).await.granted_ttl, 900);
+}
+
+#[tokio::test]
+async fn keep_alive_stream_responds_in_order_and_survives_an_unknown_lease() {
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client(cluster.follower()).await;
+    grant(&client, 1, 600).await.unwrap();
+    grant(&client, 3, 60).await.unwrap();
+    let mut stream = client.stream::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive").await;
+    (1..=3).for_each(|id| stream.send(LeaseKeepAliveRequest { id }));
+    stream.close();
+    for expected in [(1, 600), (2, 0), (3, 60)] {
+        let response = stream.message().await;
+        assert_eq!((response.id, response.ttl), expected);
+    }
+    assert_eq!(stream.next().await, Ok(None));
+}
+
+#[tokio::test]
+async fn list_is_ordered_by_expiry_and_omits_expired_leases() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    for (id, ttl) in [(1, 9_000), (2, 2), (3, 600)] {
+        grant(&client, id, ttl).await.unwrap();
+    }
+    cluster.advance(Duration::from_secs(3)).await;
+    let list: LeaseLeasesResponse =
+        client.call("Lease/LeaseLeases", LeaseLeasesRequest {}).await.unwrap();
+    assert_eq!(list.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [3, 1]);
+}
