@@ -53,7 +53,6 @@ pub(crate) async fn revoke(
 }
 
 /// Renews the leases that the client names, and responds in the order of the requests.
-#[expect(clippy::unused_async, reason = "the route table takes async handlers")]
 pub(crate) async fn keep_alive(
     call: Call,
     requests: Requests<LeaseKeepAliveRequest>,

@@ -85,7 +85,7 @@ fn transactions_with(operation: Operation) -> Vec<Vec<Operation>> {
 /// Asserts that the test table `$rows` has a row for every listed enum variant. Fails to compile if
 /// a variant is not listed.
 macro_rules! assert_rows {
-    ($rows:ident: $($kind:pat_param),+; except $($other:pat_param),+) => {
+    ($rows:ident: [$($kind:pat_param),+] but not [$($other:pat_param),+]) => {
         for (row, ..) in &$rows {
             let ($($kind)|+ | $($other)|+) = row;
         }
@@ -125,12 +125,13 @@ fn queries() -> Vec<(Query, Scope, bool)> {
             queries.push((Query::Transaction(record), READ_KEYS, is_within));
         }
     }
-    assert_rows!(queries:
+    assert_rows!(queries: [
         Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
-        Query::Transaction(_), Query::Readers, Query::Locks { .. }, Query::Lock { .. };
+        Query::Transaction(_), Query::Readers, Query::Locks { .. }, Query::Lock { .. }
+    ] but not [
         // The permissions for a lease depend on its keys in the state.
-        except Query::Lease(_)
-    );
+        Query::Lease(_)
+    ]);
     queries
 }
 
