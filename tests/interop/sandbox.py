@@ -28,7 +28,7 @@ BIN_PLACEHOLDER = "{bin}"
 # The result lines of `go test -v` (which our own programs also print), `pytest -v` and `cargo test`.
 RESULT_LINES = [
     re.compile(r"^--- (?P<result>PASS|FAIL|SKIP): (?P<name>\S+)", re.MULTILINE),
-    re.compile(r"^\S+?\.py::(?P<name>\S+) (?P<result>PASS|FAIL|SKIP|ERROR)", re.MULTILINE),
+    re.compile(r"^(?P<name>\S+\.py::\S+) (?P<result>PASS|FAIL|SKIP|ERROR)", re.MULTILINE),
     re.compile(r"^test (?P<name>\S+) \.\.\. (?P<result>ok|FAIL|ignored)", re.MULTILINE),
 ]
 NOTE_LINE = re.compile(r"^result: (.*)", re.MULTILINE)

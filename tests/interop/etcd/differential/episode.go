@@ -139,7 +139,7 @@ func (e *episode) check(c call, want, got reply) bool {
 
 func (e *episode) record(kind, details string) {
 	var report strings.Builder
-	fmt.Fprintf(&report, "  replay:    -seed %d -requests %d -verbose\n", e.seed, e.sent)
+	fmt.Fprintf(&report, "  replay:    --seed %d --requests %d\n", e.seed, e.sent)
 	fmt.Fprintf(&report, "  state:     revision %d, compacted at %d, auth %t\n", e.revision, e.compacted, e.isAuthEnabled)
 	for _, earlier := range e.changes {
 		fmt.Fprintf(&report, "  after:     %s\n", earlier)
