@@ -29,6 +29,9 @@ const PEER_READS_MAX: usize = 16;
 /// values of a range scan are not cached.
 const SCAN_BYTES_MIN: usize = 64 << 10;
 
+/// A client read can join one of this many most recent reads in flight.
+const JOINABLE_READS: usize = 8;
+
 /// Memory limit for the stored values that are prefetched for entries, such as the current value
 /// for a compare-and-set. Above the limit, an entry's values are loaded only when it is applied
 /// (pitfall P39).
@@ -39,8 +42,9 @@ const COMPARED_BYTES_MAX: u64 = 32 << 20;
 pub(crate) enum Purpose {
     /// Log entries compare against the value at this location, as in a compare-and-set.
     Compare(Location),
-    /// A client reads the values.
-    Fetch(ReplyTo),
+    /// A client reads the values. The list has further clients that asked for the same values
+    /// while the read was in flight.
+    Fetch(ReplyTo, Vec<ReplyTo>),
     /// An outgoing snapshot includes the values.
     Snapshot(SendId),
     /// The values are in a corrupt log file and are being checked for repair.
@@ -57,8 +61,8 @@ impl Purpose {
     fn reading(&self, wanted: &[ValueRequest]) -> CachePolicy {
         let bytes: usize = wanted.iter().map(|wanted| wanted.value_bytes as usize).sum();
         match self {
-            Purpose::Fetch(_) if wanted.len() == 1 || bytes < SCAN_BYTES_MIN => CachePolicy::Again,
-            Purpose::Fetch(_)
+            Purpose::Fetch(..) if wanted.len() == 1 || bytes < SCAN_BYTES_MIN => CachePolicy::Again,
+            Purpose::Fetch(..)
             | Purpose::Compare(_)
             | Purpose::Snapshot(_)
             | Purpose::Repair
@@ -133,6 +137,24 @@ impl Values {
         engine.read_values(self.next, wanted, reading);
     }
 
+    /// Reads values for a client, or joins a read of the same values that is in flight. Equal
+    /// watches wake up together, and thus read their previous values only once.
+    pub(crate) fn fetch<D: Disk>(
+        &mut self,
+        engine: &mut Engine<D>,
+        reply_to: ReplyTo,
+        wanted: Vec<ValueRequest>,
+    ) {
+        for (purpose, values) in self.reads.values_mut().rev().take(JOINABLE_READS) {
+            if let Purpose::Fetch(_, joined) = purpose
+                && *values == wanted
+            {
+                return joined.push(reply_to);
+            }
+        }
+        self.read(engine, Purpose::Fetch(reply_to, Vec::new()), wanted);
+    }
+
     /// Completes the read `id`, and returns it with its results.
     pub(crate) fn ended(
         &mut self,
@@ -150,7 +172,7 @@ impl Values {
 
     /// Whether a client is waiting for values.
     pub(crate) fn has_fetches(&self) -> bool {
-        self.reads.values().any(|(purpose, _)| matches!(purpose, Purpose::Fetch(_)))
+        self.reads.values().any(|(purpose, _)| matches!(purpose, Purpose::Fetch(..)))
     }
 
     /// Starts reading the stored values that a newly appended entry will probably compare against.
@@ -325,6 +347,26 @@ mod tests {
         builder.begin(1);
         builder.push(&encoded);
         builder.finish()
+    }
+
+    #[test]
+    fn clients_that_fetch_the_same_values_share_one_read() {
+        let disk = SimDisk::new(1, SimFaults::none());
+        let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
+        let opened = engine::open(disk.handle(), Path::new("sim"), Options::default(), identity);
+        let (mut engine, mut values) = (opened.unwrap().engine, Values::default());
+        for (client, slot) in [(1, 1), (2, 2), (3, 1)] {
+            let (location, key) = (Location::new(slot, 1 << 16), Bytes::from_static(b"key"));
+            let wanted = ValueRequest { location, key, value_bytes: 100, checksum: 7 };
+            values.fetch(
+                &mut engine,
+                ReplyTo::new(crate::input::ClientId(client), 0),
+                vec![wanted],
+            );
+        }
+        assert_eq!(values.reads.len(), 2);
+        let first = values.ended(1, Vec::new()).unwrap();
+        assert!(matches!(first.purpose, Purpose::Fetch(_, joined) if joined.len() == 1));
     }
 
     /// Regression: while a node waited for a missing value, it prefetched values for all later

@@ -332,7 +332,7 @@ mod tests {
 
         /// Starts a fetch for a read of three values, of which the first and the last are missing.
         fn begin(&mut self) -> Option<Read> {
-            self.begin_for(Purpose::Fetch(ReplyTo::new(ClientId(1), 1)))
+            self.begin_for(Purpose::Fetch(ReplyTo::new(ClientId(1), 1), Vec::new()))
         }
 
         fn begin_for(&mut self, purpose: Purpose) -> Option<Read> {

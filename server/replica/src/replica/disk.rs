@@ -132,7 +132,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Passes the results of a value read to the client, peer or component that requested them.
     pub(super) fn deliver(&mut self, Read { purpose, mut results, .. }: Read) {
         match purpose {
-            Purpose::Fetch(reply_to) => self.out.answer(reply_to, Answer::Values(results)),
+            Purpose::Fetch(first, joined) => {
+                for reply_to in joined {
+                    self.out.answer(reply_to, Answer::Values(results.clone()));
+                }
+                self.out.answer(first, Answer::Values(results));
+            }
             Purpose::Snapshot(send) => {
                 self.snapshots.handle_values_read(&mut self.out, send, results);
             }

@@ -15,7 +15,6 @@ use crate::membership::{KnownNodes, Member};
 use crate::peer_message::{Forward, ForwardReply, PeerMessage, SpaceNeed};
 use crate::repair::FetchReply;
 use crate::shutdown::Stop;
-use crate::values::Purpose;
 use crate::waiters::Waiter;
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
@@ -40,7 +39,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
             Input::Fetch { reply_to, wanted, pin } => {
                 let reply_to = reply_to.arrived(self.clock.arrived());
-                self.values.read(&mut self.engine, Purpose::Fetch(reply_to), wanted);
+                self.values.fetch(&mut self.engine, reply_to, wanted);
                 // Release the pin: the engine's read now keeps the values' log files from being
                 // reused.
                 drop(pin);
