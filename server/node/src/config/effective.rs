@@ -90,6 +90,8 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "checkpoint-interval-bytes" => size(config.checkpoint_interval_bytes),
         "slot-bytes" => size(config.slot_bytes),
         "history" => format!("{}m", config.history.as_ref()?.age_ms / 60_000),
+        "history-changes-max" => config.history.as_ref()?.changes.to_string(),
+        "history-bytes-max" => size(config.history.as_ref()?.value_bytes),
         "inflight-frames-max" => config.inflight_frames_max.to_string(),
         "connections-max" => config.connections_max.to_string(),
         "client-bytes-max" => size(config.client_bytes_max),

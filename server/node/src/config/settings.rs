@@ -14,6 +14,7 @@ use support::address::{check_address, is_local, is_name, wildcard_of};
 use support::units::{parse_bytes, parse_duration};
 
 use super::etcd::{EtcdConfig, EtcdTlsFiles};
+use super::memory::history_limits_for_memory;
 use super::tls_files::TlsFiles;
 use super::{FRAME_SLACK_BYTES, IoBackend, LogFormat, MIB, NODES_MAX, NodeConfig};
 
@@ -82,6 +83,8 @@ pub(super) struct Draft {
     slot_bytes: Option<u64>,
     checkpoint_interval_bytes: Option<u64>,
     value_bytes_max: Option<usize>,
+    history_changes_max: Option<u64>,
+    history_bytes_max: Option<u64>,
     tls: TlsFiles,
     etcd_tls: EtcdTlsFiles,
 }
@@ -133,6 +136,8 @@ impl Default for Draft {
             slot_bytes: None,
             checkpoint_interval_bytes: None,
             value_bytes_max: None,
+            history_changes_max: None,
+            history_bytes_max: None,
             tls: TlsFiles::default(),
             etcd_tls: EtcdTlsFiles::default(),
         }
@@ -184,10 +189,20 @@ impl Draft {
         let fitting = config.checkpoint_interval_bytes / MIB * MIB;
         config.slot_bytes = slot_bytes.unwrap_or(config.slot_bytes.min(fitting));
         config.value_bytes_max = self.value_bytes_max.unwrap_or(default_value_bytes_max(&config));
-        if let Some(limits) = &mut config.history
-            && config.space_bytes_max > 0
-        {
-            limits.value_bytes = limits.value_bytes.min(config.space_bytes_max / 4);
+        let (changes, value_bytes) = (self.history_changes_max, self.history_bytes_max);
+        if let Some(limits) = &mut config.history {
+            // Only etcd clients need a history that grows with the memory.
+            let serves_etcd = config.etcd.listen.is_some();
+            let default = if serves_etcd { history_limits_for_memory() } else { *limits };
+            let quota = Some(config.space_bytes_max).filter(|quota| *quota > 0).unwrap_or(u64::MAX);
+            limits.changes = changes.unwrap_or(default.changes);
+            limits.value_bytes = value_bytes.unwrap_or(default.value_bytes.min(quota / 4));
+        } else if changes.or(value_bytes).is_some() {
+            conflicts.push(
+                "--history-changes-max and --history-bytes-max have no effect with `--history \
+                 keep`: remove them, or give --history a time"
+                    .to_owned(),
+            );
         }
         config
     }
@@ -408,10 +423,29 @@ const GENERAL: &[Setting] = &[
         flag: "history",
         value_name: "TIME|keep",
         help: "How long old revisions stay readable before automatic compaction. History is also \
-               limited to 1,000,000 changes and to 1GiB of replaced values, or 1/4 of --space-max \
-               if that is smaller. `keep` retains history until `holdfast compact`. Use the same \
-               value on every node [default: 10m]",
+               limited by --history-changes-max and --history-bytes-max. `keep` retains history \
+               until a client compacts it. Use the same value on every node [default: 10m]",
         set: |draft, text| history(text).map(|limits| draft.config.history = limits),
+    },
+    Setting {
+        flag: "history-changes-max",
+        value_name: "N",
+        help: "Maximum number of changes in the history. Each takes 170 to 250 bytes of memory on \
+               every node, and the leader's value applies [default: 1000000; with --etcd-listen, one \
+               per 2KiB of memory if that is more]",
+        set: |draft, text| {
+            number(text, 1..=1 << 40).map(|count| draft.history_changes_max = Some(count))
+        },
+    },
+    Setting {
+        flag: "history-bytes-max",
+        value_name: "SIZE",
+        help: "Maximum disk space for the replaced and deleted values in the history. The leader's \
+               value applies [default: 1GiB; with --etcd-listen, the size of the memory if that is \
+               more; at most 1/4 of --space-max]",
+        set: |draft, text| {
+            size(text, 1..=1 << 50).map(|bytes| draft.history_bytes_max = Some(bytes))
+        },
     },
     Setting {
         flag: "inflight-frames-max",
