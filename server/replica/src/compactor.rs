@@ -2,6 +2,11 @@
 //!
 //! The leader proposes a command that sets the oldest readable revision. Each node then frees the
 //! older changes in steps, and finishes before its next checkpoint.
+//!
+//! History that etcd clients have hidden is compacted like history that exceeds a limit: paged reads
+//! and change feed consumers can hold it back.
+
+use std::mem;
 
 use engine::SpaceLevel;
 use engine::disk::Disk;
@@ -37,11 +42,19 @@ pub struct HistoryLimits {
     /// Maximum total size, in bytes, of the overwritten and deleted values that the history
     /// retains.
     pub value_bytes: u64,
+    /// Whether the changes of the current revision are retained regardless of their age. etcd
+    /// clients start watches at the revision that they have just read.
+    pub keeps_newest: bool,
 }
 
 impl Default for HistoryLimits {
     fn default() -> HistoryLimits {
-        HistoryLimits { age_ms: 600_000, changes: 1_000_000, value_bytes: 1 << 30 }
+        HistoryLimits {
+            age_ms: 600_000,
+            changes: 1_000_000,
+            value_bytes: 1 << 30,
+            keeps_newest: false,
+        }
     }
 }
 
@@ -52,6 +65,8 @@ pub(crate) struct Compactor {
     pins: RevisionPins,
     /// When the leader next checks the retention limits.
     next_check: Micros,
+    /// The revision below which the history was hidden at the leader's last check.
+    hidden_below: u64,
     /// Whether all compacted changes have been freed.
     is_trimmed: bool,
 }
@@ -60,7 +75,8 @@ impl Compactor {
     /// Creates a compactor. Without `limits`, history is compacted only when disk space is low, or
     /// when a client requests it.
     pub(crate) fn new(limits: Option<HistoryLimits>) -> Compactor {
-        Compactor { limits, pins: RevisionPins::default(), next_check: Micros(0), is_trimmed: true }
+        let pins = RevisionPins::default();
+        Compactor { limits, pins, next_check: Micros(0), hidden_below: 0, is_trimmed: true }
     }
 
     /// Prevents the compaction of `revision` for a while, because a client is reading it page by
@@ -102,9 +118,6 @@ impl Compactor {
         }
         self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
         let has_room = cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
-        let limits = self.limits.or((!has_room).then(HistoryLimits::default))?;
-        let HistoryLimits { age_ms, changes, value_bytes } = limits;
-        let since_ms = timestamp_ms.saturating_sub(age_ms);
         let is_short = cx.engine.is_short_of_slots();
         let needs_room = !has_room || is_short;
         if !needs_room && !self.pins.are_known(cx.now) {
@@ -112,6 +125,13 @@ impl Compactor {
         }
         let scan = self.pins.oldest(cx.now);
         let state = cx.state.read();
+        // Hidden history is compacted one check later, so that running watches can finish with it.
+        let hidden_below = mem::replace(&mut self.hidden_below, state.hidden_below().unwrap_or(0));
+        let HistoryLimits { age_ms, changes, value_bytes, keeps_newest } =
+            self.limits.unwrap_or_default();
+        let newest_ms =
+            if keeps_newest { state.revision_meta(state.revision()).ms } else { u64::MAX };
+        let since_ms = timestamp_ms.saturating_sub(age_ms).min(newest_ms);
         let keep = if !has_room {
             // Disk space is low, so compact all history: accepting new writes takes priority.
             Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 }
@@ -121,10 +141,13 @@ impl Compactor {
         } else {
             Retention { since_ms, changes, value_bytes }
         };
+        let is_limited = self.limits.is_some() || !has_room;
+        let by_limits = state.compactable(&keep).filter(|_| is_limited);
+        let target = by_limits.unwrap_or(0).max(hidden_below);
         let revision = if needs_room {
-            state.compactable(&keep)
+            state.compactable_to(target)
         } else {
-            state.compactable_with_pins(scan, &keep)
+            state.compactable_to_with_pins(target, scan, &keep)
         };
         revision.map(|revision| Command::Compact { revision, by_leader: true })
     }
@@ -141,8 +164,9 @@ impl Compactor {
 
 #[cfg(test)]
 mod tests {
+    use bytes::BytesMut;
     use raft::NodeId;
-    use state::{SUPPORTED_LEVEL, encode_raise};
+    use state::{EntryBuilder, Origin, SUPPORTED_LEVEL, encode_command, encode_raise};
 
     use super::*;
     use crate::testing::{Fixture, put_entry};
@@ -173,5 +197,42 @@ mod tests {
         );
         assert_eq!(compaction(Fixture::leader(), None), None);
         assert_eq!(compaction(Fixture::follower(), limits), None);
+    }
+
+    /// Creates a leader whose state is at revision 21.
+    fn leader_with_history() -> Fixture {
+        let mut node = Fixture::leader();
+        node.apply(&encode_raise(0, SUPPORTED_LEVEL));
+        (0..20).for_each(|_| node.apply(&put_entry()));
+        node.now = Micros(10_000_000);
+        node
+    }
+
+    #[test]
+    fn hidden_history_is_compacted_one_check_later_and_not_past_a_paged_read() {
+        let (mut node, mut compactor) = (leader_with_history(), Compactor::new(None));
+        let (mut builder, mut command) = (EntryBuilder::new(), BytesMut::new());
+        encode_command(Origin::NONE, &Command::HideHistory { revision: 15 }, &mut command);
+        builder.begin(0);
+        builder.push(&command);
+        node.apply(&builder.finish());
+        let mut check = |compactor: &mut Compactor| {
+            node.now = Micros(node.now.0 + CHECK_INTERVAL_US);
+            compactor.due_compaction(&node.cx(), 0)
+        };
+        assert_eq!(check(&mut compactor), None);
+        assert_eq!(check(&mut compactor), Some(Command::Compact { revision: 15, by_leader: true }));
+        compactor.pin(9);
+        assert_eq!(check(&mut compactor), Some(Command::Compact { revision: 9, by_leader: true }));
+    }
+
+    #[test]
+    fn age_limit_can_spare_the_newest_revision() {
+        let compaction = |keeps_newest| {
+            let limits = HistoryLimits { keeps_newest, ..HistoryLimits::default() };
+            Compactor::new(Some(limits)).due_compaction(&leader_with_history().cx(), 1 << 50)
+        };
+        assert_eq!(compaction(false), Some(Command::Compact { revision: 22, by_leader: true }));
+        assert_eq!(compaction(true), None);
     }
 }

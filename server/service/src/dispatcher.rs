@@ -535,7 +535,7 @@ impl Dispatcher<OutputQueue> {
         if has_input || self.out.sink.unwritten_bytes() == 0 {
             self.receive();
             self.process();
-            self.account(0);
+            self.account(self.input_bytes);
         }
         self.out.sink.pop(|| self.service.revision()).or_else(|| self.end().map(Output::Closed))
     }

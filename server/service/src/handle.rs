@@ -76,6 +76,12 @@ impl Handle {
         self.dispatcher.touch(session)
     }
 
+    /// Charges `bytes` that the front end buffers for this connection to the node's memory budget,
+    /// in place of the previous amount.
+    pub fn set_buffered_bytes(&mut self, bytes: usize) {
+        self.dispatcher.account(bytes);
+    }
+
     /// Waits for the next output. This method is cancel safe.
     pub async fn next(&mut self) -> Output {
         // Yield periodically: a watch stream that is catching up always has output, and must not

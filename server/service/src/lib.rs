@@ -32,6 +32,7 @@ pub mod inbox;
 pub mod inline_slots;
 pub mod lease;
 pub mod listener;
+pub mod local_watch;
 mod login;
 pub mod native;
 mod op;

@@ -3,6 +3,7 @@
 use protocol::{Expect, IfNotLeader, Request, StreamRequest, Tally, Watch, kind};
 
 use crate::lease::LeaseOp;
+use crate::local_watch::LocalWatch;
 
 /// The estimated memory of an operation in flight, excluding its keys and values.
 const OP_BYTES: u64 = 256;
@@ -32,6 +33,19 @@ pub enum Op {
     Progress,
     /// A lease operation, whose result is a [`Value::Lease`](crate::Value::Lease).
     Lease(LeaseOp),
+    /// Opens a [local watch](crate::local_watch) stream, whose ID is the ID of this operation. The
+    /// stream exists only if the operation succeeds.
+    LocalWatch(LocalWatch),
+    /// Like [`Op::Progress`], but reports this node's revision, so that it needs no leader.
+    LocalProgress,
+    /// Hides the history before a revision from local watches and from reads through the etcd API.
+    /// The leader compacts it once no backup or consumer needs it. The reply is
+    /// [`Response::Compacted`](protocol::Response::Compacted). Requires administrator permissions.
+    HideHistory {
+        /// The oldest revision that stays visible. It must exceed that of every earlier such
+        /// operation.
+        revision: u64,
+    },
 }
 
 /// The order in which a connection executes and answers its operations.
@@ -72,10 +86,11 @@ impl Op {
     pub(crate) fn kind(&self) -> u8 {
         match self {
             Op::Request(request) => request.kind(),
-            Op::Watch(_) => kind::WATCH_OPEN,
+            Op::Watch(_) | Op::LocalWatch(_) => kind::WATCH_OPEN,
+            Op::HideHistory { .. } => kind::COMPACT,
             Op::CancelWatch { .. } => kind::WATCH_CANCEL,
             Op::Lease(op) => op.kind(),
-            Op::Progress => kind::WATCH_PROGRESS,
+            Op::Progress | Op::LocalProgress => kind::WATCH_PROGRESS,
         }
     }
 
@@ -89,6 +104,7 @@ impl Op {
                 key.len() + expected + value.as_ref().map_or(0, bytes::Bytes::len)
             }
             Op::Request(Request::Transaction { operations, .. }) => Tally::of(operations).bytes,
+            Op::LocalWatch(watch) => watch.key_bytes(),
             _ => 0,
         };
         OP_BYTES + payload as u64

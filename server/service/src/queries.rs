@@ -147,7 +147,7 @@ impl View<'_> {
             Query::Scan(scan) => self.answer_scan(scan),
             Query::Count(count) => self.answer_count(count),
             Query::History { key, before, limit } => Ok(self.answer_history(key, *before, *limit)),
-            Query::Watch(watch) => self.answer_watch(watch, PageEnd::FULL),
+            Query::Watch(watch) => self.answer_watch(watch, PageEnd::FULL, false),
             Query::Transaction(record) => Ok(self.answer_transaction(record)),
             Query::Lease(query) => {
                 sink.value(request_id, Value::Lease(query.answer(self.state, self.now_ms)));
@@ -160,12 +160,13 @@ impl View<'_> {
         step.unwrap_or_else(|error| QueryStep::Found(Response::Error(revision_error(&error))))
     }
 
-    /// Reads the next page of a watch, which ends at `end` at the latest.
-    pub(crate) fn read_events(&self, watch: &Watch, end: PageEnd) -> QueryStep {
+    /// Reads the next page of a watch, which ends at `end` at the latest. `is_local`
+    /// selects the events of a [local watch](crate::local_watch).
+    pub(crate) fn read_events(&self, watch: &Watch, end: PageEnd, is_local: bool) -> QueryStep {
         let step = if self.state.is_quarantined() {
             Err(Error::not_done(ErrorCode::Unavailable, QUARANTINED))
         } else {
-            self.answer_watch(watch, end).map_err(|error| revision_error(&error))
+            self.answer_watch(watch, end, is_local).map_err(|error| revision_error(&error))
         };
         step.unwrap_or_else(|error| QueryStep::Found(Response::Error(error)))
     }
@@ -424,7 +425,7 @@ fn results_unavailable(revision: u64, reason: &str) -> Error {
     Error::new(ErrorCode::Compacted, Certainty::Done, message)
 }
 
-fn revision_error(error: &RevisionError) -> Error {
+pub(crate) fn revision_error(error: &RevisionError) -> Error {
     let code = match error {
         RevisionError::Future { .. } => ErrorCode::FutureRevision,
         RevisionError::Compacted { .. } => ErrorCode::Compacted,

@@ -247,6 +247,17 @@ fn plan_into(request: Request, command: &mut CommandWriter<'_>) -> Result<Plan, 
     })
 }
 
+/// Plans an [`Op::HideHistory`](crate::Op::HideHistory), and encodes its command into `bytes`.
+pub(crate) fn plan_hide_history(
+    revision: u64,
+    authorizer: &Authorizer,
+    bytes: &mut BytesMut,
+) -> Result<Plan, Error> {
+    let (hide, mut out) =
+        (CommandRef::HideHistory { revision }, CommandWriter { authorizer, bytes });
+    plan_write(protocol::Origin::NONE, SpaceNeed::Frees, &hide, &mut out)
+}
+
 /// The buffer for an encoded command, and the authorizer that must allow the command.
 struct CommandWriter<'a> {
     authorizer: &'a Authorizer,
@@ -370,6 +381,10 @@ pub fn reply_for(outcome: Outcome) -> Response {
         Outcome::Transaction { .. } => reply_for(Outcome::SequenceReused),
         Outcome::TransactionUndone { operation, why, .. } => abort_reply(operation, why),
         Outcome::Compacted { revision } => Response::Compacted { revision },
+        Outcome::AlreadyHidden { revision } => {
+            let message = format!("the history is already compacted up to revision {revision}");
+            error_reply(ErrorCode::Compacted, Certainty::NotDone, &message)
+        }
         Outcome::RevisionAhead { revision } => {
             let message = format!(
                 "the requested revision is in the future; the current revision is {revision}"

@@ -164,6 +164,11 @@ impl Service {
         Reservation::new(&self.budget)
     }
 
+    /// The oldest revision at which a [local watch](crate::local_watch) can start.
+    pub fn oldest_watch_start(&self) -> u64 {
+        self.replica.state.read().oldest_visible_change()
+    }
+
     /// Returns a receiver that is notified when this node learns of another leader, or loses its
     /// leader.
     pub fn leader_changes(&self) -> watch::Receiver<Option<LeaderHint>> {

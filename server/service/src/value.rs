@@ -3,6 +3,7 @@
 use protocol::{Item, OperationResult, RangeItem, Response};
 
 use crate::lease::LeaseReply;
+use crate::local_watch::WatchOpened;
 
 /// The estimated memory of a buffered reply, and of each item in it, excluding keys and values.
 pub(crate) const OVERHEAD_BYTES: usize = 128;
@@ -16,6 +17,8 @@ pub enum Value {
     Response(Response),
     /// The result of an [`Op::Lease`](crate::Op::Lease).
     Lease(LeaseReply),
+    /// The result of an [`Op::LocalWatch`](crate::Op::LocalWatch).
+    WatchOpened(WatchOpened),
 }
 
 impl Value {
@@ -25,6 +28,7 @@ impl Value {
         match self {
             Value::Response(response) => reply_bytes(response),
             Value::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
+            Value::WatchOpened(_) => OVERHEAD_BYTES,
         }
     }
 }

@@ -190,6 +190,13 @@ pub enum Command<B = Bytes> {
         /// may compact up to the current revision plus one, which keeps just the current versions.
         by_leader: bool,
     },
+    /// Hides the history before a revision from etcd clients. Other readers keep it until the leader
+    /// compacts it. Requires [`LEASE_LEVEL`].
+    HideHistory {
+        /// The oldest revision that stays visible. It must exceed that of every earlier such
+        /// command.
+        revision: u64,
+    },
     /// Raises the revision, fencing token and session ID counters, so that all new values are above
     /// `number`. The state must have no keys or locks. Earlier revisions become unreadable.
     JumpAhead {
@@ -342,6 +349,7 @@ impl Command {
             Command::Compact { revision, by_leader } => {
                 CommandRef::Compact { revision: *revision, by_leader: *by_leader }
             }
+            Command::HideHistory { revision } => CommandRef::HideHistory { revision: *revision },
             Command::JumpAhead { number } => CommandRef::JumpAhead { number: *number },
             Command::KeepPlace { reader, revision } => {
                 CommandRef::KeepPlace { reader, revision: *revision }
@@ -383,6 +391,7 @@ impl<'a> CommandRef<'a> {
             CommandRef::DeleteRange { .. }
             | CommandRef::Transaction { .. }
             | CommandRef::Compact { .. }
+            | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire
@@ -422,7 +431,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire
             | CommandRef::LockRevoke { .. } => HISTORY_LEVEL,
-            CommandRef::Lease(_) => LEASE_LEVEL,
+            CommandRef::HideHistory { .. } | CommandRef::Lease(_) => LEASE_LEVEL,
         }
     }
 
@@ -489,6 +498,7 @@ impl<'a> CommandRef<'a> {
                 at_most("transaction", operations, VALUE_BYTES_MAX)
             }
             CommandRef::Compact { .. }
+            | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::Expire
             | CommandRef::SessionClose { .. }

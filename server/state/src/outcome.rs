@@ -67,9 +67,14 @@ pub enum Outcome {
         /// The reason for the abort.
         why: AbortReason,
     },
-    /// The history was compacted.
+    /// The history was compacted or hidden.
     Compacted {
         /// The oldest revision that can be read.
+        revision: u64,
+    },
+    /// An earlier command has hidden at least as much history, and nothing was done.
+    AlreadyHidden {
+        /// The revision below which the history is hidden.
         revision: u64,
     },
     /// The requested revision is in the future, and nothing was done.
@@ -228,6 +233,7 @@ impl Outcome {
                 Some([12, revision, u64::from(operation) | (why as u64) << 32])
             }
             Outcome::Compacted { .. }
+            | Outcome::AlreadyHidden { .. }
             | Outcome::RevisionAhead { .. }
             | Outcome::JumpedAhead { .. }
             | Outcome::NotEmpty { .. }

@@ -313,6 +313,10 @@ impl Restorer {
         let store = &mut self.store;
         let history = self.history.map(|history| history.finish(self.recent)).transpose();
         store.history = history.map_err(RestoreError::Items)?;
+        if header.hidden_below > Some(store.revision) {
+            return Err(RestoreError::Counter);
+        }
+        store.hidden_below = header.hidden_below;
         let superseded = store.history.as_ref().map_or(0, History::located_bytes);
         let (stated, found) = (header.located_bytes, store.keys.located_bytes() + superseded);
         if stated != found {

@@ -195,6 +195,7 @@ impl Draft {
             let serves_etcd = config.etcd.listen.is_some();
             let default = if serves_etcd { history_limits_for_memory() } else { *limits };
             let quota = Some(config.space_bytes_max).filter(|quota| *quota > 0).unwrap_or(u64::MAX);
+            limits.keeps_newest = serves_etcd;
             limits.changes = changes.unwrap_or(default.changes);
             limits.value_bytes = value_bytes.unwrap_or(default.value_bytes.min(quota / 4));
         } else if changes.or(value_bytes).is_some() {

@@ -79,6 +79,12 @@ impl<S: ReplySink> Dispatcher<S> {
                 }
                 self.begin_barrier(self.service.revision(), Some(pending));
             }
+            Some(Slot::LocalWatch { pending, watch }) => {
+                if let Answer::Error(error) = answer {
+                    return self.fail(pending, error);
+                }
+                self.open_local_watch(pending, &watch);
+            }
             Some(Slot::Watches(keys)) => self.confirm_watches(&keys, &answer),
             Some(Slot::WatchFetch { key, fetch }) => {
                 self.finish_watch_fetch(key, *fetch, answer);

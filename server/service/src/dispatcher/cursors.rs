@@ -9,6 +9,7 @@
 //! - waiting for a read-index confirmation;
 //! - ready to read events;
 //! - waiting for values from disk;
+//! - paused until a barrier is passed, if it belongs to a local watch;
 //! - parked: registered with the node's watch hub, which wakes it on a matching change.
 //!
 //! The queues may also hold keys of cursors that have been removed.
@@ -43,6 +44,8 @@ pub(super) struct Cursor {
     pub(super) accepts_progress: bool,
     /// Whether the client has received a page of events for this watch.
     pub(super) is_answered: bool,
+    /// Whether this is a [local watch](crate::local_watch).
+    pub(super) is_local: bool,
     is_parked: bool,
 }
 
@@ -57,6 +60,7 @@ impl Cursor {
             is_waiting: pending.route == Route::Stream,
             accepts_progress,
             is_answered: false,
+            is_local: false,
             is_parked: false,
         }
     }
@@ -127,6 +131,8 @@ pub(super) struct Cursors {
     parked: usize,
     unconfirmed: Vec<WatchKey>,
     ready: VecDeque<WatchKey>,
+    /// Local watches that have reached the oldest barrier, and must not deliver events beyond it.
+    paused: Vec<WatchKey>,
     /// Watches that have caught up and must now wait for changes. Once the state is unlocked, they
     /// are registered in one batch with the watch hub, the node's table of waiting watches.
     to_park: Vec<Parked>,
@@ -215,6 +221,20 @@ impl Cursors {
         self.ready.pop_front()
     }
 
+    /// Returns the last revision that a watch may deliver now. A local watch stops at the oldest
+    /// barrier, so that the progress reply is not older than an event that precedes it.
+    pub(super) fn delivery_limit(&self, key: WatchKey) -> u64 {
+        let applies = |barrier: &&Barrier| {
+            key < barrier.mark.next_key && self.by_key.get(&key).is_some_and(|it| it.is_local)
+        };
+        self.barriers.iter().find(applies).map_or(u64::MAX, |barrier| barrier.mark.revision)
+    }
+
+    /// Sets aside a watch that has reached its [`Cursors::delivery_limit`].
+    pub(super) fn pause(&mut self, key: WatchKey) {
+        self.paused.push(key);
+    }
+
     /// Makes a watch wait for new changes after it has read its events. If a delayed reply needs
     /// the stream to reach a later revision, queues the stream for another read instead.
     pub(super) fn park(&mut self, key: WatchKey) {
@@ -230,7 +250,8 @@ impl Cursors {
         cursor.is_parked = true;
         self.parked += 1;
         let (range, kind) = (cursor.watch.range.clone(), cursor.watch.kind);
-        self.to_park.push(Parked { key, range, kind, delivered, matched });
+        let is_local = cursor.is_local;
+        self.to_park.push(Parked { key, range, kind, is_local, delivered, matched });
     }
 
     /// Returns the watches that have caught up. The caller must register them with the node's watch
@@ -278,6 +299,7 @@ impl Cursors {
             || mutant::is(Mutant::ProgressOvertakesEvents);
         let barrier = self.barriers.pop_front_if(|_| is_complete)?;
         self.reached = mark;
+        self.ready.extend(self.paused.drain(..));
         Some((mark.revision, barrier.request))
     }
 

@@ -14,7 +14,7 @@ use crate::budget::Work;
 use crate::clients::Closing;
 use crate::op::{Envelope, Op};
 use crate::queries::Query;
-use crate::requests::{Plan, plan, sheddable_work};
+use crate::requests::{Plan, plan, plan_hide_history, sheddable_work};
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
 
@@ -49,6 +49,10 @@ impl<S: ReplySink> Dispatcher<S> {
                 let reply_to = self.register(Slot::Progress(pending));
                 self.inputs.push(Input::Read(reply_to));
             }
+            Op::HideHistory { revision } => self.hide_history(pending, if_not_leader, revision),
+            Op::LocalWatch(watch) => self.start_local_watch(pending, watch),
+            // The revision is public, like the one in every reply, so no permission is needed.
+            Op::LocalProgress => self.begin_barrier(self.service.revision(), Some(pending)),
         }
     }
 
@@ -73,6 +77,15 @@ impl<S: ReplySink> Dispatcher<S> {
         }
         let valid = request.validate(&self.service.limits).and(user);
         match valid.and_then(|()| plan(request, &self.authorizer, &mut self.commands)) {
+            Ok(plan) => self.execute(pending, if_not_leader, plan),
+            Err(error) => self.reject(pending, error),
+        }
+    }
+
+    fn hide_history(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, revision: u64) {
+        self.authorizer.refresh(&self.service);
+        self.authorizer.refresh_leader(&self.service);
+        match plan_hide_history(revision, &self.authorizer, &mut self.commands) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
         }

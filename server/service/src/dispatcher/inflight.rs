@@ -10,6 +10,7 @@ use state::{State, ValueRef};
 
 use crate::clients::Closing;
 use crate::lease::Stage;
+use crate::local_watch::LocalWatch;
 use crate::queries::{Fetch, Query};
 use crate::queue::WatchKey;
 
@@ -78,6 +79,8 @@ pub(super) enum Slot {
     Fetch { pending: PendingRequest, fetch: Box<Fetch> },
     /// A watch progress request that awaits its read-index confirmation.
     Progress(PendingRequest),
+    /// A local watch that is opened once this node has caught up with the leader.
+    LocalWatch { pending: PendingRequest, watch: Box<LocalWatch> },
     /// A read-index confirmation that is shared by several watches.
     Watches(Vec<WatchKey>),
     /// A page of events whose values come from disk.
@@ -256,6 +259,7 @@ impl Inflight {
             Slot::One(pending)
             | Slot::Acquire(pending)
             | Slot::Progress(pending)
+            | Slot::LocalWatch { pending, .. }
             | Slot::Transaction { pending, .. }
             | Slot::Denial { pending, .. }
             | Slot::Lease { pending, .. }
@@ -280,6 +284,7 @@ impl Inflight {
             | Slot::Denial { .. }
             | Slot::Fetch { .. }
             | Slot::Progress(_)
+            | Slot::LocalWatch { .. }
             | Slot::Watches(_)
             | Slot::WatchFetch { .. } => true,
         };
@@ -295,6 +300,7 @@ impl Slot {
             Slot::Denial { .. }
             | Slot::Fetch { .. }
             | Slot::Progress(_)
+            | Slot::LocalWatch { .. }
             | Slot::Watches(_)
             | Slot::WatchFetch { .. } => 1,
             Slot::Free { .. }
@@ -316,6 +322,7 @@ impl Slot {
             Slot::WatchFetch { .. } => (1, 0),
             Slot::One(pending)
             | Slot::Progress(pending)
+            | Slot::LocalWatch { pending, .. }
             | Slot::Transaction { pending, .. }
             | Slot::Denial { pending, .. }
             | Slot::Lease { pending, .. }

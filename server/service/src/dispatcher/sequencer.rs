@@ -137,7 +137,6 @@ impl<S: ReplySink> Outlet<S> {
             unreachable!("a stamped reply is complete")
         };
         sequencer.reply_bytes -= reply.estimated_bytes();
-        #[allow(irrefutable_let_patterns, reason = "`Value` gains more variants")]
         if let Value::Response(response) = reply {
             self.sink.ordered_reply(id, revision, response);
         } else {

@@ -9,16 +9,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol::{Consistency, Error, ErrorCode, Response, Watch};
 use replica::{Answer, Input};
-use state::State;
+use state::{RevisionError, State};
 
 use super::cursors::Cursor;
-use super::inflight::{PendingRequest, Slot};
+use super::inflight::{PendingRequest, Route, Slot};
 use super::{Dispatcher, no_memory};
 use crate::budget::SMALL_BYTES;
-use crate::queries::{Fetch, PageEnd, Query, QueryStep, View, last_revision_within};
+use crate::clients::Closing;
+use crate::local_watch::{LocalWatch, WatchOpened};
+use crate::queries::{Fetch, PageEnd, Query, QueryStep, View, last_revision_within, revision_error};
 use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::requests::hide_reserved_keys;
+use crate::service::shutting_down;
 use crate::sink::ReplySink;
+use crate::value::Value;
 use crate::watch::EventPage;
 
 /// A watch that lags by more than this many revisions keeps reading instead of waiting for new
@@ -65,6 +69,72 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
+    /// Starts a local watch. A node that is still replaying its log, or that would deny the watch,
+    /// first catches up with the leader.
+    pub(super) fn start_local_watch(&mut self, pending: PendingRequest, watch: LocalWatch) {
+        let state = self.service.replica.state.read();
+        self.authorizer.refresh_from(&state);
+        let is_ready = state.retained().is_some() && self.service.has_loaded_users(&state);
+        drop(state);
+        if is_ready && self.authorizer.may_watch(&watch.first_read(0).range) {
+            return self.open_local_watch(pending, &watch);
+        }
+        let reply_to = self.register(Slot::LocalWatch { pending, watch: Box::new(watch) });
+        self.inputs.push(Input::Read(reply_to));
+    }
+
+    /// Acknowledges a local watch and opens its stream, or rejects the watch.
+    pub(super) fn open_local_watch(&mut self, pending: PendingRequest, watch: &LocalWatch) {
+        let state = self.service.replica.state.read();
+        self.authorizer.refresh_from(&state);
+        let (revision, hidden_below) = (state.revision(), state.hidden_below().unwrap_or(0));
+        let has_history = state.retained().is_some();
+        drop(state);
+        let first_read = watch.first_read(revision);
+        if let Err(error) = self.admit_local_watch(pending, &first_read, has_history) {
+            return self.fail(pending, error);
+        }
+        self.reply_value(pending, Value::WatchOpened(WatchOpened { revision, hidden_below }));
+        let pending = PendingRequest { route: Route::Stream, ..pending };
+        if (1..hidden_below).contains(&watch.start) {
+            let hidden = RevisionError::Compacted { revision: watch.start, oldest: hidden_below };
+            return self.fail(pending, revision_error(&hidden));
+        }
+        let mut cursor = Cursor::new(pending, first_read);
+        (cursor.is_local, cursor.is_answered) = (true, true);
+        self.inflight.add_untracked(pending.bytes, true);
+        let key = self.cursors.insert(cursor);
+        self.cursors.push_ready(key);
+    }
+
+    fn admit_local_watch(
+        &self,
+        pending: PendingRequest,
+        watch: &Watch,
+        has_history: bool,
+    ) -> Result<(), Error> {
+        self.authorizer.check_watch(&watch.range)?;
+        if self.closing != Closing::No {
+            return Err(shutting_down());
+        }
+        if !has_history {
+            return Err(revision_error(&RevisionError::NoHistory));
+        }
+        if self.cursors.stream(pending.id).is_some() {
+            let message = format!("watch stream {} is already open", pending.id);
+            return Err(Error::not_done(ErrorCode::BadRequest, message));
+        }
+        // Only their memory limits local watches, because etcd clients put all their watches on one
+        // stream.
+        let bytes_max = u64::from(self.service.limits.inflight_bytes_max);
+        if self.inflight.waiting_bytes + pending.bytes > bytes_max {
+            let message = format!("the watches of one connection are limited to {bytes_max} bytes");
+            return Err(Error::not_done(ErrorCode::TooLarge, message));
+        }
+        let bytes = usize::try_from(pending.bytes).unwrap_or(usize::MAX);
+        if self.share.has_room(bytes) { Ok(()) } else { Err(no_memory()) }
+    }
+
     /// Closes the watch stream `id` without sending anything to the client. Returns whether the
     /// stream was open.
     pub(super) fn remove_stream(&mut self, id: u64) -> bool {
@@ -99,6 +169,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 cursor.until = until;
                 self.cursors.push_ready(key);
             }
+            WakeReason::Idle if cursor.is_local => self.park(key),
             // An idle watch reports progress after a read-index confirmation. A node that cannot
             // keep up with its leader fails the confirmation, which sends the client to another
             // node.
@@ -201,11 +272,13 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn finish_watch_read(&mut self, key: WatchKey, reply: Response) {
+        let limit = self.cursors.delivery_limit(key);
         let Some(cursor) = self.cursors.get_mut(key) else { return };
         if let Response::Events { upto, events, more } = reply {
-            let page = EventPage::new(events, upto, more);
-            let page = self.service.clients.watches.pages.share(&cursor.next_read(), page);
-            self.deliver(key, &page);
+            let own = EventPage::new(events, upto, more);
+            let pages = self.service.clients.watches.pages(cursor.is_local);
+            let shared = pages.share(&cursor.next_read(), Arc::clone(&own));
+            self.deliver(key, if shared.upto() <= limit.into() { &shared } else { &own });
         } else if let Response::Error(error) = reply {
             self.interrupt_watch(key, error);
         } else {
@@ -216,11 +289,17 @@ impl<S: ReplySink> Dispatcher<S> {
     fn read_watch(&mut self, key: WatchKey) {
         let service = Arc::clone(&self.service);
         let state = service.replica.state.read();
+        let limit = self.cursors.delivery_limit(key);
         let Some(cursor) = self.authorize_watch(key, &state) else { return };
-        let (watch, mut until) = (cursor.next_read(), cursor.until);
+        let (watch, is_local) = (cursor.next_read(), cursor.is_local);
+        let mut until = cursor.until.min(limit);
+        if is_local && watch.after >= Some(limit.into()) {
+            return self.cursors.pause(key);
+        }
         let bytes = if cursor.is_stream() && watch.wait { STREAM_BATCH_BYTES } else { usize::MAX };
         let bytes_max = if self.share.is_nearly_full() { SMALL_BYTES } else { usize::MAX };
-        if let Some(page) = service.clients.watches.pages.get(&watch)
+        if let Some(page) = service.clients.watches.pages(is_local).get(&watch)
+            && page.upto() <= limit.into()
             && page.bytes() <= bytes_max
             && !state.is_quarantined()
         {
@@ -241,7 +320,7 @@ impl<S: ReplySink> Dispatcher<S> {
         }
         let (reader, now_ms) = (&service.replica.reader, self.cluster_time_ms());
         let end = PageEnd { revision: until, bytes };
-        let step = View { state: &state, reader, now_ms }.read_events(&watch, end);
+        let step = View { state: &state, reader, now_ms }.read_events(&watch, end, is_local);
         drop(state);
         let cursor = self.cursors.get_mut(key).expect("the cursor has just been authorized");
         match step {
@@ -252,6 +331,11 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             QueryStep::Waits(rest) => {
                 cursor.matched = rest.after;
+                if is_local && cursor.watch.after.is_some_and(|after| after.changes > 0) {
+                    // The last page ended within a revision, and the rest of that revision has no
+                    // events. An empty page tells the front end that the revision is complete.
+                    self.report_progress(key);
+                }
                 self.park(key);
             }
             QueryStep::Unfinished(Query::Watch(rest)) => {

@@ -104,10 +104,11 @@ impl View<'_> {
         &self,
         watch: &Watch,
         end: PageEnd,
+        is_local: bool,
     ) -> Result<QueryStep, RevisionError> {
         let newest = ChangePosition::from(self.state.revision().min(end.revision));
         let after = watch.after.unwrap_or(newest);
-        let Collected { events, page, stopped_at } = self.collect_events(watch, after, end)?;
+        let Collected { events, page, stopped_at } = self.collect_events(watch, after, end, is_local)?;
         let (upto, more) = match stopped_at {
             Some(position) if mutant::is(Mutant::RestOfRevisionSkipped) => {
                 (ChangePosition::from(position.revision + u64::from(position.changes > 0)), true)
@@ -137,6 +138,7 @@ impl View<'_> {
         watch: &Watch,
         after: ChangePosition,
         end: PageEnd,
+        is_local: bool,
     ) -> Result<Collected, RevisionError> {
         let (mut events, mut page, mut at) = (Vec::new(), Page::new(0), after);
         // The event count, item count and position at the start of the revision being collected.
@@ -151,7 +153,10 @@ impl View<'_> {
                     return Ok(Collected { events, page, stopped_at: Some(at) });
                 }
             }
-            let size = is_watched(watch, &change).then(|| event_bytes(self.state, watch, &change));
+            let is_watched = is_watched(watch, &change);
+            let change =
+                if is_watched && is_local { self.since_last_revision(change) } else { change };
+            let size = is_watched.then(|| event_bytes(self.state, watch, &change));
             if visited == STEP_COST_MAX || size.is_some_and(|size| !page.try_add(size)) {
                 // The page is full or the work limit is reached. If earlier revisions are complete,
                 // drop the partly collected revision, so that the next page can deliver it whole.
@@ -164,20 +169,40 @@ impl View<'_> {
             }
             if let Some(size) = size {
                 bytes += size;
-                events.push(self.build_event(watch, &change, &mut page));
+                events.push(self.build_event(watch, &change, is_local, &mut page));
             }
             at.changes += 1;
         }
         Ok(Collected { events, page, stopped_at: None })
     }
 
-    fn build_event(&self, watch: &Watch, change: &ChangeRef<'_>, page: &mut Page) -> Event {
-        let mut add_item = |item: ItemRef<'_>| {
-            if watch.keys_only {
-                View::add_item_without_value(&item, page)
+    /// Returns `change` with the key's item at the preceding revision as its previous item. That
+    /// differs only if the same revision has changed the key before.
+    fn since_last_revision<'c>(&'c self, change: ChangeRef<'c>) -> ChangeRef<'c> {
+        if change.before.is_none_or(|before| before.mod_revision < change.revision) {
+            return change;
+        }
+        let preceding = self.state.readable(change.revision - 1).ok();
+        ChangeRef { before: preceding.and_then(|at| self.state.get_at(change.key, at)), ..change }
+    }
+
+    fn build_event(
+        &self,
+        watch: &Watch,
+        change: &ChangeRef<'_>,
+        is_local: bool,
+        page: &mut Page,
+    ) -> Event {
+        let mut add_item = |stored: ItemRef<'_>| {
+            let mut item = if watch.keys_only {
+                View::add_item_without_value(&stored, page)
             } else {
-                self.add_item(change.key, &item, page)
+                self.add_item(change.key, &stored, page)
+            };
+            if is_local {
+                item.session = self.state.lease_id(stored.end).cast_unsigned();
             }
+            item
         };
         Event {
             revision: change.revision,

@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 
 use super::page::PageCache;
 use super::registry::{Parked, Registry};
-use crate::queue::{ClientQueue, WakeReason, WatchKey};
+use crate::queue::{ClientQueue, WatchKey};
 
 /// Interval at which idle watches are detected and the cache of event pages is emptied.
 const SWEEP_US: u64 = 1_000_000;
@@ -37,7 +37,7 @@ const PAUSE_US_MAX: u64 = 50_000;
 ///
 /// A second compaction may follow and remove the entire history. A watch survives that only while
 /// it is waiting. A progress report ends a long poll, so the poll would fail if the client were
-/// resending it at that moment.
+/// resending it at that moment. Local watches are never long polls, and report without delay.
 const REQUESTED_COMPACTION_US: u64 = 500_000;
 /// The maximum number of changes to match against the waiting watches in one pass. It amounts to
 /// about a millisecond of work.
@@ -73,7 +73,8 @@ pub(crate) struct WatchHub {
     /// wake the matching task after applying entries.
     is_paused: AtomicBool,
     notified: Notify,
-    pub(crate) pages: PageCache,
+    pages: PageCache,
+    local_pages: PageCache,
 }
 
 #[derive(Debug, Default)]
@@ -119,6 +120,12 @@ impl WatchHub {
     /// watch is waiting.
     pub(crate) fn matched_revision(&self) -> Option<u64> {
         self.next_revision.load(Ordering::SeqCst).checked_sub(1)
+    }
+
+    /// The cache of event pages. [Local watches](crate::local_watch) have their own, because their
+    /// events differ.
+    pub(crate) fn pages(&self, is_local: bool) -> &PageCache {
+        if is_local { &self.local_pages } else { &self.pages }
     }
 
     /// Returns the `watches` statistic: the number of watches that wait for changes.
@@ -200,12 +207,13 @@ impl WatchHub {
         }
         inner.report_progress(now, state);
         if let Some(error) = inner.unavailable.clone().filter(|_| !is_behind) {
-            inner.registry.wake_all(|| WakeReason::Unavailable(Box::new(error.clone())));
+            inner.registry.wake_unavailable(&error);
         }
         if now >= inner.sweep_at {
             inner.sweep_at = Micros(now.0 + SWEEP_US);
             inner.registry.sweep(now);
             self.pages.clear();
+            self.local_pages.clear();
         }
         let is_paused = now < inner.paused_until && inner.unavailable.is_none();
         self.is_paused.store(is_paused, Ordering::SeqCst);
@@ -288,6 +296,12 @@ impl Inner {
     /// After a compaction, reports watch progress to clients that would resume from the older half
     /// of the history. A later compaction could otherwise remove their position.
     fn report_progress(&mut self, now: Micros, state: &RwLock<State>) {
+        if !self.compactions.is_empty() {
+            let state = state.read();
+            let middle = state.oldest_visible_revision().midpoint(state.revision());
+            drop(state);
+            self.registry.wake_below(middle, true);
+        }
         for compaction in self.compactions.drain(..) {
             self.report_at = Some(match compaction {
                 Compaction::Automatic => self.report_at.unwrap_or(now),
@@ -298,7 +312,7 @@ impl Inner {
             let state = state.read();
             let middle = state.oldest_revision().midpoint(state.revision());
             drop(state);
-            self.registry.wake_below(middle);
+            self.registry.wake_below(middle, false);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use protocol::{ChangePosition, EventKind, KeyRange};
+use protocol::{ChangePosition, Error, ErrorCode, EventKind, KeyRange};
 use raft::Micros;
 use replica::ClientId;
 use state::ChangeSlice;
@@ -24,6 +24,8 @@ pub(crate) struct Parked {
     pub(crate) key: WatchKey,
     pub(crate) range: KeyRange,
     pub(crate) kind: EventKind,
+    /// Whether this is a [local watch](crate::local_watch).
+    pub(crate) is_local: bool,
     /// The position from which the client would resume.
     pub(crate) delivered: ChangePosition,
     /// The position up to which changes have been checked against this watch. The watch has no
@@ -36,6 +38,7 @@ struct Waiter {
     queue: Arc<ClientQueue>,
     key: WatchKey,
     kind: EventKind,
+    is_local: bool,
     delivered: ChangePosition,
     matched: ChangePosition,
     /// The number of watches that were added to the registry before this one.
@@ -96,7 +99,7 @@ impl Registry {
     /// Adds a watch that waits for changes. Its position may be older than the changes matched so
     /// far, or newer than this node's state.
     pub(super) fn park(&mut self, queue: &Arc<ClientQueue>, parked: Parked) {
-        let Parked { key, range, kind, delivered, matched } = parked;
+        let Parked { key, range, kind, is_local, delivered, matched } = parked;
         assert!(delivered <= matched);
         if self.len() == 0 {
             self.coverage = Coverage { cursor: matched, ..Coverage::default() };
@@ -105,7 +108,8 @@ impl Registry {
         }
         let (queue, sequence) = (Arc::clone(queue), self.next_sequence);
         self.next_sequence += 1;
-        let waiter = Waiter { queue, key, kind, delivered, matched, sequence, idle_at: None };
+        let waiter =
+            Waiter { queue, key, kind, is_local, delivered, matched, sequence, idle_at: None };
         self.waiters.insert(&range, waiter);
     }
 
@@ -158,17 +162,26 @@ impl Registry {
     }
 
     /// Wakes watches so that they report progress. A watch is woken if its client would resume from
-    /// below `revision` and it has a newer position to report.
-    pub(super) fn wake_below(&mut self, revision: u64) {
+    /// below `revision` and it has a newer position to report. `is_local` selects either the
+    /// local watches or all others.
+    pub(super) fn wake_below(&mut self, revision: u64, is_local: bool) {
         let coverage = self.coverage;
         self.wake_where(
-            |it| it.delivered.revision < revision && coverage.progress(it) > it.delivered,
+            |it| {
+                it.is_local == is_local
+                    && it.delivered.revision < revision
+                    && coverage.progress(it) > it.delivered
+            },
             || WakeReason::Compaction,
         );
     }
 
-    pub(super) fn wake_all(&mut self, reason: impl Fn() -> WakeReason) {
-        self.wake_where(|_| true, reason);
+    /// Wakes the watches that must end with `error`. Local watches outlast the node's isolation,
+    /// and end only when it stops.
+    pub(super) fn wake_unavailable(&mut self, error: &Error) {
+        let is_stopping = error.code == ErrorCode::ShuttingDown;
+        let reason = || WakeReason::Unavailable(Box::new(error.clone()));
+        self.wake_where(|it| is_stopping || !it.is_local, reason);
     }
 
     /// Wakes the watches that have been idle for [`IDLE_US`], and drops the watches of closed

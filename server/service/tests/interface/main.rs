@@ -4,6 +4,7 @@
 
 mod client;
 mod leases;
+mod local_watches;
 mod order;
 mod sessions;
 mod watches;

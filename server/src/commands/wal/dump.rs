@@ -135,6 +135,7 @@ impl<'a> Summary<'a> {
             CommandRef::CompareAndSet { key, value, .. } => ("compare and set", key, value),
             CommandRef::Transaction { .. } => ("transaction", &[][..], None),
             CommandRef::Compact { .. } => ("compact", &[][..], None),
+            CommandRef::HideHistory { .. } => ("hide history", &[][..], None),
             CommandRef::Expire => ("expire", &[][..], None),
             CommandRef::JumpAhead { .. } => ("jump ahead", &[][..], None),
             CommandRef::KeepPlace { reader, .. } => ("keep place of", reader, None),

@@ -28,6 +28,7 @@ pub(super) const TRANSACTION: u8 = 6;
 const BUMP_REVISION: u8 = 7;
 const COMMIT_OFFSET: u8 = 8;
 pub(super) const EXPIRE: u8 = 9;
+pub(super) const HIDE_HISTORY: u8 = 10;
 /// Flag in the kind byte: the command ends with a user ID and a credential.
 const HAS_PRINCIPAL: u8 = 0x80;
 const SESSION_OPEN: u8 = 16;
@@ -159,6 +160,9 @@ impl<'a> Parts<'a> {
                 let variant = if by_leader { COMPACT_BY_LEADER } else { COMPACT_BY_CLIENT };
                 Parts { kind: COMPACT, variant, argument: revision, ..NO_PARTS }
             }
+            CommandRef::HideHistory { revision } => {
+                Parts { kind: HIDE_HISTORY, argument: revision, ..NO_PARTS }
+            }
             CommandRef::Expire => Parts { kind: EXPIRE, ..NO_PARTS },
             CommandRef::JumpAhead { number } => {
                 Parts { kind: BUMP_REVISION, argument: number, ..NO_PARTS }
@@ -268,6 +272,7 @@ impl<'a> Parts<'a> {
                 let by_leader = variant == COMPACT_BY_LEADER;
                 CommandRef::Compact { revision: argument, by_leader }
             }
+            (HIDE_HISTORY, 0) => CommandRef::HideHistory { revision: argument },
             (EXPIRE, 0) => CommandRef::Expire,
             (BUMP_REVISION, 0) => CommandRef::JumpAhead { number: argument },
             (COMMIT_OFFSET, 0) => CommandRef::KeepPlace { reader: key, revision: argument },

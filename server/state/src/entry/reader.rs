@@ -3,8 +3,8 @@
 use super::decoded::{DecodedCommand, check_command, decode_command};
 use super::error::EntryError;
 use super::layout::{
-    COMPACT, DELETE_RANGE, EXPIRE, LEASE_EXPIRE, LEASE_REVOKE, SESSION_CLOSE, SESSION_EXPIRE,
-    TRANSACTION, is_value_compared, peek_command,
+    COMPACT, DELETE_RANGE, EXPIRE, HIDE_HISTORY, LEASE_EXPIRE, LEASE_REVOKE, SESSION_CLOSE,
+    SESSION_EXPIRE, TRANSACTION, is_value_compared, peek_command,
 };
 use super::{COMMAND_HEADER_BYTES, ENTRY_HEADER_BYTES, ENTRY_VERSION};
 use crate::bytes_reader::{Cursor, length_u32};
@@ -27,7 +27,7 @@ pub struct EntryReader<'a> {
 pub enum Compaction {
     /// The leader enforces the retention limits.
     Automatic,
-    /// A client requested compaction up to a revision.
+    /// A client requested compaction up to a revision, or hid the history before it.
     Requested,
 }
 
@@ -139,7 +139,8 @@ impl<'a> EntryReader<'a> {
     /// Returns who initiated the entry's history compaction, or `None` if the entry contains no
     /// compaction. If both the leader and a client did, returns `Requested`.
     pub fn compaction(payload: &'a [u8]) -> Option<Compaction> {
-        let compactions = EntryReader::select(payload, |kind, _| kind == COMPACT);
+        let compactions =
+            EntryReader::select(payload, |kind, _| matches!(kind, COMPACT | HIDE_HISTORY));
         let kind = |decoded: DecodedCommand<'_>| {
             if decoded.command.is_leader_only() {
                 Compaction::Automatic

@@ -62,6 +62,7 @@ impl State {
         let meta = self.meta(decoded);
         let outcome = match decoded.command {
             CommandRef::Compact { revision, by_leader } => self.compact(revision, by_leader),
+            CommandRef::HideHistory { revision } => self.hide_history(revision),
             CommandRef::Expire => {
                 let deleted = self.remove(DeleteSet::expired(self.time_ms), meta, budget)?;
                 let grants = self.locks.end_delays(self.time_ms);
@@ -211,6 +212,7 @@ impl State {
             }
             CommandRef::LockRelease { name, token } => self.release(name, Some(session), token),
             CommandRef::Compact { .. }
+            | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire
@@ -278,6 +280,19 @@ impl State {
         let oldest = self.store.history.as_mut().map(|history| history.compact(revision, newest));
         self.forget_ended_leases();
         Outcome::Compacted { revision: oldest.unwrap_or(newest) }
+    }
+
+    /// Only earlier commands of the same kind can make this one fail. A client cannot know how far
+    /// the leader has compacted on its own, so that does not count.
+    fn hide_history(&mut self, revision: u64) -> Outcome {
+        if let Some(hidden_below) = self.store.hidden_below.filter(|it| revision <= *it) {
+            return Outcome::AlreadyHidden { revision: hidden_below };
+        }
+        if revision > self.store.revision {
+            return Outcome::RevisionAhead { revision: self.store.revision };
+        }
+        self.store.hidden_below = Some(revision);
+        Outcome::Compacted { revision: self.store.oldest_visible() }
     }
 
     /// Returns the timestamp to record in locks. It is 0 at the initial format version

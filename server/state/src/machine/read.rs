@@ -113,6 +113,12 @@ impl State {
         self.store.oldest_visible()
     }
 
+    /// Returns the oldest revision whose changes are all retained and not hidden.
+    pub fn oldest_visible_change(&self) -> u64 {
+        let kept_from = self.store.history.as_ref().map_or(0, History::kept_from);
+        kept_from.max(self.oldest_visible_revision())
+    }
+
     /// Returns the revision of the last Compact call of the etcd API, if there was one. Older
     /// revisions are hidden from etcd clients, although backups and consumers may still read them.
     pub fn hidden_below(&self) -> Option<u64> {

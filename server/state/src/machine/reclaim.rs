@@ -22,7 +22,23 @@ impl State {
     /// This protection ends when old versions outnumber the keys, or when old values take more
     /// space than the current ones.
     pub fn compactable_with_pins(&self, scan: Option<u64>, keep: &Retention) -> Option<u64> {
-        let upto = self.compactable(keep)?;
+        self.compactable_to_with_pins(self.compactable(keep)?, scan, keep)
+    }
+
+    /// Returns `revision` if a compaction to it would remove history.
+    pub fn compactable_to(&self, revision: u64) -> Option<u64> {
+        (self.store.history.as_ref()?.kept_from() < revision).then_some(revision)
+    }
+
+    /// Like [`State::compactable_with_pins`], but aims for the revision `upto`. `keep` only bounds
+    /// how much history the readers can hold back.
+    pub fn compactable_to_with_pins(
+        &self,
+        upto: u64,
+        scan: Option<u64>,
+        keep: &Retention,
+    ) -> Option<u64> {
+        let upto = self.compactable_to(upto)?;
         // These are the revisions that the compaction would make unreadable. A consumer or scan
         // below this range is ignored: its revision is already compacted, so retaining more history
         // cannot help it.
@@ -31,15 +47,13 @@ impl State {
         let Some(revision) = read.filter(|read| readable.contains(read)).min() else {
             return Some(upto);
         };
-        let Store { keys, history, .. } = &self.store;
+        let keys = &self.store.keys;
         let most = Retention {
             since_ms: 0,
             changes: keep.changes.max(keys.len()),
             value_bytes: keep.value_bytes.max(keys.located_bytes()),
         };
-        let upto = self.compactable(&most).map_or(revision, |upto| upto.max(revision));
-        Some(upto)
-            .filter(|upto| history.as_ref().is_some_and(|history| history.kept_from() < *upto))
+        self.compactable_to(self.compactable(&most).unwrap_or(0).clamp(revision, upto))
     }
 
     /// Returns the number of compacted changes that [`State::trim`] has not yet freed.

@@ -60,6 +60,7 @@ impl State {
         // match the hash that the first release computes, so it includes no later fields.
         let Some(history) = &self.store.history else { return scalars.finish() };
         let scalars = scalars.words([self.level.into(), history.floor(), history.kept_from()]);
+        let scalars = self.store.hidden_below.map_or(scalars, |revision| scalars.word(revision));
         scalars.finish().wrapping_add(self.consumers.sum())
     }
 

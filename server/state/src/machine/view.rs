@@ -100,6 +100,7 @@ impl State {
             located_bytes: self.store.keys.located_bytes()
                 + history.map_or(0, History::located_bytes),
             hash: self.hash(),
+            hidden_below: self.store.hidden_below,
             history_bounds: history.map(|history| HistoryBounds {
                 floor: history.floor(),
                 kept_from: history.kept_from(),

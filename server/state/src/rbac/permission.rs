@@ -134,6 +134,7 @@ impl<'a> CommandRef<'a> {
             ) => None,
             CommandRef::Compact { .. }
             | CommandRef::Lease(LeaseCommand::Expire { .. })
+            | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::LockRevoke { .. }
             | CommandRef::Expire

@@ -30,7 +30,7 @@ pub(crate) const MAGIC: [u8; 8] = *b"hfstate\0";
 const HEADER_BYTES_MIN: usize = 112;
 const HISTORY_BOUNDS_BYTES: usize = 24;
 /// The number of words that version 4 adds to the header of version 3.
-const V4_WORDS: usize = 1;
+const V4_WORDS: usize = 2;
 /// The size of the fields that end the header: its checksum and a zero `u32`.
 const HEADER_END_BYTES: usize = 8;
 pub(crate) const SESSION_HEADER_BYTES: usize = 56;
@@ -130,6 +130,8 @@ pub(crate) struct Header {
     pub(crate) hash: u128,
     /// The bounds of the retained history; `None` if the cluster does not keep history yet.
     pub(crate) history_bounds: Option<HistoryBounds>,
+    /// The revision below which the history is hidden from etcd clients, from version 4.
+    pub(crate) hidden_below: Option<u64>,
 }
 
 /// The lower bounds of the retained history.
@@ -189,7 +191,8 @@ impl Header {
             put_words([floor, kept_from, changes], out);
         }
         if self.version() == SNAPSHOT_VERSION {
-            put_words::<V4_WORDS>([leases], out);
+            let hidden_below = self.hidden_below.map_or(0, |revision| revision + 1);
+            put_words::<V4_WORDS>([leases, hidden_below], out);
         }
         put_lengths([crc32fast::hash(&out[start..]), 0], out);
         assert_eq!(out.len() - start, self.bytes());
@@ -257,6 +260,7 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
         located_bytes: reader.u64()?,
         hash: reader.u128()?,
         history_bounds: None,
+        hidden_below: None,
     };
     if version >= SNAPSHOT_VERSION_HISTORY {
         header.history_bounds =
@@ -265,6 +269,7 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
     }
     if version == SNAPSHOT_VERSION {
         header.counts.leases = reader.u64()?;
+        header.hidden_below = reader.u64()?.checked_sub(1);
     }
     Some(header)
 }

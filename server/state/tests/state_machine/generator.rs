@@ -81,6 +81,8 @@ pub(crate) struct Clients {
     /// Whether the cluster has reached `HISTORY_LEVEL`, which allows transactions and other newer
     /// commands.
     has_history: bool,
+    /// Whether the cluster has reached `LEASE_LEVEL`, which allows the commands of the etcd API.
+    has_leases: bool,
 }
 
 impl Clients {
@@ -98,6 +100,7 @@ impl Clients {
             held: Vec::new(),
             revision: 1,
             has_history: false,
+            has_leases: false,
         }
     }
 
@@ -106,6 +109,7 @@ impl Clients {
         self.held.clear();
         self.revision = state.revision();
         self.has_history = state.level() >= HISTORY_LEVEL;
+        self.has_leases = state.level() >= state::LEASE_LEVEL;
         for number in 0..self.spread.locks {
             let name = Bytes::from(format!("lock-{number}"));
             if let Some(lock) = state.lock(&name) {
@@ -190,6 +194,9 @@ impl Clients {
             _ if self.revision == 1 && random.one_in(6) => {
                 Command::JumpAhead { number: random.below(4) }
             }
+            0 if self.has_leases => Command::HideHistory {
+                revision: (self.revision + 2).saturating_sub(random.below(40)),
+            },
             0..13 => Command::Put { key: self.key(), value: self.value() },
             13..17 => Command::Delete { key: self.key() },
             17 if random.one_in(3) => {

@@ -208,12 +208,22 @@ fn an_entry_of_every_lease_command_keeps_its_bytes() {
     check("entry_leases.bin", &entry(1_700_000_000_004, &lease_commands()));
 }
 
+fn hide_history() -> Vec<(Origin, Command)> {
+    vec![(Origin::NONE, Command::HideHistory { revision: 3 })]
+}
+
+#[test]
+fn an_entry_that_hides_history_keeps_its_bytes() {
+    check("entry_hide_history.bin", &entry(1_700_000_000_005, &hide_history()));
+}
+
 #[test]
 fn a_snapshot_with_leases_keeps_its_bytes() {
     let mut node = Node::new();
     node.raise(LEASE_LEVEL);
     node.apply(&every_command());
     node.apply(&lease_commands());
+    node.apply(&hide_history());
     check("snapshot_leases.bin", &snapshot(&node));
 }
 
@@ -237,7 +247,8 @@ fn documented_commands_all_have_golden_bytes() {
     let documented: BTreeSet<u8> = table.lines().filter_map(kind_of_row).collect();
     let transaction = (Origin::NONE, transaction(&[]));
     let commands =
-        [every_command(), history_commands(), lease_commands(), vec![transaction]].concat();
+        [every_command(), history_commands(), lease_commands(), hide_history(), vec![transaction]]
+            .concat();
     let kind = |command| entry(1, &[command])[ENTRY_HEADER_BYTES + 4];
     assert_eq!(documented, commands.into_iter().map(kind).collect());
 }

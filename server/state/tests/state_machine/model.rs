@@ -50,6 +50,8 @@ pub(crate) struct Model {
     pub(crate) locks: ModelLocks,
     /// The oldest readable revision; `None` until history is enabled.
     pub(crate) floor: Option<u64>,
+    /// The revision below which the history is hidden from etcd clients.
+    pub(crate) hidden_below: Option<u64>,
     /// The first revision whose changes are retained.
     kept_from: u64,
     /// A copy of all keys at each revision since history began, including compacted revisions.
@@ -74,6 +76,7 @@ impl Model {
             keys: BTreeMap::new(),
             locks: ModelLocks::default(),
             floor: None,
+            hidden_below: None,
             kept_from: 0,
             past: BTreeMap::new(),
             removed: BTreeSet::new(),
@@ -139,6 +142,17 @@ impl Model {
         self.sessions.iter().map(|s| (s.id, s.generation, s.ttl_ms)).collect()
     }
 
+    fn hide_history(&mut self, revision: u64) -> Outcome {
+        match self.hidden_below {
+            Some(hidden) if hidden >= revision => Outcome::AlreadyHidden { revision: hidden },
+            _ if revision > self.revision => Outcome::RevisionAhead { revision: self.revision },
+            _ => {
+                self.hidden_below = Some(revision);
+                Outcome::Compacted { revision: self.floor.unwrap_or(0).max(revision) }
+            }
+        }
+    }
+
     fn execute(&mut self, origin: Origin, command: &Command) -> Outcome {
         match command {
             Command::Compact { revision, by_leader }
@@ -151,6 +165,7 @@ impl Model {
                 self.kept_from = self.kept_from.max(*revision);
                 return Outcome::Compacted { revision: self.floor.unwrap_or(self.revision) };
             }
+            Command::HideHistory { revision } => return self.hide_history(*revision),
             Command::Expire => {
                 let time_ms = self.time_ms;
                 let is_due =

@@ -256,6 +256,8 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         Command::SessionClose { .. }, Command::LockAcquire { .. }, Command::LockRelease { .. },
         Command::LockRevoke { .. }
     ] but not [
+        // This command needs a later feature level, and has its own test below.
+        Command::HideHistory { .. },
         // Only the leader issues these commands.
         Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. },
         // The permissions for a lease depend on its keys; see `leases.rs`.
@@ -442,4 +444,11 @@ fn commands_with_credentials_keep_their_bytes() {
         entry.push(&signed_with((0x1234, credential), Origin::NONE, &put("a", "2")));
     }
     check("entry_credentials.bin", &entry.finish());
+}
+
+#[test]
+fn hiding_history_requires_an_administrator() {
+    let hide = Command::HideHistory { revision: 1 };
+    let denial = |verb| hide.to_ref().first_denial(|permission| permission.verb == verb);
+    assert!(denial(Verb::Admin).is_none() && denial(Verb::Write).is_some());
 }

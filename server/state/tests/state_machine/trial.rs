@@ -6,9 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use protocol::Expiry;
-use state::{
-    Applied, CheckStatus, Claim, FIRST_LEVEL, ItemRef, Order, Restorer, RevisionError, ViewProgress,
-};
+use state::{Applied, CheckStatus, Claim, ItemRef, Order, Restorer, RevisionError, ViewProgress};
 
 use crate::budgets;
 use crate::generator::{Clients, Random};
@@ -72,7 +70,7 @@ impl Trial {
     fn raise(&mut self) {
         self.model.begin_history();
         for node in [&mut self.node, &mut self.replica] {
-            node.raise(FIRST_LEVEL + 1);
+            node.raise(state::SUPPORTED_LEVEL);
         }
     }
 
@@ -153,6 +151,12 @@ fn assert_same_past(node: &Node, model: &Model, random: &mut Random) {
         assert!(newest == 1 || refused == Err(RevisionError::NoHistory), "{refused:?}");
         return;
     };
+    assert_eq!(state.hidden_below(), model.hidden_below);
+    let oldest = floor.max(model.hidden_below.unwrap_or(0));
+    assert_eq!(state.visible(oldest), Ok(oldest));
+    if let Some(revision) = (1..oldest).next_back() {
+        assert_eq!(state.visible(revision), Err(RevisionError::Compacted { revision, oldest }));
+    }
     let (oldest, revision) = (floor, newest + 1);
     assert_eq!(state.retained().unwrap().revision, oldest);
     assert_eq!(state.readable(revision), Err(RevisionError::Future { revision, newest }));
