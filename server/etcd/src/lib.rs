@@ -13,6 +13,7 @@
 
 mod auth;
 mod call;
+mod compact;
 mod connection;
 pub mod errors;
 mod http;
@@ -26,6 +27,7 @@ mod route;
 mod routes;
 mod status;
 mod transport;
+mod watch;
 
 pub use self::options::Options;
 pub use self::status::{Code, Status};

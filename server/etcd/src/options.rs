@@ -19,6 +19,9 @@ pub struct Options {
     pub streams_max: u32,
     /// How long a login token stays valid without being used.
     pub token_ttl: Duration,
+    /// The interval between progress notifications to an idle watch that asks for them. Must not be
+    /// zero.
+    pub watch_progress_interval: Duration,
 }
 
 impl Default for Options {
@@ -29,6 +32,7 @@ impl Default for Options {
             txn_ops_max: 128,
             streams_max: 16_384,
             token_ttl: Duration::from_mins(5),
+            watch_progress_interval: Duration::from_secs(5),
         }
     }
 }

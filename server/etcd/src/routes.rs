@@ -2,17 +2,18 @@
 
 use std::sync::LazyLock;
 
-use crate::auth;
-use crate::lease;
 use crate::route::Route;
 use crate::status::{Code, Status};
+use crate::{auth, compact, lease, watch};
 
 /// All methods. A lookup is linear, so the most frequent calls come first.
 #[rustfmt::skip]
 pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     // KV
 
-    // Watch
+    // Watch and Compact
+    Route::bidirectional("/etcdserverpb.Watch/Watch", "/v3/watch", watch::watch),
+    Route::unary("/etcdserverpb.KV/Compact", "/v3/kv/compaction", compact::compact),
 
     // Lease
     Route::unary("/etcdserverpb.Lease/LeaseGrant", "/v3/lease/grant", lease::grant),

@@ -111,6 +111,9 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "etcd-advertise" if config.etcd.listen.is_some() => config.etcd.options.advertise.join(","),
         "etcd-request-bytes-max" => size(config.etcd.options.request_bytes_max as u64),
         "etcd-txn-ops-max" => config.etcd.options.txn_ops_max.to_string(),
+        "etcd-watch-progress-interval" => {
+            format!("{}s", config.etcd.options.watch_progress_interval.as_secs())
+        }
         "etcd-streams-max" => config.etcd.options.streams_max.to_string(),
         _ => return None,
     })

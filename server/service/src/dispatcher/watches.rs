@@ -17,7 +17,9 @@ use super::{Dispatcher, no_memory};
 use crate::budget::SMALL_BYTES;
 use crate::clients::Closing;
 use crate::local_watch::{LocalWatch, WatchOpened};
-use crate::queries::{Fetch, PageEnd, Query, QueryStep, View, last_revision_within, revision_error};
+use crate::queries::{
+    Fetch, PageEnd, Query, QueryStep, View, last_revision_within, revision_error,
+};
 use crate::queue::{WakeReason, Wakeup, WatchKey};
 use crate::requests::hide_reserved_keys;
 use crate::service::shutting_down;

@@ -108,7 +108,8 @@ impl View<'_> {
     ) -> Result<QueryStep, RevisionError> {
         let newest = ChangePosition::from(self.state.revision().min(end.revision));
         let after = watch.after.unwrap_or(newest);
-        let Collected { events, page, stopped_at } = self.collect_events(watch, after, end, is_local)?;
+        let Collected { events, page, stopped_at } =
+            self.collect_events(watch, after, end, is_local)?;
         let (upto, more) = match stopped_at {
             Some(position) if mutant::is(Mutant::RestOfRevisionSkipped) => {
                 (ChangePosition::from(position.revision + u64::from(position.changes > 0)), true)

@@ -1,6 +1,9 @@
 //! The settings of the etcd port.
 
+use std::time::Duration;
+
 use support::address::check_address;
+use support::units::parse_duration;
 
 use super::{Setting, number, path, size, switch};
 
@@ -79,6 +82,19 @@ pub(super) const SETTINGS: &[Setting] = &[
                the client [default: 16384]",
         set: |draft, text| {
             number(text, 1..=u32::MAX).map(|count| draft.config.etcd.options.streams_max = count)
+        },
+    },
+    Setting {
+        flag: "etcd-watch-progress-interval",
+        value_name: "TIME",
+        help: "Interval between progress notifications to an idle etcd watch that asks for them, \
+               from 100ms to 24h; etcd's --watch-progress-notify-interval [default: 5s]",
+        set: |draft, text| {
+            let allowed = Duration::from_millis(100)..=Duration::from_hours(24);
+            let interval = Some(parse_duration(text)?).filter(|it| allowed.contains(it));
+            let interval = interval.ok_or("a time from 100ms to 24h")?;
+            draft.config.etcd.options.watch_progress_interval = interval;
+            Ok(())
         },
     },
 ];

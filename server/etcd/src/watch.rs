@@ -1,0 +1,346 @@
+//! The Watch service: many watches on one bidirectional gRPC stream.
+//!
+//! Each gRPC stream has its own service connection, and each watch is a
+//! [local watch](service::local_watch) on it. The stream does work only while the transport asks
+//! for the next response. A slow client therefore stops the reading of its events, which stay in
+//! the history until the client catches up or they are compacted.
+//!
+//! Invariants:
+//! - Requests are handled one at a time. A progress response thus never speaks for a watch that
+//!   was created after the service computed it.
+//! - A response has whole revisions, unless it is marked as a fragment. The fragments of one
+//!   response are adjacent.
+//! - A watch ends with a response that says why, or together with the stream and its status.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::pending;
+
+use etcd_api::watch_request::RequestUnion;
+use etcd_api::{WatchCreateRequest, WatchRequest, WatchResponse};
+use futures_util::{StreamExt, stream};
+use protocol::{Error, ErrorCode};
+use service::local_watch::WatchOpened;
+use service::{EventPage, Handle, Op, Output, Value};
+use tokio::task::yield_now;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+
+use self::watcher::Watcher;
+use crate::call::Call;
+use crate::errors;
+use crate::message::{Encoded, Requests, Responses};
+use crate::status::{Code, Status};
+
+mod events;
+mod watcher;
+
+/// The watch ID of a rejected watch, and of a progress response for all watches.
+const NO_WATCH_ID: i64 = -1;
+/// A stream yields to other tasks after this many steps without a response.
+const YIELD_STEPS: u64 = 16;
+
+const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
+const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
+
+/// Serves `Watch.Watch`.
+pub(crate) async fn watch(
+    call: Call,
+    requests: Requests<WatchRequest>,
+) -> Result<Responses<Encoded<WatchResponse>>, Status> {
+    let stream = WatchStream::new(call, requests);
+    Ok(Box::pin(stream::try_unfold(Box::new(stream), async |mut stream| {
+        let response = stream.next_response().await?;
+        Ok(Some((response, stream)))
+    })))
+}
+
+/// The state of one gRPC stream.
+struct WatchStream {
+    call: Call,
+    /// `None` after the client has closed its side, which does not end its watches.
+    requests: Option<Requests<WatchRequest>>,
+    /// Opened for the first watch, because a client that may not connect must get the error as a
+    /// cancel reason.
+    handle: Option<Handle>,
+    /// The operation whose reply must arrive before the next request is read.
+    pending: Option<Pending>,
+    /// The ID of the last operation. The service identifies a watch by the operation that opened
+    /// it.
+    last_op: u64,
+    /// The watches by operation ID.
+    watchers: BTreeMap<u64, Watcher>,
+    /// The operation ID of each watch ID.
+    ops: BTreeMap<i64, u64>,
+    /// The lowest watch ID that may be assigned automatically.
+    next_watch_id: i64,
+    /// Started by the first watch that wants periodic progress notifications.
+    ticker: Option<Interval>,
+    /// The total size of the events of incomplete revisions that the watchers hold.
+    buffered_bytes: usize,
+    responses: VecDeque<Encoded<WatchResponse>>,
+}
+
+/// An operation that the service has not answered yet.
+enum Pending {
+    Create(Watcher),
+    RequestedProgress,
+    PeriodicProgress,
+}
+
+impl WatchStream {
+    fn new(call: Call, requests: Requests<WatchRequest>) -> WatchStream {
+        WatchStream {
+            call,
+            requests: Some(requests),
+            handle: None,
+            pending: None,
+            last_op: 0,
+            watchers: BTreeMap::new(),
+            ops: BTreeMap::new(),
+            next_watch_id: 0,
+            ticker: None,
+            buffered_bytes: 0,
+            responses: VecDeque::new(),
+        }
+    }
+
+    /// Handles requests, timer ticks and the service's output until there is a response.
+    async fn next_response(&mut self) -> Result<Encoded<WatchResponse>, Status> {
+        let mut steps = 0_u64;
+        loop {
+            if let Some(response) = self.responses.pop_front() {
+                return Ok(response);
+            }
+            // Requests and pages that need no response must not starve other tasks.
+            steps += 1;
+            if steps.is_multiple_of(YIELD_STEPS) {
+                yield_now().await;
+            }
+            let may_submit =
+                self.pending.is_none() && self.handle.as_ref().is_none_or(Handle::has_capacity);
+            let request = self.requests.as_mut().filter(|_| may_submit).map(StreamExt::next);
+            let tick = self.ticker.as_mut().filter(|_| may_submit).map(Interval::tick);
+            tokio::select! {
+                output = or_never(self.handle.as_mut().map(Handle::next)) => {
+                    self.handle_output(output)?;
+                }
+                request = or_never(request) => match request {
+                    Some(request) => self.handle_request(request?).await?,
+                    None => self.requests = None,
+                },
+                _ = or_never(tick) => self.request_progress(Pending::PeriodicProgress),
+            }
+        }
+    }
+
+    async fn handle_request(&mut self, request: WatchRequest) -> Result<(), Status> {
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => return self.create(create).await,
+            Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => {
+                self.request_progress(Pending::RequestedProgress);
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn handle_output(&mut self, output: Output) -> Result<(), Status> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "other outputs need no response")]
+        match output {
+            Output::Events { id, page } => self.deliver(id, &page),
+            Output::Value { id, value: Value::WatchOpened(opened), .. } => self.created(id, opened),
+            Output::Progress { revision, .. } => self.report_progress(revision),
+            Output::Reply { result: Err(error), .. } => return self.create_failed(error),
+            Output::WatchFailed { id, error } if error.code == ErrorCode::Compacted => {
+                self.compacted(id);
+            }
+            Output::WatchFailed { error, .. } | Output::Closed(error) => {
+                return Err(interrupted(error));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
+        if request.start_revision < 0 {
+            self.reject(errors::COMPACTED.message());
+            return Ok(());
+        }
+        if let Err(status) = self.authenticate().await {
+            return self.reject_with(status);
+        }
+        let (watcher, watch) = Watcher::new(&request);
+        if watch.range.end.as_ref().is_some_and(|end| *end <= watch.range.start) {
+            self.reject(EMPTY_RANGE);
+        } else if request.watch_id != 0 && self.ops.contains_key(&request.watch_id) {
+            self.reject(DUPLICATE_ID);
+        } else {
+            self.submit(Op::LocalWatch(watch));
+            self.pending = Some(Pending::Create(watcher));
+        }
+        Ok(())
+    }
+
+    /// Checks the client's credentials, and connects to the service if necessary.
+    async fn authenticate(&mut self) -> Result<(), Status> {
+        self.call.require_user().await?;
+        if self.handle.is_none() {
+            self.handle = Some(self.call.open().await?);
+        }
+        Ok(())
+    }
+
+    fn created(&mut self, op: u64, opened: WatchOpened) {
+        let Some(Pending::Create(mut watcher)) = self.pending.take() else {
+            unreachable!("only a create request opens a watch")
+        };
+        if watcher.id == 0 {
+            while self.ops.contains_key(&self.next_watch_id) {
+                self.next_watch_id += 1;
+            }
+            watcher.id = self.next_watch_id;
+            self.next_watch_id += 1;
+        }
+        watcher.open(opened);
+        if watcher.wants_progress && self.ticker.is_none() {
+            let period = self.call.options().watch_progress_interval;
+            let ticker = self.ticker.insert(interval_at(Instant::now() + period, period));
+            ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        }
+        let response = self.response(watcher.id, opened.revision);
+        self.send(&WatchResponse { created: true, ..response });
+        self.ops.insert(watcher.id, op);
+        self.watchers.insert(op, watcher);
+    }
+
+    fn create_failed(&mut self, error: Error) -> Result<(), Status> {
+        self.pending = None;
+        if error.code == ErrorCode::PermissionDenied {
+            self.reject_with(error.into())
+        } else if error.code == ErrorCode::TooLarge {
+            self.reject(&error.message);
+            Ok(())
+        } else {
+            Err(interrupted(error))
+        }
+    }
+
+    /// Rejects a create request because of the client's credentials or permissions. Any other
+    /// error ends the stream.
+    fn reject_with(&mut self, status: Status) -> Result<(), Status> {
+        let code = status.code();
+        if !matches!(code, Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument) {
+            return Err(status);
+        }
+        self.reject(&status.to_string());
+        Ok(())
+    }
+
+    fn reject(&mut self, reason: &str) {
+        let response = self.response(NO_WATCH_ID, self.call.service().view().revision);
+        let cancel_reason = reason.to_owned();
+        self.send(&WatchResponse { created: true, canceled: true, cancel_reason, ..response });
+    }
+
+    fn cancel(&mut self, watch_id: i64) {
+        let Some(op) = self.ops.remove(&watch_id) else { return };
+        self.update_watcher(op, Watcher::end);
+        self.watchers.remove(&op);
+        self.submit(Op::CancelWatch { stream: op });
+        let response = self.response(watch_id, self.call.service().view().revision);
+        self.send(&WatchResponse { canceled: true, ..response });
+    }
+
+    /// Ends a watch whose next events are compacted. As in etcd, its ID stays in use until the
+    /// client cancels it, and the response header has no revision.
+    fn compacted(&mut self, op: u64) {
+        let Some(watch_id) = self.update_watcher(op, Watcher::end) else { return };
+        let compact_revision = self.call.service().oldest_watch_start().cast_signed();
+        let response = self.response(watch_id, 0);
+        self.send(&WatchResponse { canceled: true, compact_revision, ..response });
+    }
+
+    fn deliver(&mut self, op: u64, page: &EventPage) {
+        // A progress response that is being prepared may have an older revision than this page.
+        let may_notify = self.pending.is_none();
+        let batch = self.update_watcher(op, |watcher| watcher.receive(page, may_notify));
+        let Some(batch) = batch.flatten() else { return };
+        let head = self.response(batch.watch_id, batch.revision);
+        if batch.may_fragment {
+            let bytes_max = self.call.options().message_bytes_max();
+            self.responses.extend(events::fragments(head, batch.events, bytes_max));
+        } else {
+            self.responses.push_back(events::response(&head, batch.events));
+        }
+    }
+
+    fn request_progress(&mut self, pending: Pending) {
+        if !self.watchers.is_empty() {
+            self.submit(Op::LocalProgress);
+            self.pending = Some(pending);
+        }
+    }
+
+    /// Sends progress responses, now that all watches have delivered their events up to `revision`.
+    fn report_progress(&mut self, revision: u64) {
+        let watch_ids: Vec<i64> = if let Some(Pending::PeriodicProgress) = self.pending.take() {
+            let watchers = self.watchers.values_mut();
+            watchers.filter_map(|it| it.end_interval(revision).then_some(it.id)).collect()
+        } else if self.watchers.values().all(|watcher| watcher.is_active_at(revision)) {
+            vec![NO_WATCH_ID]
+        } else {
+            // Clients apply this response to all their watches. It would move a watch that starts
+            // in the future back to `revision`, so etcd does not answer in that case.
+            Vec::new()
+        };
+        for watch_id in watch_ids {
+            self.send(&self.response(watch_id, revision));
+        }
+    }
+
+    /// Runs `update` on a watcher, if it exists, and charges the events that it then holds to the
+    /// node's memory budget.
+    fn update_watcher<R>(&mut self, op: u64, update: impl FnOnce(&mut Watcher) -> R) -> Option<R> {
+        let watcher = self.watchers.get_mut(&op)?;
+        let before = watcher.buffered_bytes();
+        let result = update(watcher);
+        if watcher.buffered_bytes() != before {
+            self.buffered_bytes = self.buffered_bytes - before + watcher.buffered_bytes();
+            self.handle.as_mut()?.set_buffered_bytes(self.buffered_bytes);
+        }
+        Some(result)
+    }
+
+    fn submit(&mut self, op: Op) {
+        self.last_op += 1;
+        let handle = self.handle.as_mut().expect("the first watch has opened the connection");
+        handle.submit(self.last_op, op).expect("requests are read only while there is capacity");
+    }
+
+    fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {
+        WatchResponse { header: self.call.header(revision), watch_id, ..WatchResponse::default() }
+    }
+
+    fn send(&mut self, response: &WatchResponse) {
+        self.responses.push_back(events::response(response, Vec::new()));
+    }
+}
+
+/// The status that ends a stream whose watches cannot continue on this connection.
+///
+/// The code is always `Unavailable`, so that the client reconnects and resumes its watches. If a
+/// permission was revoked, the client then gets the denial as a cancel reason. Go clients would
+/// hide the reason if a running watch were canceled instead.
+fn interrupted(error: Error) -> Status {
+    let status = Status::from(error);
+    Status::new(Code::Unavailable, status.message().to_owned())
+}
+
+/// Awaits `future`, or waits forever if there is none.
+async fn or_never<F: Future>(future: Option<F>) -> F::Output {
+    match future {
+        Some(future) => future.await,
+        None => pending().await,
+    }
+}
