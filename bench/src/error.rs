@@ -58,6 +58,9 @@ pub enum Error {
     /// The client library returned an error that it does not retry.
     #[error("{0}")]
     Client(#[from] client::Error),
+    /// A connection or a call to an etcd endpoint failed.
+    #[error("etcd: {0}")]
+    Etcd(#[source] io::Error),
     /// A process's statistics could not be read from `/proc`.
     #[error("process {pid}: {source}; is this the PID of the leader on this machine?")]
     Process {

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 use crate::args::write_name;
 
-mod etcd;
+pub(crate) mod etcd;
 mod grpc;
 mod holdfast;
 mod pipeline;

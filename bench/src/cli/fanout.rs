@@ -3,21 +3,28 @@
 use clap::Args;
 
 use super::ClusterOptions;
-use crate::error::Error;
+use crate::error::{Error, usage};
 use crate::load::scenarios::fanout::FanoutPlan;
+use crate::targets::Target;
 
 pub(super) const HELP: &str = "\
 Examples:
   holdfast-bench fanout
       deliver 5,000 changes to each of 1,000 watchers on 100 connections
   holdfast-bench fanout --clients 1000 --inflight 1 --changes 1000
-      use one connection per watcher, and write one key at a time";
+      use one connection per watcher, and write one key at a time
+  holdfast-bench fanout --target etcd --endpoints 127.0.0.1:2379
+      use etcd's API, on etcd or on holdfast's etcd port";
 
 /// Options of `fanout`.
 #[derive(Debug, Clone, Args)]
 pub struct FanoutOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
+
+    /// API to use: holdfast or etcd
+    #[arg(long, value_name = "NAME", default_value_t = Target::Holdfast, hide_possible_values = true)]
+    target: Target,
 
     /// Watchers, which all watch the same prefix
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -48,8 +55,22 @@ impl FanoutOptions {
     /// Validates the options and converts them to the parameters of the watch fan-out benchmark.
     pub fn plan(self) -> Result<FanoutPlan, Error> {
         let endpoints = self.cluster.endpoints()?;
-        let FanoutOptions { watchers, clients, changes, inflight, value_bytes, json, .. } = self;
+        if !matches!(self.target, Target::Holdfast | Target::Etcd) {
+            return Err(usage(format!("`fanout` is not supported for {}", self.target)));
+        }
+        let FanoutOptions {
+            target, watchers, clients, changes, inflight, value_bytes, json, ..
+        } = self;
         let value_bytes = value_bytes as usize;
-        Ok(FanoutPlan { endpoints, watchers, clients, changes, inflight, value_bytes, json })
+        Ok(FanoutPlan {
+            target,
+            endpoints,
+            watchers,
+            clients,
+            changes,
+            inflight,
+            value_bytes,
+            json,
+        })
     }
 }

@@ -8,18 +8,18 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use client::Reply;
+use etcd_api::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseRevokeRequest, LockRequest,
+    PutRequest, RangeRequest, RangeResponse, StatusResponse, UnlockRequest,
+};
 use prost::Message;
 use protocol::{RangeItem, Request, Response};
 use tokio::task::JoinSet;
 
-use self::messages::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseRevokeRequest, LockRequest,
-    PutRequest, RangeRequest, RangeResponse, StatusResponse, UnlockRequest,
-};
 use super::grpc::Channel;
 use super::{Connected, Link, get_response, item};
 
-mod messages;
+pub(crate) mod watch;
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -66,8 +66,11 @@ impl Etcd {
 
 impl Link for Etcd {
     fn submit_put(&mut self, key: &[u8], value: &[u8]) -> u64 {
-        let put =
-            PutRequest { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) };
+        let put = PutRequest {
+            key: Bytes::copy_from_slice(key),
+            value: Bytes::copy_from_slice(value),
+            ..PutRequest::default()
+        };
         self.call(PUT, &put, |()| Response::Put { revision: 0 })
     }
 
@@ -84,28 +87,32 @@ impl Link for Etcd {
             Request::Range { range, limit, .. } => {
                 // A `range_end` of one zero byte means that the range is unbounded.
                 let range_end = range.end.clone().unwrap_or(Bytes::from_static(b"\0"));
-                let range =
-                    RangeRequest { key: range.start.clone(), range_end, limit: u64::from(*limit) };
+                let range = RangeRequest {
+                    key: range.start.clone(),
+                    range_end,
+                    limit: i64::from(*limit),
+                    ..RangeRequest::default()
+                };
                 self.call(RANGE, &range, range_response)
             }
             Request::SessionOpen { ttl_ms, .. } => {
-                let grant = LeaseGrantRequest { ttl: ttl_ms / 1000 };
+                let grant = LeaseGrantRequest { ttl: (ttl_ms / 1000).cast_signed(), id: 0 };
                 self.call(GRANT, &grant, |lease: LeaseGrantResponse| Response::SessionOpened {
-                    session: lease.id,
+                    session: lease.id.cast_unsigned(),
                     generation: 0,
                     ttl_ms: 0,
                 })
             }
             Request::SessionKeepAlive { session } => {
-                let keep_alive = LeaseKeepAliveRequest { id: *session };
+                let keep_alive = LeaseKeepAliveRequest { id: session.cast_signed() };
                 self.call(KEEP_ALIVE, &keep_alive, |()| Response::SessionAlive { ttl_ms: 0 })
             }
             Request::SessionClose { session } => {
-                let revoke = LeaseRevokeRequest { id: *session };
+                let revoke = LeaseRevokeRequest { id: session.cast_signed() };
                 self.call(REVOKE, &revoke, |()| Response::SessionClosed { existed: true })
             }
             Request::LockAcquire { origin, name, .. } => {
-                let lock = LockRequest { name: name.clone(), lease: origin.session };
+                let lock = LockRequest { name: name.clone(), lease: origin.session.cast_signed() };
                 self.call(LOCK, &lock, |()| Response::LockGranted { token: 0 })
             }
             Request::LockRelease { origin, name, .. } => {
@@ -131,7 +138,7 @@ impl Link for Etcd {
     }
 }
 
-fn range_response(RangeResponse { kvs, more }: RangeResponse) -> Response {
+fn range_response(RangeResponse { kvs, more, .. }: RangeResponse) -> Response {
     let items = kvs.into_iter().map(|kv| RangeItem { key: kv.key, item: item(kv.value) });
     Response::Range { revision: 0, items: items.collect(), more }
 }

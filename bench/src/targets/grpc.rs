@@ -1,5 +1,4 @@
-//! A minimal gRPC client for calls with one request and one response message, on one HTTP/2
-//! connection.
+//! A minimal gRPC client on one HTTP/2 connection.
 //!
 //! The client sits directly on `h2` instead of using `tonic`, for two reasons: the load generator
 //! must stay cheaper than the server that it measures, and `tonic` would add about a minute to
@@ -9,8 +8,9 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::{BufMut, Bytes, BytesMut};
-use h2::client::SendRequest;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
 use http::header::{CONTENT_TYPE, TE};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Uri};
@@ -35,6 +35,15 @@ pub(super) struct Channel {
     authority: Authority,
 }
 
+/// A call with a stream of requests and a stream of responses.
+pub(super) struct Streaming {
+    requests: SendStream<Bytes>,
+    head: ResponseFuture,
+    /// The response body, once its headers have arrived.
+    body: Option<RecvStream>,
+    input: BytesMut,
+}
+
 impl Channel {
     pub(super) async fn connect(addr: &str) -> io::Result<Channel> {
         let authority = addr.parse().map_err(io::Error::other)?;
@@ -57,20 +66,64 @@ impl Channel {
         method: &'static str,
         request: &M,
     ) -> impl Future<Output = io::Result<CallResult<R>>> + use<M, R> {
-        let uri = Uri::builder()
-            .scheme(Scheme::HTTP)
-            .authority(self.authority.clone())
-            .path_and_query(PathAndQuery::from_static(method));
-        let head = http::Request::post(uri.build().expect("each part is well formed"))
-            .header(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
-            .header(TE, HeaderValue::from_static("trailers"))
-            .body(())
-            .expect("each part is well formed");
-        let (sender, body) = (self.sender.clone(), encode(request));
+        let (sender, head, body) = (self.sender.clone(), self.head(method), encode(request));
         async move {
             let (body, status) = exchange(sender, head, body).await.map_err(io::Error::other)?;
             decode(&body, &status)
         }
+    }
+
+    /// Starts a bidirectional call.
+    pub(super) async fn stream(&self, method: &'static str) -> io::Result<Streaming> {
+        let mut sender = self.sender.clone().ready().await.map_err(io::Error::other)?;
+        let (head, requests) =
+            sender.send_request(self.head(method), false).map_err(io::Error::other)?;
+        Ok(Streaming { requests, head, body: None, input: BytesMut::new() })
+    }
+
+    fn head(&self, method: &'static str) -> http::Request<()> {
+        let uri = Uri::builder()
+            .scheme(Scheme::HTTP)
+            .authority(self.authority.clone())
+            .path_and_query(PathAndQuery::from_static(method));
+        http::Request::post(uri.build().expect("each part is well formed"))
+            .header(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
+            .header(TE, HeaderValue::from_static("trailers"))
+            .body(())
+            .expect("each part is well formed")
+    }
+}
+
+impl Streaming {
+    pub(super) fn send(&mut self, request: &impl Message) -> io::Result<()> {
+        self.requests.send_data(encode(request), false).map_err(io::Error::other)
+    }
+
+    /// Receives the next response. The end of the stream is an error.
+    pub(super) async fn next<R: Message + Default>(&mut self) -> io::Result<R> {
+        loop {
+            let length = self.input.get(1..PREFIX_BYTES).map(|mut it| it.get_u32() as usize);
+            if let Some(length) = length.filter(|length| self.input.len() >= PREFIX_BYTES + length)
+            {
+                let message = self.input.split_to(PREFIX_BYTES + length).freeze();
+                return R::decode(message.slice(PREFIX_BYTES..)).map_err(io::Error::other);
+            }
+            if !self.receive().await.map_err(io::Error::other)? {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+
+    /// Appends the next chunk of the body to `input`. Returns false at the end of the stream.
+    async fn receive(&mut self) -> Result<bool, h2::Error> {
+        let body = match &mut self.body {
+            Some(body) => body,
+            None => self.body.insert((&mut self.head).await?.into_body()),
+        };
+        let Some(chunk) = body.data().await.transpose()? else { return Ok(false) };
+        body.flow_control().release_capacity(chunk.len())?;
+        self.input.put_slice(&chunk);
+        Ok(true)
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! The time runs from the first put until the last watcher has received the last event.
 
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use client::{Client, ClientOptions, KeyRange, Watch, Watcher};
@@ -13,6 +13,8 @@ use tokio::time::timeout;
 
 use crate::clock::Clock;
 use crate::error::Error;
+use crate::targets::Target;
+use crate::targets::etcd::watch::{Watches, Writer};
 
 const PREFIX: &str = "fanout/";
 /// The number of keys under the watched prefix.
@@ -23,6 +25,8 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// The validated parameters of `fanout`.
 #[derive(Debug, Clone)]
 pub struct FanoutPlan {
+    /// The API to use: holdfast or etcd.
+    pub target: Target,
     /// The client addresses of the nodes.
     pub endpoints: Vec<String>,
     /// The number of watchers.
@@ -66,22 +70,55 @@ impl fmt::Display for FanoutReport {
 /// Starts the watchers, writes to the watched prefix, and measures the rate of delivered events.
 pub fn run(plan: &FanoutPlan) -> Result<FanoutReport, Error> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    runtime.map_err(Error::Runtime)?.block_on(measure(plan))
+    let runtime = runtime.map_err(Error::Runtime)?;
+    if plan.target == Target::Etcd {
+        return runtime.block_on(run_etcd(plan)).map_err(Error::Etcd);
+    }
+    runtime.block_on(run_native(plan))
 }
 
-async fn measure(plan: &FanoutPlan) -> Result<FanoutReport, Error> {
+async fn run_native(plan: &FanoutPlan) -> Result<FanoutReport, Error> {
     let connect = || -> Result<Client, Error> {
         Ok(Client::connect(&plan.endpoints, ClientOptions::default())?.with_timeout(TIMEOUT))
     };
     let clients = (0..plan.clients.min(plan.watchers)).map(|_| connect());
     let clients = clients.collect::<Result<Vec<Client>, Error>>()?;
-    let mut watchers = JoinSet::new();
+    let (mut watchers, count) = (JoinSet::new(), plan.changes as usize);
     for (_, client) in (0..plan.watchers).zip(clients.iter().cycle()) {
         let watcher = client.watch(Watch::new(KeyRange::prefix(PREFIX))).await?;
-        watchers.spawn(receive(watcher, plan.changes as usize));
+        watchers.spawn(async move { vec![receive(watcher, count).await] });
     }
+    let writer = connect()?;
+    let put = |key, value| {
+        let writer = writer.clone();
+        async move { writer.put(key, value).await }
+    };
+    Ok(measure(plan, watchers, put).await?)
+}
 
-    let (writer, clock) = (connect()?, Clock::start());
+/// Spreads the clients over all endpoints, and writes through the first.
+async fn run_etcd(plan: &FanoutPlan) -> io::Result<FanoutReport> {
+    let (mut watchers, clients) = (JoinSet::new(), plan.clients.min(plan.watchers));
+    for (client, endpoint) in (0..clients).zip(plan.endpoints.iter().cycle()) {
+        let count = (plan.watchers - client).div_ceil(clients) as usize;
+        let stream = Watches::start(endpoint, PREFIX, count).await?;
+        watchers.spawn(receive_etcd(stream, plan.changes as usize));
+    }
+    let writer = Writer::connect(&plan.endpoints[0]).await?;
+    measure(plan, watchers, |key, value| writer.put(key, value)).await
+}
+
+/// Writes the changes with `put`, which yields the revision of a write. Each task in `watchers`
+/// yields the revisions that each of its watches has received.
+async fn measure<E: Send + 'static, Put>(
+    plan: &FanoutPlan,
+    watchers: JoinSet<Vec<Vec<u64>>>,
+    put: impl Fn(String, Bytes) -> Put,
+) -> Result<FanoutReport, E>
+where
+    Put: Future<Output = Result<u64, E>> + Send + 'static,
+{
+    let clock = Clock::start();
     let value = Bytes::from(vec![b'v'; plan.value_bytes]);
     let (mut puts, mut written) = (JoinSet::new(), Vec::new());
     for number in 0..plan.changes {
@@ -90,13 +127,12 @@ async fn measure(plan: &FanoutPlan) -> Result<FanoutReport, Error> {
         {
             written.push(put.expect("a put does not panic")?);
         }
-        let (writer, value) = (writer.clone(), value.clone());
-        puts.spawn(async move { writer.put(format!("{PREFIX}{}", number % KEYS), value).await });
+        puts.spawn(put(format!("{PREFIX}{}", number % KEYS), value.clone()));
     }
     for put in puts.join_all().await {
         written.push(put?);
     }
-    let received = watchers.join_all().await;
+    let received: Vec<Vec<u64>> = watchers.join_all().await.into_iter().flatten().collect();
     let seconds = Duration::from_nanos(clock.now_ns()).as_secs_f64();
 
     written.sort_unstable();
@@ -117,4 +153,16 @@ async fn receive(mut watcher: Watcher, count: usize) -> Vec<u64> {
         revisions.extend(events.iter().map(|event| event.revision));
     }
     revisions
+}
+
+/// Returns the revisions of the first `count` events of each watch. Returns fewer revisions if the
+/// stream fails or times out.
+async fn receive_etcd(mut watches: Watches, count: usize) -> Vec<Vec<u64>> {
+    let mut received = vec![Vec::new(); watches.count()];
+    while received.iter().any(|revisions| revisions.len() < count)
+        && let Ok(Ok((watch, revisions))) = timeout(TIMEOUT, watches.next()).await
+    {
+        received[watch].extend(revisions);
+    }
+    received
 }
