@@ -29,6 +29,7 @@ mod inline;
 mod intake;
 mod probe;
 mod task;
+mod wrong_port;
 
 pub use self::connection::Connection;
 #[cfg(test)]
@@ -46,6 +47,9 @@ pub async fn serve(
     let _connected = service.budget.connection();
     let mut input = BytesMut::with_capacity(FIRST_READ_BYTES);
     let Some(first) = first_frame(&mut stream, &mut input).await? else { return Ok(()) };
+    if first.is_err() && wrong_port::is_http2(&input) {
+        return Box::pin(wrong_port::serve(&mut stream, input)).await;
+    }
     slot.handshake_received();
     if probe::is_probe(&stream, &first) {
         return Box::pin(probe::serve((stream, input), first, slot, &service)).await;
