@@ -327,3 +327,32 @@ async fn reload_rejects_new_errors_unless_they_are_allowed() {
     let [old, new] = [ours.sign("localhost", make_ca), ours.sign("localhost", make_ca)];
     assert!(is_reloaded(&old, &new, &server, false).await, "the renewal is no worse");
 }
+
+/// Connects as a gRPC client that has only TLS 1.2. Returns the protocol that ALPN has selected.
+async fn call_with_tls_1_2(port: &Port, ca: &Path) -> io::Result<Option<Vec<u8>>> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(tls::certificates(ca).unwrap());
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    let mut config = rustls::ClientConfig::builder_with_provider(provider.into())
+        .with_protocol_versions(&[&rustls::version::TLS12])
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let client = TcpStream::connect(listener.local_addr()?).await?;
+    let (server, _) = listener.accept().await?;
+    let connecting = connector.connect("localhost".try_into().unwrap(), client);
+    let (_, connected) = tokio::join!(port.accept(server), connecting);
+    Ok(connected?.get_ref().1.alpn_protocol().map(<[u8]>::to_vec))
+}
+
+#[tokio::test]
+async fn only_a_port_for_http_accepts_tls_1_2_and_offers_http_2() {
+    let ca = TestCa::new();
+    let native = port(&ca.sign("localhost", |_| {}), &Callers::Anyone);
+    call_with_tls_1_2(&native, &ca.ca()).await.unwrap_err();
+    let protocol = call_with_tls_1_2(&native.for_http(), &ca.ca()).await.unwrap();
+    assert_eq!(protocol.as_deref(), Some(&b"h2"[..]));
+}

@@ -8,10 +8,10 @@ use support::clock::Clock;
 
 use crate::support::{Process, Run, free_ports, holdfast, run};
 
-/// Returns a free `--base-port` for three nodes. The peer ports (base + 10) and admin ports (base +
-/// 20) are free too.
+/// Returns a free `--base-port` for three nodes. The peer, admin and etcd ports (base + 10, 20 and
+/// 30) are free too.
 fn base_port() -> u16 {
-    free_ports(23)
+    free_ports(33)
 }
 
 /// Builds a `holdfast` command that starts with SIGHUP ignored, as under `nohup`.
