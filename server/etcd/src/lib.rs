@@ -16,6 +16,8 @@ mod call;
 mod compact;
 mod connection;
 pub mod errors;
+#[cfg(feature = "simulated")]
+pub mod fuzzing;
 mod http;
 mod identity;
 mod lease;
