@@ -480,6 +480,10 @@ fn abort_reply(operation: u32, why: AbortReason) -> Response {
         AbortReason::TokenPassed => {
             (ErrorCode::TokenPassed, "the fencing register holds a higher token")
         }
+        AbortReason::LeaseNotFound => (ErrorCode::SessionUnknown, "the lease does not exist"),
+        AbortReason::KeyNotFound => (ErrorCode::ConditionFailed, "the key does not exist"),
+        AbortReason::Compacted => (ErrorCode::Compacted, "the revision has been compacted"),
+        AbortReason::FutureRevision => (ErrorCode::FutureRevision, "the revision is in the future"),
         AbortReason::TooManyKeys => {
             let message = format!(
                 "the transaction was aborted: its deletes and range conditions cover more than \

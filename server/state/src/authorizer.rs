@@ -48,8 +48,8 @@ impl<'a> Authorizer<'a> {
     }
 
     /// Checks that the sender has the permissions that the command needs. For a transaction, also
-    /// checks that the sender may use each session to which it attaches ephemeral keys. Returns the
-    /// denial for the first check that fails.
+    /// checks that the sender may use each session and each lease to which it attaches keys.
+    /// Returns the denial for the first check that fails.
     pub(crate) fn denial(&self, decoded: &DecodedCommand<'_>) -> Option<Denial> {
         let access_control = self.applicable_access_control(decoded)?;
         let DecodedCommand { user, command, .. } = *decoded;
@@ -64,7 +64,11 @@ impl<'a> Authorizer<'a> {
             return denial;
         }
         let is_foreign = |session| !access_control.may_use(user, self.owner_of(session));
-        command.ephemeral_owners().any(is_foreign).then_some(Denial::Session)
+        if command.ephemeral_owners().any(is_foreign) {
+            return Some(Denial::Session);
+        }
+        let mut leases = decoded.operations().attached_leases();
+        leases.find_map(|id| self.lease_denial(access_control, user, id))
     }
 
     /// Checks that `user` may write every key that is attached to the lease with this ID. Returns

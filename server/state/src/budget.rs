@@ -4,14 +4,14 @@
 //! Applying may pause between two commands, and within a delete of a range, of expired keys or of a
 //! session's ephemeral keys. Such a delete proceeds, a few keys at a time, on a copy-on-write clone
 //! of the store. Readers see the store as it was before the delete until the last key is deleted;
-//! then the clone replaces the store.
+//! then the clone replaces the store. A transaction with a large delete runs on a clone as a whole.
 
 use engine::Location;
 
 use crate::history::RevisionMeta;
 use crate::keys::DeleteSet;
 use crate::outcome::Applied;
-use crate::store::Store;
+use crate::store::{Edit, Store};
 
 /// The work allowed in one apply step. It is counted in keys removed or visited by deletes and
 /// transactions, and in lock waiters affected by the end of a session. The other costs of a command
@@ -77,12 +77,12 @@ pub(crate) struct PartialEntry {
 #[derive(Clone)]
 pub(crate) struct IncrementalDelete {
     store: Store,
-    removed: u64,
+    changes: u64,
 }
 
 impl IncrementalDelete {
     pub(crate) fn of(store: &Store) -> IncrementalDelete {
-        IncrementalDelete { store: store.clone(), removed: 0 }
+        IncrementalDelete { store: store.clone(), changes: 0 }
     }
 
     /// Deletes as many of the remaining keys as the budget allows.
@@ -92,9 +92,20 @@ impl IncrementalDelete {
         delete_set: DeleteSet<'_>,
         budget: &mut ApplyBudget,
     ) {
-        let mut edit = self.store.resume(meta, self.removed);
-        budget.spend(edit.delete_first(delete_set, budget.left()));
-        self.removed = edit.pause();
+        let deleted = self.edit(meta, |edit| edit.delete_first(delete_set, budget.left()));
+        budget.spend(deleted);
+    }
+
+    /// Passes the unfinished revision to `change`, which may make any changes to the clone.
+    pub(crate) fn edit<R>(
+        &mut self,
+        meta: RevisionMeta,
+        change: impl FnOnce(&mut Edit<'_>) -> R,
+    ) -> R {
+        let mut edit = self.store.resume(meta, self.changes);
+        let result = change(&mut edit);
+        self.changes = edit.pause();
+        result
     }
 
     /// Returns whether all keys in `delete_set` are deleted.
@@ -102,11 +113,11 @@ impl IncrementalDelete {
         self.store.keys.count_delete_set(delete_set) == 0
     }
 
-    /// Commits the delete as one revision. Returns the resulting store and the number of deleted
-    /// keys.
+    /// Commits the delete as one revision. Returns the resulting store and the number of
+    /// changes.
     pub(crate) fn finish(mut self, meta: RevisionMeta) -> (Store, u64) {
-        self.store.resume(meta, self.removed).finish();
-        (self.store, self.removed)
+        self.store.resume(meta, self.changes).finish();
+        (self.store, self.changes)
     }
 
     /// See [`Store::relocate`].

@@ -5,11 +5,9 @@ use protocol::{LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
 use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
 use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL};
+pub use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::operation::Operations;
 
-/// The maximum length of a key, lock name or session label, in bytes.
-pub const KEY_BYTES_MAX: usize = 4 << 10;
-/// The maximum length of a value, in bytes. A server may be configured with a lower limit.
-pub const VALUE_BYTES_MAX: usize = 8 << 20;
 /// The maximum length of a consumer's name, in bytes.
 pub const CONSUMER_NAME_BYTES_MAX: usize = 255;
 /// The minimum TTL of a session, in milliseconds. A shorter requested TTL is raised to it.
@@ -22,9 +20,6 @@ pub const NUMBER_MAX: u64 = 1 << 62;
 /// The size of a session's deduplication window. A client may use this many sequence numbers,
 /// starting at its lowest unanswered one.
 pub const SESSION_WINDOW: u64 = 1_024;
-
-/// The alignment of commands within an entry, and of operations within a transaction.
-pub const COMMAND_ALIGN_BYTES: usize = 16;
 
 /// Identifies a request by its session and sequence number.
 ///
@@ -425,8 +420,8 @@ impl<'a> CommandRef<'a> {
             | CommandRef::LockAcquire { .. }
             | CommandRef::LockRelease { .. }
             | CommandRef::LockCancel { .. } => FIRST_LEVEL,
-            CommandRef::Transaction { .. }
-            | CommandRef::Compact { .. }
+            CommandRef::Transaction { operations } => Operations::new(operations, 0).level(),
+            CommandRef::Compact { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire

@@ -146,6 +146,21 @@ impl Item {
         }
     }
 
+    /// Returns the next version of this item with an unchanged value, written by change number
+    /// `sub_revision` of `revision`. `end` is the new expiry, or `None` to keep the current one.
+    pub(crate) fn with_same_value(
+        &self,
+        (revision, sub_revision): (u64, u64),
+        end: Option<Expiry>,
+    ) -> Item {
+        Item {
+            mod_revision: revision,
+            version_word: VersionWord::new(self.version_word.version() + 1, sub_revision),
+            end: end.map_or(self.end, Expiry::to_word),
+            ..self.clone()
+        }
+    }
+
     pub(crate) fn is_absent(&self) -> bool {
         self.version_word.version() == 0
     }

@@ -328,19 +328,19 @@ impl Keys {
         (None, after)
     }
 
-    /// Reverts a key to its item before a change; `None` removes the key.
-    pub(crate) fn undo(&mut self, key: &[u8], before: Option<Item>) {
-        let Some(before) = before else {
-            self.remove(key).expect("the change being undone created the key");
+    /// Sets a key to a complete item; `None` removes the key, which must exist.
+    pub(crate) fn replace(&mut self, key: &[u8], new: Option<Item>) {
+        let Some(new) = new else {
+            self.remove(key).expect("the key exists");
             return;
         };
         let item = self.tree.get_mut(key);
-        self.pass.changed(key, self.totals.replace(key, item.as_deref(), Some(&before)));
+        self.pass.changed(key, self.totals.replace(key, item.as_deref(), Some(&new)));
         let end = item.as_ref().map_or(0, |item| item.end);
-        update_expiry(&mut self.expiry_index, key, end, before.end);
+        update_expiry(&mut self.expiry_index, key, end, new.end);
         match item {
-            Some(item) => *item = before,
-            None => self.tree.add(key, before),
+            Some(item) => *item = new,
+            None => self.tree.add(key, new),
         }
     }
 

@@ -33,6 +33,7 @@ mod key;
 mod keys;
 mod lease;
 mod level;
+mod limits;
 mod lock;
 mod machine;
 #[doc(hidden)]
@@ -73,8 +74,8 @@ pub use level::{CREDENTIAL_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, SUPPO
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use machine::{ApplyError, State, bump_counter};
 pub use operation::{
-    ConditionRef, LocatedOperation, OPERATION_HEADER_BYTES, Operation, Operations,
-    encode_operations,
+    ConditionRef, LocatedOperation, OPERATION_HEADER_BYTES, Operation, OperationWriter, Operations,
+    TRANSACTION_DEPTH_MAX, encode_operations,
 };
 pub use outcome::{AbortReason, Applied, Outcome, RESOLVED};
 pub use rbac::{

@@ -12,6 +12,7 @@ use crate::session::Sessions;
 use crate::snapshot::View;
 use crate::snapshot::records::Header;
 use crate::store::Store;
+use crate::transaction::TransactionPlan;
 
 mod apply;
 mod execute;
@@ -38,6 +39,8 @@ pub struct State {
     /// Progress within the entry that is partially applied, if any.
     partial_entry: Option<PartialEntry>,
     incremental_delete: Option<Box<IncrementalDelete>>,
+    /// The progress of the transaction that `incremental_delete` belongs to, if it belongs to one.
+    paused_transaction: Option<TransactionPlan>,
     /// The old key-value store, left over after a large delete replaced it with an edited copy. It
     /// is kept so that it can be freed in steps.
     replaced_store: Option<Box<Store>>,
@@ -71,6 +74,7 @@ impl State {
             check: Check::default(),
             partial_entry: None,
             incremental_delete: None,
+            paused_transaction: None,
             replaced_store: None,
             resolved: Vec::new(),
             withdrawn: Vec::new(),

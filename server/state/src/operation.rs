@@ -2,19 +2,26 @@
 //! an `if` is directly followed by its conditions and branches. `docs/internals/state-format.md`
 //! specifies the layout.
 //!
-//! The encoding is canonical. Reads are not encoded: they change nothing, so only the node that
-//! replies evaluates them.
+//! The encoding is canonical. Only the node that replies evaluates a read. The log holds a read
+//! only if the transaction must fail when the read would; see [`Operation::CheckRead`].
 #![deny(clippy::indexing_slicing)]
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::BufMut;
 use protocol::{
-    Condition, KeyRange, Lifetime, Property, Relation, SEQUENTIAL_DIGITS,
-    SEQUENTIAL_VALUE_BYTES_MAX,
+    Condition, Lifetime, Property, Relation, SEQUENTIAL_DIGITS, SEQUENTIAL_VALUE_BYTES_MAX,
 };
 
 use crate::bytes_reader::{Cursor, length_u32};
-use crate::command::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::item::INLINE_BYTES_MAX;
+use crate::level::{HISTORY_LEVEL, LEASE_LEVEL};
+use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+
+mod writer;
+
+pub use writer::{OperationWriter, encode_operations};
+
+/// The maximum nesting depth of the `if` operations in a transaction.
+pub const TRANSACTION_DEPTH_MAX: u32 = 128;
 
 /// The size of the operation header, which precedes the key.
 pub const OPERATION_HEADER_BYTES: usize = 32;
@@ -29,6 +36,10 @@ const DELETE: u8 = 5;
 const ADD: u8 = 6;
 const PUT_SEQUENTIAL: u8 = 7;
 const ADVANCE: u8 = 8;
+const LEASE_CONDITION: u8 = 9;
+const PUT_WITH_LEASE: u8 = 10;
+const CHECK_READ: u8 = 11;
+const DELETE_UNLIMITED: u8 = 12;
 
 const TARGET_VALUE: u8 = 0;
 const TARGET_VERSION: u8 = 1;
@@ -41,6 +52,10 @@ const RELATION_SHIFT: u32 = 4;
 const RELATION_MASK: u8 = 0x30;
 /// Flag in the variant byte: the range has no upper bound.
 const OPEN: u8 = 0x80;
+/// Flag in the variant byte of a put with a lease: the key keeps its value.
+const KEEP_VALUE: u8 = 0x01;
+/// Flag in the variant byte of a put with a lease: the key keeps its lease.
+const KEEP_LEASE: u8 = 0x02;
 
 /// A condition that borrows its keys and values.
 pub type ConditionRef<'a> = Condition<&'a [u8]>;
@@ -51,7 +66,7 @@ pub type ConditionRef<'a> = Condition<&'a [u8]>;
 pub enum Operation<'a> {
     /// Executes one of two branches.
     If {
-        /// A list that contains only [`Operation::Condition`].
+        /// A list of [`Operation::Condition`] and [`Operation::LeaseCondition`].
         conditions: Operations<'a>,
         /// The branch to execute if all conditions hold.
         then: Operations<'a>,
@@ -117,6 +132,50 @@ pub enum Operation<'a> {
         /// The position of the operation in the client's request.
         number: u32,
     },
+    /// A condition of an `if` on the lease ID of every key in a range. The ID is 0 for a key
+    /// without a lease, and for an empty range.
+    LeaseCondition {
+        /// The inclusive start of the range.
+        start: &'a [u8],
+        /// The exclusive end of the range; `None` is unbounded.
+        end: Option<&'a [u8]>,
+        /// The comparison operator, whose left operand is the key's lease ID.
+        relation: Relation,
+        /// The lease ID to compare with.
+        lease: i64,
+    },
+    /// Sets a key and attaches it to a lease. Aborts the transaction if the lease does not exist,
+    /// or if the key is absent and should keep its value or its lease.
+    PutWithLease {
+        /// The key to set.
+        key: &'a [u8],
+        /// The new value, or `None` to keep the current one.
+        value: Option<&'a [u8]>,
+        /// The ID of the lease, or 0 for no lease. `None` keeps the key's current expiry.
+        lease: Option<i64>,
+        /// The position of the operation in the client's request.
+        number: u32,
+    },
+    /// Stands for a read that the replying node evaluates. The sender needs permission to read the
+    /// range, and the transaction aborts if the revision is compacted, hidden or in the future.
+    CheckRead {
+        /// The inclusive start of the range.
+        start: &'a [u8],
+        /// The exclusive end of the range; `None` is unbounded.
+        end: Option<&'a [u8]>,
+        /// The revision to read at; 0 is the current one.
+        revision: u64,
+        /// The position of the operation in the client's request.
+        number: u32,
+    },
+    /// Deletes all keys in a range, however many there are. Unlike [`Operation::Delete`], it may
+    /// span several apply steps.
+    DeleteUnlimited {
+        /// The inclusive start of the range.
+        start: &'a [u8],
+        /// The exclusive end of the range; `None` is unbounded.
+        end: Option<&'a [u8]>,
+    },
 }
 
 // A value in the log is read together with the key that precedes it. The full name of a sequential
@@ -155,28 +214,44 @@ impl<'a> Operations<'a> {
 
     /// Returns whether the operations are canonically encoded and within the limits.
     pub(crate) fn is_valid(self) -> bool {
-        self.check(false, &mut 0).is_some()
+        self.check(false, 0).is_some()
     }
 
-    /// Validates the list recursively. `branches` counts the `if` operations seen so far.
-    fn check(self, are_conditions: bool, branches: &mut u32) -> Option<()> {
+    /// Returns the minimum feature level at which the operations may be written to the log.
+    pub(crate) fn level(self) -> u16 {
+        let (mut rest, mut branches) = (self.bytes, 0);
+        while let Some(Header { bytes, kind, .. }) = Header::read(&mut Cursor::new(rest)) {
+            branches += u32::from(kind == IF);
+            if kind >= LEASE_CONDITION || branches > protocol::TRANSACTION_BRANCHES_MAX {
+                return LEASE_LEVEL;
+            }
+            let own_bytes = if kind == IF { OPERATION_HEADER_BYTES } else { bytes as usize };
+            rest = rest.get(own_bytes..).unwrap_or_default();
+        }
+        HISTORY_LEVEL
+    }
+
+    /// Validates the list recursively. `depth` is the number of `if` operations around it.
+    fn check(self, are_conditions: bool, depth: u32) -> Option<()> {
         let mut rest = self;
         while !rest.bytes.is_empty() {
             let (placed, after) = rest.split_first()?;
-            let is_condition = matches!(placed.operation, Operation::Condition(_));
+            let is_condition = matches!(
+                placed.operation,
+                Operation::Condition(_) | Operation::LeaseCondition { .. }
+            );
             let is_valid =
                 placed.operation.is_within_limits() && rest.begins_with(&placed.operation);
             if !is_valid || is_condition != are_conditions {
                 return None;
             }
             if let Operation::If { conditions, then, otherwise } = placed.operation {
-                *branches += 1;
-                if *branches > protocol::TRANSACTION_BRANCHES_MAX {
+                if depth == TRANSACTION_DEPTH_MAX {
                     return None;
                 }
-                conditions.check(true, branches)?;
-                then.check(false, branches)?;
-                otherwise.check(false, branches)?;
+                conditions.check(true, depth + 1)?;
+                then.check(false, depth + 1)?;
+                otherwise.check(false, depth + 1)?;
             }
             rest = after;
         }
@@ -249,6 +324,16 @@ impl<'a> Operations<'a> {
         })
     }
 
+    /// Iterates over the ranges of the [`Operation::DeleteUnlimited`] operations in all branches.
+    pub(crate) fn unlimited_deletes(
+        self,
+    ) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
+        self.walk().filter_map(|placed| {
+            let Operation::DeleteUnlimited { start, end } = placed.operation else { return None };
+            Some((start, end))
+        })
+    }
+
     /// Returns whether any condition compares the values of a range.
     pub(crate) fn compares_ranges(self) -> bool {
         self.conditions().any(|condition| matches!(condition, Condition::Values { .. }))
@@ -280,7 +365,15 @@ impl Operation<'_> {
                 }
             }
             Operation::Put { key, value, .. } => is_key(key) && value.len() <= VALUE_BYTES_MAX,
-            Operation::Delete { start, end } => is_bound(start) && end.is_none_or(is_bound),
+            Operation::PutWithLease { key, value, .. } => {
+                is_key(key) && value.is_none_or(|value| value.len() <= VALUE_BYTES_MAX)
+            }
+            Operation::Delete { start, end }
+            | Operation::DeleteUnlimited { start, end }
+            | Operation::LeaseCondition { start, end, .. }
+            | Operation::CheckRead { start, end, .. } => {
+                is_bound(start) && end.is_none_or(is_bound)
+            }
             Operation::Add { key, .. } => is_key(key),
             Operation::PutSequential { prefix, value, .. } => {
                 prefix.len() + SEQUENTIAL_DIGITS <= KEY_BYTES_MAX
@@ -352,19 +445,29 @@ impl<'a> Parts<'a> {
                 let arguments = [token, number.into()];
                 Parts { kind: ADVANCE, key, arguments, ..NO_PARTS }
             }
+            Operation::LeaseCondition { start: key, end, relation, lease } => {
+                let ((open, value), arguments) = (bounds(end), [lease.cast_unsigned(), 0]);
+                let variant = relation_bits(relation) | open;
+                Parts { kind: LEASE_CONDITION, variant, key, value, arguments, ..NO_PARTS }
+            }
+            Operation::PutWithLease { key, value, lease, number } => {
+                let variant = value.map_or(KEEP_VALUE, |_| 0) | lease.map_or(KEEP_LEASE, |_| 0);
+                let arguments = [lease.unwrap_or(0).cast_unsigned(), number.into()];
+                let value = value.unwrap_or_default();
+                Parts { kind: PUT_WITH_LEASE, variant, key, value, arguments, ..NO_PARTS }
+            }
+            Operation::CheckRead { start: key, end, revision, number } => {
+                let ((variant, value), arguments) = (bounds(end), [revision, number.into()]);
+                Parts { kind: CHECK_READ, variant, key, value, arguments, ..NO_PARTS }
+            }
+            Operation::DeleteUnlimited { start, end } => {
+                let (variant, value) = bounds(end);
+                Parts { kind: DELETE_UNLIMITED, variant, key: start, value, ..NO_PARTS }
+            }
         }
     }
 
     fn of_condition(kind: u8, condition: ConditionRef<'a>, operation: u32) -> Parts<'a> {
-        let relation_bits = |relation| {
-            let bits = match relation {
-                Relation::Equal => 0,
-                Relation::NotEqual => 1,
-                Relation::Less => 2,
-                Relation::Greater => 3,
-            };
-            bits << RELATION_SHIFT
-        };
         let parts = |variant, key, value, first| Parts {
             kind,
             variant,
@@ -399,6 +502,17 @@ impl<'a> Parts<'a> {
     fn bytes(&self) -> usize {
         self.key.len() + self.value.len() + self.appendix.len()
     }
+}
+
+/// Encodes a comparison operator as bits of the variant byte.
+fn relation_bits(relation: Relation) -> u8 {
+    let bits = match relation {
+        Relation::Equal => 0,
+        Relation::NotEqual => 1,
+        Relation::Less => 2,
+        Relation::Greater => 3,
+    };
+    bits << RELATION_SHIFT
 }
 
 /// Encodes the end of a range as a variant flag and its bytes.
@@ -438,7 +552,7 @@ impl Header {
         (header.bytes as usize >= OPERATION_HEADER_BYTES).then_some(header)
     }
 
-    fn write(&self, out: &mut BytesMut) {
+    fn write(&self, out: &mut impl BufMut) {
         out.put_u32_le(self.bytes);
         out.put_u8(self.kind);
         out.put_u8(self.variant);
@@ -483,6 +597,23 @@ impl Header {
                 Operation::PutSequential { prefix: key, value, life, number: number()? }
             }
             ADVANCE => Operation::Advance { key, token: first, number: number()? },
+            LEASE_CONDITION => Operation::LeaseCondition {
+                start: key,
+                end: self.end(value),
+                relation: self.relation(),
+                lease: first.cast_signed(),
+            },
+            PUT_WITH_LEASE => Operation::PutWithLease {
+                key,
+                value: (self.variant & KEEP_VALUE == 0).then_some(value),
+                lease: (self.variant & KEEP_LEASE == 0).then_some(first.cast_signed()),
+                number: number()?,
+            },
+            CHECK_READ => {
+                let end = self.end(value);
+                Operation::CheckRead { start: key, end, revision: first, number: number()? }
+            }
+            DELETE_UNLIMITED => Operation::DeleteUnlimited { start: key, end: self.end(value) },
             _ => return None,
         };
         Some(operation)
@@ -494,12 +625,7 @@ impl Header {
         value: &'a [u8],
         rest: Operations<'a>,
     ) -> Option<ConditionRef<'a>> {
-        let relation = match (self.variant & RELATION_MASK) >> RELATION_SHIFT {
-            0 => Relation::Equal,
-            1 => Relation::NotEqual,
-            2 => Relation::Less,
-            _ => Relation::Greater,
-        };
+        let relation = self.relation();
         let property = match self.variant & TARGET_MASK {
             TARGET_VALUE => return Some(Condition::Value { key, relation, value }),
             TARGET_VALUES => {
@@ -516,6 +642,15 @@ impl Header {
         Some(Condition::Number { start: key, end, property, relation, number })
     }
 
+    fn relation(self) -> Relation {
+        match (self.variant & RELATION_MASK) >> RELATION_SHIFT {
+            0 => Relation::Equal,
+            1 => Relation::NotEqual,
+            2 => Relation::Less,
+            _ => Relation::Greater,
+        }
+    }
+
     fn first(self) -> u64 {
         let [first, _] = self.arguments;
         first
@@ -523,95 +658,5 @@ impl Header {
 
     fn end(self, value: &[u8]) -> Option<&[u8]> {
         (self.variant & OPEN == 0).then_some(value)
-    }
-}
-
-/// Encodes the operations of a request for a transaction command.
-///
-/// Requires: the operations are within the protocol's limits.
-pub fn encode_operations(operations: &[protocol::Operation]) -> Bytes {
-    let mut writer = Writer { out: BytesMut::new(), number: 0 };
-    writer.write_all(operations);
-    writer.out.freeze()
-}
-
-struct Writer {
-    out: BytesMut,
-    /// The position of the next operation in the client's request.
-    number: u32,
-}
-
-impl Writer {
-    fn write_all(&mut self, operations: &[protocol::Operation]) -> usize {
-        let start = self.out.len();
-        for operation in operations {
-            let number = self.number;
-            self.number += 1;
-            match operation {
-                protocol::Operation::If { conditions, then, otherwise } => {
-                    self.write_if(conditions, then, otherwise);
-                }
-                protocol::Operation::Require(condition) => {
-                    self.write(&Operation::Require { condition: condition.as_ref(), number });
-                }
-                protocol::Operation::Put { key, value, life } => {
-                    self.write(&Operation::Put { key, value, life: *life, number });
-                }
-                protocol::Operation::Delete(KeyRange { start, end }) => {
-                    self.write(&Operation::Delete { start, end: end.as_deref() });
-                }
-                protocol::Operation::Add { key, amount } => {
-                    self.write(&Operation::Add { key, amount: *amount, number });
-                }
-                protocol::Operation::PutSequential { prefix, value, life } => {
-                    self.write(&Operation::PutSequential { prefix, value, life: *life, number });
-                }
-                protocol::Operation::Advance { key, token } => {
-                    self.write(&Operation::Advance { key, token: *token, number });
-                }
-                protocol::Operation::Read(_) => {}
-            }
-        }
-        self.out.len() - start
-    }
-
-    fn write_if(
-        &mut self,
-        conditions: &[Condition],
-        then: &[protocol::Operation],
-        otherwise: &[protocol::Operation],
-    ) {
-        let start = self.out.len();
-        self.out.put_bytes(0, OPERATION_HEADER_BYTES);
-        for condition in conditions {
-            self.write(&Operation::Condition(condition.as_ref()));
-        }
-        let conditions = self.out.len() - start - OPERATION_HEADER_BYTES;
-        let (then, otherwise) = (self.write_all(then), self.write_all(otherwise));
-        let list = |bytes: usize| u64::from(length_u32(bytes));
-        let header = Header {
-            bytes: length_u32(self.out.len() - start),
-            kind: IF,
-            variant: 0,
-            key_bytes: 0,
-            value_bytes: 0,
-            value_checksum: crc32fast::hash(&[]),
-            arguments: [list(conditions) | list(then) << 32, list(otherwise)],
-        };
-        let mut bytes = BytesMut::with_capacity(OPERATION_HEADER_BYTES);
-        header.write(&mut bytes);
-        let (_, own) = self.out.split_at_mut(start);
-        own.iter_mut().zip(bytes).for_each(|(byte, written)| *byte = written);
-    }
-
-    fn write(&mut self, operation: &Operation<'_>) {
-        let (header, start) = (Header::of(operation), self.out.len());
-        let Parts { key, value, appendix, .. } = Parts::of(operation);
-        self.out.reserve(header.bytes as usize);
-        header.write(&mut self.out);
-        self.out.put_slice(key);
-        self.out.put_slice(value);
-        self.out.put_slice(appendix);
-        self.out.put_bytes(0, start + header.bytes as usize - self.out.len());
     }
 }

@@ -54,7 +54,8 @@ pub enum Outcome {
         revision: u64,
         /// Whether the transaction set or deleted a key. If so, it created `revision`.
         changed: bool,
-        /// One bit per `if`, in encoding order, set if its conditions held.
+        /// One bit for each of the first 64 `if` operations, in encoding order, set if its
+        /// conditions held.
         branches: u64,
     },
     /// An operation failed, and the transaction was rolled back.
@@ -189,11 +190,19 @@ pub enum AbortReason {
     /// [`protocol::TRANSACTION_RANGE_VALUES_MAX`] values, or more than
     /// `TRANSACTION_RANGE_VALUES_BYTES_MAX` bytes of values.
     TooManyValues = 8,
+    /// A put names a lease that does not exist.
+    LeaseNotFound = 9,
+    /// A put should keep the value or the lease of a key that does not exist.
+    KeyNotFound = 10,
+    /// A read names a revision that is compacted or hidden.
+    Compacted = 11,
+    /// A read names a revision that does not exist yet.
+    FutureRevision = 12,
 }
 
 impl AbortReason {
     /// All variants, indexed by discriminant.
-    const ALL: [AbortReason; 9] = [
+    const ALL: [AbortReason; 13] = [
         AbortReason::ConditionFailed,
         AbortReason::NotHolder,
         AbortReason::NotANumber,
@@ -203,6 +212,10 @@ impl AbortReason {
         AbortReason::KeyExists,
         AbortReason::TokenPassed,
         AbortReason::TooManyValues,
+        AbortReason::LeaseNotFound,
+        AbortReason::KeyNotFound,
+        AbortReason::Compacted,
+        AbortReason::FutureRevision,
     ];
 }
 

@@ -11,7 +11,7 @@ use std::{iter, mem};
 
 use engine::Location;
 use engine::tree::Hint;
-use protocol::ChangePosition;
+use protocol::{ChangePosition, Expiry};
 
 use crate::changes::Change;
 use crate::deferred_drop::DeferredDrop;
@@ -303,6 +303,21 @@ impl Edit<'_> {
         self.changes += 1;
     }
 
+    /// Writes a new version of a key with its current value. A value in the log is not copied: both
+    /// versions refer to its location. `end` is the new expiry, or `None` to keep the current one.
+    ///
+    /// Requires: the key exists.
+    pub(crate) fn put_same_value(&mut self, key: &[u8], end: Option<Expiry>) {
+        self.invalidate_if_reserved(key);
+        let before = self.store.keys.item(key).expect("the key exists").clone();
+        let after = before.with_same_value(self.next_position(), end);
+        self.store.keys.replace(key, Some(after.clone()));
+        if let Some(history) = &mut self.store.history {
+            history.add(key, Some(before), after);
+        }
+        self.changes += 1;
+    }
+
     /// Deletes a key and returns whether it existed.
     pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
         let Some(before) = self.store.keys.remove(key) else {
@@ -350,6 +365,11 @@ impl Edit<'_> {
         &self.store.keys
     }
 
+    /// Returns the store, whose revision is still the one before this edit.
+    pub(crate) fn store(&self) -> &Store {
+        self.store
+    }
+
     pub(crate) fn is_changed(&self) -> bool {
         self.changes > 0
     }
@@ -362,7 +382,7 @@ impl Edit<'_> {
         let history = history.as_mut().expect("transactions require history");
         for _ in 0..self.changes {
             let (key, before) = history.undo();
-            keys.undo(key.as_slice(), before);
+            keys.replace(key.as_slice(), before);
         }
     }
 

@@ -4,18 +4,19 @@
 //!   the operations that precede them.
 //! - Operations execute in order, and each sees the effects of the earlier ones.
 //! - A failed operation rolls back the whole transaction, which then uses no revision.
-//! - A transaction cannot be paused, so the number of keys that it may delete or visit is limited.
+//! - Only an unlimited delete can pause a transaction, so the number of keys that the other deletes
+//!   and the conditions may visit is limited. The outcome does not depend on where it pauses.
 
 use engine::tree::Hint;
 use protocol::{
-    Condition, Lifetime, Property, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX,
+    Condition, Expiry, Lifetime, Property, Relation, SEQUENTIAL_DIGITS, TRANSACTION_KEYS_MAX,
     TRANSACTION_RANGE_VALUES_MAX,
 };
+use smallvec::SmallVec;
 
-use crate::budget::ApplyBudget;
+use crate::budget::{ApplyBudget, Progress};
 use crate::command::ExpectRef;
 use crate::compare::{compares, count_in_ranges};
-use crate::history::RevisionMeta;
 use crate::item::{Item, NewValue};
 use crate::keys::{DeleteSet, Keys};
 use crate::lock::Locks;
@@ -24,24 +25,189 @@ use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
 use crate::outcome::{AbortReason, Outcome};
 use crate::session::Sessions;
 use crate::source::EntrySource;
-use crate::store::{Edit, Store};
+use crate::store::{Edit, RevisionError, Store};
 
-/// The execution state of one transaction.
-struct Execution<'s> {
-    edit: Edit<'s>,
-    locks: &'s Locks,
-    sessions: &'s Sessions,
-    source: &'s EntrySource<'s>,
-    branches: u64,
-    /// The number of the transaction's next `if` operation, which is its bit in the `branches` mask
-    /// of condition results.
-    branch: u32,
-    visited: VisitedKeys,
+/// A transaction, and the parts of the state that it reads without changing them.
+#[derive(Clone, Copy)]
+pub(crate) struct Transaction<'s> {
+    pub(crate) operations: Operations<'s>,
+    pub(crate) locks: &'s Locks,
+    pub(crate) sessions: &'s Sessions,
+    pub(crate) source: &'s EntrySource<'s>,
 }
 
-/// The number of keys that the transaction's deletes and range conditions have visited.
-#[derive(Default)]
+/// The branches that a transaction takes, and how far it has been executed.
+#[derive(Clone, Default)]
+pub(crate) struct TransactionPlan {
+    branches: Branches,
+    visited: VisitedKeys,
+    /// The number of keys in the ranges of all unlimited deletes, before the transaction.
+    unlimited_keys: u64,
+    /// The key offset of the operation that was paused. The operations before it are complete.
+    resume_offset: usize,
+}
+
+/// The operation that aborted a transaction, and the reason.
+pub(crate) struct Failed {
+    number: u32,
+    why: AbortReason,
+}
+
+/// One bit per `if`, in encoding order, set if its conditions hold.
+#[derive(Clone, Default)]
+struct Branches {
+    words: SmallVec<[u64; 1]>,
+    len: u32,
+}
+
+/// The number of keys that the transaction's limited deletes and range conditions have visited.
+#[derive(Clone, Default)]
 struct VisitedKeys(u64);
+
+/// One pass over the operations of a transaction.
+struct Execution<'s, 'e> {
+    transaction: Transaction<'s>,
+    edit: &'s mut Edit<'e>,
+    plan: &'s mut TransactionPlan,
+    /// The number of the transaction's next `if` operation.
+    branch: u32,
+    /// The number of keys that unlimited deletes may still remove in this pass.
+    keys_left: u64,
+}
+
+impl Transaction<'_> {
+    /// Evaluates all `if` conditions, and charges the keys that they visit to `budget`.
+    pub(crate) fn plan(
+        self,
+        store: &Store,
+        budget: &mut ApplyBudget,
+    ) -> Result<TransactionPlan, Failed> {
+        let mut plan = TransactionPlan::default();
+        let loaded = count_in_ranges(&store.keys, self.operations.conditions());
+        let decided =
+            loaded.ok_or(AbortReason::TooManyValues).and_then(|_| self.decide(store, &mut plan));
+        budget.spend(loaded.unwrap_or(TRANSACTION_RANGE_VALUES_MAX) as u64 + plan.visited.0);
+        decided.map(|()| plan).map_err(|why| Failed { number: 0, why })
+    }
+
+    /// Executes the whole transaction, and then commits or rolls back `edit`.
+    pub(crate) fn execute(
+        self,
+        mut edit: Edit<'_>,
+        mut plan: TransactionPlan,
+        budget: &mut ApplyBudget,
+    ) -> Outcome {
+        match self.run(&mut edit, &mut plan, u64::MAX, budget) {
+            Ok(progress) => {
+                assert_eq!(progress, Progress::Whole, "a pass without a key limit never pauses");
+                let changed = edit.is_changed();
+                plan.outcome(edit.finish(), changed)
+            }
+            Err(failed) => {
+                let revision = edit.revision() - 1;
+                edit.undo();
+                failed.outcome(revision)
+            }
+        }
+    }
+
+    /// Continues the transaction until it ends or an unlimited delete exhausts `budget`.
+    pub(crate) fn resume(
+        self,
+        edit: &mut Edit<'_>,
+        plan: &mut TransactionPlan,
+        budget: &mut ApplyBudget,
+    ) -> Result<Progress, Failed> {
+        self.run(edit, plan, budget.left(), budget)
+    }
+
+    /// Runs one pass, in which unlimited deletes remove at most `keys_max` keys.
+    fn run(
+        self,
+        edit: &mut Edit<'_>,
+        plan: &mut TransactionPlan,
+        keys_max: u64,
+        budget: &mut ApplyBudget,
+    ) -> Result<Progress, Failed> {
+        let visited = plan.visited.0;
+        let mut execution =
+            Execution { transaction: self, edit, plan, branch: 0, keys_left: keys_max };
+        let result = execution.execute_all(self.operations);
+        budget.spend(execution.plan.visited.0 - visited + (keys_max - execution.keys_left));
+        result
+    }
+
+    /// Records in `plan` the branch of every `if` and the size of the unlimited deletes.
+    fn decide(self, store: &Store, plan: &mut TransactionPlan) -> Result<(), AbortReason> {
+        for placed in self.operations.walk() {
+            if let Operation::If { conditions, .. } = placed.operation {
+                plan.branches.push(self.all_hold(conditions, store, &mut plan.visited)?);
+            } else if let Operation::DeleteUnlimited { start, end } = placed.operation {
+                plan.unlimited_keys += store.keys.count(start, end);
+            }
+        }
+        Ok(())
+    }
+
+    fn all_hold(
+        self,
+        conditions: Operations<'_>,
+        store: &Store,
+        visited: &mut VisitedKeys,
+    ) -> Result<bool, AbortReason> {
+        let keys = &store.keys;
+        for LocatedOperation { operation, .. } in conditions.iter() {
+            let is_met = if let Operation::Condition(condition) = operation {
+                holds(&condition, keys, self.locks, self.source, visited)?
+            } else if let Operation::LeaseCondition { start, end, relation, lease } = operation {
+                visited.add(keys.count(start, end))?;
+                let ends = keys.range(start, end).map(|(_, item)| Expiry::from_word(item.end));
+                all_relate(ends.map(|end| self.sessions.leases.id_of(end)), relation, &lease)
+            } else {
+                unreachable!("the condition list of an `if` contains only conditions")
+            };
+            if !is_met {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl TransactionPlan {
+    /// Returns whether the unlimited deletes are small enough for one apply step.
+    pub(crate) fn fits(&self, budget: &ApplyBudget) -> bool {
+        budget.covers(self.unlimited_keys)
+    }
+
+    /// Returns the outcome of the committed transaction.
+    pub(crate) fn outcome(&self, revision: u64, changed: bool) -> Outcome {
+        let branches = self.branches.words.first().copied().unwrap_or(0);
+        Outcome::Transaction { revision, changed, branches }
+    }
+}
+
+impl Failed {
+    /// Returns the outcome of the aborted transaction in a store at `revision`.
+    pub(crate) fn outcome(&self, revision: u64) -> Outcome {
+        Outcome::TransactionUndone { revision, operation: self.number, why: self.why }
+    }
+}
+
+impl Branches {
+    fn push(&mut self, is_taken: bool) {
+        let bit = self.len % u64::BITS;
+        match self.words.last_mut() {
+            Some(word) if bit > 0 => *word |= u64::from(is_taken) << bit,
+            _ => self.words.push(is_taken.into()),
+        }
+        self.len += 1;
+    }
+
+    fn is_taken(&self, branch: u32) -> bool {
+        self.words[(branch / u64::BITS) as usize] >> (branch % u64::BITS) & 1 == 1
+    }
+}
 
 impl VisitedKeys {
     /// Accounts for `keys` more keys before they are visited. Fails if that exceeds the limit.
@@ -52,79 +218,6 @@ impl VisitedKeys {
         self.0 += keys;
         Ok(())
     }
-}
-
-/// The operation that aborted a transaction, and the reason.
-struct Failed {
-    number: u32,
-    why: AbortReason,
-}
-
-/// Executes a transaction on `store`, and charges the keys that it visits to `budget`.
-pub(crate) fn execute(
-    store: &mut Store,
-    locks: &Locks,
-    sessions: &Sessions,
-    operations: Operations<'_>,
-    meta: RevisionMeta,
-    source: &EntrySource<'_>,
-    budget: &mut ApplyBudget,
-) -> Outcome {
-    let mut visited = VisitedKeys::default();
-    let loaded = count_in_ranges(&store.keys, operations.conditions());
-    budget.spend(loaded.unwrap_or(TRANSACTION_RANGE_VALUES_MAX) as u64);
-    let decide = |_| branches(operations, &store.keys, locks, source, &mut visited);
-    let branches = match loaded.ok_or(AbortReason::TooManyValues).and_then(decide) {
-        Ok(branches) => branches,
-        Err(why) => {
-            budget.spend(visited.0);
-            return Outcome::TransactionUndone { revision: store.revision, operation: 0, why };
-        }
-    };
-    let edit = store.edit(meta);
-    let mut execution = Execution { edit, locks, sessions, source, branches, branch: 0, visited };
-    let result = execution.execute_all(operations);
-    budget.spend(execution.visited.0);
-    match result {
-        Ok(()) => {
-            let changed = execution.edit.is_changed();
-            Outcome::Transaction { revision: execution.edit.finish(), changed, branches }
-        }
-        Err(Failed { number, why }) => {
-            execution.edit.undo();
-            Outcome::TransactionUndone { revision: store.revision, operation: number, why }
-        }
-    }
-}
-
-/// Evaluates all `if` conditions. Returns one bit per `if`, in encoding order, set if its
-/// conditions hold.
-fn branches(
-    operations: Operations<'_>,
-    keys: &Keys,
-    locks: &Locks,
-    source: &EntrySource<'_>,
-    visited: &mut VisitedKeys,
-) -> Result<u64, AbortReason> {
-    let mut branches = 0;
-    let lists = operations.walk().filter_map(|placed| {
-        let Operation::If { conditions, .. } = placed.operation else { return None };
-        Some(conditions)
-    });
-    for (branch, conditions) in (0..).zip(lists) {
-        let mut all_hold = true;
-        for placed in conditions.iter() {
-            let Operation::Condition(condition) = placed.operation else {
-                unreachable!("the condition list of an `if` contains only conditions")
-            };
-            all_hold = holds(&condition, keys, locks, source, visited)?;
-            if !all_hold {
-                break;
-            }
-        }
-        branches |= u64::from(all_hold) << branch;
-    }
-    Ok(branches)
 }
 
 /// Counts the `if` operations, including nested ones.
@@ -158,16 +251,22 @@ fn holds(
                 Property::CreateRevision => item.create_revision,
                 Property::ModRevision => item.mod_revision,
             };
-            let mut items = keys.range(start, end).map(|(_, item)| number_of(item)).peekable();
-            if items.peek().is_none() {
-                relation.holds(&0, &number)
-            } else {
-                items.all(|stored| relation.holds(&stored, &number))
-            }
+            all_relate(keys.range(start, end).map(|(_, item)| number_of(item)), relation, &number)
         }
         Condition::Holds { lock, token } => locks.is_held(lock, token),
     };
     Ok(holds)
+}
+
+/// Returns whether `relation` holds between each of `numbers` and `operand`. An empty sequence
+/// counts as the single number 0.
+fn all_relate<N: Ord + Default>(
+    mut numbers: impl Iterator<Item = N>,
+    relation: Relation,
+    operand: &N,
+) -> bool {
+    relation.holds(&numbers.next().unwrap_or_default(), operand)
+        && numbers.all(|number| relation.holds(&number, operand))
 }
 
 /// Evaluates the precondition of a compare-and-set.
@@ -192,28 +291,50 @@ pub fn sequential_key(prefix: &[u8], revision: u64) -> Vec<u8> {
     [prefix, format!("{revision:0SEQUENTIAL_DIGITS$}").as_bytes()].concat()
 }
 
-impl Execution<'_> {
-    fn execute_all(&mut self, operations: Operations<'_>) -> Result<(), Failed> {
-        operations.iter().try_for_each(|placed| self.execute(&placed))
+impl Execution<'_, '_> {
+    fn execute_all(&mut self, operations: Operations<'_>) -> Result<Progress, Failed> {
+        for placed in operations.iter() {
+            let progress = if let Operation::If { then, otherwise, .. } = placed.operation {
+                self.execute_branch(then, otherwise)?
+            } else if placed.key_offset < self.plan.resume_offset {
+                Progress::Whole
+            } else {
+                self.execute(&placed)?
+            };
+            if progress == Progress::Part {
+                return Ok(progress);
+            }
+        }
+        Ok(Progress::Whole)
     }
 
-    fn execute(&mut self, placed: &LocatedOperation<'_>) -> Result<(), Failed> {
+    fn execute_branch(
+        &mut self,
+        then: Operations<'_>,
+        otherwise: Operations<'_>,
+    ) -> Result<Progress, Failed> {
+        let is_taken = self.plan.branches.is_taken(self.branch);
+        self.branch += 1;
+        if is_taken {
+            let progress = self.execute_all(then)?;
+            self.branch += count_branches(otherwise);
+            Ok(progress)
+        } else {
+            self.branch += count_branches(then);
+            self.execute_all(otherwise)
+        }
+    }
+
+    fn execute(&mut self, placed: &LocatedOperation<'_>) -> Result<Progress, Failed> {
         match placed.operation {
-            Operation::If { then, otherwise, .. } => {
-                let is_taken = self.branches >> self.branch & 1 == 1;
-                self.branch += 1;
-                if is_taken {
-                    self.execute_all(then)?;
-                    self.branch += count_branches(otherwise);
-                } else {
-                    self.branch += count_branches(then);
-                    self.execute_all(otherwise)?;
-                }
+            Operation::If { .. } => unreachable!("the caller executes branches"),
+            Operation::Condition(_) | Operation::LeaseCondition { .. } => {
+                unreachable!("conditions occur only in an `if`")
             }
-            Operation::Condition(_) => unreachable!("conditions occur only in an `if`"),
             Operation::Require { condition, number } => {
-                let (keys, locks) = (self.edit.keys(), self.locks);
-                let is_met = holds(&condition, keys, locks, self.source, &mut self.visited);
+                let Transaction { locks, source, .. } = self.transaction;
+                let is_met =
+                    holds(&condition, self.edit.keys(), locks, source, &mut self.plan.visited);
                 let is_met = is_met.map_err(|why| Failed { number, why })?;
                 if !is_met && !mutant::is(Mutant::RequirementIgnored) {
                     let is_lock = matches!(condition, Condition::Holds { .. });
@@ -233,7 +354,7 @@ impl Execution<'_> {
                 self.put(placed, &key, value, (life, number))?;
             }
             Operation::Delete { start, end } => {
-                let visited = self.visited.add(self.edit.keys().count(start, end));
+                let visited = self.plan.visited.add(self.edit.keys().count(start, end));
                 visited.map_err(|why| Failed { number: 0, why })?;
                 self.edit.delete_first(DeleteSet::Range(start, end), u64::MAX);
             }
@@ -251,8 +372,66 @@ impl Execution<'_> {
                 }
                 self.set_number(placed, key, token);
             }
+            Operation::PutWithLease { key, value, lease, number } => {
+                let put = self.put_with_lease(placed, key, value, lease);
+                put.map_err(|why| Failed { number, why })?;
+            }
+            Operation::CheckRead { revision, number, .. } => {
+                self.check_read(revision).map_err(|why| Failed { number, why })?;
+            }
+            Operation::DeleteUnlimited { start, end } => {
+                self.keys_left -=
+                    self.edit.delete_first(DeleteSet::Range(start, end), self.keys_left);
+                if self.keys_left == 0 && self.edit.keys().count(start, end) > 0 {
+                    self.plan.resume_offset = placed.key_offset;
+                    return Ok(Progress::Part);
+                }
+            }
+        }
+        Ok(Progress::Whole)
+    }
+
+    fn put_with_lease(
+        &mut self,
+        placed: &LocatedOperation<'_>,
+        key: &[u8],
+        value: Option<&[u8]>,
+        lease: Option<i64>,
+    ) -> Result<(), AbortReason> {
+        let end = lease.map(|lease| self.expiry_of(lease)).transpose()?;
+        if (value.is_none() || end.is_none()) && self.edit.keys().item(key).is_none() {
+            return Err(AbortReason::KeyNotFound);
+        }
+        match value {
+            Some(value) => {
+                self.edit.put(key, Hint::NONE, NewValue { end, ..self.new_value(placed, value) });
+            }
+            None => self.edit.put_same_value(key, end),
         }
         Ok(())
+    }
+
+    /// Returns the expiry of a key that is attached to `lease`; 0 means no lease.
+    fn expiry_of(&self, lease: i64) -> Result<Expiry, AbortReason> {
+        if lease == 0 {
+            return Ok(Expiry::Never);
+        }
+        let session = self.transaction.sessions.leases.session_of(lease);
+        session.map(Expiry::Session).ok_or(AbortReason::LeaseNotFound)
+    }
+
+    fn check_read(&self, revision: u64) -> Result<(), AbortReason> {
+        match self.edit.store().visible(revision) {
+            Ok(_) => Ok(()),
+            Err(RevisionError::Future { .. }) => Err(AbortReason::FutureRevision),
+            Err(RevisionError::Compacted { .. } | RevisionError::NoHistory) => {
+                Err(AbortReason::Compacted)
+            }
+        }
+    }
+
+    fn new_value<'v>(&self, placed: &LocatedOperation<'_>, value: &'v [u8]) -> NewValue<'v> {
+        self.transaction.source.new_value(placed.key_offset, value, placed.value_checksum)
     }
 
     fn put(
@@ -263,11 +442,11 @@ impl Execution<'_> {
         (life, number): (Lifetime, u32),
     ) -> Result<(), Failed> {
         if let Lifetime::Session(session) = life
-            && self.sessions.view(session).is_none()
+            && self.transaction.sessions.view(session).is_none()
         {
             return Err(Failed { number, why: AbortReason::SessionUnknown });
         }
-        let value = self.source.new_value(placed.key_offset, value, placed.value_checksum);
+        let value = self.new_value(placed, value);
         self.edit.put(key, Hint::NONE, NewValue { end: Some(life.end(self.edit.ms())), ..value });
         Ok(())
     }
@@ -282,7 +461,7 @@ impl Execution<'_> {
     fn set_number(&mut self, placed: &LocatedOperation<'_>, key: &[u8], number: i64) {
         let text = number.to_string();
         let (value, checksum) = (text.as_bytes(), crc32fast::hash(text.as_bytes()));
-        let value = self.source.new_value(placed.key_offset, value, checksum);
+        let value = self.transaction.source.new_value(placed.key_offset, value, checksum);
         self.edit.put(key, Hint::NONE, NewValue { end: None, ..value });
     }
 }

@@ -4,7 +4,7 @@
 use engine::Location;
 use triomphe::ThinArc;
 
-use crate::command::VALUE_BYTES_MAX;
+use crate::limits::VALUE_BYTES_MAX;
 
 /// A borrowed value, or its location in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

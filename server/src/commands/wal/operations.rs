@@ -27,7 +27,7 @@ impl<'a> Summary<'a> {
             Operation::Put { key, value, life, .. } => {
                 ("put", key, Some(value), describe_lifetime(life))
             }
-            Operation::Delete { start, end } => {
+            Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
                 ("delete", start, None, describe_range_end(start, end))
             }
             Operation::Add { key, amount, .. } => ("add", key, None, Some(amount.to_string())),
@@ -36,6 +36,17 @@ impl<'a> Summary<'a> {
             }
             Operation::Advance { key, token, .. } => {
                 ("advance", key, None, Some(format!("to token {token}")))
+            }
+            Operation::LeaseCondition { start, end, relation, lease } => {
+                let detail = format!("{}lease {} {lease:x}", within(start, end), relation.sign());
+                ("condition", start, None, Some(detail))
+            }
+            Operation::PutWithLease { key, value, lease, .. } => {
+                let name = if value.is_some() { "put" } else { "put same value" };
+                (name, key, value, describe_lease(lease))
+            }
+            Operation::CheckRead { start, end, revision, .. } => {
+                ("read", start, None, Some(format!("{}revision {revision}", within(start, end))))
             }
         };
         Summary { name, key, value_bytes: value.map(<[u8]>::len), detail }
@@ -50,11 +61,21 @@ fn key_of<'a>(condition: &ConditionRef<'a>) -> &'a [u8] {
     }
 }
 
+/// Describes the end of a range as a prefix for further details. Empty for a single key.
+fn within(start: &[u8], end: Option<&[u8]>) -> String {
+    describe_range_end(start, end).map_or_else(String::new, |description| description + ", ")
+}
+
+/// Describes the lease that a put names, or returns `None` if the put detaches the key.
+fn describe_lease(lease: Option<i64>) -> Option<String> {
+    match lease {
+        None => Some("keeps its lease".to_owned()),
+        Some(0) => None,
+        Some(lease) => Some(format!("with lease {lease:x}")),
+    }
+}
+
 fn describe_condition(condition: &ConditionRef<'_>) -> String {
-    let within = |start, end| {
-        describe_range_end(start, end)
-            .map_or_else(String::new, |describe_range_end| describe_range_end + ", ")
-    };
     match *condition {
         Condition::Value { relation, value, .. } => {
             format!("value {} {} bytes", relation.sign(), value.len())
@@ -100,6 +121,10 @@ fn lists<'a>(operation: &Operation<'a>) -> impl Iterator<Item = (&'static str, O
         | Operation::Delete { .. }
         | Operation::Add { .. }
         | Operation::PutSequential { .. }
+        | Operation::LeaseCondition { .. }
+        | Operation::PutWithLease { .. }
+        | Operation::CheckRead { .. }
+        | Operation::DeleteUnlimited { .. }
         | Operation::Advance { .. } => Vec::new(),
     };
     lists.into_iter().filter(|(_, list)| !list.as_bytes().is_empty())

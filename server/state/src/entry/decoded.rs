@@ -50,7 +50,11 @@ impl<'a> DecodedCommand<'a> {
             _ => None,
         };
         let put = |LocatedOperation { operation, value_checksum, key_offset }| {
-            let Operation::Put { key, value, .. } = operation else { return None };
+            let (Operation::Put { key, value, .. }
+            | Operation::PutWithLease { key, value: Some(value), .. }) = operation
+            else {
+                return None;
+            };
             Some(NewItem { key, value, value_checksum, key_offset })
         };
         own.into_iter().chain(self.operations().walk().filter_map(put))

@@ -191,6 +191,16 @@ impl<'a> EntryReader<'a> {
         })
     }
 
+    /// Iterates over the key ranges that the entry's transactions may delete without a limit. The
+    /// entry does not need to be validated: iteration stops at malformed bytes.
+    pub(crate) fn unlimited_deletes(
+        payload: &'a [u8],
+    ) -> impl Iterator<Item = DeleteSet<'a>> + use<'a> {
+        let transactions = EntryReader::select(payload, |kind, _| kind == TRANSACTION);
+        let ranges = transactions.flat_map(|decoded| decoded.operations().unlimited_deletes());
+        ranges.map(|(start, end)| DeleteSet::Range(start, end))
+    }
+
     /// Decodes only the commands whose kind and variant `is_wanted` accepts, and skips the others.
     fn select(
         payload: &'a [u8],

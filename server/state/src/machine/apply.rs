@@ -64,9 +64,11 @@ impl State {
     }
 
     /// Returns true if the entry's range deletes, TTL expiries and session ends would delete more
-    /// keys than the budget allows in one apply step. Deletes inside transactions are not counted.
+    /// keys than the budget allows in one apply step. Inside transactions, only the deletes
+    /// without a key limit are counted.
     pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
-        let delete_set = EntryReader::delete_set(payload, self.time_ms, &self.sessions.leases);
+        let delete_set = EntryReader::delete_set(payload, self.time_ms, &self.sessions.leases)
+            .chain(EntryReader::unlimited_deletes(payload));
         !budget
             .covers(delete_set.map(|delete_set| self.store.keys.count_delete_set(delete_set)).sum())
     }

@@ -8,7 +8,7 @@ use engine::tree::Hint;
 
 use super::State;
 use crate::authorizer::Authorizer;
-use crate::budget::{ApplyBudget, IncrementalDelete};
+use crate::budget::{ApplyBudget, IncrementalDelete, Progress};
 use crate::command::{CommandRef, LockNames, Origin};
 use crate::entry::DecodedCommand;
 use crate::history::{History, RevisionMeta};
@@ -18,11 +18,12 @@ use crate::lease::{Lease, LeaseCommand, LeaseOutcome};
 use crate::level::FIRST_LEVEL;
 use crate::lock::{Claim, EndReason, LockGrant, NotHolder};
 use crate::mutant::{self, Mutant};
+use crate::operation::Operations;
 use crate::outcome::{Applied, Outcome, RESOLVED};
 use crate::rbac::RESERVED_KEYS;
 use crate::session::{Admission, CachedResponse, Sessions};
 use crate::source::EntrySource;
-use crate::transaction;
+use crate::transaction::{self, Transaction};
 
 /// The minimum amount by which a restore advances a counter. It must exceed the number of values
 /// that the original cluster issued after the backup. 2^40 covers a million values per second for
@@ -195,16 +196,7 @@ impl State {
                 Outcome::CompareAndSet { revision: self.store.revision, swapped, mod_revision }
             }
             CommandRef::Transaction { .. } => {
-                let State { store, locks, sessions, .. } = self;
-                transaction::execute(
-                    store,
-                    locks,
-                    sessions,
-                    decoded.operations(),
-                    meta,
-                    source,
-                    budget,
-                )
+                self.transact(decoded.operations(), meta, source, budget)?
             }
             CommandRef::LockAcquire { name: first, others, terms, wait } => {
                 let (names, claim) = (LockNames { first, others }, Claim { session, sequence });
@@ -270,6 +262,44 @@ impl State {
         let (store, deleted) = incremental_delete.finish(meta);
         self.replaced_store = Some(Box::new(mem::replace(&mut self.store, store)));
         Some(deleted)
+    }
+
+    /// Executes a transaction. Returns `None` if the budget ran out within a large delete.
+    fn transact(
+        &mut self,
+        operations: Operations<'_>,
+        meta: RevisionMeta,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
+    ) -> Option<Outcome> {
+        let (locks, sessions, revision) = (&self.locks, &self.sessions, self.store.revision);
+        let transaction = Transaction { operations, locks, sessions, source };
+        let paused = self.paused_transaction.take().zip(self.incremental_delete.take());
+        let (mut plan, mut copy) = match paused {
+            Some(paused) => paused,
+            None => match transaction.plan(&self.store, budget) {
+                Err(abort) => return Some(abort.outcome(revision)),
+                Ok(plan) if plan.fits(budget) => {
+                    return Some(transaction.execute(self.store.edit(meta), plan, budget));
+                }
+                Ok(plan) => (plan, Box::new(IncrementalDelete::of(&self.store))),
+            },
+        };
+        match copy.edit(meta, |edit| transaction.resume(edit, &mut plan, budget)) {
+            Ok(Progress::Part) => {
+                (self.paused_transaction, self.incremental_delete) = (Some(plan), Some(copy));
+                None
+            }
+            Ok(Progress::Whole) => {
+                let (store, changes) = copy.finish(meta);
+                self.replaced_store = Some(Box::new(mem::replace(&mut self.store, store)));
+                Some(plan.outcome(self.store.revision, changes > 0))
+            }
+            Err(abort) => {
+                self.replaced_store = Some(Box::new(copy.into_store()));
+                Some(abort.outcome(revision))
+            }
+        }
     }
 
     fn compact(&mut self, revision: u64, by_leader: bool) -> Outcome {

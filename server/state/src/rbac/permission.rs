@@ -158,6 +158,16 @@ impl<'a> CommandRef<'a> {
     }
 }
 
+impl<'a> Operations<'a> {
+    /// Iterates over the IDs of the leases to which the operations of all branches attach keys.
+    pub(crate) fn attached_leases(self) -> impl Iterator<Item = i64> + use<'a> {
+        self.walk().filter_map(|placed| {
+            let Operation::PutWithLease { lease, .. } = placed.operation else { return None };
+            lease.filter(|lease| *lease != 0)
+        })
+    }
+}
+
 /// The reason why access was denied, without the names of the keys or locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Denial {
@@ -217,13 +227,18 @@ fn of_operation(
             }
             Condition::Holds { lock, .. } => denial(Permission::lock(Verb::Read, lock)),
         },
-        Operation::Put { key, .. } | Operation::Advance { key, .. } => {
-            denial(Permission::key(Verb::Write, key))
+        Operation::LeaseCondition { start, end, .. } | Operation::CheckRead { start, end, .. } => {
+            denial(Permission::keys(Verb::Read, start, end))
         }
+        Operation::Put { key, .. }
+        | Operation::PutWithLease { key, .. }
+        | Operation::Advance { key, .. } => denial(Permission::key(Verb::Write, key)),
         // The reply reveals the key's value, so the operation also needs read permission.
         Operation::Add { key, .. } => denial(Permission::key(Verb::Write, key))
             .or_else(|| denial(Permission::key(Verb::Read, key))),
-        Operation::Delete { start, end } => denial(Permission::keys(Verb::Write, start, end)),
+        Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
+            denial(Permission::keys(Verb::Write, start, end))
+        }
         Operation::PutSequential { prefix, .. } => {
             // The new key is the prefix followed by decimal digits. Require write permission on
             // every key that starts with the prefix and a digit.

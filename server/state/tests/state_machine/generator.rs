@@ -1,13 +1,14 @@
 //! Generates random commands from a seed. They use few keys, sessions and locks, so that they
 //! conflict often.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
 use state::{
-    Command, EntryBuilder, Expect, HISTORY_LEVEL, LockTerms, Origin, State, Wait, encode_command,
-    encode_lock_names, encode_operations,
+    Command, EntryBuilder, Expect, HISTORY_LEVEL, LEASE_LEVEL, LockTerms, OperationWriter, Origin,
+    State, Wait, encode_command, encode_lock_names, encode_operations,
 };
 
 /// A `SplitMix64` generator, implemented here so that a seed always yields the same sequence.
@@ -81,7 +82,7 @@ pub(crate) struct Clients {
     /// Whether the cluster has reached `HISTORY_LEVEL`, which allows transactions and other newer
     /// commands.
     has_history: bool,
-    /// Whether the cluster has reached `LEASE_LEVEL`, which allows the commands of the etcd API.
+    /// Whether the cluster has reached `LEASE_LEVEL`.
     has_leases: bool,
 }
 
@@ -109,7 +110,7 @@ impl Clients {
         self.held.clear();
         self.revision = state.revision();
         self.has_history = state.level() >= HISTORY_LEVEL;
-        self.has_leases = state.level() >= state::LEASE_LEVEL;
+        self.has_leases = state.level() >= LEASE_LEVEL;
         for number in 0..self.spread.locks {
             let name = Bytes::from(format!("lock-{number}"));
             if let Some(lock) = state.lock(&name) {
@@ -184,6 +185,11 @@ impl Clients {
     }
 
     fn fresh(&mut self) -> Command {
+        if self.has_leases && self.random.one_in(8) {
+            let mut writer = OperationWriter::default();
+            self.write_kv_operations(&mut writer, 0);
+            return Command::Transaction { operations: writer.finish() };
+        }
         if self.has_history && self.random.one_in(6) {
             let operations = self.operations(0);
             return Command::Transaction { operations: encode_operations(&operations) };
@@ -312,6 +318,56 @@ impl Clients {
         }
     }
 
+    /// Writes operations that need `LEASE_LEVEL`.
+    fn write_kv_operations(&mut self, writer: &mut OperationWriter, depth: u32) {
+        for _ in 0..self.random.below(5) {
+            let (key, other, value) = (self.key(), self.key(), self.value());
+            let (start, end) = (&key[..], (!self.random.one_in(8)).then_some(&other[..]));
+            let (number, lease) = (writer.next_number(), self.lease_id());
+            match self.random.below(10) {
+                0..3 if depth < 3 => {
+                    let relation = self.relation();
+                    let condition =
+                        state::Operation::LeaseCondition { start, end, relation, lease };
+                    let clients = RefCell::new(&mut *self);
+                    let branch = |writer: &mut _| {
+                        clients.borrow_mut().write_kv_operations(writer, depth + 1);
+                    };
+                    writer.write_if(|writer| writer.write(&condition), branch, branch);
+                }
+                3 => writer.write(&state::Operation::DeleteUnlimited { start, end }),
+                4 => {
+                    let revision = (self.revision + 1).saturating_sub(self.random.below(20));
+                    writer.write(&state::Operation::CheckRead { start, end, revision, number });
+                }
+                _ => {
+                    let value = (!self.random.one_in(3)).then_some(&value[..]);
+                    let lease = (!self.random.one_in(4)).then_some(lease);
+                    writer.write(&state::Operation::PutWithLease {
+                        key: &key,
+                        value,
+                        lease,
+                        number,
+                    });
+                }
+            }
+        }
+    }
+
+    /// Returns one of a few lease IDs, or 0 for no lease.
+    fn lease_id(&mut self) -> i64 {
+        [0, 0, 0, -1, 1, 2][self.random.below_usize(6)]
+    }
+
+    fn relation(&mut self) -> Relation {
+        match self.random.below(6) {
+            0 => Relation::Equal,
+            1 => Relation::Less,
+            2 => Relation::Greater,
+            _ => Relation::NotEqual,
+        }
+    }
+
     fn life(&mut self) -> Lifetime {
         match self.random.below(4) {
             0 => Lifetime::Millis(self.random.below(40)),
@@ -321,12 +377,7 @@ impl Clients {
 
     /// Generates a condition that usually holds, so that most transactions run to completion.
     fn condition(&mut self) -> Condition {
-        let relation = match self.random.below(6) {
-            0 => Relation::Equal,
-            1 => Relation::Less,
-            2 => Relation::Greater,
-            _ => Relation::NotEqual,
-        };
+        let relation = self.relation();
         let property = match self.random.below(3) {
             0 => Property::Version,
             1 => Property::CreateRevision,

@@ -12,6 +12,7 @@ mod golden;
 mod harness;
 mod history;
 mod keys;
+mod kv_operations;
 mod large_deletes;
 mod locks;
 mod model;

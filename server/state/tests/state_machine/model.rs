@@ -63,6 +63,8 @@ pub(crate) struct Model {
     pub(crate) steps: Vec<Step>,
     sessions: Vec<ModelSession>,
     opened: u64,
+    /// The session number of each live lease, by lease ID.
+    leases: BTreeMap<i64, u64>,
     /// The offset of each consumer.
     pub(crate) consumers: BTreeMap<Bytes, u64>,
     resolved: Vec<Applied>,
@@ -83,6 +85,7 @@ impl Model {
             steps: Vec::new(),
             sessions: Vec::new(),
             opened: 0,
+            leases: BTreeMap::new(),
             consumers: BTreeMap::new(),
             resolved: Vec::new(),
         }
@@ -329,7 +332,7 @@ impl Model {
         let before = (self.keys.clone(), self.removed.clone());
         let mut chosen = Vec::new();
         self.choose(operations, &mut chosen);
-        let branches = (0..).zip(&chosen).map(|(at, held)| u64::from(*held) << at).sum();
+        let branches = (0..64).zip(&chosen).map(|(at, held)| u64::from(*held) << at).sum();
         let mut chosen = chosen.into_iter();
         let mut changed = false;
         match self.execute_operations(operations, &mut chosen, &mut changed) {
@@ -350,6 +353,13 @@ impl Model {
             if let Operation::If { conditions, then, otherwise } = placed.operation {
                 let holds = |placed: LocatedOperation<'_>| match placed.operation {
                     Operation::Condition(condition) => self.holds(&condition),
+                    Operation::LeaseCondition { start, end, relation, lease } => {
+                        let within = |key: &[u8]| key >= start && end.is_none_or(|end| key < end);
+                        let items = self.keys.iter().filter(|(key, _)| within(key));
+                        let leases: Vec<_> = items.map(|(_, item)| self.lease_of(item)).collect();
+                        let leases = if leases.is_empty() { vec![0] } else { leases };
+                        leases.iter().all(|stored| relation.holds(stored, &lease))
+                    }
                     other => panic!("{other:?}"),
                 };
                 chosen.push(conditions.iter().all(holds));
@@ -412,7 +422,9 @@ impl Model {
                         self.execute_operations(otherwise, chosen, changed)?;
                     }
                 }
-                Operation::Condition(_) => panic!("a condition occurs outside an `if`"),
+                Operation::Condition(_) | Operation::LeaseCondition { .. } => {
+                    panic!("a condition occurs outside an `if`")
+                }
                 Operation::Require { condition, number } => {
                     let is_lock = matches!(condition, Condition::Holds { .. });
                     let why =
@@ -432,7 +444,14 @@ impl Model {
                     self.change(&key, &value).end = end;
                     *changed = true;
                 }
-                Operation::Delete { start, end } => {
+                Operation::PutWithLease { key, value, lease, number } => {
+                    self.put_with_lease(key, value, lease).map_err(|why| (number, why))?;
+                    *changed = true;
+                }
+                Operation::CheckRead { revision, number, .. } => {
+                    self.check_read(revision).map_err(|why| (number, why))?;
+                }
+                Operation::Delete { start, end } | Operation::DeleteUnlimited { start, end } => {
                     let within =
                         |key: &Bytes| **key >= *start && end.is_none_or(|end| **key < *end);
                     *changed |= self.remove(within) > 0;
@@ -474,6 +493,40 @@ impl Model {
             }
         }
         Ok(())
+    }
+
+    fn lease_of(&self, item: &ModelItem) -> i64 {
+        let lease = self.leases.iter().find(|(_, session)| item.end == Expiry::Session(**session));
+        lease.map_or(0, |(id, _)| *id)
+    }
+
+    fn put_with_lease(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        lease: Option<i64>,
+    ) -> Result<(), AbortReason> {
+        let current = self.keys.get(key).ok_or(AbortReason::KeyNotFound);
+        let end = match lease {
+            None => current?.end,
+            Some(0) => Expiry::Never,
+            Some(id) => Expiry::Session(*self.leases.get(&id).ok_or(AbortReason::LeaseNotFound)?),
+        };
+        let value = match value {
+            None => current?.value.clone(),
+            Some(value) => Bytes::copy_from_slice(value),
+        };
+        self.change(&Bytes::copy_from_slice(key), &value).end = end;
+        Ok(())
+    }
+
+    fn check_read(&self, revision: u64) -> Result<(), AbortReason> {
+        match revision {
+            0 => Ok(()),
+            _ if revision > self.revision => Err(AbortReason::FutureRevision),
+            _ if Some(revision) < self.floor.max(self.hidden_below) => Err(AbortReason::Compacted),
+            _ => Ok(()),
+        }
     }
 
     fn delete(&mut self, matches: impl Fn(&Bytes) -> bool) -> Outcome {

@@ -12,6 +12,7 @@ use state::{
 
 use crate::golden::check;
 use crate::harness::*;
+use crate::kv_operations;
 use crate::transactions::transaction;
 
 /// A required permission: a verb on one name, or on a prefix if the name ends in a slash.
@@ -451,4 +452,26 @@ fn hiding_history_requires_an_administrator() {
     let hide = Command::HideHistory { revision: 1 };
     let denial = |verb| hide.to_ref().first_denial(|permission| permission.verb == verb);
     assert!(denial(Verb::Admin).is_none() && denial(Verb::Write).is_some());
+}
+
+#[test]
+fn put_with_a_lease_needs_write_permission_on_the_keys_of_that_lease() {
+    let (mut node, user) = node(&[(WRITE, KEYS, "own/")]);
+    node.raise(state::LEASE_LEVEL);
+    let attach =
+        |key, lease| kv_operations::transaction(&[kv_operations::set(key, Some("1"), Some(lease))]);
+    for command in
+        [kv_operations::grant(1), kv_operations::grant(2), attach("own/a", 1), attach("other", 2)]
+    {
+        run(&mut node, ADMINISTRATOR, Origin::NONE, &command);
+    }
+    let read = kv_operations::transaction(&[kv_operations::read_at(0)]);
+    let mut run = |command| {
+        apply(&mut node, &signed_with((user, Credential::CERTIFICATE), Origin::NONE, command))
+            .unwrap()
+    };
+    let (own, foreign) = (attach("own/b", 1), attach("own/b", 2));
+    assert!(matches!(run(&own), Outcome::Transaction { changed: true, .. }));
+    assert_eq!(run(&foreign), Outcome::Forbidden(Denial::Keys(WRITE)));
+    assert_eq!(run(&read), Outcome::Forbidden(Denial::Keys(READ)));
 }

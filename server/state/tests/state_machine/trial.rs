@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use protocol::Expiry;
-use state::{Applied, CheckStatus, Claim, ItemRef, Order, Restorer, RevisionError, ViewProgress};
+use state::{
+    Applied, CheckStatus, Claim, HISTORY_LEVEL, ItemRef, LEASE_LEVEL, Order, Restorer,
+    RevisionError, ViewProgress,
+};
 
 use crate::budgets;
 use crate::generator::{Clients, Random};
@@ -66,11 +69,12 @@ impl Trial {
         expected
     }
 
-    /// Enables history on the model and both state machines. History may already be enabled.
+    /// Raises the feature level of the model and both state machines. It may be as high already.
     fn raise(&mut self) {
         self.model.begin_history();
+        let level = if self.clients.random.below(3) == 0 { HISTORY_LEVEL } else { LEASE_LEVEL };
         for node in [&mut self.node, &mut self.replica] {
-            node.raise(state::SUPPORTED_LEVEL);
+            node.raise(level);
         }
     }
 

@@ -1,0 +1,123 @@
+//! Encodes the operations of a transaction.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use protocol::KeyRange;
+
+use super::{Header, IF, OPERATION_HEADER_BYTES, Operation, Parts};
+use crate::bytes_reader::length_u32;
+
+/// Encodes the operations of a native request for a transaction command.
+///
+/// Requires: the operations are within the protocol's limits.
+pub fn encode_operations(operations: &[protocol::Operation]) -> Bytes {
+    let mut writer = OperationWriter::default();
+    writer.write_request(operations);
+    writer.finish()
+}
+
+/// Builds the operations of a [transaction command](crate::Command::Transaction), in order.
+#[derive(Debug, Default)]
+pub struct OperationWriter {
+    out: BytesMut,
+    /// The position of the next operation in the client's request.
+    number: u32,
+}
+
+impl OperationWriter {
+    /// Creates a writer that can hold `bytes` bytes of encoded operations without growing.
+    pub fn with_capacity(bytes: usize) -> OperationWriter {
+        OperationWriter { out: BytesMut::with_capacity(bytes), number: 0 }
+    }
+
+    /// Returns the position of the next operation in the client's request, and advances it.
+    pub fn next_number(&mut self) -> u32 {
+        self.number += 1;
+        self.number - 1
+    }
+
+    /// Appends an operation.
+    ///
+    /// Requires: the operation is within the limits, and is not an `if`.
+    pub fn write(&mut self, operation: &Operation<'_>) {
+        let (header, start) = (Header::of(operation), self.out.len());
+        let Parts { key, value, appendix, .. } = Parts::of(operation);
+        self.out.reserve(header.bytes as usize);
+        header.write(&mut self.out);
+        self.out.put_slice(key);
+        self.out.put_slice(value);
+        self.out.put_slice(appendix);
+        self.out.put_bytes(0, start + header.bytes as usize - self.out.len());
+    }
+
+    /// Appends an `if`. Each function writes one of its three lists.
+    pub fn write_if(
+        &mut self,
+        conditions: impl FnOnce(&mut Self),
+        then: impl FnOnce(&mut Self),
+        otherwise: impl FnOnce(&mut Self),
+    ) {
+        let start = self.out.len();
+        self.out.put_bytes(0, OPERATION_HEADER_BYTES);
+        let arguments =
+            [self.write_list(conditions) | self.write_list(then) << 32, self.write_list(otherwise)];
+        let header = Header {
+            bytes: length_u32(self.out.len() - start),
+            kind: IF,
+            variant: 0,
+            key_bytes: 0,
+            value_bytes: 0,
+            value_checksum: crc32fast::hash(&[]),
+            arguments,
+        };
+        let (_, mut own) = self.out.split_at_mut(start);
+        header.write(&mut own);
+    }
+
+    /// Returns the encoded operations.
+    pub fn finish(self) -> Bytes {
+        self.out.freeze()
+    }
+
+    /// Calls `write`, and returns the number of bytes that it appended.
+    fn write_list(&mut self, write: impl FnOnce(&mut Self)) -> u64 {
+        let start = self.out.len();
+        write(self);
+        length_u32(self.out.len() - start).into()
+    }
+
+    fn write_request(&mut self, operations: &[protocol::Operation]) {
+        for operation in operations {
+            let number = self.next_number();
+            match operation {
+                protocol::Operation::If { conditions, then, otherwise } => self.write_if(
+                    |writer| {
+                        for condition in conditions {
+                            writer.write(&Operation::Condition(condition.as_ref()));
+                        }
+                    },
+                    |writer| writer.write_request(then),
+                    |writer| writer.write_request(otherwise),
+                ),
+                protocol::Operation::Require(condition) => {
+                    self.write(&Operation::Require { condition: condition.as_ref(), number });
+                }
+                protocol::Operation::Put { key, value, life } => {
+                    self.write(&Operation::Put { key, value, life: *life, number });
+                }
+                protocol::Operation::Delete(KeyRange { start, end }) => {
+                    self.write(&Operation::Delete { start, end: end.as_deref() });
+                }
+                protocol::Operation::Add { key, amount } => {
+                    self.write(&Operation::Add { key, amount: *amount, number });
+                }
+                protocol::Operation::PutSequential { prefix, value, life } => {
+                    self.write(&Operation::PutSequential { prefix, value, life: *life, number });
+                }
+                protocol::Operation::Advance { key, token } => {
+                    self.write(&Operation::Advance { key, token: *token, number });
+                }
+                protocol::Operation::Read(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The transaction operations of feature level 3: leases, kept values, read checks, unlimited
+//! deletes and more than 64 branches.
+
+use bytes::Bytes;
+use protocol::{Condition, Expiry, Relation, TRANSACTION_KEYS_MAX};
+use state::{
+    AbortReason, ApplyBudget, CREDENTIAL_LEVEL, Command, EntryError, EntryReader, EntrySource,
+    LEASE_LEVEL, LeaseCommand, LoadedValues, Operation, OperationWriter, Origin, Outcome, Progress,
+    TRANSACTION_DEPTH_MAX,
+};
+
+use crate::golden::check;
+use crate::harness::*;
+
+const LONG: &str = "a value that is too long to lie in the index, and so lies in the log alone";
+
+fn node() -> Node {
+    let mut node = Node::new();
+    node.raise(LEASE_LEVEL);
+    node
+}
+
+fn written(write: impl FnOnce(&mut OperationWriter)) -> Command {
+    let mut writer = OperationWriter::default();
+    write(&mut writer);
+    Command::Transaction { operations: writer.finish() }
+}
+
+pub(crate) fn transaction(operations: &[Operation<'_>]) -> Command {
+    written(|writer| operations.iter().for_each(|operation| writer.write(operation)))
+}
+
+fn run(node: &mut Node, operations: &[Operation<'_>]) -> Outcome {
+    node.outcome(Origin::NONE, transaction(operations))
+}
+
+fn abort_reason(outcome: Outcome) -> Option<AbortReason> {
+    if let Outcome::TransactionUndone { why, .. } = outcome { Some(why) } else { None }
+}
+
+pub(crate) fn set<'a>(key: &'a str, value: Option<&'a str>, lease: Option<i64>) -> Operation<'a> {
+    Operation::PutWithLease {
+        key: key.as_bytes(),
+        value: value.map(str::as_bytes),
+        lease,
+        number: 0,
+    }
+}
+
+pub(crate) fn read_at(revision: u64) -> Operation<'static> {
+    Operation::CheckRead { start: b"a", end: Some(b"a\0"), revision, number: 1 }
+}
+
+pub(crate) fn grant(id: i64) -> Command {
+    Command::Lease(LeaseCommand::Grant { id, ttl_s: 10, remaining_ms: u64::MAX })
+}
+
+/// Returns whether the lease ID of every key from "a" on has this relation to `lease`.
+fn leases_are(node: &mut Node, relation: Relation, lease: i64) -> bool {
+    let condition = Operation::LeaseCondition { start: b"a", end: None, relation, lease };
+    let command = written(|writer| writer.write_if(|it| it.write(&condition), |_| {}, |_| {}));
+    matches!(node.outcome(Origin::NONE, command), Outcome::Transaction { branches: 1, .. })
+}
+
+pub(crate) fn golden_entry() -> Bytes {
+    let condition = Operation::LeaseCondition {
+        start: b"a",
+        end: Some(b"b"),
+        relation: Relation::Less,
+        lease: -7,
+    };
+    let command = written(|writer| {
+        writer.write_if(
+            |writer| writer.write(&condition),
+            |writer| writer.write(&set("a", Some("1"), Some(-7))),
+            |writer| writer.write(&set("a", None, None)),
+        );
+        writer.write(&read_at(9));
+        writer.write(&Operation::DeleteUnlimited { start: b"x", end: None });
+    });
+    entry(1_700_000_000_005, &[(Origin::NONE, command)])
+}
+
+#[test]
+fn an_entry_of_every_lease_level_operation_keeps_its_bytes() {
+    check("entry_kv_operations.bin", &golden_entry());
+}
+
+#[test]
+fn operations_are_rejected_below_the_lease_level() {
+    let mut node = Node::new();
+    node.raise(CREDENTIAL_LEVEL);
+    let many_ifs = written(|writer| (0..65).for_each(|_| writer.write_if(|_| {}, |_| {}, |_| {})));
+    for payload in [golden_entry(), entry(1, &[(Origin::NONE, many_ifs)])] {
+        let error = node.apply_payload(2, &payload, &mut Vec::new()).unwrap_err();
+        assert_eq!(error.source, EntryError::TooEarly { position: 0 });
+    }
+}
+
+#[test]
+fn put_resolves_its_lease_when_it_is_applied() {
+    let mut node = node();
+    let attach = [set("b", Some("1"), Some(0)), set("a", Some("1"), Some(-7))];
+    assert_eq!(abort_reason(run(&mut node, &attach)), Some(AbortReason::LeaseNotFound));
+    assert_eq!((node.state.revision(), node.state.keys()), (1, 0));
+    node.outcome(Origin::NONE, grant(-7));
+    assert_eq!(abort_reason(run(&mut node, &attach)), None);
+    node.outcome(Origin::NONE, Command::Lease(LeaseCommand::Revoke { id: -7 }));
+    assert_eq!(node.all_keys(), ["b"]);
+}
+
+#[test]
+fn lease_condition_compares_signed_ids_of_every_key() {
+    let mut node = node();
+    assert!(leases_are(&mut node, Relation::Equal, 0), "an empty range counts as no lease");
+    node.outcome(Origin::NONE, grant(-7));
+    run(&mut node, &[set("a", Some("1"), Some(-7))]);
+    assert!(leases_are(&mut node, Relation::Equal, -7) && leases_are(&mut node, Relation::Less, 0));
+    node.outcome(Origin::NONE, put("b", "1"));
+    assert!(!leases_are(&mut node, Relation::Less, 0) && leases_are(&mut node, Relation::Less, 1));
+}
+
+#[test]
+fn put_keeps_the_value_or_the_lease_of_an_existing_key_only() {
+    let mut node = node();
+    for put in [set("a", None, Some(0)), set("a", Some("1"), None)] {
+        assert_eq!(abort_reason(run(&mut node, &[put])), Some(AbortReason::KeyNotFound));
+    }
+    node.outcome(Origin::NONE, grant(5));
+    node.outcome(Origin::NONE, put("a", LONG));
+    run(&mut node, &[set("a", None, Some(5))]);
+    let mut node = restore(&snapshot(&node));
+    let item = node.state.get(b"a").unwrap();
+    assert_eq!((item.version, node.state.lease_id(item.end)), (2, 5));
+    assert_eq!(node.value("a"), Some(bytes(LONG)));
+    run(&mut node, &[set("a", Some("short"), None)]);
+    assert_eq!(node.state.lease_id(node.state.get(b"a").unwrap().end), 5);
+    run(&mut node, &[set("a", None, Some(0))]);
+    assert_eq!(node.state.get(b"a").unwrap().end, Expiry::Never);
+    assert_eq!(node.value("a"), Some(bytes("short")));
+}
+
+#[test]
+fn read_of_an_unavailable_revision_aborts_the_transaction() {
+    let mut node = node();
+    node.apply(&vec![(Origin::NONE, put("a", "1")); 4]);
+    node.outcome(Origin::NONE, Command::Compact { revision: 3, by_leader: false });
+    let mut write_and_read =
+        |revision| abort_reason(run(&mut node, &[set("b", Some("1"), Some(0)), read_at(revision)]));
+    assert_eq!(write_and_read(2), Some(AbortReason::Compacted));
+    assert_eq!(write_and_read(6), Some(AbortReason::FutureRevision), "its own revision");
+    assert_eq!((write_and_read(5), write_and_read(3)), (None, None));
+}
+
+#[test]
+fn branches_beyond_the_sixty_fourth_are_taken() {
+    let mut node = node();
+    let keys: Vec<String> = (0..200).map(|number| format!("{number:03}")).collect();
+    let command = written(|writer| {
+        for (number, key) in (0..).zip(&keys) {
+            let (property, relation) = (protocol::Property::Version, Relation::Equal);
+            let condition = Condition::Number {
+                start: &b""[..],
+                end: None,
+                property,
+                relation,
+                number: number % 3,
+            };
+            writer.write_if(
+                |writer| writer.write(&Operation::Condition(condition)),
+                |writer| writer.write(&set(key, Some("1"), Some(0))),
+                |_| {},
+            );
+        }
+    });
+    node.outcome(Origin::NONE, command);
+    assert_eq!(node.all_keys(), keys.into_iter().step_by(3).collect::<Vec<_>>());
+}
+
+#[test]
+fn nesting_depth_is_limited() {
+    fn nest(writer: &mut OperationWriter, depth: u32) {
+        if depth > 0 {
+            writer.write_if(|_| {}, |writer| nest(writer, depth - 1), |_| {});
+        }
+    }
+    let is_valid = |depth| {
+        EntryReader::open(&entry(1, &[(Origin::NONE, written(|writer| nest(writer, depth)))]))
+            .is_ok()
+    };
+    assert!(is_valid(TRANSACTION_DEPTH_MAX) && !is_valid(TRANSACTION_DEPTH_MAX + 1));
+}
+
+#[test]
+fn unlimited_delete_spans_steps_and_is_atomic() {
+    let mut node = node();
+    let keys = TRANSACTION_KEYS_MAX + 1;
+    let puts = (0..keys).map(|number| (Origin::NONE, put(&format!("{number:06}"), "1")));
+    node.apply(&puts.collect::<Vec<_>>());
+    let revision = node.state.revision();
+    let delete = Operation::DeleteUnlimited { start: b"0", end: Some(b"1") };
+    let mut apply = |last| {
+        let command = transaction(&[set("a", Some("1"), Some(0)), delete, last]);
+        let (index, payload) =
+            (node.state.applied_index() + 1, entry(1, &[(Origin::NONE, command)]));
+        let (place, loaded, mut out) = (node.log.put(&payload), LoadedValues::new(), Vec::new());
+        let (source, budget) =
+            (EntrySource { payload: &payload, place, loaded: &loaded }, ApplyBudget::new(10_000));
+        assert!(node.state.exceeds_budget(&payload, &budget));
+        let mut steps = 1;
+        while node.state.apply_step(index, &source, &mut budget.clone(), &mut out).unwrap()
+            == Progress::Part
+        {
+            assert_eq!((node.state.revision(), node.state.count(b"", None)), (revision, keys));
+            steps += 1;
+        }
+        (abort_reason(out[0].outcome), steps, node.state.count(b"", None))
+    };
+    assert_eq!(apply(set("b", Some("1"), Some(9))), (Some(AbortReason::LeaseNotFound), 4, keys));
+    assert_eq!(apply(set("b", Some("1"), Some(0))), (None, 4, 2));
+    assert_eq!((node.state.revision(), node.state.get(b"a").unwrap().version), (revision + 1, 1));
+}
