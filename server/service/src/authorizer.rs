@@ -17,6 +17,7 @@ use crate::audit;
 use crate::authenticator::{
     Caller, authentication_required, permissions_changed, users_not_loaded,
 };
+use crate::kv::{Keys, KvOp};
 use crate::lease::LeaseQuery;
 use crate::queries::Query;
 use crate::service::Service;
@@ -217,6 +218,7 @@ impl Authorizer {
             Query::Watch(watch) => self.check_watch(&watch.range),
             Query::Transaction(record) => self.check_reads(&record.operations),
             Query::Lease(_) => self.check_user(),
+            Query::Kv(query) => query.unauthorized().map_or(Ok(()), |op| self.check_kv_reads(op)),
             Query::Readers => self.check(&Permission { verb: Verb::Tail, target: Target::Nothing }),
             Query::Lock { name } => self.check(&Permission::lock(Verb::Read, name)),
             Query::Locks { range, .. } => {
@@ -278,6 +280,26 @@ impl Authorizer {
             | Operation::PutSequential { .. }
             | Operation::Advance { .. } => Ok(()),
         })
+    }
+
+    /// Checks that the client may read all keys that an operation without writes names, in all
+    /// branches.
+    fn check_kv_reads(&self, op: &KvOp) -> Result<(), Error> {
+        let check = |keys: &Keys| match keys {
+            Keys::One(key) => self.check(&Permission::key(Verb::Read, key)),
+            Keys::Range(KeyRange { start, end }) => {
+                self.check(&Permission::keys(Verb::Read, start, end.as_deref()))
+            }
+        };
+        match op {
+            KvOp::Range(range) => check(&range.keys),
+            KvOp::Transaction(transaction) => {
+                self.check_user()?;
+                transaction.conditions.iter().try_for_each(|condition| check(&condition.keys))?;
+                op.nested().try_for_each(|op| self.check_kv_reads(op))
+            }
+            KvOp::Put(_) | KvOp::Delete(_) => unreachable!("the state machine authorizes writes"),
+        }
     }
 
     #[inline]

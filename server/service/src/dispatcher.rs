@@ -94,6 +94,9 @@ pub struct Dispatcher<S> {
     confirmed: Confirmed,
     /// The memory reserved for values that are being read from disk.
     fetching_bytes: usize,
+    /// The memory of the key-value results that are being built. It counts against the node's
+    /// budget, but not against the connection's limits, so that a large read delays no other call.
+    building_bytes: usize,
     /// Whether a long read was interrupted so that other tasks can run.
     is_unfinished: bool,
     cursors: Cursors,
@@ -143,6 +146,7 @@ impl Service {
             unconfirmed: Vec::new(),
             confirmed: Confirmed::default(),
             fetching_bytes: 0,
+            building_bytes: 0,
             is_unfinished: false,
             cursors: Cursors::default(),
             watch_output: WatchOutput::default(),
@@ -332,7 +336,8 @@ impl<S: ReplySink> Dispatcher<S> {
         self.input_bytes = input_bytes;
         let requests = self.inflight.held_bytes() + self.confirmed.bytes + self.out.held_ops().1;
         let requests = usize::try_from(requests).unwrap_or(usize::MAX);
-        self.share.hold(requests + self.fetching_bytes + self.out.held_bytes() + input_bytes);
+        let replies = self.fetching_bytes + self.building_bytes + self.out.held_bytes();
+        self.share.hold(requests + replies + input_bytes);
         let reads = self.inflight.reads;
         self.share.count(
             [reads, self.inflight.requests - reads],

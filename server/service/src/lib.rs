@@ -30,6 +30,7 @@ mod dispatcher;
 mod handle;
 pub mod inbox;
 pub mod inline_slots;
+pub mod kv;
 pub mod lease;
 pub mod listener;
 pub mod local_watch;

@@ -2,6 +2,7 @@
 
 use protocol::{Expect, IfNotLeader, Request, StreamRequest, Tally, Watch, kind};
 
+use crate::kv::KvOp;
 use crate::lease::LeaseOp;
 use crate::local_watch::LocalWatch;
 
@@ -46,6 +47,9 @@ pub enum Op {
         /// operation.
         revision: u64,
     },
+    /// A key-value operation with a complete result. It gets one [`Value::Kv`](crate::Value::Kv) or
+    /// an error.
+    Kv(KvOp),
 }
 
 /// The order in which a connection executes and answers its operations.
@@ -91,6 +95,7 @@ impl Op {
             Op::CancelWatch { .. } => kind::WATCH_CANCEL,
             Op::Lease(op) => op.kind(),
             Op::Progress | Op::LocalProgress => kind::WATCH_PROGRESS,
+            Op::Kv(op) => op.kind(),
         }
     }
 
@@ -105,6 +110,7 @@ impl Op {
             }
             Op::Request(Request::Transaction { operations, .. }) => Tally::of(operations).bytes,
             Op::LocalWatch(watch) => watch.key_bytes(),
+            Op::Kv(op) => op.payload_bytes(),
             _ => 0,
         };
         OP_BYTES + payload as u64
@@ -120,6 +126,12 @@ impl From<Request> for Op {
 impl From<LeaseOp> for Op {
     fn from(op: LeaseOp) -> Op {
         Op::Lease(op)
+    }
+}
+
+impl From<KvOp> for Op {
+    fn from(op: KvOp) -> Op {
+        Op::Kv(op)
     }
 }
 

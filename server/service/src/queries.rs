@@ -21,12 +21,16 @@ use crate::sink::ReplySink;
 use crate::value::Value;
 
 mod events;
+mod kv;
 mod locks;
 mod page;
 mod transaction;
 
 pub(crate) use events::{PageEnd, last_revision_within};
+pub use kv::KvQuery;
+pub(crate) use kv::KvStep;
 pub use page::Fetch;
+pub(crate) use page::MissingValues;
 use page::Page;
 pub use transaction::TxnRecord;
 
@@ -65,6 +69,9 @@ pub enum Query {
     Watch(Watch),
     /// Builds the results of an applied transaction.
     Transaction(TxnRecord),
+    /// Builds the result of a key-value operation. Unlike the other queries, it accumulates its
+    /// result over several steps, so it is not run by [`View::answer`].
+    Kv(Box<KvQuery>),
     /// Lists the stored offsets of the change feed consumers.
     Readers,
     /// Reads leases.
@@ -115,6 +122,15 @@ impl Query {
     pub fn get(key: Bytes, revision: u64) -> Query {
         Query::Get { key, revision, hint: Hint::NONE }
     }
+
+    /// Returns the key if the query reads the current version of one key.
+    pub(crate) fn current_key(&self) -> Option<&[u8]> {
+        if let Query::Kv(query) = self {
+            return query.current_key();
+        }
+        let Query::Get { key, revision: 0, .. } = self else { return None };
+        Some(key)
+    }
 }
 
 /// The data that queries read: the state, the values cached in memory, and the cluster time.
@@ -153,6 +169,7 @@ impl View<'_> {
                 sink.value(request_id, Value::Lease(query.answer(self.state, self.now_ms)));
                 Ok(QueryStep::Answered)
             }
+            Query::Kv(_) => unreachable!("a key-value query runs its own steps"),
             Query::Readers => Ok(QueryStep::Found(self.answer_readers())),
             Query::Lock { name } => Ok(QueryStep::Found(self.answer_lock(name))),
             Query::Locks { range, limit } => Ok(QueryStep::Found(locks::page(self, range, *limit))),
@@ -375,7 +392,7 @@ fn scan_step(
 }
 
 /// Returns whether the reply to `query` would hold more than `bytes_max` bytes of keys and values.
-/// Always false for counts, transactions, and queries of locks or consumers.
+/// Always false for counts, transactions, key-value queries, and queries of locks or consumers.
 pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
     let mut left = Some(bytes_max);
     let mut take = |bytes: usize| {
@@ -408,8 +425,9 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         }
         Query::Lease(query) => return query.exceeds(state, bytes_max),
         // Never report these replies as too large: their size is bounded, and an applied
-        // transaction must always get its reply.
+        // transaction must always get its reply. A key-value query is checked after each step.
         Query::Count(_)
+        | Query::Kv(_)
         | Query::Readers
         | Query::Lock { .. }
         | Query::Locks { .. }

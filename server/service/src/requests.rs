@@ -17,8 +17,10 @@ use state::{
 use crate::queries::{Count, Query};
 use crate::{authorizer::Authorizer, budget::Work};
 
+mod kv;
 mod reserved_keys;
 
+pub(crate) use kv::{KvPlan, plan_kv, sheddable_kv_work};
 use reserved_keys::hide_in_request;
 pub(crate) use reserved_keys::hide_reserved_keys;
 

@@ -2,6 +2,7 @@
 
 use protocol::{Item, OperationResult, RangeItem, Response};
 
+use crate::kv::KvResult;
 use crate::lease::LeaseReply;
 use crate::local_watch::WatchOpened;
 
@@ -19,6 +20,8 @@ pub enum Value {
     Lease(LeaseReply),
     /// The result of an [`Op::LocalWatch`](crate::Op::LocalWatch).
     WatchOpened(WatchOpened),
+    /// The result of an [`Op::Kv`](crate::Op::Kv).
+    Kv(KvResult),
 }
 
 impl Value {
@@ -29,6 +32,7 @@ impl Value {
             Value::Response(response) => reply_bytes(response),
             Value::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
             Value::WatchOpened(_) => OVERHEAD_BYTES,
+            Value::Kv(result) => result.estimated_bytes(),
         }
     }
 }

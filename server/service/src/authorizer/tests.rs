@@ -7,7 +7,8 @@ use state::{Grant, Record, ResourceKind, Verbs};
 
 use super::*;
 use crate::authenticator::Proof;
-use crate::queries::{Count, TxnRecord};
+use crate::kv;
+use crate::queries::{Count, KvQuery, TxnRecord};
 
 /// The verb and resource kind of a test grant. If the verb takes a range, the grant covers the
 /// names in `b..d`.
@@ -82,6 +83,24 @@ fn transactions_with(operation: Operation) -> Vec<Vec<Operation>> {
     [operation].into_iter().chain(once).chain(twice).map(after_put).collect()
 }
 
+/// Returns key-value operations that read `keys`: directly, in a condition, and in each branch.
+fn kv_reads(keys: &Keys) -> [KvOp; 4] {
+    let transaction = |conditions, then, otherwise| {
+        let consistency = protocol::Consistency::Linearizable;
+        KvOp::Transaction(kv::Transaction { conditions, then, otherwise, consistency })
+    };
+    let read = KvOp::Range(kv::Range::new(keys.clone()));
+    let (relation, operand) = (protocol::Relation::Equal, kv::Operand::Lease(0));
+    let compare =
+        transaction(vec![kv::Condition { keys: keys.clone(), relation, operand }], vec![], vec![]);
+    [
+        transaction(vec![], vec![read.clone()], vec![]),
+        transaction(vec![], vec![], vec![compare.clone()]),
+        read,
+        compare,
+    ]
+}
+
 /// Asserts that the test table `$rows` has a row for every listed enum variant. Fails to compile if
 /// a variant is not listed.
 macro_rules! assert_rows {
@@ -99,6 +118,9 @@ fn queries() -> Vec<(Query, Scope, bool)> {
     let mut queries = vec![(Query::Readers, TAIL, true)];
     for (name, is_within) in NAMES {
         let name = Bytes::from(name);
+        for op in kv_reads(&Keys::One(name.clone())) {
+            queries.push((Query::Kv(Box::new(KvQuery::read(op))), READ_KEYS, is_within));
+        }
         queries.extend([
             (Query::get(name.clone(), 0), READ_KEYS, is_within),
             (Query::get(name.clone(), 5), READ_KEYS, is_within),
@@ -115,6 +137,9 @@ fn queries() -> Vec<(Query, Scope, bool)> {
             (Query::Watch(Watch::new(range.clone())), WATCH_KEYS, is_within),
             (Query::Locks { range, limit: 0 }, READ_LOCKS, is_within),
         ]);
+        for op in kv_reads(&Keys::Range(scan.range.clone())) {
+            queries.push((Query::Kv(Box::new(KvQuery::read(op))), READ_KEYS, is_within));
+        }
         for operations in transactions_with(Operation::Read(scan)) {
             let record = TxnRecord {
                 operations: operations.into(),
@@ -127,7 +152,7 @@ fn queries() -> Vec<(Query, Scope, bool)> {
     }
     assert_rows!(queries: [
         Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
-        Query::Transaction(_), Query::Readers, Query::Locks { .. }, Query::Lock { .. }
+        Query::Transaction(_), Query::Kv(_), Query::Readers, Query::Locks { .. }, Query::Lock { .. }
     ] but not [
         // The permissions for a lease depend on its keys in the state.
         Query::Lease(_)

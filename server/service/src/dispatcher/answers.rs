@@ -11,10 +11,12 @@ use super::Dispatcher;
 use super::inflight::{PendingRequest, Read, Slot};
 use crate::authenticator::permissions_changed;
 use crate::counters::Requests;
-use crate::queries::{Query, TxnRecord};
+use crate::kv::{KvOp, KvResult};
+use crate::queries::{KvQuery, Query, TxnRecord};
 use crate::requests::reply_for;
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
+use crate::value::Value;
 
 impl<S: ReplySink> Dispatcher<S> {
     /// Drains the connection's queue and handles its messages: answers from the replica, and
@@ -60,6 +62,12 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Some(Slot::Lease { pending, stage }) => {
                 self.continue_lease(pending.since(to.since), stage, answer);
+            }
+            Some(Slot::KvWrite { pending, op }) => {
+                self.complete_kv_write(pending.since(to.since), op, answer);
+            }
+            Some(Slot::KvFetch { pending, query, missing }) => {
+                self.finish_kv_fetch(pending, query, &missing, answer);
             }
             Some(Slot::Denial { pending, error, generation }) => {
                 self.complete_denial(pending, *error, generation, answer);
@@ -124,6 +132,30 @@ impl<S: ReplySink> Dispatcher<S> {
         };
         let record = TxnRecord { operations, revision, changed, branches };
         self.confirmed.push(Read { pending, query: Query::Transaction(record) });
+    }
+
+    /// Handles the replica's answer to a key-value write. If `op` is given, queues a read that
+    /// builds the result from the MVCC history.
+    fn complete_kv_write(
+        &mut self,
+        pending: PendingRequest,
+        op: Option<Box<KvOp>>,
+        answer: Answer,
+    ) {
+        let Answer::Outcome(outcome) = answer else { return self.complete(pending, answer) };
+        let result = match (op.and_then(|op| KvQuery::of_write(*op, outcome)), outcome) {
+            (Some(query), _) => {
+                return self.confirmed.push(Read { pending, query: Query::Kv(Box::new(query)) });
+            }
+            (None, Outcome::Put { revision } | Outcome::Transaction { revision, .. }) => {
+                KvResult::Put { revision, previous: None }
+            }
+            (None, Outcome::Deleted { revision, deleted }) => {
+                KvResult::Delete { revision, deleted, previous: Vec::new() }
+            }
+            (None, _) => return self.complete(pending, answer),
+        };
+        self.reply_value(pending, Value::Kv(result));
     }
 
     /// Completes a request that was denied locally, now that this node has caught up with the

@@ -1,6 +1,7 @@
 //! Admits, validates and authorizes an operation, and then executes it locally or passes it to the
 //! replica.
 
+use bytes::Bytes;
 use protocol::{
     Consistency, Error, ErrorCode, IfNotLeader, Operation, Request, Response, Scan, Tally,
 };
@@ -12,9 +13,12 @@ use super::inflight::{PendingRequest, Read, Route, Slot};
 use super::{Dispatcher, RETRY_AFTER_MS};
 use crate::budget::Work;
 use crate::clients::Closing;
+use crate::kv::KvOp;
 use crate::op::{Envelope, Op};
-use crate::queries::Query;
-use crate::requests::{Plan, plan, plan_hide_history, sheddable_work};
+use crate::queries::{KvQuery, Query};
+use crate::requests::{
+    KvPlan, Plan, plan, plan_hide_history, plan_kv, sheddable_kv_work, sheddable_work,
+};
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
 
@@ -25,6 +29,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let pending = PendingRequest::new(id, bytes, op.kind(), Route::Reply);
         match op {
             Op::Request(request) => self.start_request(pending, if_not_leader, request),
+            Op::Kv(op) => self.start_kv(pending, if_not_leader, op),
             Op::Watch(watch) => {
                 let pending = PendingRequest { route: Route::Stream, ..pending };
                 if self.remove_stream(id) {
@@ -62,20 +67,11 @@ impl<S: ReplySink> Dispatcher<S> {
         if_not_leader: IfNotLeader,
         request: Request,
     ) {
-        if self.closing != Closing::No {
-            return self.fail(pending, shutting_down());
+        if let Err(error) = self.admit(sheddable_work(&request)) {
+            return self.fail(pending, error);
         }
-        self.authorizer.refresh(&self.service);
-        let user = self.authorizer.check_user();
-        self.is_logged_out = user.is_err();
-        let work = sheddable_work(&request);
-        if work.is_some_and(|work| self.is_overloaded(work)) {
-            return self.fail(pending, overloaded());
-        }
-        if work != Some(Work::Read) {
-            self.authorizer.refresh_leader(&self.service);
-        }
-        let valid = request.validate(&self.service.limits).and(user);
+        let valid =
+            request.validate(&self.service.limits).and_then(|()| self.authorizer.check_user());
         match valid.and_then(|()| plan(request, &self.authorizer, &mut self.commands)) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
@@ -91,6 +87,57 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
+    fn start_kv(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, op: KvOp) {
+        let admitted =
+            self.admit(sheddable_kv_work(&op)).and_then(|()| self.authorizer.check_user());
+        match admitted
+            .and_then(|()| plan_kv(op, &self.service.limits, &self.authorizer, &mut self.commands))
+        {
+            Ok(KvPlan::Read(op, consistency)) => {
+                let query = Query::Kv(Box::new(KvQuery::read(op)));
+                self.execute(pending, if_not_leader, Plan::Read(query, consistency));
+            }
+            Ok(KvPlan::Write { room, level, op }) => {
+                let (command, level) = self.take_command(level);
+                let reply_to = self.register(Slot::KvWrite { pending, op });
+                let proposal =
+                    Proposal { reply_to, if_not_leader, command, room, wait: None, level };
+                self.inputs.push(Input::Propose(proposal));
+            }
+            Err(error) => self.reject(pending, error),
+        }
+    }
+
+    /// Fails if the node is stopping, or has no capacity for `work`. Otherwise prepares the
+    /// authorizer to check the operation.
+    #[inline]
+    fn admit(&mut self, work: Option<Work>) -> Result<(), Error> {
+        if self.closing != Closing::No {
+            return Err(shutting_down());
+        }
+        self.authorizer.refresh(&self.service);
+        self.is_logged_out = self.authorizer.check_user().is_err();
+        if work.is_some_and(|work| self.is_overloaded(work)) {
+            return Err(overloaded());
+        }
+        if work != Some(Work::Read) {
+            self.authorizer.refresh_leader(&self.service);
+        }
+        Ok(())
+    }
+
+    /// Takes the command that was just encoded, and adds the client's identity to it. `level` is the
+    /// command's minimum feature level; returns the level that it needs with the identity.
+    #[inline]
+    fn take_command(&mut self, mut level: u16) -> (Bytes, u16) {
+        let user = self.authorizer.user();
+        if user != 0 {
+            set_principal(user, self.authorizer.credential(), &mut self.commands);
+            level = level.max(HISTORY_LEVEL);
+        }
+        (self.commands.split().freeze(), level)
+    }
+
     /// Rejects a request that failed a check against this node's state. That state may lag, so a
     /// permission error is sent only after a read-index confirmation, as for a linearizable read.
     fn reject(&mut self, pending: PendingRequest, error: Error) {
@@ -104,13 +151,8 @@ impl<S: ReplySink> Dispatcher<S> {
 
     fn execute(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, plan: Plan) {
         match plan {
-            Plan::Write { room, wait, mut level, operations } => {
-                let user = self.authorizer.user();
-                if user != 0 {
-                    set_principal(user, self.authorizer.credential(), &mut self.commands);
-                    level = level.max(HISTORY_LEVEL);
-                }
-                let command = self.commands.split().freeze();
+            Plan::Write { room, wait, level, operations } => {
+                let (command, level) = self.take_command(level);
                 let slot = if wait.as_ref().is_some_and(|wait| wait.wait_ms != Some(0)) {
                     if let Err(error) = self.check_waiting(pending.bytes) {
                         return self.fail(pending, error);
@@ -136,7 +178,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 }
                 match consistency {
                     Consistency::Linearizable => self.queue_read(Read { pending, query }),
-                    Consistency::Stale => self.answer_stale(&Read { pending, query }),
+                    Consistency::Stale => self.answer_stale(&mut Read { pending, query }),
                 }
             }
             Plan::KeepAlive { session } => {

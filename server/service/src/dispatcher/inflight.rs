@@ -9,9 +9,10 @@ use raft::Micros;
 use state::{State, ValueRef};
 
 use crate::clients::Closing;
+use crate::kv::KvOp;
 use crate::lease::Stage;
 use crate::local_watch::LocalWatch;
-use crate::queries::{Fetch, Query};
+use crate::queries::{Fetch, KvQuery, MissingValues, Query};
 use crate::queue::WatchKey;
 
 /// Which [`ReplySink`](crate::ReplySink) method receives the result of a request.
@@ -63,6 +64,10 @@ pub(super) enum Slot {
     Reads(Vec<Read>),
     /// A transaction, with the operations from which its reply is built.
     Transaction { pending: PendingRequest, operations: Arc<[Operation]> },
+    /// A key-value write, with the operation if its result must be built from the history.
+    KvWrite { pending: PendingRequest, op: Option<Box<KvOp>> },
+    /// A key-value query that waits for values from disk.
+    KvFetch { pending: PendingRequest, query: Box<KvQuery>, missing: Box<MissingValues> },
     /// A request that this node denied with possibly stale permissions. The node first catches up
     /// with the leader. The denial is final only if the permissions are then unchanged.
     Denial {
@@ -261,6 +266,8 @@ impl Inflight {
             | Slot::Progress(pending)
             | Slot::LocalWatch { pending, .. }
             | Slot::Transaction { pending, .. }
+            | Slot::KvWrite { pending, .. }
+            | Slot::KvFetch { pending, .. }
             | Slot::Denial { pending, .. }
             | Slot::Lease { pending, .. }
             | Slot::Fetch { pending, .. } => Some(*pending),
@@ -277,10 +284,13 @@ impl Inflight {
     pub(super) fn without_effect(&self, closing: Closing) -> Vec<u64> {
         let is_certain = |slot: &Slot| match slot {
             Slot::Free { .. } => false,
-            Slot::One(_) | Slot::Transaction { .. } | Slot::Lease { .. } | Slot::Acquire(_) => {
-                closing == Closing::Stopped
-            }
+            Slot::One(_)
+            | Slot::Transaction { .. }
+            | Slot::Lease { .. }
+            | Slot::KvWrite { .. }
+            | Slot::Acquire(_) => closing == Closing::Stopped,
             Slot::Reads(_)
+            | Slot::KvFetch { .. }
             | Slot::Denial { .. }
             | Slot::Fetch { .. }
             | Slot::Progress(_)
@@ -298,6 +308,7 @@ impl Slot {
         match self {
             Slot::Reads(reads) => reads.len(),
             Slot::Denial { .. }
+            | Slot::KvFetch { .. }
             | Slot::Fetch { .. }
             | Slot::Progress(_)
             | Slot::LocalWatch { .. }
@@ -307,6 +318,7 @@ impl Slot {
             | Slot::One(_)
             | Slot::Transaction { .. }
             | Slot::Lease { .. }
+            | Slot::KvWrite { .. }
             | Slot::Acquire(_) => 0,
         }
     }
@@ -324,6 +336,8 @@ impl Slot {
             | Slot::Progress(pending)
             | Slot::LocalWatch { pending, .. }
             | Slot::Transaction { pending, .. }
+            | Slot::KvWrite { pending, .. }
+            | Slot::KvFetch { pending, .. }
             | Slot::Denial { pending, .. }
             | Slot::Lease { pending, .. }
             | Slot::Fetch { pending, .. } => (1, pending.bytes),

@@ -1,5 +1,6 @@
 //! Confirms reads with the replica, and answers them from the state.
 
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -8,13 +9,16 @@ use raft::Micros;
 use replica::{Answer, Input};
 use state::State;
 
-use super::inflight::{Read, Slot};
-use super::{Dispatcher, no_memory};
+use super::inflight::{PendingRequest, Read, Slot};
+use super::{Dispatcher, UNWRITTEN_BYTES_MAX, no_memory};
 use crate::budget::SMALL_BYTES;
 use crate::clients::Closing;
-use crate::queries::{Fetch, Query, QueryStep, View, answer_exceeds};
+use crate::queries::{
+    Fetch, KvQuery, KvStep, MissingValues, Query, QueryStep, View, answer_exceeds,
+};
 use crate::service::Service;
 use crate::sink::ReplySink;
+use crate::value::Value;
 
 /// The state lock is released after about this many bytes of replies, so that the replica never
 /// waits long to apply entries.
@@ -51,7 +55,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     #[inline(never)]
     fn request_read_confirmation(&mut self) {
-        let reads = std::mem::take(&mut self.unconfirmed);
+        let reads = mem::take(&mut self.unconfirmed);
         let reply_to = self.register(Slot::Reads(reads));
         self.inputs.push(Input::Read(reply_to));
     }
@@ -110,8 +114,8 @@ impl<S: ReplySink> Dispatcher<S> {
         let service = Arc::clone(&self.service);
         let state = service.replica.state.read();
         self.confirmed.prefetch(&state, &service.replica.reader, PREFETCHED_GETS);
-        while let Some(read) = self.confirmed.pop() {
-            self.answer_from(&service, &state, &read);
+        while let Some(mut read) = self.confirmed.pop() {
+            self.answer_from(&service, &state, &mut read);
             if self.is_unfinished || self.unwritten_bytes() >= end {
                 break;
             }
@@ -123,13 +127,11 @@ impl<S: ReplySink> Dispatcher<S> {
     /// After a restart without a quorum, that state may be older than it was before the restart.
     /// The node then answers only gets of existing keys, so that it never wrongly reports a key as
     /// absent.
-    pub(super) fn answer_stale(&mut self, read: &Read) {
+    pub(super) fn answer_stale(&mut self, read: &mut Read) {
         let service = Arc::clone(&self.service);
         let state = service.replica.state.read();
         let is_known = state.applied_index() >= service.replica.known_from.load(Ordering::Relaxed);
-        let exists =
-            matches!(&read.query, Query::Get { key, revision: 0, .. } if state.get(key).is_some());
-        if is_known || exists {
+        if is_known || read.query.current_key().is_some_and(|key| state.get(key).is_some()) {
             return self.answer_from(&service, &state, read);
         }
         let message = "this node does not know the commit index yet: it has not heard from a \
@@ -138,7 +140,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Answers a read, or requests the values that it needs from disk.
-    fn answer_from(&mut self, service: &Service, state: &State, read: &Read) {
+    fn answer_from(&mut self, service: &Service, state: &State, read: &mut Read) {
         let pending = read.pending;
         self.authorizer.refresh_from(state);
         if let Err(error) = self
@@ -157,21 +159,79 @@ impl<S: ReplySink> Dispatcher<S> {
             return self.fail(pending, no_memory());
         }
         let view = View { state, reader: &service.replica.reader, now_ms: self.cluster_time_ms() };
+        if let Query::Kv(query) = &mut read.query {
+            return self.answer_kv(&view, pending, query);
+        }
         match view.answer(pending.id, &read.query, &mut self.out) {
             QueryStep::Answered => self.count_done(pending),
             QueryStep::Found(reply) => self.reply(pending, &reply),
-            QueryStep::Unfinished(query) => {
-                // Requeue the unfinished read behind the other reads, unless the connection must
-                // answer in FIFO order.
-                if self.out.sequencer.is_some() {
-                    self.confirmed.push_front(Read { pending, query });
-                } else {
-                    self.confirmed.push(Read { pending, query });
-                }
-                self.is_unfinished = true;
-            }
+            QueryStep::Unfinished(query) => self.interrupt(Read { pending, query }),
             QueryStep::Lacks(fetch) => self.fetch(fetch, |fetch| Slot::Fetch { pending, fetch }),
             QueryStep::Waits(_) => unreachable!("watches are served as cursors"),
+        }
+    }
+
+    /// Requeues an unfinished read, and lets other tasks run before its next step. The read goes
+    /// behind the other reads, unless the connection must answer in FIFO order.
+    fn interrupt(&mut self, read: Read) {
+        if self.out.sequencer.is_some() {
+            self.confirmed.push_front(read);
+        } else {
+            self.confirmed.push(read);
+        }
+        self.is_unfinished = true;
+    }
+
+    /// Runs one step of a key-value query. A query that needs further steps is moved out of `query`.
+    fn answer_kv(&mut self, view: &View<'_>, pending: PendingRequest, query: &mut Box<KvQuery>) {
+        self.building_bytes -= query.bytes();
+        let step = query.step(view);
+        if let Some(revision) = query.take_pin() {
+            self.inputs.push(Input::Scan { revision });
+        }
+        // A write has already taken effect, so its result may exceed the budget by more than a read.
+        let bytes_max = if query.is_applied() { UNWRITTEN_BYTES_MAX } else { SMALL_BYTES };
+        let lacks_memory = query.bytes() > bytes_max && self.share.is_nearly_full();
+        match step.and_then(|step| if lacks_memory { Err(no_memory()) } else { Ok(step) }) {
+            Ok(KvStep::Done(result)) => self.reply_value(pending, Value::Kv(result)),
+            Ok(KvStep::Unfinished) => {
+                self.building_bytes += query.bytes();
+                self.interrupt(Read { pending, query: Query::Kv(mem::take(query)) });
+            }
+            Ok(KvStep::Lacks(mut missing)) => {
+                self.building_bytes += query.bytes();
+                self.fetching_bytes += missing.bytes();
+                let ((wanted, pin), query) = (missing.take_requests(), mem::take(query));
+                let reply_to =
+                    self.register(Slot::KvFetch { pending, query, missing: Box::new(missing) });
+                self.inputs.push(Input::Fetch { reply_to, wanted, pin });
+            }
+            Err(error) => self.fail(pending, query.explain(error)),
+        }
+    }
+
+    /// Hands the values from disk to a key-value query, and queues its next step.
+    pub(super) fn finish_kv_fetch(
+        &mut self,
+        pending: PendingRequest,
+        mut query: Box<KvQuery>,
+        missing: &MissingValues,
+        answer: Answer,
+    ) {
+        self.fetching_bytes -= missing.bytes();
+        let filled = if let Answer::Values(values) = answer {
+            query.fill(missing, values)
+        } else if let Answer::Error(error) = answer {
+            Err(error)
+        } else {
+            unreachable!("a fetch returns values")
+        };
+        match filled {
+            Ok(()) => self.confirmed.push(Read { pending, query: Query::Kv(query) }),
+            Err(error) => {
+                self.building_bytes -= query.bytes();
+                self.fail(pending, query.explain(error));
+            }
         }
     }
 

@@ -98,57 +98,100 @@ impl Page {
     /// Requires: the state is still locked. Otherwise the values' log files could be reused before
     /// this method pins them.
     pub(super) fn finish(self, reply: Response, reader: &Reader) -> QueryStep {
+        match self.into_missing(reader) {
+            None => QueryStep::Found(reply),
+            Some(missing) => QueryStep::Lacks(Fetch { reply, missing }),
+        }
+    }
+
+    /// Returns whether a recorded item's value must be read from disk.
+    pub(super) fn lacks_values(&self) -> bool {
+        !self.missing.is_empty()
+    }
+
+    /// Returns the values that must be read from disk, if there are any.
+    ///
+    /// Requires: the state is still locked; see [`Page::finish`].
+    pub(super) fn into_missing(self, reader: &Reader) -> Option<MissingValues> {
         if self.missing.is_empty() {
-            return QueryStep::Found(reply);
+            return None;
         }
         let (item_indexes, requests): (Vec<usize>, Vec<ValueRequest>) =
             self.missing.into_iter().map(|missing| (missing.item, missing.request)).unzip();
         // `self.bytes` covers all keys and values; add the overhead of the disk reads.
         let bytes = self.bytes + requests.len() * READ_OVERHEAD_BYTES;
-        QueryStep::Lacks(Fetch {
-            reply,
-            item_indexes,
-            bytes,
-            requests: Some((requests, reader.pin())),
-        })
+        let requests = Some((requests, reader.pin()));
+        Some(MissingValues { item_indexes, items: self.items, bytes, requests })
     }
+}
+
+/// The values of one page that must be read from disk.
+#[derive(Debug)]
+pub(crate) struct MissingValues {
+    /// Indexes of the page's items whose values are missing.
+    item_indexes: Vec<usize>,
+    /// The number of items in the page.
+    items: usize,
+    bytes: usize,
+    /// The pending disk reads, and a pin that prevents reuse of the values' log files.
+    requests: Option<(Vec<ValueRequest>, Pin)>,
+}
+
+impl MissingValues {
+    /// See [`Fetch::take_requests`].
+    pub(crate) fn take_requests(&mut self) -> (Vec<ValueRequest>, Pin) {
+        self.requests.take().expect("the values of a read are fetched once")
+    }
+
+    /// See [`Fetch::bytes`].
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Iterates over the positions of the items that lack a value, counted backwards: the page's
+    /// last item is 1.
+    pub(super) fn distances_from_end(&self) -> impl Iterator<Item = usize> {
+        self.item_indexes.iter().map(|index| self.items - index)
+    }
+}
+
+/// Returns the values that were read from disk, or an error if a read failed.
+pub(super) fn values_or_error(values: Vec<Result<Bytes, ReadError>>) -> Result<Vec<Bytes>, Error> {
+    values.into_iter().collect::<Result<_, _>>().map_err(|error| {
+        let reason = format!("a stored value cannot be read on this node: {error}");
+        Error::not_done(ErrorCode::Corrupt, reason)
+    })
 }
 
 /// A reply that is waiting for values from disk.
 #[derive(Debug)]
 pub struct Fetch {
     reply: Response,
-    /// Indexes of the reply items whose values are missing.
-    item_indexes: Vec<usize>,
-    bytes: usize,
-    /// The pending disk reads, and a pin that prevents reuse of the values' log files.
-    requests: Option<(Vec<ValueRequest>, Pin)>,
+    missing: MissingValues,
 }
 
 impl Fetch {
     /// Takes the pending disk reads, together with a pin that prevents reuse of the values' log
     /// files. Panics if called twice.
     pub fn take_requests(&mut self) -> (Vec<ValueRequest>, Pin) {
-        self.requests.take().expect("the values of a read are fetched once")
+        self.missing.take_requests()
     }
 
     /// Returns the estimated peak memory of the fetch, including the disk blocks around the values.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.missing.bytes()
     }
 
     /// Inserts the fetched values into the reply and returns it, or returns an error if a read
     /// failed.
     pub fn finish(mut self, values: Vec<Result<Bytes, ReadError>>) -> Response {
-        let values: Vec<Bytes> = match values.into_iter().collect() {
+        let values = match values_or_error(values) {
             Ok(values) => values,
-            Err(error) => {
-                let reason = format!("a stored value cannot be read on this node: {error}");
-                return self.fail(Error::not_done(ErrorCode::Corrupt, reason));
-            }
+            Err(error) => return self.fail(error),
         };
-        assert_eq!(values.len(), self.item_indexes.len(), "each missing value was fetched");
-        let mut values = self.item_indexes.into_iter().zip(values).peekable();
+        let item_indexes = self.missing.item_indexes;
+        assert_eq!(values.len(), item_indexes.len(), "each missing value was fetched");
+        let mut values = item_indexes.into_iter().zip(values).peekable();
         let mut number = 0;
         for_each_item(&mut self.reply, &mut |item| {
             if let Some((_, value)) = values.next_if(|(index, _)| *index == number) {

@@ -3,6 +3,8 @@
 #![cfg(test)]
 
 mod client;
+mod kv;
+mod kv_model;
 mod leases;
 mod local_watches;
 mod order;

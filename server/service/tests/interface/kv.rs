@@ -1,0 +1,163 @@
+//! Key-value operations at sizes that need several steps, and at the edges of the key space.
+
+use bytes::Bytes;
+use protocol::{Certainty, Consistency, Error, ErrorCode, KeyRange, Origin, Request};
+use service::kv::{Content, Delete, Item, Keys, KvOp, KvResult, Put, Range, Transaction};
+use service::simulated::Cluster;
+use service::{Output, Value};
+use state::{KEY_BYTES_MAX, Record};
+
+use crate::client::{Client, execute, put};
+
+/// Returns the ID and the result of a key-value operation.
+#[expect(clippy::wildcard_enum_match_arm, reason = "any other output fails the test")]
+pub(crate) fn result(output: Output) -> (u64, Result<KvResult, Error>) {
+    match output {
+        Output::Value { id, value: Value::Kv(result), .. } => (id, Ok(result)),
+        Output::Reply { id, result: Err(error), .. } => (id, Err(error)),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn call(cluster: &mut Cluster, op: KvOp) -> Result<KvResult, Error> {
+    let mut client = Client::of(cluster, 1);
+    client.submit(op);
+    result(client.next(cluster)).1
+}
+
+fn all() -> Keys {
+    Keys::Range(KeyRange::all())
+}
+
+fn items_and_count(result: Result<KvResult, Error>) -> (Vec<Item>, u64) {
+    let Ok(KvResult::Range { items, count, .. }) = result else { panic!("{result:?}") };
+    (items, count)
+}
+
+fn delete(key: String) -> Request {
+    Request::Delete { origin: Origin::NONE, key: key.into() }
+}
+
+/// Starts one node with `count` keys whose values are on disk. Returns the cluster and its revision.
+fn filled(count: u64) -> (Cluster, u64) {
+    let mut cluster = Cluster::start(1);
+    let revision = execute(&mut cluster, (0..count).map(|number| put(format!("{number:05}"), 100)));
+    (cluster, revision)
+}
+
+#[test]
+fn large_read_shows_one_revision_and_delays_no_other_call() {
+    let (mut cluster, revision) = filled(5_000);
+    let mut client = Client::of(&cluster, 1);
+    let large = client.submit(KvOp::Range(Range::new(all())));
+    client.dispatcher.process();
+    execute(&mut cluster, [delete("04999".into()), put("04998", 1), put("x", 1)]);
+    assert!(client.dispatcher.poll().is_none());
+    assert!(cluster.budget(1).held_bytes() > 100_000, "the partial result is accounted for");
+    cluster.run_until(|_| {
+        client.dispatcher.receive();
+        client.dispatcher.has_capacity().then_some(())
+    });
+    let small = client.submit(KvOp::Range(Range::new(Keys::One("x".into()))));
+    assert_eq!(result(client.next(&mut cluster)).0, small);
+    let (id, found) = result(client.next(&mut cluster));
+    assert!(matches!(found, Ok(KvResult::Range { revision: at, .. }) if at == revision));
+    let (items, count) = items_and_count(found);
+    assert_eq!((id, items.len(), count), (large, 5_000, 5_000));
+    assert!(items.iter().all(|item| item.value == [7; 100][..]));
+    client.dispatcher.account(0);
+    assert_eq!(cluster.budget(1).held_bytes(), 0);
+}
+
+#[test]
+fn count_at_an_old_revision_takes_one_step_for_a_large_range() {
+    let (mut cluster, revision) = filled(20_000);
+    execute(
+        &mut cluster,
+        [delete("00007".into()), put("00007", 1), delete("00008".into()), put("x", 1), put("y", 1)],
+    );
+    let mut client = Client::of(&cluster, 1);
+    client.submit(KvOp::Range(Range {
+        revision,
+        limit: 2,
+        content: Content::Keys,
+        ..Range::new(all())
+    }));
+    let (items, count) = items_and_count(result(client.dispatcher.poll().unwrap()).1);
+    assert_eq!((items.len(), count), (2, 20_000));
+}
+
+#[test]
+fn transaction_reads_and_deletes_more_keys_than_a_native_one_may() {
+    let keys = protocol::TRANSACTION_KEYS_MAX * 5 / 2;
+    let mut cluster = Cluster::start(1);
+    execute(&mut cluster, (0..keys).map(|number| put(format!("{number:05}"), 1)));
+    let count = KvOp::Range(Range { content: Content::Count, ..Range::new(all()) });
+    let then =
+        vec![count.clone(), KvOp::Delete(Delete { keys: all(), returns_previous: true }), count];
+    let consistency = Consistency::Linearizable;
+    let transaction = Transaction { conditions: vec![], then, otherwise: vec![], consistency };
+    let Ok(KvResult::Transaction { results, .. }) =
+        call(&mut cluster, KvOp::Transaction(transaction))
+    else {
+        panic!("the transaction commits")
+    };
+    let sizes = results.iter().map(|result| match result {
+        KvResult::Range { count, .. } => (*count, 0),
+        KvResult::Delete { deleted, previous, .. } => (*deleted, previous.len() as u64),
+        KvResult::Put { .. } | KvResult::Transaction { .. } => panic!("{result:?}"),
+    });
+    assert_eq!(sizes.collect::<Vec<_>>(), [(keys, 0), (keys, keys), (0, 0)]);
+}
+
+#[test]
+fn write_whose_result_is_compacted_reports_that_it_took_effect() {
+    let (mut cluster, _) = filled(1);
+    let mut client = Client::of(&cluster, 1);
+    client.submit(KvOp::Delete(Delete { keys: all(), returns_previous: true }));
+    client.dispatcher.process();
+    let revision = execute(&mut cluster, [put("x", 1)]);
+    execute(&mut cluster, [Request::Compact { revision }]);
+    assert_eq!(result(client.next(&mut cluster)).1.unwrap_err().certainty, Certainty::Done);
+}
+
+#[test]
+fn reserved_keys_are_never_read_deleted_or_written() {
+    let (mut cluster, _) = filled(1);
+    let role = Bytes::from(Record::Role("reader").to_key());
+    execute(
+        &mut cluster,
+        [Request::Put { origin: Origin::NONE, key: role.clone(), value: Bytes::new() }],
+    );
+    for (keys, count) in
+        [(Keys::One(role.clone()), 0), (Keys::Range(KeyRange::from(role.clone())), 0), (all(), 1)]
+    {
+        assert_eq!(
+            items_and_count(call(&mut cluster, KvOp::Range(Range::new(keys.clone())))).1,
+            count
+        );
+        let deleted = call(&mut cluster, KvOp::Delete(Delete { keys, returns_previous: false }));
+        assert!(matches!(deleted, Ok(KvResult::Delete { deleted, .. }) if deleted == count));
+    }
+    let put = Put {
+        key: role.clone(),
+        value: Some(Bytes::new()),
+        lease: Some(0),
+        returns_previous: true,
+    };
+    assert_eq!(call(&mut cluster, KvOp::Put(put)).unwrap_err().code, ErrorCode::BadRequest);
+    assert!(cluster.service(1).state().read().get(&role).is_some());
+}
+
+#[test]
+fn bounds_longer_than_any_key_select_the_right_keys() {
+    let mut cluster = Cluster::start(1);
+    let (longest, longer) = ("a".repeat(KEY_BYTES_MAX), Bytes::from("a".repeat(70_000)));
+    execute(&mut cluster, [put(longest, 1), put("b", 1), put("c", 1)]);
+    let ranges =
+        [KeyRange::between("a", longer.clone()), KeyRange::from(longer.clone())].map(Keys::Range);
+    for (keys, count) in [Keys::One(longer)].into_iter().chain(ranges).zip([0, 1, 2]) {
+        let deleted = call(&mut cluster, KvOp::Delete(Delete { keys, returns_previous: false }));
+        assert!(matches!(deleted, Ok(KvResult::Delete { deleted, .. }) if deleted == count));
+    }
+}
