@@ -20,6 +20,7 @@ pub mod errors;
 pub mod fuzzing;
 mod http;
 mod identity;
+mod kv;
 mod lease;
 mod memory;
 mod message;

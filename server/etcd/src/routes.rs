@@ -10,6 +10,11 @@ use crate::{auth, compact, lease, watch};
 #[rustfmt::skip]
 pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     // KV
+    Route::unary("/etcdserverpb.KV/Range", "/v3/kv/range", crate::kv::range),
+    Route::unary("/etcdserverpb.KV/Txn", "/v3/kv/txn", crate::kv::txn),
+    Route::unary("/etcdserverpb.KV/Put", "/v3/kv/put", crate::kv::put),
+    Route::unary("/etcdserverpb.KV/DeleteRange", "/v3/kv/deleterange", crate::kv::delete_range),
+    Route::server_stream("/etcdserverpb.KV/RangeStream", "", crate::kv::range_stream),
 
     // Watch and Compact
     Route::bidirectional("/etcdserverpb.Watch/Watch", "/v3/watch", watch::watch),

@@ -4,5 +4,6 @@
 
 mod auth;
 mod harness;
+mod kv;
 mod lease;
 mod transport;

@@ -1,0 +1,92 @@
+//! `RangeStream`: a Range whose items are read and sent one page at a time.
+//!
+//! All pages show one revision, and the next page is read only when the client has room for it.
+//! Only the last message has a header, `more` and `count`.
+
+use etcd_api::{RangeRequest, RangeResponse, RangeStreamResponse};
+use futures_util::stream;
+use protocol::Consistency;
+use service::kv::{Keys, KvOp, KvResult, Range};
+
+use super::sort::Sort;
+use super::{execute, request, response, validate};
+use crate::call::Call;
+use crate::message::Responses;
+use crate::status::{Code, Status};
+
+/// The state of a stream between two pages.
+struct Pager {
+    call: Call,
+    request: RangeRequest,
+    /// The read of the next page.
+    next: Range,
+    /// The store's revision and the number of keys, from the first page.
+    summary: Option<(u64, u64)>,
+}
+
+pub(crate) async fn range_stream(
+    call: Call,
+    request: RangeRequest,
+) -> Result<Responses<RangeStreamResponse>, Status> {
+    validate::range(&request)?;
+    let sort = Sort::of(&request);
+    if sort.is_custom() {
+        return Err(Status::new(
+            Code::Unimplemented,
+            "RangeStream does not support custom sort orders",
+        ));
+    }
+    if sort.has_filters() {
+        return Err(Status::new(
+            Code::Unimplemented,
+            "RangeStream does not support revision filters",
+        ));
+    }
+    let limit = request.limit.try_into().unwrap_or(0);
+    let next = Range { limit, is_paged: true, ..request::range(&request) };
+    let pager = Pager { call, request, next, summary: None };
+    Ok(Box::pin(stream::try_unfold(Some(pager), |pager| async move {
+        match pager {
+            Some(pager) => pager.read_page().await.map(Some),
+            None => Ok(None),
+        }
+    })))
+}
+
+impl Pager {
+    /// Reads the next page. Returns its message, and the pager if another page follows.
+    async fn read_page(mut self) -> Result<(RangeStreamResponse, Option<Pager>), Status> {
+        let result = execute(&self.call, KvOp::Range(self.next.clone())).await?;
+        let KvResult::Range { revision, items, more, count } = result else {
+            unreachable!("a result has the kind of its operation")
+        };
+        let (revision, count) = *self.summary.get_or_insert((revision, count));
+        let kvs = response::key_values(&self.request, items);
+        let mut page = RangeResponse { kvs, ..RangeResponse::default() };
+        let read = page.kvs.len() as u64;
+        let last = page.kvs.last().filter(|_| more && read != self.next.limit);
+        let pager = if let Some(last) = last {
+            self.advance(&last.key, read, revision);
+            Some(self)
+        } else {
+            (page.header, page.more, page.count) =
+                (self.call.header(revision), more, count.cast_signed());
+            None
+        };
+        Ok((RangeStreamResponse { range_response: Some(page) }, pager))
+    }
+
+    /// Moves past a page of `read` items that ends with `last_key`. `revision` is the store's
+    /// revision at the first page.
+    fn advance(&mut self, last_key: &[u8], read: u64, revision: u64) {
+        let next = &mut self.next;
+        next.keys = Keys::Range(next.keys.to_range().after(last_key));
+        next.limit = next.limit.saturating_sub(read);
+        next.is_counted = false;
+        // This node has applied the revision, so later pages need no confirmation by the leader.
+        next.consistency = Consistency::Stale;
+        if next.revision == 0 {
+            next.revision = revision;
+        }
+    }
+}
