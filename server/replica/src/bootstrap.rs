@@ -178,6 +178,8 @@ pub struct MembershipGate {
     admitted_by: Option<ClusterView>,
     /// The address at which each peer was last reached.
     reached: BTreeMap<NodeId, String>,
+    /// The addresses that an operator has set for members that have moved.
+    moved: BTreeMap<NodeId, String>,
     /// Nodes that are waiting to join.
     joining: BTreeMap<NodeId, MemberInfo>,
 }
@@ -193,6 +195,7 @@ impl MembershipGate {
             latest: MemberTable::default(),
             admitted_by: None,
             reached: BTreeMap::new(),
+            moved: BTreeMap::new(),
             joining: BTreeMap::new(),
         };
         if let Some(record) = record {
@@ -248,7 +251,14 @@ impl MembershipGate {
     fn known_addresses(&self, id: NodeId) -> impl Iterator<Item = &str> {
         let reached = self.reached.get(&id).map(String::as_str);
         let listed = self.local.listed.get(&id).map(String::as_str);
-        reached.into_iter().chain(self.address_of_member(id)).chain(listed)
+        let moved = self.moved.get(&id).map(String::as_str);
+        reached.into_iter().chain(self.address_of_member(id)).chain(listed).chain(moved)
+    }
+
+    /// Sets the addresses that an operator has given for members that have moved. This node tries
+    /// them after all other addresses, so a wrong address disconnects no member.
+    pub fn set_moved(&mut self, moved: BTreeMap<NodeId, String>) {
+        self.moved = moved;
     }
 
     fn address_of_member(&self, id: NodeId) -> Option<&str> {

@@ -255,6 +255,16 @@ impl Forwarder {
         self.send(cx, reply_to, CREDENTIAL_LEVEL, Forward::Members);
     }
 
+    /// Forwards the promotion or removal of a member to the leader.
+    pub(crate) fn forward_member_change(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        reply_to: ReplyTo,
+        change: Forward,
+    ) {
+        self.send(cx, reply_to, state::LEASE_LEVEL, change);
+    }
+
     /// Handles the leader's response to a forwarded request.
     pub(crate) fn handle_reply(
         &mut self,

@@ -153,6 +153,9 @@ pub enum MembersRequest {
     ListViaLeader,
     /// Changes the membership.
     Change(MemberChange),
+    /// Changes the membership; a node that is not the leader forwards the request to the leader.
+    /// Only removals and promotions can be forwarded, because they need no peer addresses.
+    ChangeViaLeader(MemberChange),
     /// Transfers leadership, to the given node if there is one.
     Transfer(Option<u64>),
 }

@@ -73,4 +73,4 @@ pub use membership::KnownNodes;
 pub use options::ReplicaOptions;
 pub use peer_message::SpaceNeed;
 pub use replica::Replica;
-pub use report::{Check, Counters, LeaseCounters, Report, ReportTo};
+pub use report::{Check, Counters, LeaseCounters, MemberReport, Report, ReportTo};

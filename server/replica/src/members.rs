@@ -5,14 +5,18 @@
 
 use engine::disk::Disk;
 use protocol::{ErrorCode, MemberChange, MemberRole, MemberStatus, Members, Response};
-use raft::{Link, LogIndex, Membership, NodeId, ProposeError, RoleKind, TransferError, Voters};
+use raft::{
+    Link, LogIndex, Membership, Micros, NodeId, ProposeError, Raft, RoleKind, TransferError, Voters,
+};
 use state::mutant::{self, Mutant};
 
 use self::changes::{next_membership, waiting};
 use crate::context::Context;
 use crate::error::ReplicaError;
 use crate::input::{Answer, MembersRequest, Outbox};
-use crate::membership::{KnownNodes, MemberTable};
+use crate::membership::{KnownNodes, Member, MemberTable};
+use crate::peers::Peers;
+use crate::report::MemberReport;
 use crate::sessions::Deadlines;
 
 mod changes;
@@ -92,7 +96,7 @@ pub(crate) fn handle_request(
         MembersRequest::List | MembersRequest::ListViaLeader => {
             Ok(Response::Members(Box::new(list(cx, nodes))))
         }
-        MembersRequest::Change(change) => {
+        MembersRequest::Change(change) | MembersRequest::ChangeViaLeader(change) => {
             propose_change(cx, change, nodes).map(|()| Response::ChangingMembers)
         }
         MembersRequest::Transfer(node) => transfer_leadership(cx, node, deadlines),
@@ -142,6 +146,23 @@ pub(crate) fn list(cx: &Context<'_, impl Disk, impl Outbox>, nodes: &KnownNodes)
     }
 }
 
+/// The members as of the applied `index`. Unlike [`list`], this works on every node.
+pub(crate) fn report(
+    raft: &Raft,
+    peers: &Peers,
+    index: LogIndex,
+    now: Micros,
+) -> Vec<MemberReport> {
+    let membership = raft.membership_at(index).unwrap_or(raft.membership());
+    let table = member_table(membership, index).unwrap_or_default();
+    let report = |member: Member| MemberReport {
+        member,
+        role: role_of(membership, &table, member.id),
+        connected_for: peers.linked_since(member.id).map(|since| Micros(now.0 - since.0)),
+    };
+    table.members().iter().map(|info| report(info.member)).collect()
+}
+
 fn disconnect(cx: &mut Context<'_, impl Disk, impl Outbox>, peer: NodeId, link: Link) {
     cx.out.close(peer, link);
     cx.peers.lost(peer, link);
@@ -187,7 +208,8 @@ fn transfer_leadership(
     }
 }
 
-fn propose_change(
+/// Proposes a membership change. Requires: this node is the leader.
+pub(crate) fn propose_change(
     cx: &mut Context<'_, impl Disk, impl Outbox>,
     change: MemberChange,
     nodes: &KnownNodes,

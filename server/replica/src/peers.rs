@@ -33,6 +33,8 @@ pub(crate) struct Peers {
     /// For each peer, the highest feature level (format version) that it supports. The announcement
     /// is valid only for the link stored with it.
     levels: BTreeMap<NodeId, (Link, u16)>,
+    /// For each peer, when its newest link was established.
+    linked_at: BTreeMap<NodeId, Micros>,
     /// Whether the most recent request for copies of corrupt log entries got an empty response.
     lacks_entries: bool,
     /// The client address of this node.
@@ -133,6 +135,16 @@ impl Peers {
     /// The current link to a peer, if it is connected.
     pub(crate) fn link(&self, peer: NodeId) -> Option<Link> {
         self.seen.get(&peer)?.link
+    }
+
+    /// Records the time at which a peer's newest link was established.
+    pub(crate) fn set_linked_at(&mut self, peer: NodeId, now: Micros) {
+        self.linked_at.insert(peer, now);
+    }
+
+    /// When the current link to a peer was established, if the peer is connected.
+    pub(crate) fn linked_since(&self, peer: NodeId) -> Option<Micros> {
+        self.link(peer).and(self.linked_at.get(&peer).copied())
     }
 
     /// The peer's client address; empty if the peer has never connected.

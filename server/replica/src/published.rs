@@ -30,6 +30,8 @@ pub(crate) struct Published {
     /// The state's access control version at the last increment of `permission_changes`.
     access_control_version: u64,
     authentication: AuthenticationAudit,
+    /// Whether the cluster metadata contains an alarm.
+    has_alarm: Arc<AtomicBool>,
 }
 
 impl Published {
@@ -42,6 +44,7 @@ impl Published {
             permission_changes: Arc::default(),
             access_control_version: 0,
             authentication: AuthenticationAudit::new(state.enforces_access_control()),
+            has_alarm: Arc::new(AtomicBool::new(state.metadata().has_alarm())),
         }
     }
 
@@ -60,6 +63,19 @@ impl Published {
     /// The counter of permission changes.
     pub(crate) fn permission_changes(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.permission_changes)
+    }
+
+    /// Returns a shared flag that is set while the cluster metadata contains an alarm.
+    pub(crate) fn has_alarm(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.has_alarm)
+    }
+
+    /// Publishes whether the cluster metadata in `state` contains an alarm.
+    pub(crate) fn publish_alarm(&self, state: &State) {
+        let has_alarm = state.metadata().has_alarm();
+        if self.has_alarm.load(Ordering::Relaxed) != has_alarm {
+            self.has_alarm.store(has_alarm, Ordering::Release);
+        }
     }
 
     /// Publishes the new last index of the startup replay, after the log was truncated.

@@ -14,7 +14,7 @@ use raft::{LogIndex, Micros, Raft, Ready, RoleKind};
 use state::State;
 use support::latency::latency_stats;
 
-use crate::answers::{not_leader, why_no_leader};
+use crate::answers::why_no_leader;
 use crate::applier::Applier;
 use crate::checkpoint_body::{Loader, load_state};
 use crate::checkpointer::Checkpointer;
@@ -26,7 +26,7 @@ use crate::input::Outbox;
 use crate::latency::StageTimes;
 use crate::levels::FeatureLevels;
 use crate::log_store::stored_of;
-use crate::members::Promoter;
+use crate::members::{self, Promoter};
 use crate::membership::{ClusterId, LocalMembership};
 use crate::notifier::Notifier;
 use crate::options::ReplicaOptions;
@@ -221,6 +221,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.published.permission_changes()
     }
 
+    /// Returns a shared flag that is set while the cluster metadata contains an alarm.
+    pub fn has_alarm(&self) -> Arc<AtomicBool> {
+        self.published.has_alarm()
+    }
+
     /// The Raft core, for inspection.
     pub fn raft(&self) -> &Raft {
         &self.raft
@@ -296,11 +301,6 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
-    /// The error for a request that only the leader serves.
-    pub(crate) fn not_leader(&self) -> protocol::Error {
-        not_leader(&self.raft, &self.peers)
-    }
-
     /// Returns additional statistics as name-value pairs. `NodeStatus` has no fields for them.
     fn figures(&self) -> Vec<Stat> {
         let (retained, token, leases) = {
@@ -335,11 +335,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             checkpoint_age: self.counters.checkpoint_age(self.now),
             checkpoint_bytes: checkpoints.first().map_or(0, |info| info.body_bytes),
             used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
+            data_bytes: self.state.read().data_bytes(),
             refuses_data: cluster_space_level(&self.raft, &self.engine) != SpaceLevel::Plenty,
             lock_waiters: self.state.read().lock_waits() as u64,
             leases: self.state.read().leases_count() as u64,
             lease_counters: self.deadlines.lease_counters(),
             checks: self.checks(),
+            members: members::report(&self.raft, &self.peers, self.applier.index(), self.now),
             engine,
         }
     }

@@ -1,8 +1,10 @@
 //! The report from which metrics and health checks are derived.
 
-use protocol::{NodeStatus, Stat};
+use protocol::{MemberRole, NodeStatus, Stat};
 use raft::{Micros, NodeId};
 use tokio::sync::oneshot;
+
+use crate::membership::Member;
 
 /// The destination of a report. The receiver may already be dropped.
 pub type ReportTo = oneshot::Sender<Box<Report>>;
@@ -24,6 +26,8 @@ pub struct Report {
     pub checkpoint_bytes: u64,
     /// Disk space used by the log and the checkpoints, in bytes.
     pub used_bytes: u64,
+    /// The size of the keys, the values and the history, in bytes.
+    pub data_bytes: u64,
     /// Whether new data is rejected because the disk is full on this node or on a majority.
     pub refuses_data: bool,
     /// The number of queued lock acquires.
@@ -34,6 +38,20 @@ pub struct Report {
     pub lease_counters: LeaseCounters,
     /// The readiness checks, in the order in which a starting node passes them.
     pub checks: Vec<Check>,
+    /// The members as of the applied index, sorted by ID.
+    pub members: Vec<MemberReport>,
+}
+
+/// A member of the cluster, as the reporting node sees it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemberReport {
+    /// The member's ID and incarnation.
+    pub member: Member,
+    /// The member's role.
+    pub role: MemberRole,
+    /// How long the link to the member has been open; `None` if there is no link, which includes
+    /// the reporting node itself.
+    pub connected_for: Option<Micros>,
 }
 
 /// The result of one readiness check.

@@ -383,6 +383,11 @@ impl<S: ReplySink> Dispatcher<S> {
         self.authorizer.check_admin()
     }
 
+    /// The user ID and the credential that the client's commands carry.
+    pub(crate) fn principal(&self) -> (u64, state::Credential) {
+        (self.authorizer.user(), self.authorizer.credential())
+    }
+
     pub(crate) fn load(&self) -> Load {
         let requests_bytes = usize::try_from(self.inflight.held_bytes()).unwrap_or(usize::MAX);
         Load {

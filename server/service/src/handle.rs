@@ -11,6 +11,7 @@ use tokio::task::yield_now;
 use crate::authenticator::Caller;
 use crate::budget::ConnectionGuard;
 use crate::clients::{Closing, closed};
+use crate::cluster::Administrator;
 use crate::dispatcher::Dispatcher;
 use crate::login::Credentials;
 use crate::op::{Busy, Op, Order};
@@ -123,6 +124,13 @@ impl Handle {
             | Output::Progress { .. }
             | Output::KeptAlive { .. }) => panic!("the connection was not idle: {output:?}"),
         }
+    }
+
+    /// Grants access to the administrative operations. Requires administrator permissions.
+    pub fn administrator(&mut self) -> Result<Administrator, Error> {
+        self.dispatcher.check_admin()?;
+        let (user, credential) = self.dispatcher.principal();
+        Ok(Administrator::new(Arc::clone(self.dispatcher.service()), user, credential))
     }
 
     /// Lists up to `limit` sessions with IDs above `after`, from this node's state. Requires

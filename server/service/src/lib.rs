@@ -22,6 +22,7 @@ pub mod authenticator;
 pub mod authorizer;
 pub mod budget;
 pub mod clients;
+pub mod cluster;
 #[doc(hidden)]
 pub mod compat;
 pub mod connection_slots;

@@ -456,10 +456,17 @@ pub fn reply_for(outcome: Outcome) -> Response {
             Certainty::NotDone,
             "the sequence number is too far ahead of the session's oldest pending request",
         ),
-        Outcome::Lease(_) => error_reply(
+        Outcome::MetadataFull => {
+            let message = format!(
+                "the cluster metadata has reached its limit of {} records; deactivate alarms",
+                state::METADATA_RECORDS_MAX
+            );
+            error_reply(ErrorCode::BadRequest, Certainty::NotDone, &message)
+        }
+        Outcome::Lease(_) | Outcome::MetadataSet { .. } => error_reply(
             ErrorCode::BadRequest,
             Certainty::Unknown,
-            "the native protocol has no reply for a lease command",
+            "the native protocol has no reply for this command",
         ),
         Outcome::Queued => unreachable!("a queued acquire is answered when it is granted"),
     }

@@ -40,6 +40,8 @@ pub struct ReplicaView {
     pub time_ms: Arc<AtomicU64>,
     /// Incremented when permissions may have changed, so that connections reauthorize.
     pub permissions_version: Arc<AtomicU64>,
+    /// Whether the cluster metadata contains an alarm.
+    pub has_alarm: Arc<AtomicBool>,
 }
 
 impl ReplicaView {
@@ -52,6 +54,7 @@ impl ReplicaView {
             is_sole_voter: replica.is_alone(),
             time_ms: replica.time_ms(),
             permissions_version: replica.rights_changes(),
+            has_alarm: replica.has_alarm(),
         }
     }
 }

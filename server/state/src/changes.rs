@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use protocol::ChangePosition;
 use triomphe::Arc;
 
-use crate::item::{Item, ItemRef};
+use crate::item::{Item, ItemRef, hash_key};
 use crate::key::Key;
 
 /// The number of changes per chunk of the change list. Cloning the list copies one pointer per
@@ -121,8 +121,21 @@ impl ChangeSlice {
 
     /// Iterates over the changes, in order.
     pub fn iter(&self) -> impl Iterator<Item = ChangeRef<'_>> {
+        self.changes().map(Change::to_ref)
+    }
+
+    /// Iterates over the amounts, modulo 2^128, that the changes added to the state hash.
+    pub fn hash_differences(&self) -> impl Iterator<Item = u128> {
+        self.changes().map(|Change { key, before, after }| {
+            let key = hash_key(key.as_slice());
+            let hash = |item: &Item| if item.is_absent() { 0 } else { item.hash(key) };
+            hash(after).wrapping_sub(hash(before))
+        })
+    }
+
+    fn changes(&self) -> impl Iterator<Item = &Change> {
         let changes = self.chunks.iter().flat_map(|chunk| chunk.iter());
-        changes.skip(self.offset).take(self.len).map(Change::to_ref)
+        changes.skip(self.offset).take(self.len)
     }
 }
 

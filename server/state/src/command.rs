@@ -7,6 +7,7 @@ use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
 use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL};
 pub use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::operation::Operations;
+use crate::metadata::{METADATA_BYTES_MAX, MetadataChange, MetadataKey};
 
 /// The maximum length of a consumer's name, in bytes.
 pub const CONSUMER_NAME_BYTES_MAX: usize = 255;
@@ -270,6 +271,15 @@ pub enum Command<B = Bytes> {
         /// The sequence number of the queued acquire.
         sequence: u64,
     },
+    /// Changes a record of the cluster [metadata](crate::Metadata). Requires [`LEASE_LEVEL`].
+    SetMetadata {
+        /// The record to change.
+        key: MetadataKey,
+        /// The change, with a value of at most [`METADATA_BYTES_MAX`] bytes.
+        change: MetadataChange<B>,
+        /// Whether a node sent this command on its own behalf, so that it needs no permission.
+        by_node: bool,
+    },
 }
 
 /// An [`Expect`] that borrows its value.
@@ -361,6 +371,9 @@ impl Command {
             Command::LockAcquire { name, others, terms, wait } => {
                 CommandRef::LockAcquire { name, others, terms: *terms, wait: *wait }
             }
+            Command::SetMetadata { key, change, by_node } => {
+                CommandRef::SetMetadata { key: *key, change: change.to_ref(), by_node: *by_node }
+            }
             Command::LockRevoke { name, token } => CommandRef::LockRevoke { name, token: *token },
             Command::LockRelease { name, token } => CommandRef::LockRelease { name, token: *token },
             Command::LockCancel { name, session, sequence } => {
@@ -397,6 +410,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::LockAcquire { .. }
             | CommandRef::LockRelease { .. }
             | CommandRef::LockRevoke { .. }
+            | CommandRef::SetMetadata { .. }
             | CommandRef::LockCancel { .. } => None,
         }
     }
@@ -426,7 +440,9 @@ impl<'a> CommandRef<'a> {
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire
             | CommandRef::LockRevoke { .. } => HISTORY_LEVEL,
-            CommandRef::HideHistory { .. } | CommandRef::Lease(_) => LEASE_LEVEL,
+            CommandRef::HideHistory { .. }
+            | CommandRef::Lease(_)
+            | CommandRef::SetMetadata { .. } => LEASE_LEVEL,
         }
     }
 
@@ -445,7 +461,7 @@ impl<'a> CommandRef<'a> {
         )
     }
 
-    /// Returns whether only the leader itself issues this command.
+    /// Returns whether only the leader or another node issues this command, never a client.
     pub(crate) fn is_leader_only(&self) -> bool {
         matches!(
             self,
@@ -454,6 +470,7 @@ impl<'a> CommandRef<'a> {
                 | CommandRef::Lease(LeaseCommand::Expire { .. })
                 | CommandRef::SessionExpire { .. }
                 | CommandRef::LockCancel { .. }
+                | CommandRef::SetMetadata { by_node: true, .. }
         )
     }
 
@@ -485,6 +502,9 @@ impl<'a> CommandRef<'a> {
             CommandRef::KeepPlace { reader, .. } => {
                 check_name("reader name", reader)?;
                 at_most("reader name", reader, CONSUMER_NAME_BYTES_MAX)
+            }
+            CommandRef::SetMetadata { change, .. } => {
+                at_most("metadata value", change.value(), METADATA_BYTES_MAX)
             }
             CommandRef::SessionOpen { label, .. } => at_most("label", label, KEY_BYTES_MAX),
             // Check only the total size of a transaction here. The entry decoder validates the

@@ -39,6 +39,7 @@ pub(crate) enum Domain {
     Lease = 13,
     /// Derives the ID of a lease. Not part of the state hash.
     LeaseId = 14,
+    Metadata = 24,
 }
 
 /// An incremental hasher. It is `Copy`, so two items with a common prefix can hash that prefix only

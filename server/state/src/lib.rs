@@ -36,6 +36,7 @@ mod level;
 mod limits;
 mod lock;
 mod machine;
+mod metadata;
 #[doc(hidden)]
 pub mod mutant;
 mod operation;
@@ -73,6 +74,9 @@ pub use lease::{LEASE_TTL_S_MAX, Lease, LeaseCommand, LeaseOutcome, SHORT_LEASE_
 pub use level::{CREDENTIAL_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL};
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use machine::{ApplyError, State, bump_counter};
+pub use metadata::{
+    METADATA_BYTES_MAX, METADATA_RECORDS_MAX, Metadata, MetadataChange, MetadataKey, MetadataKind,
+};
 pub use operation::{
     ConditionRef, LocatedOperation, OPERATION_HEADER_BYTES, Operation, OperationWriter, Operations,
     TRANSACTION_DEPTH_MAX, encode_operations,

@@ -7,6 +7,7 @@ use crate::budget::{IncrementalDelete, PartialEntry};
 use crate::consumers::Consumers;
 use crate::level::FIRST_LEVEL;
 use crate::lock::Locks;
+use crate::metadata::Metadata;
 use crate::outcome::Applied;
 use crate::session::Sessions;
 use crate::snapshot::View;
@@ -34,6 +35,7 @@ pub struct State {
     sessions: Sessions,
     locks: Locks,
     consumers: Consumers,
+    metadata: Metadata,
     view: Option<View>,
     check: Check,
     /// Progress within the entry that is partially applied, if any.
@@ -70,6 +72,7 @@ impl State {
             sessions: Sessions::new(),
             locks: Locks::new(),
             consumers: Consumers::default(),
+            metadata: Metadata::default(),
             view: None,
             check: Check::default(),
             partial_entry: None,
@@ -85,11 +88,21 @@ impl State {
     pub(crate) fn restored(
         header: &Header,
         store: Store,
-        consumers: Consumers,
+        (consumers, metadata): (Consumers, Metadata),
         sessions: Sessions,
         locks: Locks,
     ) -> State {
         let Header { applied_index, level, time_ms, .. } = *header;
-        State { applied_index, level, time_ms, store, sessions, locks, consumers, ..State::new() }
+        State {
+            applied_index,
+            level,
+            time_ms,
+            store,
+            sessions,
+            locks,
+            consumers,
+            metadata,
+            ..State::new()
+        }
     }
 }

@@ -100,6 +100,13 @@ pub enum Outcome {
     PlaceKept,
     /// The maximum number of change feed consumers is reached, and nothing was done.
     TooManyReaders,
+    /// A change to the cluster metadata was executed.
+    MetadataSet {
+        /// Whether the record existed before the command.
+        existed: bool,
+    },
+    /// The maximum number of metadata records is reached, and nothing was done.
+    MetadataFull,
     /// The session is open.
     SessionOpened {
         /// The session ID, which is never reused.
@@ -252,6 +259,8 @@ impl Outcome {
             | Outcome::NotEmpty { .. }
             | Outcome::PlaceKept
             | Outcome::TooManyReaders
+            | Outcome::MetadataSet { .. }
+            | Outcome::MetadataFull
             | Outcome::Revoked { .. }
             | Outcome::SessionOpened { .. }
             | Outcome::SessionClosed { .. }

@@ -22,6 +22,7 @@ use crate::keys::KeysBuilder;
 use crate::level::FIRST_LEVEL;
 use crate::lock::Locks;
 use crate::machine::State;
+use crate::metadata::Metadata;
 use crate::session::Sessions;
 use crate::snapshot::records::{
     Counts, Framing, Header, HeaderError, HistoryBounds, Kind, Problem, RecordExtent,
@@ -39,7 +40,8 @@ mod value_batcher;
 use decoders::{Bounds, Decoders, Wait};
 use history::HistoryBuilder;
 use items::{
-    Values, check_revisions, decode_consumer, decode_item, decode_revision_meta, decode_session,
+    Values, check_revisions, decode_consumer, decode_item, decode_metadata, decode_revision_meta,
+    decode_session,
 };
 pub use received::ReceivedPrefix;
 use value_batcher::{Ready, ValueBatcher};
@@ -135,6 +137,7 @@ pub struct Restorer {
     left: Counts,
     store: Store,
     consumers: Consumers,
+    metadata: Metadata,
     sessions: Sessions,
     locks: Locks,
     /// The builder of the key index; `None` before the header and after the last key.
@@ -172,6 +175,7 @@ impl Restorer {
             left: Counts::default(),
             store: Store::new(),
             consumers: Consumers::default(),
+            metadata: Metadata::default(),
             sessions: Sessions::new(),
             locks: Locks::new(),
             keys: None,
@@ -322,7 +326,13 @@ impl Restorer {
         if stated != found {
             return Err(RestoreError::LocatedBytes { stated, found });
         }
-        let state = State::restored(&header, self.store, self.consumers, self.sessions, self.locks);
+        let state = State::restored(
+            &header,
+            self.store,
+            (self.consumers, self.metadata),
+            self.sessions,
+            self.locks,
+        );
         match state.hash() {
             found if found == header.hash => Ok(state),
             found => Err(RestoreError::Hash { stated: header.hash, found }),
@@ -437,6 +447,10 @@ impl Restorer {
         let (_, body) =
             record.split_at_checked(place.prefix_bytes).expect("the record is complete");
         match place.kind {
+            Kind::Metadata => {
+                let (key, value) = decode_metadata(body)?;
+                self.metadata.restore(key, value)?;
+            }
             Kind::Consumer => self.take_consumer(body)?,
             Kind::Session => self.take_session(body)?,
             Kind::Lease => leases::restore_lease(body, &mut self.sessions, self.store.revision)?,

@@ -22,6 +22,7 @@ use crate::deferred_drop::DeferredDrop;
 use crate::item::{Item, hash_key};
 use crate::lease::Lease;
 use crate::lock::{Lock, Locks, hash_with_claims};
+use crate::metadata::Metadata;
 use crate::mutant::{self, Mutant};
 use crate::session::{Session, Sessions};
 use crate::session_key::session_of_key;
@@ -51,6 +52,7 @@ pub(crate) struct View {
     stage: Stage,
     framing: Framing,
     consumers: Consumers,
+    metadata: Metadata,
     sessions: Tree<Session>,
     leases: Tree<Lease>,
     locks: Tree<Lock>,
@@ -88,7 +90,7 @@ impl View {
         header: Header,
         items_hash: u128,
         store: &Store,
-        consumers: &Consumers,
+        (consumers, metadata): (&Consumers, &Metadata),
         sessions: &Sessions,
         locks: &Locks,
     ) -> View {
@@ -96,6 +98,7 @@ impl View {
             framing: header.framing(),
             stage: Stage::Header(header),
             consumers: consumers.clone(),
+            metadata: metadata.clone(),
             sessions: sessions.table.clone(),
             leases: sessions.leases.table.clone(),
             locks: locks.table.clone(),
@@ -156,6 +159,10 @@ impl View {
         let (flow, next) = match self.stage {
             Stage::Header(header) => {
                 header.encode(out);
+                for (key, value) in self.metadata.iter() {
+                    framing
+                        .put(Kind::Metadata, out, |out| records::encode_metadata(key, value, out));
+                }
                 for (name, revision) in self.consumers.iter() {
                     let encode = |out: &mut Vec<u8>| records::encode_consumer(name, revision, out);
                     framing.put(Kind::Consumer, out, encode);

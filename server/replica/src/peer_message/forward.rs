@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use protocol::frame::HEADER_BYTES;
-use protocol::{ErrorCode, Members, Response, kind};
+use protocol::{ErrorCode, MemberChange, Members, Response, kind};
 use raft::LogId;
 use state::bytes_reader::{Malformed, Reader};
 
@@ -15,6 +15,8 @@ const SCAN: u8 = 3;
 const LIST_MEMBERS: u8 = 4;
 const READ_LEASE_TIMER: u8 = 5;
 const RENEW_LEASE_TIMER: u8 = 6;
+const PROMOTE_MEMBER: u8 = 8;
+const REMOVE_MEMBER: u8 = 9;
 
 const PLACED: u8 = 0;
 const ALIVE: u8 = 1;
@@ -85,6 +87,18 @@ pub enum Forward {
     Members,
     /// Reads or renews the timer of a lease. Sent only to a leader that supports feature level 3.
     LeaseTimer(LeaseTimerRequest),
+    /// Promotes a learner; the response is the member list. Sent only to a leader that supports
+    /// feature level 3.
+    Promote {
+        /// The learner's ID.
+        node: u64,
+    },
+    /// Removes a member; the response is the member list. Sent only to a leader that supports
+    /// feature level 3.
+    Remove {
+        /// The member's ID.
+        node: u64,
+    },
 }
 
 /// The leader's response to a forwarded request.
@@ -119,6 +133,15 @@ pub enum ForwardReply {
 }
 
 impl Forward {
+    /// The request that forwards a membership change, if the change can be forwarded.
+    pub(crate) fn of_change(change: MemberChange) -> Option<Forward> {
+        match change {
+            MemberChange::Promote { node } => Some(Forward::Promote { node }),
+            MemberChange::Remove { node } => Some(Forward::Remove { node }),
+            MemberChange::Add { .. } | MemberChange::Quorum { .. } => None,
+        }
+    }
+
     /// The size of the forwarded command; 0 for other requests.
     pub fn command_bytes(&self) -> usize {
         if let Forward::Command { command, .. } = self { command.len() } else { 0 }
@@ -152,6 +175,14 @@ impl Forward {
                 body.push(LIST_MEMBERS);
                 put_u64(body, 0);
             }
+            Forward::Promote { node } => {
+                body.push(PROMOTE_MEMBER);
+                put_u64(body, *node);
+            }
+            Forward::Remove { node } => {
+                body.push(REMOVE_MEMBER);
+                put_u64(body, *node);
+            }
         }
     }
 
@@ -179,6 +210,10 @@ impl Forward {
                 reader.finish(WHAT)?;
                 return Ok(Forward::Members);
             }
+            PROMOTE_MEMBER => {
+                return reader.finish(WHAT).map(|()| Forward::Promote { node: number });
+            }
+            REMOVE_MEMBER => return reader.finish(WHAT).map(|()| Forward::Remove { node: number }),
             _ => return Err(Malformed { what: WHAT }),
         };
         let command = frame.slice(frame.len() - reader.remaining()..);
@@ -274,6 +309,18 @@ mod tests {
             response.encode_into(&mut body);
             assert_eq!(body, bytes);
             assert_eq!(ForwardReply::decode(&mut Reader::new(&body)), Ok(response));
+        }
+    }
+
+    #[test]
+    fn member_changes_have_fixed_bytes() {
+        for (kind, change) in [(8, Forward::Promote { node: 5 }), (9, Forward::Remove { node: 5 })]
+        {
+            let mut body = Vec::new();
+            change.encode_into(&mut body, &mut Vec::new());
+            assert_eq!(body, [kind, 5, 0, 0, 0, 0, 0, 0, 0]);
+            let frame = Bytes::from(body);
+            assert_eq!(Forward::decode(&frame, Reader::new(&frame)), Ok(change));
         }
     }
 

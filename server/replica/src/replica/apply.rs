@@ -59,6 +59,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if self.published.are_permissions_stale(&state) {
             self.publish_permissions(&state);
         }
+        self.published.publish_alarm(&state);
         drop(state);
         let applied = self.applier.index();
         if applied > before {
@@ -129,6 +130,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.checkpointer.defer_drop_state(std::mem::replace(&mut *state, new_state));
             self.applier.skip_to(last);
             self.publish_permissions(&state);
+            self.published.publish_alarm(&state);
             self.clock.observe(state.time_ms());
             self.engine.forget_locations_upto(last.index.0);
             self.values.applied(last.index.0);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use engine::disk::Disk;
-use protocol::{Certainty, Response};
+use protocol::{Certainty, MemberChange, Response};
 use raft::{Link, NodeId, RoleKind};
 use state::{CommandRef, open_command};
 
@@ -72,6 +72,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Input::Members { reply_to, ask, nodes } => self.handle_members(reply_to, ask, &nodes),
             Input::PeerUp { peer, incarnation, known, link, advertise } => {
                 self.peers.up(Member { id: peer, incarnation }, known, link, advertise);
+                self.peers.set_linked_at(peer, self.now);
                 members::check_corrupt_entries(&mut context!(self));
                 self.raft.peer_up(peer, link);
                 self.levels.announce(&mut context!(self), peer, link);
@@ -141,6 +142,12 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             && self.should_forward(protocol::IfNotLeader::Relay)
         {
             return self.forwarder.forward_member_list(&mut context!(self), reply_to);
+        }
+        if let MembersRequest::ChangeViaLeader(change) = request
+            && let Some(forward) = Forward::of_change(change)
+            && self.should_forward(protocol::IfNotLeader::Relay)
+        {
+            return self.forwarder.forward_member_change(&mut context!(self), reply_to, forward);
         }
         let answer = members::handle_request(&mut context!(self), request, nodes, &self.deadlines);
         self.out.answer(reply_to, answer);
@@ -224,6 +231,20 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
     }
 
+    /// Proposes the membership change that a peer forwarded, if any, and responds with the members.
+    fn handle_forwarded_members(&mut self, requester: Requester, change: Option<MemberChange>) {
+        let (cx, nodes) = (&mut context!(self), KnownNodes::default());
+        let proposed = match change {
+            _ if cx.raft.role() != RoleKind::Leader => Err(cx.not_leader()),
+            Some(change) => members::propose_change(cx, change, &nodes),
+            None => Ok(()),
+        };
+        match proposed.map(|()| Box::new(members::list(cx, &nodes))) {
+            Ok(members) => cx.respond(requester, ForwardReply::Members(members)),
+            Err(error) => cx.reject(requester, error),
+        }
+    }
+
     /// Handles a request that a peer forwarded to this node.
     fn handle_forward(&mut self, requester: Requester, relay: Forward) {
         let (room, wait_ms, command) = match relay {
@@ -236,13 +257,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 return self.reads.open_forwarded_lease(requester, request);
             }
             Forward::Scan { revision } => return self.compactor.pin(revision),
-            Forward::Members if self.raft.role() != RoleKind::Leader => {
-                let error = self.not_leader();
-                return context!(self).reject(requester, error);
+            Forward::Members => return self.handle_forwarded_members(requester, None),
+            Forward::Promote { node } => {
+                let change = MemberChange::Promote { node };
+                return self.handle_forwarded_members(requester, Some(change));
             }
-            Forward::Members => {
-                let members = Box::new(members::list(&context!(self), &KnownNodes::default()));
-                return context!(self).respond(requester, ForwardReply::Members(members));
+            Forward::Remove { node } => {
+                let change = MemberChange::Remove { node };
+                return self.handle_forwarded_members(requester, Some(change));
             }
         };
         let decoded = match open_command(&command) {

@@ -79,6 +79,7 @@ fn node_within(
     let location = log.location(1).unwrap();
     state.apply(1, &entry, location, &LoadedValues::new(), &mut Vec::new()).unwrap();
     let replica = ReplicaView {
+        has_alarm: Arc::default(),
         state: Arc::new(RwLock::new(state)),
         reader: log.reader(),
         known_from: Arc::new(AtomicU64::new(1)),

@@ -148,6 +148,7 @@ impl<'a> Summary<'a> {
             CommandRef::Lease(LeaseCommand::Expire { .. }) => ("expire lease", &[][..], None),
             CommandRef::LockAcquire { name, .. } => ("acquire lock", name, None),
             CommandRef::LockRelease { name, .. } => ("release lock", name, None),
+            CommandRef::SetMetadata { .. } => ("set metadata", &[][..], None),
             CommandRef::LockRevoke { name, .. } => ("revoke lock", name, None),
             CommandRef::LockCancel { name, .. } => ("cancel lock", name, None),
         };

@@ -11,6 +11,7 @@ use crate::command::{
     COMMAND_ALIGN_BYTES, Command, CommandRef, ExpectRef, LockTerms, Origin, Wait,
 };
 use crate::lease::LeaseCommand;
+use crate::metadata::{MetadataChange, MetadataKey, MetadataKind};
 use crate::rbac::Credential;
 
 /// The offset of the kind byte within a command.
@@ -42,6 +43,7 @@ pub(super) const LOCK_ACQUIRE: u8 = 32;
 const LOCK_RELEASE: u8 = 33;
 const LOCK_CANCEL: u8 = 34;
 const LOCK_REVOKE: u8 = 35;
+const SET_METADATA: u8 = 48;
 
 const RANGE_OPEN: u8 = 0;
 const RANGE_BOUNDED: u8 = 1;
@@ -55,6 +57,11 @@ const COMPACT_BY_CLIENT: u8 = 0;
 const COMPACT_BY_LEADER: u8 = 1;
 pub(super) const WAIT_TRY: u8 = 0;
 const WAIT_QUEUE: u8 = 1;
+const METADATA_PUT: u8 = 0;
+const METADATA_CREATE: u8 = 1;
+const METADATA_DELETE: u8 = 2;
+/// Flag in the variant byte: a node changes the metadata on its own behalf.
+const BY_NODE: u8 = 0x10;
 
 /// Appends the entry encoding of one command to `out`, including the checksum of its value.
 ///
@@ -191,6 +198,9 @@ impl<'a> Parts<'a> {
                 let argument = terms.to_word();
                 Parts { kind: LOCK_ACQUIRE, variant, argument, key, value, ..NO_PARTS }
             }
+            CommandRef::SetMetadata { key, change, by_node } => {
+                Parts::of_metadata(key, change, by_node, number)
+            }
             CommandRef::LockRevoke { name, token } => {
                 Parts { kind: LOCK_REVOKE, argument: token, key: name, ..NO_PARTS }
             }
@@ -217,6 +227,36 @@ impl<'a> Parts<'a> {
             }
         };
         Parts { kind, argument, value, ..NO_PARTS }
+    }
+
+    fn of_metadata(
+        MetadataKey { kind, node }: MetadataKey,
+        change: MetadataChange<&'a [u8]>,
+        by_node: bool,
+        scratch: &'a mut [u8; 16],
+    ) -> Parts<'a> {
+        let action = match change {
+            MetadataChange::Put(_) => METADATA_PUT,
+            MetadataChange::Create(_) => METADATA_CREATE,
+            MetadataChange::Delete => METADATA_DELETE,
+        };
+        let variant = action | if by_node { BY_NODE } else { 0 };
+        let [first, ..] = scratch;
+        *first = kind as u8;
+        let (key, value) = (std::slice::from_ref(first), change.value());
+        Parts { kind: SET_METADATA, variant, argument: node, key, value, ..NO_PARTS }
+    }
+
+    fn to_metadata_command(&self) -> Option<CommandRef<'a>> {
+        let [kind] = *self.key else { return None };
+        let key = MetadataKey { kind: MetadataKind::from_u8(kind)?, node: self.argument };
+        let change = match self.variant & !BY_NODE {
+            METADATA_PUT => MetadataChange::Put(self.value),
+            METADATA_CREATE => MetadataChange::Create(self.value),
+            METADATA_DELETE => MetadataChange::Delete,
+            _ => return None,
+        };
+        Some(CommandRef::SetMetadata { key, change, by_node: self.variant & BY_NODE != 0 })
     }
 
     fn of_compare_and_set(
@@ -291,6 +331,7 @@ impl<'a> Parts<'a> {
                 let terms = LockTerms::from_word(argument);
                 CommandRef::LockAcquire { name: key, others: value, terms, wait }
             }
+            (SET_METADATA, _) => self.to_metadata_command()?,
             (LOCK_REVOKE, 0) => CommandRef::LockRevoke { name: key, token: argument },
             (LOCK_RELEASE, 0) => CommandRef::LockRelease { name: key, token: argument },
             (LOCK_CANCEL, 0) => {

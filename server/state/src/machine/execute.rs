@@ -97,6 +97,7 @@ impl State {
             CommandRef::LockCancel { name, session, sequence } => {
                 self.cancel(name, Claim { session, sequence })
             }
+            CommandRef::SetMetadata { key, change, .. } => self.metadata.apply(key, change),
             CommandRef::LockRevoke { name, token } => self.release(name, None, token),
             CommandRef::Put { .. }
             | CommandRef::Delete { .. }
@@ -212,6 +213,7 @@ impl State {
             | CommandRef::SessionClose { .. }
             | CommandRef::SessionExpire { .. }
             | CommandRef::Lease(_)
+            | CommandRef::SetMetadata { .. }
             | CommandRef::LockRevoke { .. }
             | CommandRef::LockCancel { .. } => {
                 unreachable!("these commands bypass the deduplication window")

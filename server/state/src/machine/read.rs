@@ -13,6 +13,7 @@ use crate::history::{History, HistoryExtent, RevisionMeta};
 use crate::item::{Item, ItemRef};
 use crate::lease::Lease;
 use crate::lock::{Lock, LockView};
+use crate::metadata::Metadata;
 use crate::rbac::AccessControl;
 use crate::session::SessionView;
 use crate::store::{Order, RevisionError, ScannedKey};
@@ -294,6 +295,18 @@ impl State {
     /// then by queue position.
     pub fn waiters(&self) -> impl Iterator<Item = (u64, u64, &[u8])> {
         self.locks.waiters().map(|(claim, name)| (claim.session, claim.sequence, name))
+    }
+
+    /// Returns the cluster metadata.
+    pub fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+
+    /// Returns about how many bytes the keys, the values and the history take in a snapshot.
+    pub fn data_bytes(&self) -> u64 {
+        let (keys, history) = (&self.store.keys, self.store.history.as_ref());
+        let history = history.map_or(0, |it| it.encoded_bytes_max() + it.located_bytes());
+        keys.encoded_bytes() + keys.located_bytes() + history
     }
 
     /// Returns the access control table.

@@ -47,6 +47,13 @@ impl State {
         self.store.history.as_ref().map_or(0, History::hash)
     }
 
+    /// Returns the contribution of the keys to the state hash. Subtracting the
+    /// [differences](crate::ChangeSlice::hash_differences) of all changes after a revision gives
+    /// the value that it had at that revision.
+    pub fn hash_keys(&self) -> u128 {
+        self.store.keys.sum()
+    }
+
     /// Returns the contribution of keys, sessions and locks to the state hash.
     pub(super) fn hash_items(&self) -> u128 {
         let sessions = self.sessions.sum().wrapping_add(self.sessions.leases.sum());
@@ -61,7 +68,7 @@ impl State {
         let Some(history) = &self.store.history else { return scalars.finish() };
         let scalars = scalars.words([self.level.into(), history.floor(), history.kept_from()]);
         let scalars = self.store.hidden_below.map_or(scalars, |revision| scalars.word(revision));
-        scalars.finish().wrapping_add(self.consumers.sum())
+        scalars.finish().wrapping_add(self.consumers.sum()).wrapping_add(self.metadata.sum())
     }
 
     /// Continues the memory self-check, which recomputes item hashes to detect corruption, for

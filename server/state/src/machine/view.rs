@@ -19,8 +19,15 @@ impl State {
         assert!(self.view.is_none(), "only one view may be open");
         assert!(!self.is_within_entry(), "a view cannot start within an entry");
         assert_eq!(self.untrimmed(), 0, "a view must not contain compacted changes");
-        let State { store, consumers, sessions, locks, .. } = &*self;
-        let view = View::new(self.header(), self.hash_items(), store, consumers, sessions, locks);
+        let State { store, consumers, metadata, sessions, locks, .. } = &*self;
+        let view = View::new(
+            self.header(),
+            self.hash_items(),
+            store,
+            (consumers, metadata),
+            sessions,
+            locks,
+        );
         self.view = Some(view);
     }
 
@@ -77,6 +84,9 @@ impl State {
         let changes = self.store.history.as_ref().map_or(0, History::encoded_bytes_max);
         let others = sessions.sum::<u64>() + locks.sum::<u64>() + consumers.sum::<u64>();
         let others = others + heads + changes + header.counts.leases * records::LEASE_BYTES as u64;
+        let metadata =
+            self.metadata.iter().map(|(_, value)| records::METADATA_HEADER_BYTES + value.len());
+        let others = others + metadata.sum::<usize>() as u64;
         header.bytes() as u64 + others + self.store.keys.encoded_bytes()
     }
 
@@ -91,6 +101,7 @@ impl State {
             sessions_opened: self.sessions.opened,
             counts: Counts {
                 consumers: self.consumers.len() as u64,
+                metadata: self.metadata.len() as u64,
                 sessions: self.sessions.table.len(),
                 leases: self.sessions.leases.table.len(),
                 locks: self.locks.table.len(),

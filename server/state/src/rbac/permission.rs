@@ -137,6 +137,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::LockRevoke { .. }
+            | CommandRef::SetMetadata { .. }
             | CommandRef::Expire
             | CommandRef::SessionExpire { .. }
             | CommandRef::LockCancel { .. } => denial(Permission::ADMIN),

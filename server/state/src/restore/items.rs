@@ -11,6 +11,7 @@ use crate::command::{KEY_BYTES_MAX, SESSION_WINDOW};
 use crate::history::RevisionMeta;
 use crate::item::{INLINE_BYTES_MAX, Item, VersionWord};
 use crate::key::Key;
+use crate::metadata::{MetadataKey, MetadataKind};
 use crate::record_size::{ITEM_HEADER_BYTES, LOCATION_BYTES};
 use crate::session::{CachedResponse, Session};
 use crate::snapshot::records::{
@@ -114,6 +115,13 @@ pub(super) fn decode_revision_meta(record: &[u8]) -> Result<RevisionMeta, Proble
         _ => reader.u64().filter(|user| *user != 0).ok_or(LENGTH_MISMATCH)?,
     };
     if reader.remaining() == 0 { Ok(RevisionMeta { ms, user }) } else { Err(LENGTH_MISMATCH) }
+}
+
+/// Decodes the key and value of a metadata record.
+pub(super) fn decode_metadata(record: &[u8]) -> Result<(MetadataKey, &[u8]), Problem> {
+    let ([kind, node @ ..], value) = record.split_first_chunk::<9>().ok_or(LENGTH_MISMATCH)?;
+    let kind = MetadataKind::from_u8(*kind).ok_or("it has an unknown type")?;
+    Ok((MetadataKey { kind, node: u64::from_le_bytes(*node) }, value))
 }
 
 /// Decodes the name and offset of a consumer.

@@ -11,6 +11,7 @@ use crate::item::Item;
 use crate::key::Key;
 use crate::level::LEASE_LEVEL;
 use crate::lock::{Claim, Holder, Lock, Waiter};
+use crate::metadata::{METADATA_BYTES_MAX, MetadataKey};
 use crate::mutant::{self, Mutant};
 use crate::record_size::{
     ITEM_HEADER_BYTES, LOCATION_BYTES, PREFIX_BYTES, REVISION_META_BYTES_MAX,
@@ -30,7 +31,7 @@ pub(crate) const MAGIC: [u8; 8] = *b"hfstate\0";
 const HEADER_BYTES_MIN: usize = 112;
 const HISTORY_BOUNDS_BYTES: usize = 24;
 /// The number of words that version 4 adds to the header of version 3.
-const V4_WORDS: usize = 2;
+const V4_WORDS: usize = 3;
 /// The size of the fields that end the header: its checksum and a zero `u32`.
 const HEADER_END_BYTES: usize = 8;
 pub(crate) const SESSION_HEADER_BYTES: usize = 56;
@@ -43,6 +44,7 @@ pub(crate) const LOCK_HEADER_BYTES: usize = 28;
 /// The size of an encoded holder or waiter.
 pub(crate) const CLAIM_BYTES: usize = 40;
 pub(crate) const CONSUMER_HEADER_BYTES: usize = 8;
+pub(crate) const METADATA_HEADER_BYTES: usize = 9;
 
 /// Value encoding in an item record: the value follows the key.
 pub(crate) const VALUE_EMBEDDED: u32 = 0;
@@ -69,6 +71,8 @@ pub(crate) enum Kind {
     Consumer = 7,
     /// A live lease, or an ended one to which the history may refer.
     Lease = 8,
+    /// A record of the cluster metadata.
+    Metadata = 12,
 }
 
 impl Kind {
@@ -82,6 +86,7 @@ impl Kind {
             Kind::Change => "change",
             Kind::RevisionMeta => "stamp",
             Kind::Consumer => "reader",
+            Kind::Metadata => "metadata record",
         }
     }
 
@@ -104,12 +109,13 @@ impl Kind {
             }
             Kind::RevisionMeta => Some(REVISION_META_BYTES_MAX),
             Kind::Consumer => Some(CONSUMER_HEADER_BYTES + CONSUMER_NAME_BYTES_MAX),
+            Kind::Metadata => Some(METADATA_HEADER_BYTES + METADATA_BYTES_MAX),
         }
     }
 
     fn from_u32(kind: u32) -> Option<Kind> {
         let items = [Kind::Key, Kind::Previous, Kind::Change, Kind::RevisionMeta];
-        let others = [Kind::Session, Kind::Lease, Kind::Lock, Kind::Consumer];
+        let others = [Kind::Session, Kind::Lease, Kind::Lock, Kind::Consumer, Kind::Metadata];
         items.into_iter().chain(others).find(|known| *known as u32 == kind)
     }
 }
@@ -148,6 +154,7 @@ pub(crate) struct HistoryBounds {
 /// versions are not counted, because a change always follows them.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Counts {
+    pub(crate) metadata: u64,
     pub(crate) consumers: u64,
     pub(crate) sessions: u64,
     pub(crate) leases: u64,
@@ -178,7 +185,7 @@ impl Header {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         let Header { applied_index, time_ms, revision, grants, sessions_opened, .. } = *self;
-        let Counts { consumers, sessions, leases, locks, keys, changes } = self.counts;
+        let Counts { metadata, consumers, sessions, leases, locks, keys, changes } = self.counts;
         out.extend_from_slice(&MAGIC);
         put_lengths([self.version()], out);
         let consumers = u16::try_from(consumers).expect("there are at most 1,000 consumers");
@@ -192,7 +199,7 @@ impl Header {
         }
         if self.version() == SNAPSHOT_VERSION {
             let hidden_below = self.hidden_below.map_or(0, |revision| revision + 1);
-            put_words::<V4_WORDS>([leases, hidden_below], out);
+            put_words::<V4_WORDS>([leases, hidden_below, metadata], out);
         }
         put_lengths([crc32fast::hash(&out[start..]), 0], out);
         assert_eq!(out.len() - start, self.bytes());
@@ -255,6 +262,7 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
             keys: reader.u64()?,
             changes: 0,
             leases: 0,
+            metadata: 0,
             consumers: consumers.into(),
         },
         located_bytes: reader.u64()?,
@@ -270,6 +278,7 @@ fn read_header(reader: &mut Cursor<'_>, version: u32) -> Option<Header> {
     if version == SNAPSHOT_VERSION {
         header.counts.leases = reader.u64()?;
         header.hidden_below = reader.u64()?.checked_sub(1);
+        header.counts.metadata = reader.u64()?;
     }
     Some(header)
 }
@@ -349,8 +358,9 @@ pub(crate) const TOO_LONG: Problem = "its declared length exceeds the limit";
 impl Counts {
     /// Returns the kind of the next expected record, or `None` after the last.
     pub(crate) fn next_kind(&self) -> Option<Kind> {
-        let Counts { consumers, sessions, leases, locks, keys, changes } = *self;
+        let Counts { metadata, consumers, sessions, leases, locks, keys, changes } = *self;
         let kinds = [
+            (metadata, Kind::Metadata),
             (consumers, Kind::Consumer),
             (sessions, Kind::Session),
             (leases, Kind::Lease),
@@ -363,6 +373,7 @@ impl Counts {
 
     pub(crate) fn of(&self, kind: Kind) -> u64 {
         match kind {
+            Kind::Metadata => self.metadata,
             Kind::Consumer => self.consumers,
             Kind::Session => self.sessions,
             Kind::Lease => self.leases,
@@ -377,6 +388,7 @@ impl Counts {
     /// Requires: a record of this kind was expected next.
     pub(crate) fn take(&mut self, kind: Kind) {
         match kind {
+            Kind::Metadata => self.metadata -= 1,
             Kind::Consumer => self.consumers -= 1,
             Kind::Session => self.sessions -= 1,
             Kind::Lease => self.leases -= 1,
@@ -388,8 +400,10 @@ impl Counts {
     }
 
     pub(crate) fn sum(&self) -> u64 {
-        let Counts { consumers, sessions, leases, locks, keys, changes } = *self;
-        [consumers, leases, locks, keys, changes].into_iter().fold(sessions, u64::saturating_add)
+        let Counts { metadata, consumers, sessions, leases, locks, keys, changes } = *self;
+        [metadata, consumers, leases, locks, keys, changes]
+            .into_iter()
+            .fold(sessions, u64::saturating_add)
     }
 }
 
@@ -416,7 +430,7 @@ fn unprefixed_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Problem> 
             let is_located = form == VALUE_LOCATED as usize;
             Some(ITEM_HEADER_BYTES + key + if is_located { LOCATION_BYTES } else { value })
         }
-        Kind::RevisionMeta | Kind::Consumer | Kind::Lease => {
+        Kind::RevisionMeta | Kind::Consumer | Kind::Lease | Kind::Metadata => {
             return Err("its kind requires a later snapshot version");
         }
     };
@@ -440,6 +454,12 @@ pub(crate) fn encode_revision_meta(RevisionMeta { ms, user }: RevisionMeta, out:
     if user != 0 {
         put_words([user], out);
     }
+}
+
+pub(crate) fn encode_metadata(key: MetadataKey, value: &[u8], out: &mut Vec<u8>) {
+    out.push(key.kind as u8);
+    put_words([key.node], out);
+    out.extend_from_slice(value);
 }
 
 pub(crate) fn encode_consumer(name: &Key, revision: u64, out: &mut Vec<u8>) {

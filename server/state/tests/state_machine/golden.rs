@@ -9,7 +9,7 @@ use bytes::Bytes;
 use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
 use state::{
     Command, ENTRY_HEADER_BYTES, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand, LockTerms,
-    Origin, Wait, encode_lock_names,
+    MetadataChange, MetadataKey, MetadataKind, Origin, Wait, encode_lock_names,
 };
 
 use crate::harness::*;
@@ -227,6 +227,28 @@ fn a_snapshot_with_leases_keeps_its_bytes() {
     check("snapshot_leases.bin", &snapshot(&node));
 }
 
+/// Returns every variant of the metadata command.
+fn metadata_commands() -> Vec<(Origin, Command)> {
+    let set = |kind, change, by_node| {
+        let key = MetadataKey { kind, node: 3 };
+        (Origin::NONE, Command::SetMetadata { key, change, by_node })
+    };
+    vec![
+        set(MetadataKind::Reservation, MetadataChange::Create(bytes("url")), false),
+        set(MetadataKind::Attributes, MetadataChange::Put(bytes("name")), true),
+        set(MetadataKind::NoSpaceAlarm, MetadataChange::Delete, false),
+    ]
+}
+
+#[test]
+fn metadata_keeps_its_bytes_in_an_entry_and_in_a_snapshot() {
+    check("entry_metadata.bin", &entry(1_700_000_000_005, &metadata_commands()));
+    let mut node = Node::new();
+    node.raise(LEASE_LEVEL);
+    node.apply(&metadata_commands());
+    check("snapshot_metadata.bin", &snapshot(&node));
+}
+
 fn document() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/state-format.md");
     std::fs::read_to_string(path).unwrap()
@@ -249,6 +271,7 @@ fn documented_commands_all_have_golden_bytes() {
     let commands =
         [every_command(), history_commands(), lease_commands(), hide_history(), vec![transaction]]
             .concat();
+    let commands = [commands, metadata_commands()].concat();
     let kind = |command| entry(1, &[command])[ENTRY_HEADER_BYTES + 4];
     assert_eq!(documented, commands.into_iter().map(kind).collect());
 }

@@ -15,6 +15,7 @@ mod keys;
 mod kv_operations;
 mod large_deletes;
 mod locks;
+mod metadata;
 mod model;
 mod model_locks;
 mod model_test;

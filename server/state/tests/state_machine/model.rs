@@ -67,6 +67,7 @@ pub(crate) struct Model {
     leases: BTreeMap<i64, u64>,
     /// The offset of each consumer.
     pub(crate) consumers: BTreeMap<Bytes, u64>,
+    pub(crate) metadata: BTreeMap<state::MetadataKey, Bytes>,
     resolved: Vec<Applied>,
 }
 
@@ -87,6 +88,7 @@ impl Model {
             opened: 0,
             leases: BTreeMap::new(),
             consumers: BTreeMap::new(),
+            metadata: BTreeMap::new(),
             resolved: Vec::new(),
         }
     }
@@ -199,6 +201,9 @@ impl Model {
                 self.consumers.insert(reader.clone(), *revision);
                 self.consumers.retain(|_, revision| *revision > 0);
                 return Outcome::PlaceKept;
+            }
+            Command::SetMetadata { key, change, .. } => {
+                return crate::metadata::apply_to_model(&mut self.metadata, *key, change);
             }
             Command::SessionOpen { ttl_ms, nonce, .. } => return self.open(*ttl_ms, *nonce),
             Command::SessionClose { session } => return self.end(*session, None),

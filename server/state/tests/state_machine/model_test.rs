@@ -64,6 +64,7 @@ fn random_histories_give_the_models_outcomes_and_survive_snapshots() {
         "Deleted",
         "Granted",
         "JumpedAhead",
+        "MetadataSet",
         "NotAcquired",
         "NotEmpty",
         "NotHolder",

@@ -262,7 +262,9 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         // Only the leader issues these commands.
         Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. },
         // The permissions for a lease depend on its keys; see `leases.rs`.
-        Command::Lease(_)
+        Command::Lease(_),
+        // This command needs a higher feature level, and has its own test.
+        Command::SetMetadata { .. }
     ]);
     commands
 }
@@ -474,4 +476,18 @@ fn put_with_a_lease_needs_write_permission_on_the_keys_of_that_lease() {
     assert!(matches!(run(&own), Outcome::Transaction { changed: true, .. }));
     assert_eq!(run(&foreign), Outcome::Forbidden(Denial::Keys(WRITE)));
     assert_eq!(run(&read), Outcome::Forbidden(Denial::Keys(READ)));
+}
+
+#[test]
+fn only_administrators_and_nodes_change_the_cluster_metadata() {
+    let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
+    node.raise(state::LEASE_LEVEL);
+    let key = state::MetadataKey { kind: state::MetadataKind::NoSpaceAlarm, node: 1 };
+    let mut is_allowed = |user, by_node| {
+        let command = Command::SetMetadata { key, change: state::MetadataChange::Delete, by_node };
+        let command = signed_with((user, Credential::CERTIFICATE), Origin::NONE, &command);
+        !is_forbidden(apply(&mut node, &command).unwrap())
+    };
+    assert!(is_allowed(ADMINISTRATOR, false) && is_allowed(0, true));
+    assert!(!is_allowed(user, false) && !is_allowed(user, true) && !is_allowed(0, false));
 }

@@ -25,6 +25,8 @@ pub(crate) struct Trial {
     /// The random source for the replica's work budgets, which limit how many keys each apply step
     /// may delete or visit.
     sizes: Random,
+    /// The hash of the node's keys after each entry, by revision.
+    key_hashes: BTreeMap<u64, u128>,
 }
 
 /// A checkpoint that is written piece by piece while further entries are applied.
@@ -36,7 +38,15 @@ struct Streamed {
 impl Trial {
     pub(crate) fn new(clients: Clients) -> Trial {
         let (node, replica) = (Node::new(), Node::new());
-        Trial { clients, model: Model::new(), node, replica, view: None, sizes: Random::new(1) }
+        Trial {
+            clients,
+            model: Model::new(),
+            node,
+            replica,
+            view: None,
+            sizes: Random::new(1),
+            key_hashes: BTreeMap::new(),
+        }
     }
 
     /// Applies a random entry to the node under test and to the reference model, and returns its
@@ -54,6 +64,7 @@ impl Trial {
         assert_same(&self.node, &self.model);
         assert_same_past(&self.node, &self.model, &mut self.clients.random);
         assert_changes_replay(&self.node, &self.model, &mut self.clients.random);
+        self.check_past_hash();
         match self.clients.random.below(20) {
             0 | 1 => self.replica = restore(&snapshot(&self.node)),
             2 => self.replica = reopen(&self.node),
@@ -76,6 +87,18 @@ impl Trial {
         for node in [&mut self.node, &mut self.replica] {
             node.raise(level);
         }
+    }
+
+    /// Checks that the replica derives the hash that the node's keys had at the oldest revision
+    /// that is both recorded and readable.
+    fn check_past_hash(&mut self) {
+        let state = &self.node.state;
+        self.key_hashes.insert(state.revision(), state.hash_keys());
+        let state = &self.replica.state;
+        let mut readable = self.key_hashes.range(state.oldest_revision()..=state.revision());
+        let Some((&revision, &expected)) = readable.next() else { return };
+        let later = state.change_slice(revision.into(), usize::MAX);
+        assert_eq!(later.hash_differences().fold(state.hash_keys(), u128::wrapping_sub), expected);
     }
 
     fn check(&mut self) {
@@ -119,6 +142,7 @@ fn assert_same(node: &Node, model: &Model) {
     let consumers =
         state.consumers().map(|(name, revision)| (Bytes::copy_from_slice(name), revision));
     assert_eq!(consumers.collect::<BTreeMap<_, _>>(), model.consumers);
+    assert!(state.metadata().iter().eq(model.metadata.iter().map(|(key, value)| (*key, &**value))));
     let mut keys = Vec::new();
     state.range(b"", None, usize::MAX, usize::MAX, |key, item| {
         keys.push((Bytes::copy_from_slice(key), to_model(node, key, &item)));

@@ -1,0 +1,302 @@
+//! Cluster administration for front ends: the member list, membership changes, alarms and hashes.
+//!
+//! [`Cluster`] reads this node's view and needs no permission; the front end decides who may see
+//! it. [`Administrator`] changes the cluster, and only an administrator's
+//! [`Handle`](crate::Handle) yields one. [`Upkeep`] is the background task of a node.
+//!
+//! Names, URLs, reservations and alarms are [cluster metadata](state::Metadata), so they create no
+//! revisions. Raft's membership alone decides who is a member and who votes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use protocol::{Certainty, Error, ErrorCode, IfNotLeader, MemberRole, Response};
+use raft::NodeId;
+use replica::{Answer, Input, MemberReport, Proposal, Report, SpaceNeed};
+use state::{
+    CommandRef, Credential, Metadata, MetadataChange, MetadataKey, MetadataKind, Origin, Outcome,
+    encode_command_ref, set_principal,
+};
+use tokio::time::timeout;
+
+use self::records::Record;
+use crate::authenticator::permissions_changed;
+use crate::requests::reply_for;
+use crate::service::{Service, shutting_down};
+
+mod administrator;
+mod quorum;
+mod records;
+mod upkeep;
+
+pub use self::administrator::{AdminError, Administrator, KeysHash};
+pub use self::records::{Attributes, peer_address};
+pub use self::upkeep::Upkeep;
+
+/// How long a request waits for the leader and for its own effect.
+const TIMEOUT: Duration = Duration::from_secs(7);
+
+/// A member, or a node for which an ID is reserved.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Member {
+    /// The node ID.
+    pub id: u64,
+    /// The name and URLs. A member that has announced none has at most a peer URL.
+    pub attributes: Attributes,
+    /// Whether the member is meant to stay a learner. A member that becomes a voter once it has
+    /// caught up is not a learner in this sense.
+    pub is_learner: bool,
+    /// The role in Raft's membership; `None` if the node has not joined yet.
+    pub role: Option<MemberRole>,
+    /// How long this node has been connected to the member; `None` if it is not connected. A node
+    /// has always been connected to itself.
+    pub connected_for: Option<Duration>,
+}
+
+/// The reason for an alarm.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum AlarmKind {
+    /// The store has exceeded its quota, or the disk is full.
+    NoSpace,
+    /// A node's data is corrupt.
+    Corrupt,
+}
+
+/// An active alarm.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Alarm {
+    /// The reason for the alarm.
+    pub kind: AlarmKind,
+    /// The node that the alarm concerns.
+    pub node: u64,
+}
+
+impl Alarm {
+    fn key(self) -> MetadataKey {
+        let kind = match self.kind {
+            AlarmKind::NoSpace => MetadataKind::NoSpaceAlarm,
+            AlarmKind::Corrupt => MetadataKind::CorruptAlarm,
+        };
+        MetadataKey { kind, node: self.node }
+    }
+
+    fn of(MetadataKey { kind, node }: MetadataKey) -> Option<Alarm> {
+        let alarms = [AlarmKind::NoSpace, AlarmKind::Corrupt].map(|kind| Alarm { kind, node });
+        alarms.into_iter().find(|alarm| alarm.key().kind == kind)
+    }
+}
+
+/// The progress and condition of one node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct NodeCondition {
+    /// The highest log index that the node knows to be committed.
+    pub commit_index: u64,
+    /// The highest log index that the node has applied.
+    pub applied_index: u64,
+    /// Whether the node is meant to stay a learner.
+    pub is_learner: bool,
+    /// The stored alarms, and a [`AlarmKind::NoSpace`] alarm for this node while a full disk
+    /// rejects writes.
+    pub alarms: Vec<Alarm>,
+}
+
+/// The author of a metadata change.
+#[derive(Clone, Copy, Debug)]
+enum Author {
+    /// This node itself, which needs no permission.
+    Node,
+    /// A client, whose permission is checked when the change is applied. The user is 0 while access
+    /// control is disabled.
+    Client { user: u64, credential: Credential },
+}
+
+/// One node's view of its cluster.
+#[derive(Clone, Copy)]
+pub struct Cluster<'a> {
+    service: &'a Service,
+}
+
+impl<'a> Cluster<'a> {
+    /// Creates the view of the node that runs `service`.
+    pub fn of(service: &'a Arc<Service>) -> Cluster<'a> {
+        Cluster { service }
+    }
+
+    /// Waits until this node has applied everything that was committed before the call.
+    pub async fn catch_up(self) -> Result<(), Error> {
+        match timeout(TIMEOUT, self.service.call(Input::Read)).await {
+            Ok(Answer::Error(error)) => Err(error),
+            Ok(_) => Ok(()),
+            Err(_) => Err(timed_out(Certainty::NotDone)),
+        }
+    }
+
+    /// Fails unless this node can serve stale reads.
+    pub fn check_loaded(self) -> Result<(), Error> {
+        let state = self.service.replica.state.read();
+        if self.service.has_loaded_users(&state) && !state.is_quarantined() {
+            return Ok(());
+        }
+        Err(Error::not_done(ErrorCode::Unavailable, "this node has not loaded its state yet"))
+    }
+
+    /// Lists the members and the reserved nodes by ID, from this node's applied state. A member
+    /// whose removal is committed is omitted.
+    pub async fn members(self) -> Result<Vec<Member>, Error> {
+        self.check_loaded()?;
+        // A reservation is deleted after its node has joined. Reading the metadata first ensures
+        // that such a node is in at least one of the two sources.
+        let metadata = self.metadata();
+        let report = self.report().await?;
+        let staying = report.members.iter().filter(|member| member.role != MemberRole::Leaving);
+        let mut members: Vec<Member> = staying.map(|it| self.describe(it, &metadata)).collect();
+        for (id, is_learner, peer_urls) in records::reservations(&metadata) {
+            if !report.members.iter().any(|joined| joined.member.id.0 == id) {
+                let attributes = Attributes { peer_urls, ..Attributes::default() };
+                members.push(Member {
+                    id,
+                    attributes,
+                    is_learner,
+                    role: None,
+                    connected_for: None,
+                });
+            }
+        }
+        members.sort_unstable_by_key(|member| member.id);
+        Ok(members)
+    }
+
+    /// Reports this node's progress and alarms.
+    pub async fn condition(self) -> Result<NodeCondition, Error> {
+        let (report, node) = (self.report().await?, self.service.node);
+        let mut alarms = self.stored_alarms();
+        let disk_full = Alarm { kind: AlarmKind::NoSpace, node };
+        if report.refuses_data && !alarms.contains(&disk_full) {
+            alarms.push(disk_full);
+        }
+        let is_learner =
+            |it: &MemberReport| it.member.id.0 == node && it.role == MemberRole::Learner;
+        Ok(NodeCondition {
+            commit_index: report.status.commit_index,
+            applied_index: report.status.applied_index,
+            is_learner: report.members.iter().any(is_learner),
+            alarms,
+        })
+    }
+
+    /// Lists the alarms that stay active until an administrator clears them. Without alarms, this
+    /// costs one atomic load.
+    #[inline]
+    pub fn stored_alarms(self) -> Vec<Alarm> {
+        if !self.service.replica.has_alarm.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let state = self.service.replica.state.read();
+        state.metadata().iter().filter_map(|(key, _)| Alarm::of(key)).collect()
+    }
+
+    /// The size of all keys and values, including the retained history, in bytes.
+    pub fn data_bytes(self) -> u64 {
+        self.service.replica.state.read().data_bytes()
+    }
+
+    /// Raises a [`AlarmKind::NoSpace`] alarm on behalf of this node.
+    pub async fn raise_no_space(self) -> Result<(), Error> {
+        let alarm = Alarm { kind: AlarmKind::NoSpace, node: self.service.node };
+        self.set(Author::Node, alarm.key(), MetadataChange::Put(&[])).await.map(drop)
+    }
+
+    async fn report(self) -> Result<Box<Report>, Error> {
+        self.service.report().await.ok_or_else(shutting_down)
+    }
+
+    fn metadata(self) -> Metadata {
+        self.service.replica.state.read().metadata().clone()
+    }
+
+    fn describe(self, report: &MemberReport, metadata: &Metadata) -> Member {
+        let (member, id) = (report.member, report.member.id.0);
+        let mut attributes = records::attributes(metadata, member).unwrap_or_default();
+        if let Some(record) = Record::of_member(metadata, MetadataKind::PeerUrls, member) {
+            attributes.peer_urls = record.texts;
+        } else if attributes.peer_urls.is_empty() {
+            attributes.peer_urls.extend(self.derived_peer_url(member.id, metadata));
+        }
+        let connected_for = if id == self.service.node {
+            Some(Duration::MAX)
+        } else {
+            report.connected_for.map(|micros| Duration::from_micros(micros.0))
+        };
+        let (role, is_learner) = (Some(report.role), report.role == MemberRole::Learner);
+        Member { id, attributes, is_learner, role, connected_for }
+    }
+
+    /// Builds the peer URL of a member that has announced none, from its peer address and the
+    /// scheme of this node's own peer URL.
+    fn derived_peer_url(self, id: NodeId, metadata: &Metadata) -> Option<String> {
+        let gate = self.service.gate.lock();
+        let own = records::attributes(metadata, gate.me()).unwrap_or_default();
+        let is_tls = own.peer_urls.iter().any(|url| url.starts_with("https:"));
+        let address = gate.nodes().addresses.remove(&id).filter(|address| !address.is_empty())?;
+        Some(format!("{}://{address}", if is_tls { "https" } else { "http" }))
+    }
+
+    /// Changes a metadata record, and returns whether the record existed before.
+    async fn set(
+        self,
+        author: Author,
+        key: MetadataKey,
+        change: MetadataChange<&[u8]>,
+    ) -> Result<bool, Error> {
+        let by_node = matches!(author, Author::Node);
+        let command = CommandRef::SetMetadata { key, change, by_node };
+        let checked = command.check(Origin::NONE);
+        checked.map_err(|error| Error::not_done(ErrorCode::BadRequest, error.to_string()))?;
+        let mut bytes = BytesMut::new();
+        encode_command_ref(Origin::NONE, &command, &mut bytes);
+        if let Author::Client { user: user @ 1.., credential } = author {
+            set_principal(user, credential, &mut bytes);
+        }
+        let answer = self.service.call(|reply_to| {
+            Input::Propose(Proposal {
+                reply_to,
+                if_not_leader: IfNotLeader::Relay,
+                command: bytes.freeze(),
+                // The table is small and bounded, and operators need it most when a disk is full.
+                room: SpaceNeed::Frees,
+                wait: None,
+                level: command.level(),
+            })
+        });
+        match timeout(TIMEOUT, answer).await {
+            Ok(Answer::Outcome(outcome)) => existed(outcome),
+            Ok(Answer::Error(error)) => Err(error),
+            Ok(other) => unreachable!("{other:?} answers a command"),
+            Err(_) => Err(timed_out(Certainty::Unknown)),
+        }
+    }
+}
+
+/// Returns whether the record of a metadata change existed, or the error for a rejected change.
+fn existed(outcome: Outcome) -> Result<bool, Error> {
+    if let Outcome::MetadataSet { existed } = outcome {
+        return Ok(existed);
+    }
+    // The client was an administrator when it sent the command, so its permissions have changed.
+    if let Outcome::Forbidden(_) = outcome {
+        return Err(permissions_changed());
+    }
+    let Response::Error(error) = reply_for(outcome) else {
+        unreachable!("{outcome:?} answers a metadata change")
+    };
+    Err(error)
+}
+
+fn timed_out(certainty: Certainty) -> Error {
+    let error = Error::not_done(ErrorCode::Unavailable, "the cluster did not respond in time");
+    Error { certainty, ..error }
+}

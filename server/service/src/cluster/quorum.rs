@@ -1,0 +1,121 @@
+//! Decides whether a membership change would endanger the quorum, by the rules that etcd's tools
+//! expect. The leader applies its own checks in addition.
+//!
+//! A reserved node counts as a voter that is down, because its operator intends it to vote.
+
+use std::time::Duration;
+
+use super::Member;
+
+/// The reason why a membership change is unsafe.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Risk {
+    /// Too few of the voters have ever joined.
+    NotStarted,
+    /// Too few of the voters have a stable connection to this node.
+    NotConnected,
+}
+
+/// Checks that the voters would keep a majority beside one more member that is down. A connection
+/// is stable once it has lasted for `stable`.
+pub(super) fn check_add(
+    members: &[Member],
+    is_learner: bool,
+    stable: Duration,
+) -> Result<(), Risk> {
+    let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
+    // A single voter could otherwise never get a second one.
+    if voters.len() == 1 {
+        return Ok(());
+    }
+    let needed = majority(voters.len() + 1);
+    if !is_learner && started(&voters) < needed {
+        return Err(Risk::NotStarted);
+    }
+    if connected(&voters, stable) < needed { Err(Risk::NotConnected) } else { Ok(()) }
+}
+
+/// Checks that the voters other than `removed` have a majority among themselves.
+pub(super) fn check_remove(
+    members: &[Member],
+    removed: &Member,
+    stable: Duration,
+) -> Result<(), Risk> {
+    if removed.is_learner || removed.role.is_none() {
+        return Ok(());
+    }
+    let stays = |member: &&Member| !member.is_learner && member.id != removed.id;
+    let voters: Vec<&Member> = members.iter().filter(stays).collect();
+    let needed = majority(voters.len());
+    if started(&voters) < needed {
+        return Err(Risk::NotStarted);
+    }
+    // Removing a voter that is down never weakens the quorum.
+    let is_safe = removed.connected_for.is_none() || connected(&voters, stable) >= needed;
+    if is_safe { Ok(()) } else { Err(Risk::NotConnected) }
+}
+
+fn majority(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+fn started(voters: &[&Member]) -> usize {
+    voters.iter().filter(|voter| voter.role.is_some()).count()
+}
+
+fn connected(voters: &[&Member], stable: Duration) -> usize {
+    voters.iter().filter(|voter| voter.connected_for >= Some(stable)).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::MemberRole;
+
+    use super::*;
+    use crate::cluster::Attributes;
+
+    const STABLE: Duration = Duration::from_secs(5);
+
+    /// One voter per letter: `u` is up, `n` is newly connected, `d` is down and `r` is reserved.
+    fn voters(letters: &str) -> Vec<Member> {
+        let member = |(letter, id)| Member {
+            id,
+            attributes: Attributes::default(),
+            is_learner: false,
+            role: (letter != 'r').then_some(MemberRole::Voter),
+            connected_for: match letter {
+                'u' => Some(STABLE),
+                'n' => Some(Duration::ZERO),
+                _ => None,
+            },
+        };
+        letters.chars().zip(1..).map(member).collect()
+    }
+
+    #[test]
+    fn member_is_added_only_if_the_quorum_does_not_depend_on_it() {
+        let add = |letters| check_add(&voters(letters), false, STABLE);
+        for letters in ["u", "uu", "uuu", "uuud", "uuuud", "uuur"] {
+            assert_eq!(add(letters), Ok(()), "{letters}");
+        }
+        for letters in ["uud", "uun", "uuudd"] {
+            assert_eq!(add(letters), Err(Risk::NotConnected), "{letters}");
+        }
+        assert_eq!(add("ur"), Err(Risk::NotStarted));
+    }
+
+    #[test]
+    fn voter_is_removed_only_if_the_others_keep_a_quorum() {
+        let remove_last = |letters| {
+            let members = voters(letters);
+            check_remove(&members, members.last().unwrap(), STABLE)
+        };
+        for letters in ["uu", "uuu", "uud", "und", "ur"] {
+            assert_eq!(remove_last(letters), Ok(()), "{letters}");
+        }
+        for letters in ["udu", "unn"] {
+            assert_eq!(remove_last(letters), Err(Risk::NotConnected), "{letters}");
+        }
+        assert_eq!(remove_last("u"), Err(Risk::NotStarted));
+    }
+}

@@ -1,0 +1,154 @@
+//! The background task that keeps the cluster metadata in line with the membership.
+//!
+//! Each round compares the metadata with the facts and corrects it, so a failed step needs no
+//! handling: the next round repeats it. A cluster without attributes and reservations gets no log
+//! entries from this task.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::{Error, MemberChange};
+use raft::NodeId;
+use replica::membership::{Member, MemberTable};
+use replica::{Answer, Input, MembersRequest};
+use state::{LEASE_LEVEL, Metadata, MetadataChange, MetadataKey, MetadataKind};
+use tokio::time::sleep;
+
+use super::records::{self, Attributes, Record, peer_address};
+use super::{Author, Cluster};
+use crate::clients::closed;
+use crate::service::Service;
+
+/// The pause between rounds.
+const PAUSE: Duration = Duration::from_millis(250);
+/// The pause between the first rounds, so that a starting node announces itself promptly.
+const STARTUP_PAUSE: Duration = Duration::from_millis(20);
+const STARTUP_ROUNDS: u64 = 250;
+
+/// Announces this node's attributes, and passes updated peer URLs to the peer transport. On the
+/// leader, also admits reserved nodes and deletes the records of former members.
+pub struct Upkeep {
+    service: Arc<Service>,
+    attributes: Option<Attributes>,
+}
+
+impl Upkeep {
+    /// Creates the task of a node. A node without `attributes` withdraws any that it has announced.
+    pub fn new(service: Arc<Service>, attributes: Option<Attributes>) -> Upkeep {
+        Upkeep { service, attributes }
+    }
+
+    /// Runs rounds until the replica stops or fails.
+    pub async fn run(self) {
+        let mut closing = self.service.closing();
+        for round in 0_u64.. {
+            if let Err(error) = self.round().await {
+                tracing::debug!(%error, "cannot update the cluster metadata yet");
+            }
+            tokio::select! {
+                () = sleep(if round < STARTUP_ROUNDS { STARTUP_PAUSE } else { PAUSE }) => {}
+                _ = closed(&mut closing) => return,
+            }
+        }
+    }
+
+    /// Runs one round.
+    pub async fn round(&self) -> Result<(), Error> {
+        let cluster = Cluster::of(&self.service);
+        let level = self.service.replica.state.read().level();
+        if level < LEASE_LEVEL || cluster.check_loaded().is_err() {
+            return Ok(());
+        }
+        // Read the metadata first, so that the roster knows every member that has a record.
+        let metadata = cluster.metadata();
+        let (me, roster) = {
+            let gate = self.service.gate.lock();
+            (gate.me(), gate.view().map(|view| view.roster.clone()).unwrap_or_default())
+        };
+        self.publish_moved(&metadata, &roster);
+        if roster.get(me.id).is_some() {
+            self.announce(&metadata, me).await?;
+        }
+        if self.service.clients.is_led_by(me.id.0) {
+            self.delete_obsolete(&metadata, &roster).await?;
+            self.admit_reserved(&metadata, &roster).await?;
+        }
+        Ok(())
+    }
+
+    fn publish_moved(&self, metadata: &Metadata, roster: &MemberTable) {
+        let moved = roster.members().iter().filter_map(|info| {
+            let record = Record::of_member(metadata, MetadataKind::PeerUrls, info.member)?;
+            Some((info.member.id, peer_address(record.texts.first()?)?.to_owned()))
+        });
+        self.service.gate.lock().set_moved(moved.collect());
+    }
+
+    async fn announce(&self, metadata: &Metadata, me: Member) -> Result<(), Error> {
+        let wanted = self.attributes.as_ref().map(|it| Record::announcement(me, it).encode());
+        if metadata.get(MetadataKind::Attributes, me.id.0) == wanted.as_deref() {
+            return Ok(());
+        }
+        // If this node has restarted with another peer URL, that URL is newer than an operator's.
+        let announced = records::attributes(metadata, me);
+        if let Some((old, new)) = announced.as_ref().zip(self.attributes.as_ref())
+            && old.peer_urls != new.peer_urls
+        {
+            self.set(MetadataKind::PeerUrls, me.id.0, MetadataChange::Delete).await?;
+        }
+        let change = wanted.as_deref().map_or(MetadataChange::Delete, MetadataChange::Put);
+        self.set(MetadataKind::Attributes, me.id.0, change).await
+    }
+
+    async fn delete_obsolete(
+        &self,
+        metadata: &Metadata,
+        roster: &MemberTable,
+    ) -> Result<(), Error> {
+        let highest_retired = metadata.of_kind(MetadataKind::Retired).last().map(|(node, _)| node);
+        for (MetadataKey { kind, node }, _) in metadata.iter() {
+            let is_member = roster.get(NodeId(node)).is_some();
+            let is_obsolete = match kind {
+                MetadataKind::Attributes | MetadataKind::PeerUrls => !is_member,
+                MetadataKind::Reservation => is_member,
+                MetadataKind::Retired => Some(node) != highest_retired,
+                MetadataKind::NoSpaceAlarm | MetadataKind::CorruptAlarm => false,
+            };
+            if is_obsolete {
+                self.set(kind, node, MetadataChange::Delete).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds each node that waits to join with a reserved ID and one of the reserved addresses.
+    async fn admit_reserved(&self, metadata: &Metadata, roster: &MemberTable) -> Result<(), Error> {
+        for (node, is_learner, peer_urls) in records::reservations(metadata) {
+            let nodes = self.service.gate.lock().nodes();
+            let is_reserved =
+                |address| peer_urls.iter().any(|url| peer_address(url) == Some(address));
+            let mut joining = nodes.joining.iter().filter(|info| info.member.id.0 == node);
+            let is_waiting = joining.any(|info| is_reserved(info.address.as_str()));
+            if !is_waiting || roster.get(NodeId(node)).is_some() {
+                continue;
+            }
+            let ask = MembersRequest::Change(MemberChange::Add { node, votes: !is_learner });
+            let answer = self.service.call(|reply_to| Input::Members { reply_to, ask, nodes });
+            if let Answer::Error(error) = answer.await {
+                return Err(error);
+            }
+            tracing::info!(node, is_learner, "admitting a node for which an ID was reserved");
+        }
+        Ok(())
+    }
+
+    async fn set(
+        &self,
+        kind: MetadataKind,
+        node: u64,
+        change: MetadataChange<&[u8]>,
+    ) -> Result<(), Error> {
+        let key = MetadataKey { kind, node };
+        Cluster::of(&self.service).set(Author::Node, key, change).await.map(drop)
+    }
+}

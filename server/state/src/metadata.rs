@@ -1,0 +1,155 @@
+//! Cluster metadata: a small replicated table of facts about nodes, such as their URLs and alarms.
+//!
+//! Unlike a change to a key, a change to this table creates no revision and no watch event, and is
+//! not part of a backup. The state machine does not interpret the values.
+
+use std::collections::BTreeMap;
+
+use crate::hash::{Domain, ItemHash};
+use crate::outcome::Outcome;
+
+/// The maximum number of metadata records.
+pub const METADATA_RECORDS_MAX: usize = 1_000;
+/// The maximum length of a metadata value, in bytes.
+pub const METADATA_BYTES_MAX: usize = 4_096;
+
+/// The type of a metadata record.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum MetadataKind {
+    /// The name and URLs that a member has announced.
+    Attributes = 1,
+    /// The peer URLs that an operator has set for a member.
+    PeerUrls = 2,
+    /// A node ID that is reserved for a node that has not joined yet.
+    Reservation = 3,
+    /// The ID of a removed node, which must not be reserved again.
+    Retired = 4,
+    /// An alarm that the store has exceeded its quota.
+    NoSpaceAlarm = 5,
+    /// An alarm that a node's data is corrupt.
+    CorruptAlarm = 6,
+}
+
+impl MetadataKind {
+    /// All kinds, in ascending order.
+    pub const ALL: [MetadataKind; 6] = [
+        MetadataKind::Attributes,
+        MetadataKind::PeerUrls,
+        MetadataKind::Reservation,
+        MetadataKind::Retired,
+        MetadataKind::NoSpaceAlarm,
+        MetadataKind::CorruptAlarm,
+    ];
+
+    pub(crate) fn from_u8(number: u8) -> Option<MetadataKind> {
+        MetadataKind::ALL.into_iter().find(|kind| *kind as u8 == number)
+    }
+}
+
+/// Identifies a metadata record.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct MetadataKey {
+    /// The type of the record.
+    pub kind: MetadataKind,
+    /// The node that the record describes.
+    pub node: u64,
+}
+
+/// A change to one metadata record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MetadataChange<B> {
+    /// Stores the value, and replaces any previous value.
+    Put(B),
+    /// Stores the value, unless the record exists.
+    Create(B),
+    /// Deletes the record.
+    Delete,
+}
+
+impl<B: AsRef<[u8]>> MetadataChange<B> {
+    /// Borrows the change.
+    pub fn to_ref(&self) -> MetadataChange<&[u8]> {
+        match self {
+            MetadataChange::Put(value) => MetadataChange::Put(value.as_ref()),
+            MetadataChange::Create(value) => MetadataChange::Create(value.as_ref()),
+            MetadataChange::Delete => MetadataChange::Delete,
+        }
+    }
+}
+
+impl<'a> MetadataChange<&'a [u8]> {
+    /// Returns the value to store, which is empty for a delete.
+    pub(crate) fn value(self) -> &'a [u8] {
+        match self {
+            MetadataChange::Put(value) | MetadataChange::Create(value) => value,
+            MetadataChange::Delete => &[],
+        }
+    }
+}
+
+/// The table of metadata records.
+#[derive(Clone, Default, Debug)]
+pub struct Metadata(BTreeMap<MetadataKey, Box<[u8]>>);
+
+impl Metadata {
+    /// Returns the value of a record.
+    pub fn get(&self, kind: MetadataKind, node: u64) -> Option<&[u8]> {
+        self.0.get(&MetadataKey { kind, node }).map(|value| &**value)
+    }
+
+    /// Iterates over all records, ordered by kind and then by node.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (MetadataKey, &[u8])> {
+        self.0.iter().map(|(key, value)| (*key, &**value))
+    }
+
+    /// Iterates over the records of one kind as (node, value), ordered by node.
+    pub fn of_kind(&self, kind: MetadataKind) -> impl Iterator<Item = (u64, &[u8])> {
+        let records = self.0.range(MetadataKey { kind, node: 0 }..);
+        let records = records.take_while(move |(key, _)| key.kind == kind);
+        records.map(|(key, value)| (key.node, &**value))
+    }
+
+    /// Returns whether any alarm is active.
+    pub fn has_alarm(&self) -> bool {
+        [MetadataKind::NoSpaceAlarm, MetadataKind::CorruptAlarm]
+            .into_iter()
+            .any(|kind| self.of_kind(kind).next().is_some())
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns the sum of the hashes of all records.
+    pub(crate) fn sum(&self) -> u128 {
+        let hash = |(key, value): (MetadataKey, &[u8])| {
+            ItemHash::new(Domain::Metadata).words([key.kind as u64, key.node]).bytes(value).finish()
+        };
+        self.iter().map(hash).fold(0, u128::wrapping_add)
+    }
+
+    pub(crate) fn apply(&mut self, key: MetadataKey, change: MetadataChange<&[u8]>) -> Outcome {
+        let existed = self.0.contains_key(&key);
+        match change {
+            MetadataChange::Delete => drop(self.0.remove(&key)),
+            MetadataChange::Create(_) if existed => {}
+            _ if !existed && self.len() >= METADATA_RECORDS_MAX => return Outcome::MetadataFull,
+            MetadataChange::Put(value) | MetadataChange::Create(value) => {
+                self.0.insert(key, value.into());
+            }
+        }
+        Outcome::MetadataSet { existed }
+    }
+
+    /// Adds a record from a snapshot, whose records must be in ascending order.
+    pub(crate) fn restore(&mut self, key: MetadataKey, value: &[u8]) -> Result<(), &'static str> {
+        if self.0.last_key_value().is_some_and(|(last, _)| *last >= key) {
+            return Err("it is out of order");
+        }
+        if self.len() >= METADATA_RECORDS_MAX {
+            return Err("there are more records than the limit allows");
+        }
+        self.0.insert(key, value.into());
+        Ok(())
+    }
+}
