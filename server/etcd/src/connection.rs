@@ -11,7 +11,7 @@ use tls::CertificateDer;
 use crate::identity::Identities;
 use crate::memory::Memory;
 use crate::multiplexer::Multiplexer;
-use crate::options::Options;
+use crate::options::{MetricsPage, Options};
 
 /// The most identities for which a connection keeps a shared handle. A proxy may send the calls of
 /// many users over one connection.
@@ -21,6 +21,7 @@ const IDENTITIES_MAX: usize = 16;
 pub(crate) struct Connection {
     pub(crate) service: Arc<Service>,
     pub(crate) options: Arc<Options>,
+    pub(crate) metrics: Option<MetricsPage>,
     pub(crate) memory: Arc<Memory>,
     pub(crate) identities: Identities,
     /// The cluster ID in etcd's 64-bit form.
@@ -34,6 +35,7 @@ impl Connection {
     pub(crate) fn new(
         service: Arc<Service>,
         options: Arc<Options>,
+        metrics: Option<MetricsPage>,
         certificate: Option<&CertificateDer<'_>>,
     ) -> Arc<Connection> {
         let view = service.view();
@@ -41,6 +43,7 @@ impl Connection {
             memory: Memory::new(service.reservation()),
             service,
             options,
+            metrics,
             identities: Identities::new(certificate),
             cluster_id: short_cluster_id(view.cluster_id),
             member_id: view.node,

@@ -11,17 +11,23 @@
 
 #![allow(dead_code, reason = "the handlers follow")]
 
+mod alarm;
 mod auth;
 mod call;
+mod cluster;
 mod compact;
 mod connection;
+mod counters;
 pub mod errors;
 #[cfg(feature = "simulated")]
 pub mod fuzzing;
+mod gateway;
+mod health;
 mod http;
 mod identity;
 mod kv;
 mod lease;
+mod maintenance;
 mod memory;
 mod message;
 mod multiplexer;
@@ -32,6 +38,9 @@ mod status;
 mod transport;
 mod watch;
 
-pub use self::options::Options;
+pub use self::counters::CallCounters;
+pub use self::maintenance::{API_VERSION, CLUSTER_VERSION};
+pub use self::options::{MetricsPage, Options};
+pub use self::routes::{MethodStats, method_stats};
 pub use self::status::{Code, Status};
 pub use self::transport::Server;

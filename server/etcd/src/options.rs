@@ -1,16 +1,26 @@
 //! The settings of the etcd port that affect how it answers requests.
 
+use std::sync::Arc;
 use std::time::Duration;
+
+use futures_util::future::BoxFuture;
 
 /// How far a gRPC message may exceed [`Options::request_bytes_max`], as in etcd. A write within
 /// this margin gets `request is too large`; a larger message gets gRPC's own error.
 const MESSAGE_MARGIN_BYTES: usize = 512 << 10;
+
+/// Renders the page at `/metrics`, in the Prometheus text format.
+pub type MetricsPage = Arc<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
 
 /// The settings of the etcd port. The default limits on requests are etcd's.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
     /// The URLs at which etcd clients reach this node.
     pub advertise: Vec<String>,
+    /// The data size above which a write raises a `NOSPACE` alarm, in bytes; 0 for no quota.
+    pub quota_bytes: u64,
+    /// How long a majority of the voters must have been connected before a membership change.
+    pub reconfig_stable: Duration,
     /// The maximum encoded size of a write request, in bytes.
     pub request_bytes_max: usize,
     /// The maximum number of comparisons, and of operations per branch, in a transaction.
@@ -28,6 +38,8 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             advertise: Vec::new(),
+            quota_bytes: 0,
+            reconfig_stable: Duration::from_secs(5),
             request_bytes_max: 1536 << 10,
             txn_ops_max: 128,
             streams_max: 16_384,

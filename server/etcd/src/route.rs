@@ -15,6 +15,7 @@ use service::clients::closed;
 use tokio::time::timeout;
 
 use crate::call::Call;
+use crate::counters::CallCounters;
 use crate::errors;
 use crate::memory::Charge;
 use crate::message::{self, Frame, Requests, Response, Responses};
@@ -33,6 +34,7 @@ pub(crate) struct Route {
     pub(crate) request: &'static Schema,
     pub(crate) response: &'static Schema,
     pub(crate) handler: Handler,
+    pub(crate) counters: CallCounters,
 }
 
 /// A handler that takes encoded input of type `I`.
@@ -60,7 +62,7 @@ impl Route {
         let handler = Handler::Unary(Box::new(move |call, request| {
             Box::pin(async move { handler(call, message::decode(request)?).await?.into_frame() })
         }));
-        Route { path, gateway_path, request: Q::schema(), response: R::response_schema(), handler }
+        Route::new((path, gateway_path), (Q::schema(), R::response_schema()), handler)
     }
 
     /// A method with one request and a stream of responses.
@@ -77,7 +79,7 @@ impl Route {
         let handler = Handler::ServerStream(Box::new(move |call, request| {
             Box::pin(async move { handler(call, message::decode(request)?).await.map(encode_all) })
         }));
-        Route { path, gateway_path, request: Q::schema(), response: R::response_schema(), handler }
+        Route::new((path, gateway_path), (Q::schema(), R::response_schema()), handler)
     }
 
     /// A method with a stream of requests and a stream of responses.
@@ -95,11 +97,20 @@ impl Route {
             let requests = Box::pin(requests.map(|request| message::decode(request?)));
             Box::pin(async move { handler(call, requests).await.map(encode_all) })
         }));
-        Route { path, gateway_path, request: Q::schema(), response: R::response_schema(), handler }
+        Route::new((path, gateway_path), (Q::schema(), R::response_schema()), handler)
     }
 
-    /// Checks the limits on an encoded request, and reserves the memory that decoding it takes.
+    fn new(
+        (path, gateway_path): (&'static str, &'static str),
+        (request, response): (&'static Schema, &'static Schema),
+        handler: Handler,
+    ) -> Route {
+        Route { path, gateway_path, request, response, handler, counters: CallCounters::default() }
+    }
+
+    /// Counts an encoded request, checks its limits, and reserves the memory that decoding it takes.
     pub(crate) fn admit(&self, call: &Call, request: &[u8]) -> Result<Option<Charge>, Status> {
+        self.counters.received(request.len());
         message::admit(self.request, request, call.options(), call.memory())
     }
 }

@@ -2,9 +2,10 @@
 
 use std::sync::LazyLock;
 
-use crate::route::Route;
+use crate::counters::CallCounters;
+use crate::route::{Handler, Route};
 use crate::status::{Code, Status};
-use crate::{auth, compact, lease, watch};
+use crate::{alarm, auth, cluster, compact, health, lease, maintenance, watch};
 
 /// All methods. A lookup is linear, so the most frequent calls come first.
 #[rustfmt::skip]
@@ -30,8 +31,20 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     // Lock and Election
 
     // Cluster
+    Route::unary("/etcdserverpb.Cluster/MemberList", "/v3/cluster/member/list", cluster::member_list),
+    Route::unary("/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add", cluster::member_add),
+    Route::unary("/etcdserverpb.Cluster/MemberRemove", "/v3/cluster/member/remove", cluster::member_remove),
+    Route::unary("/etcdserverpb.Cluster/MemberUpdate", "/v3/cluster/member/update", cluster::member_update),
+    Route::unary("/etcdserverpb.Cluster/MemberPromote", "/v3/cluster/member/promote", cluster::member_promote),
 
     // Maintenance
+    Route::unary("/etcdserverpb.Maintenance/Status", "/v3/maintenance/status", maintenance::status),
+    Route::unary("/etcdserverpb.Maintenance/Alarm", "/v3/maintenance/alarm", alarm::alarm),
+    Route::unary("/etcdserverpb.Maintenance/Defragment", "/v3/maintenance/defragment", maintenance::defragment),
+    Route::unary("/etcdserverpb.Maintenance/Hash", "/v3/maintenance/hash", maintenance::hash),
+    Route::unary("/etcdserverpb.Maintenance/HashKV", "/v3/maintenance/hashkv", maintenance::hash_kv),
+    Route::unary("/etcdserverpb.Maintenance/MoveLeader", "/v3/maintenance/transfer-leadership", maintenance::move_leader),
+    Route::unary("/etcdserverpb.Maintenance/Downgrade", "/v3/maintenance/downgrade", maintenance::downgrade),
 
     // Auth
     Route::unary("/etcdserverpb.Auth/AuthEnable", "/v3/auth/enable", auth::enable),
@@ -53,7 +66,36 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     Route::unary("/etcdserverpb.Auth/RoleRevokePermission", "/v3/auth/role/revoke", auth::role_revoke_permission),
 
     // Health
+    Route::unary("/grpc.health.v1.Health/Check", "", health::check),
+    Route::server_stream("/grpc.health.v1.Health/Watch", "", health::watch),
 ]);
+
+/// A method and its counters, which cover the whole process.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct MethodStats {
+    /// The gRPC service, with its package.
+    pub service: &'static str,
+    /// The method's name.
+    pub method: &'static str,
+    /// `unary`, `server_stream` or `bidi_stream`.
+    pub shape: &'static str,
+    /// The counters of the method's calls.
+    pub counters: &'static CallCounters,
+}
+
+/// Iterates over all methods with their counters.
+pub fn method_stats() -> impl Iterator<Item = MethodStats> {
+    ROUTES.iter().filter_map(|route| {
+        let (service, method) = route.path.strip_prefix('/')?.split_once('/')?;
+        let shape = match route.handler {
+            Handler::Unary(_) => "unary",
+            Handler::ServerStream(_) => "server_stream",
+            Handler::Bidirectional(_) => "bidi_stream",
+        };
+        Some(MethodStats { service, method, shape, counters: &route.counters })
+    })
+}
 
 /// Finds the method with this gRPC path. The error is the one that Go's gRPC server returns.
 pub(crate) fn find(path: &str) -> Result<&'static Route, Status> {

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use self::socket::Socket;
 use crate::connection::Connection;
-use crate::options::Options;
+use crate::options::{MetricsPage, Options};
 
 mod grpc;
 mod http1;
@@ -41,6 +41,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
 /// The etcd port of a node. It outlives restarts of the replica.
 pub struct Server {
     options: Arc<Options>,
+    metrics: Option<MetricsPage>,
     port: Port,
     phase: Arc<RwLock<Phase>>,
     /// Each connection that serves requests holds a receiver, so that a shutdown can wait for it.
@@ -58,9 +59,15 @@ enum Protocol {
 
 impl Server {
     /// Creates a server that uses the service that `phase` holds when a client connects.
-    pub fn new(options: Options, port: Port, phase: Arc<RwLock<Phase>>) -> Arc<Server> {
+    /// Without `metrics`, the server has no `/metrics` route.
+    pub fn new(
+        options: Options,
+        port: Port,
+        phase: Arc<RwLock<Phase>>,
+        metrics: Option<MetricsPage>,
+    ) -> Arc<Server> {
         let (options, connections) = (Arc::new(options), watch::Sender::new(()));
-        Arc::new(Server { options, port, phase, connections })
+        Arc::new(Server { options, metrics, port, phase, connections })
     }
 
     /// Accepts clients on `listeners`, within the connection limit of `acceptor`. Never returns.
@@ -96,8 +103,14 @@ impl Server {
         slot.admit(class).map_err(io::Error::other)?;
         slot.count_accepted();
         let socket = Socket::new(stream, input.freeze());
-        let connect =
-            |service| Connection::new(service, Arc::clone(&self.options), certificate.as_ref());
+        let connect = |service| {
+            Connection::new(
+                service,
+                Arc::clone(&self.options),
+                self.metrics.clone(),
+                certificate.as_ref(),
+            )
+        };
         if protocol == Protocol::Http1 {
             let (service, _open) = (self.phase.read().service(), self.connections.subscribe());
             return Box::pin(http1::serve(socket, service.map(connect))).await;

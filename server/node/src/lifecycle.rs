@@ -66,19 +66,6 @@ fn run_on(
     let (clock, counters) =
         (Clock::start(), Arc::new(ClientCounters::with_slow_threshold(slow_us)));
     let budget = Arc::new(Budget::new(config.client_bytes_max));
-    let acceptor = Acceptor::new(connections_max, Arc::clone(&counters));
-    let etcd =
-        etcd::Server::new(config.etcd.options.clone(), ports.etcd.clone(), Arc::clone(phase));
-    let mut accepting = JoinSet::new();
-    {
-        let _guard = runtime.enter();
-        if !listeners.etcd.is_empty() {
-            let sockets = register(listeners.etcd)?;
-            accepting.spawn(Arc::clone(&etcd).accept(sockets, Arc::clone(&acceptor)));
-        }
-        let sockets = register(listeners.clients)?;
-        accepting.spawn(acceptor.run_native(sockets, ports.clients.clone(), Arc::clone(phase)));
-    }
     let certificate_expiry = EarliestExpiry::default();
     let credentials = ports.credentials.iter().chain(ports.etcd.credentials()).cloned().collect();
     runtime.spawn(certificates::monitor(credentials, certificate_expiry.clone(), clock));
@@ -89,10 +76,28 @@ fn run_on(
         connections_max,
         data: config.data.clone(),
         space_bytes_max: config.space_bytes_max,
+        etcd_quota_bytes: config.etcd.options.quota_bytes,
         started_ms: clock.wall_ms(),
         certificate_expiry,
     };
     let admin = Arc::new(Admin::new(config, Arc::clone(phase), clock, node));
+    let acceptor = Acceptor::new(connections_max, Arc::clone(&counters));
+    let etcd = etcd::Server::new(
+        config.etcd.options.clone(),
+        ports.etcd.clone(),
+        Arc::clone(phase),
+        Some(Arc::clone(&admin).etcd_metrics()),
+    );
+    let mut accepting = JoinSet::new();
+    {
+        let _guard = runtime.enter();
+        if !listeners.etcd.is_empty() {
+            let sockets = register(listeners.etcd)?;
+            accepting.spawn(Arc::clone(&etcd).accept(sockets, Arc::clone(&acceptor)));
+        }
+        let sockets = register(listeners.clients)?;
+        accepting.spawn(acceptor.run_native(sockets, ports.clients.clone(), Arc::clone(phase)));
+    }
     let admin_sockets = listeners.admin.into_iter().map(|socket| (socket, AdminPort::Admin));
     let metrics_sockets = listeners.metrics.into_iter().map(|socket| (socket, AdminPort::Metrics));
     for (listener, kind) in admin_sockets.chain(metrics_sockets) {

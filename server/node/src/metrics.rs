@@ -5,9 +5,10 @@
 
 #[cfg(test)]
 mod document;
+mod etcd;
 mod list;
 mod snapshot;
 mod text;
 
 pub(crate) use snapshot::{Node, Snapshot};
-pub(crate) use text::{CONTENT_TYPE, text};
+pub(crate) use text::{CONTENT_TYPE, etcd_text, text};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use protocol::{Certainty, Error, ErrorCode, IfNotLeader, MemberRole, Response};
 use raft::NodeId;
 use replica::{Answer, Input, MemberReport, Proposal, Report, SpaceNeed};
@@ -19,10 +19,9 @@ use state::{
     CommandRef, Credential, Metadata, MetadataChange, MetadataKey, MetadataKind, Origin, Outcome,
     encode_command_ref, set_principal,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use self::records::Record;
-use crate::authenticator::permissions_changed;
 use crate::requests::reply_for;
 use crate::service::{Service, shutting_down};
 
@@ -37,6 +36,8 @@ pub use self::upkeep::Upkeep;
 
 /// How long a request waits for the leader and for its own effect.
 const TIMEOUT: Duration = Duration::from_secs(7);
+/// The pause before a retry, and between two checks of whether a change has taken effect.
+const POLL: Duration = Duration::from_millis(10);
 
 /// A member, or a node for which an ID is reserved.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -127,7 +128,13 @@ impl<'a> Cluster<'a> {
     }
 
     /// Waits until this node has applied everything that was committed before the call.
+    /// Outlasts a leader election.
     pub async fn catch_up(self) -> Result<(), Error> {
+        retry(|| self.try_catch_up()).await
+    }
+
+    /// Like [`Cluster::catch_up`], but fails at once if this node has no leader.
+    pub async fn try_catch_up(self) -> Result<(), Error> {
         match timeout(TIMEOUT, self.service.call(Input::Read)).await {
             Ok(Answer::Error(error)) => Err(error),
             Ok(_) => Ok(()),
@@ -261,16 +268,15 @@ impl<'a> Cluster<'a> {
         if let Author::Client { user: user @ 1.., credential } = author {
             set_principal(user, credential, &mut bytes);
         }
+        let (bytes, level) = (bytes.freeze(), command.level());
+        retry(|| self.propose(bytes.clone(), level)).await
+    }
+
+    async fn propose(self, command: Bytes, level: u16) -> Result<bool, Error> {
+        // The table is small and bounded, and operators need it most when a disk is full.
+        let (room, if_not_leader) = (SpaceNeed::Frees, IfNotLeader::Relay);
         let answer = self.service.call(|reply_to| {
-            Input::Propose(Proposal {
-                reply_to,
-                if_not_leader: IfNotLeader::Relay,
-                command: bytes.freeze(),
-                // The table is small and bounded, and operators need it most when a disk is full.
-                room: SpaceNeed::Frees,
-                wait: None,
-                level: command.level(),
-            })
+            Input::Propose(Proposal { reply_to, if_not_leader, command, room, wait: None, level })
         });
         match timeout(TIMEOUT, answer).await {
             Ok(Answer::Outcome(outcome)) => existed(outcome),
@@ -281,14 +287,35 @@ impl<'a> Cluster<'a> {
     }
 }
 
+/// Repeats a request for up to [`TIMEOUT`] while it fails without effect for a transient reason,
+/// such as an election or another membership change in progress.
+async fn retry<T, F>(attempt: impl Fn() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    use ErrorCode::{LeadershipLost, NotLeader, Unavailable, UpgradePending};
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(error)
+                if error.certainty == Certainty::NotDone
+                    && matches!(
+                        error.code,
+                        NotLeader | Unavailable | LeadershipLost | UpgradePending
+                    )
+                    && Instant::now() < deadline =>
+            {
+                sleep(POLL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
 /// Returns whether the record of a metadata change existed, or the error for a rejected change.
 fn existed(outcome: Outcome) -> Result<bool, Error> {
     if let Outcome::MetadataSet { existed } = outcome {
         return Ok(existed);
-    }
-    // The client was an administrator when it sent the command, so its permissions have changed.
-    if let Outcome::Forbidden(_) = outcome {
-        return Err(permissions_changed());
     }
     let Response::Error(error) = reply_for(outcome) else {
         unreachable!("{outcome:?} answers a metadata change")

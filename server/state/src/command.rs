@@ -6,8 +6,8 @@ use protocol::{LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
 use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL};
 pub use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::operation::Operations;
 use crate::metadata::{METADATA_BYTES_MAX, MetadataChange, MetadataKey};
+use crate::operation::Operations;
 
 /// The maximum length of a consumer's name, in bytes.
 pub const CONSUMER_NAME_BYTES_MAX: usize = 255;

@@ -53,11 +53,16 @@ pub(super) async fn serve(
     request: Request<RecvStream>,
     mut responder: SendResponse<Chunk>,
 ) {
+    let route = match routes::find(request.uri().path()) {
+        Ok(route) => route,
+        Err(status) => return fail(responder, &status),
+    };
+    let mut open = route.counters.start();
     let timeout = request.headers().get(TIMEOUT).and_then(|it| parse_timeout(it.as_bytes()));
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     let outcome = {
         let (mut handled, mut expired) =
-            (pin!(handle(connection, request)), pin!(expiry(deadline)));
+            (pin!(handle(connection, route, request)), pin!(expiry(deadline)));
         poll_fn(|cx| match handled.as_mut().poll(cx) {
             Poll::Pending if responder.poll_reset(cx).is_ready() => {
                 Poll::Ready(Err(errors::CANCELED))
@@ -69,13 +74,21 @@ pub(super) async fn serve(
     };
     // Sending fails only if the client has canceled the call or closed the connection.
     match outcome {
-        Ok(Outcome::One(frame)) => drop(send_one(connection, responder, frame)),
+        Ok(Outcome::One(frame)) => {
+            route.counters.sent(frame.message().len());
+            open.finish(None);
+            send_one(connection, responder, frame).ok();
+        }
         Ok(Outcome::Stream(call, frames)) => {
             let Ok(stream) = responder.send_response(head(), false) else { return };
             // Boxed, so that streams do not enlarge the future of a unary call.
-            Box::pin(send_stream(&call, stream, frames, deadline)).await;
+            let sent = Box::pin(send_stream(&call, route, stream, frames, deadline));
+            open.finish(sent.await.err().as_ref());
         }
-        Err(status) => fail(responder, &status),
+        Err(status) => {
+            open.finish(Some(&status));
+            fail(responder, &status);
+        }
     }
 }
 
@@ -88,9 +101,9 @@ pub(super) fn fail(mut responder: SendResponse<Chunk>, status: &Status) {
 
 async fn handle(
     connection: &Arc<Connection>,
+    route: &'static Route,
     request: Request<RecvStream>,
 ) -> Result<Outcome, Status> {
-    let route = routes::find(request.uri().path())?;
     let call = Call::new(Arc::clone(connection), request.headers())?;
     call.check_leader()?;
     let mut reader = Reader::new(request.into_body());
@@ -135,10 +148,12 @@ fn send_one(
 
 async fn send_stream(
     call: &Call,
+    route: &'static Route,
     mut stream: SendStream<Chunk>,
     frames: Responses<Frame>,
     deadline: Option<Instant>,
-) {
+) -> Result<(), Status> {
+    let frames = frames.inspect_ok(|frame| route.counters.sent(frame.message().len()));
     let parts = Box::pin(frames.map_ok(Frame::into_bytes));
     let result = tokio::select! {
         biased;
@@ -147,6 +162,7 @@ async fn send_stream(
         status = expiry(deadline) => Err(status),
     };
     stream.send_trailers(trailers(result.as_ref().copied())).ok();
+    result
 }
 
 async fn expiry(deadline: Option<Instant>) -> Status {

@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use percent_encoding::percent_decode;
 use prost::Message;
 use protocol::Limits;
+use service::cluster::{Attributes, Upkeep};
 use service::listener::{Acceptor, Phase};
 use service::simulated::{self, STEP_US};
 use tls::Port;
@@ -66,7 +67,13 @@ impl Cluster {
             let phase = Arc::new(RwLock::new(Phase::Serving(Arc::clone(simulated.service(id)))));
             let options =
                 Options { advertise: vec![format!("http://{address}")], ..options.clone() };
-            let server = Server::new(options, Port::default(), phase);
+            let attributes = Attributes {
+                name: format!("node-{id}"),
+                peer_urls: vec![format!("http://node-{id}:7410")],
+                client_urls: options.advertise.clone(),
+            };
+            tasks.spawn(Upkeep::new(Arc::clone(simulated.service(id)), Some(attributes)).run());
+            let server = Server::new(options, Port::default(), phase, None);
             tasks.spawn(server.accept(vec![listener], Acceptor::new(1_000, Arc::default())));
             addresses.push(address);
         }

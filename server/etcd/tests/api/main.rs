@@ -3,7 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod auth;
+mod cluster;
+mod gateway;
 mod harness;
+mod health;
 mod kv;
 mod lease;
+mod maintenance;
 mod transport;

@@ -154,6 +154,7 @@ mod tests {
             connections_max: 7,
             data: config.data.clone(),
             space_bytes_max: 0,
+            etcd_quota_bytes: 0,
             started_ms: 0,
             certificate_expiry: EarliestExpiry::default(),
         };

@@ -1,5 +1,6 @@
 //! Routes a request path to its page.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -37,10 +38,8 @@ impl Admin {
             "/livez" => self.livez(),
             "/readyz" => readiness::page(&self.readiness().await.1, query),
             "/metrics" => {
-                let (report, checks) = self.readiness().await;
-                let is_ready = checks.iter().all(|check| check.problem.is_none());
-                let snapshot = Snapshot::take(self.node.clone(), report, is_ready);
-                Page::new(StatusCode::OK, metrics::CONTENT_TYPE, metrics::text(snapshot))
+                let text = metrics::text(self.snapshot().await);
+                Page::new(StatusCode::OK, metrics::CONTENT_TYPE, text)
             }
             "/status" if kind == AdminPort::Admin => self.status().await,
             _ => {
@@ -52,6 +51,20 @@ impl Admin {
                 Page::error(StatusCode::NOT_FOUND, &text)
             }
         }
+    }
+
+    /// Returns the source of `/metrics` on the etcd port.
+    pub(crate) fn etcd_metrics(self: Arc<Self>) -> etcd::MetricsPage {
+        Arc::new(move || {
+            let admin = Arc::clone(&self);
+            Box::pin(async move { metrics::etcd_text(admin.snapshot().await) })
+        })
+    }
+
+    async fn snapshot(&self) -> Snapshot {
+        let (report, checks) = self.readiness().await;
+        let is_ready = checks.iter().all(|check| check.problem.is_none());
+        Snapshot::take(self.node.clone(), report, is_ready)
     }
 
     /// Serves the liveness probe, which fails only if the event loop hangs. A node that is opening

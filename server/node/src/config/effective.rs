@@ -109,6 +109,9 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "scrub-bytes-per-second" => size(config.scrub_bytes_per_second),
         "recovery-threads" => config.recovery_threads.to_string(),
         "etcd-advertise" if config.etcd.listen.is_some() => config.etcd.options.advertise.join(","),
+        "etcd-name" => config.etcd.member_name(config.id),
+        "etcd-quota-bytes" => size(config.etcd.options.quota_bytes),
+        "etcd-reconfig-stable-ms" => config.etcd.options.reconfig_stable.as_millis().to_string(),
         "etcd-request-bytes-max" => size(config.etcd.options.request_bytes_max as u64),
         "etcd-txn-ops-max" => config.etcd.options.txn_ops_max.to_string(),
         "etcd-watch-progress-interval" => {

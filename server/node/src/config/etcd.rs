@@ -10,6 +10,8 @@ use tls::{Callers, IdentityFiles};
 pub struct EtcdConfig {
     /// The `host:port` to listen on. `None` disables the port.
     pub listen: Option<String>,
+    /// The node's name in the member list. `None` derives it from the node ID.
+    pub name: Option<String>,
     /// The TLS configuration. `None` makes the port plain TCP.
     pub tls: Option<EtcdTls>,
     /// Whether the operator has explicitly chosen to serve the port without TLS.
@@ -45,6 +47,11 @@ pub(super) struct EtcdTlsFiles {
 }
 
 impl EtcdConfig {
+    /// The name of the node with this ID in the member list.
+    pub(crate) fn member_name(&self, id: u64) -> String {
+        self.name.clone().unwrap_or_else(|| format!("holdfast-{id}"))
+    }
+
     /// Resolves the defaults that depend on other settings, and appends inconsistencies to
     /// `conflicts`. `native` is the certificate and the client CA of the native port, and
     /// `advertise` is that port's advertised address.

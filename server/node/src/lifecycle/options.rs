@@ -7,6 +7,7 @@ use raft::{Micros, NodeId};
 use replica::ReplicaOptions;
 use replica::log_store::MEMBERSHIP_KIND;
 use replica::membership::LocalMembership;
+use service::cluster::Attributes;
 use state::bytes_reader::length_u32;
 use support::random::random;
 
@@ -34,6 +35,17 @@ pub(super) fn engine_options(config: &NodeConfig) -> io::Result<engine::Options>
         on_damage: if config.peers.len() > 1 { OnDamage::HandUp } else { OnDamage::Refuse },
         seed: [u64::from_le_bytes(random()?), u64::from_le_bytes(random()?)],
         ..engine::Options::default()
+    })
+}
+
+/// The name and URLs under which etcd clients see this node; `None` if it has no etcd port.
+pub(super) fn attributes(config: &NodeConfig) -> Option<Attributes> {
+    config.etcd.listen.as_ref()?;
+    let scheme = if config.tls.is_some() { "https" } else { "http" };
+    Some(Attributes {
+        name: config.etcd.member_name(config.id),
+        peer_urls: vec![format!("{scheme}://{}", config.peer_address())],
+        client_urls: config.etcd.options.advertise.clone(),
     })
 }
 

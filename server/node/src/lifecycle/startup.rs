@@ -17,6 +17,7 @@ use replica::membership::Member;
 use replica::{Loader, Replica, StateReloads};
 use service::budget::Budget;
 use service::clients::Clients;
+use service::cluster::Upkeep;
 use service::counters::ClientCounters;
 use service::inbox::Inbox;
 use service::inline_slots::InlineSlots;
@@ -30,7 +31,7 @@ use tokio::sync::mpsc;
 use super::bootstrap::{become_member, check_peers, new_gate};
 use super::error::NodeError;
 use super::options::{
-    engine_options, entry_bytes_max, identity, recovery_threads, replica_options,
+    attributes, engine_options, entry_bytes_max, identity, recovery_threads, replica_options,
 };
 use super::spin::Spin;
 use super::{event_loop, force_new_cluster};
@@ -194,6 +195,7 @@ impl Startup {
         };
         let service = Service::new(ReplicaView::of(&replica), options);
         runtime.spawn(Arc::clone(&service).run_watch_hub(self.clock));
+        runtime.spawn(Upkeep::new(Arc::clone(&service), attributes(&self.config)).run());
         *self.phase.write() = Phase::Serving(service);
         notify::report(Stage::Ready, "serving; `holdfast status` shows the cluster");
         let spin = Spin::new(self.config.spin_us);

@@ -6,10 +6,18 @@ use std::path::Path;
 
 use engine::Latencies;
 
+use super::etcd::ETCD_METRICS;
 use super::list::{Kind, METRICS, Metric, seconds};
 
 const BEGIN: &str = "<!-- metrics: written by the tests -->\n";
 const END: &str = "<!-- end of metrics -->\n";
+const ETCD_SECTION: &str = "
+## Metrics on the etcd port
+
+`/metrics` on `--etcd-listen` serves the metrics above, and the following ones for etcd's dashboards and alert rules.
+It has no backend commit latency, failed proposals, peer traffic, peer round-trip time or call latency, because holdfast does not measure them.
+
+";
 
 /// The unit that the metric's name ends with, if any.
 fn unit(metric: &Metric) -> &'static str {
@@ -17,11 +25,11 @@ fn unit(metric: &Metric) -> &'static str {
     ["seconds", "bytes"].into_iter().find(|unit| name.ends_with(unit)).unwrap_or("")
 }
 
-/// A Markdown table with one row per metric, followed by the histogram buckets.
-fn table() -> String {
+/// A Markdown table with one row per metric.
+fn rows(metrics: &[Metric]) -> String {
     let mut table =
         "| metric | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |\n".to_owned();
-    for metric in METRICS {
+    for metric in metrics {
         let kind = match metric.kind {
             Kind::Counter => "counter",
             Kind::Gauge => "gauge",
@@ -30,6 +38,12 @@ fn table() -> String {
         let (Metric { name, help, .. }, labels) = (metric, metric.labels.join(", "));
         writeln!(table, "| `{name}` | {kind} | {} | {labels} | {help} |", unit(metric)).unwrap();
     }
+    table
+}
+
+/// The tables of all metrics, and the histogram buckets.
+fn table() -> String {
+    let mut table = rows(METRICS);
     let ends = (0..Latencies::BUCKETS).filter_map(Latencies::end_us);
     let ends: Vec<String> = ends.map(|us| seconds(us).to_string()).collect();
     write!(
@@ -38,7 +52,7 @@ fn table() -> String {
         ends.join(", ")
     )
     .unwrap();
-    table
+    table + ETCD_SECTION + &rows(ETCD_METRICS)
 }
 
 #[test]

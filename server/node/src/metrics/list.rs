@@ -72,26 +72,35 @@ impl<V: Into<Value>> From<V> for Sample {
 }
 
 impl Sample {
-    fn labelled<const N: usize>(labels: [&dyn ToString; N], value: impl Into<Value>) -> Sample {
+    pub(super) fn labelled<const N: usize>(
+        labels: [&dyn ToString; N],
+        value: impl Into<Value>,
+    ) -> Sample {
         Sample { labels: labels.map(ToString::to_string).into(), value: value.into() }
     }
 }
 
-fn one(value: impl Into<Value>) -> Vec<Sample> {
+pub(super) fn one(value: impl Into<Value>) -> Vec<Sample> {
     vec![Sample::from(value.into())]
 }
 
-fn samples<T>(items: impl IntoIterator<Item = T>, sample: impl Fn(T) -> Sample) -> Vec<Sample> {
+pub(super) fn samples<T>(
+    items: impl IntoIterator<Item = T>,
+    sample: impl Fn(T) -> Sample,
+) -> Vec<Sample> {
     items.into_iter().map(sample).collect()
 }
 
 /// A sample from the replica's report, or none if the replica is not running yet.
-fn from_report<V: Into<Value>>(snapshot: &Snapshot, value: fn(&Report) -> V) -> Vec<Sample> {
+pub(super) fn from_report<V: Into<Value>>(
+    snapshot: &Snapshot,
+    value: fn(&Report) -> V,
+) -> Vec<Sample> {
     samples(&snapshot.report, |report| Sample::from(value(report).into()))
 }
 
 /// A sample from the named statistic in the replica's report.
-fn from_stat(snapshot: &Snapshot, name: &str, value: fn(u64) -> Value) -> Vec<Sample> {
+pub(super) fn from_stat(snapshot: &Snapshot, name: &str, value: fn(u64) -> Value) -> Vec<Sample> {
     let figures = snapshot.report.iter().flat_map(|report| &report.figures);
     samples(figures.filter(|figure| figure.name == name), |figure| value(figure.value).into())
 }

@@ -21,6 +21,8 @@ pub(crate) struct Node {
     pub(crate) data: PathBuf,
     /// Storage quota for the data directory. 0 means no quota.
     pub(crate) space_bytes_max: u64,
+    /// The etcd API's quota on the data size. 0 means no quota.
+    pub(crate) etcd_quota_bytes: u64,
     /// The start time of the process, in Unix milliseconds.
     pub(crate) started_ms: u64,
     /// The earliest expiry of the node's certificates.

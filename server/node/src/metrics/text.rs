@@ -11,20 +11,39 @@ use prometheus_client::registry::Registry;
 pub(crate) use prometheus_text::CONTENT_TYPE;
 
 use super::Snapshot;
+use super::etcd::ETCD_METRICS;
 use super::list::{Kind, METRICS, Value, seconds};
 
 /// Encodes all metrics of a snapshot.
 pub(crate) fn text(snapshot: Snapshot) -> String {
-    let (mut registry, mut text) = (Registry::default(), String::new());
-    registry.register_collector(Box::new(snapshot));
-    prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
-    text
+    Scrape { snapshot, is_for_etcd: false }.into_text()
 }
 
-impl Collector for Snapshot {
+/// Encodes all metrics of a snapshot, followed by those that only the etcd port serves.
+pub(crate) fn etcd_text(snapshot: Snapshot) -> String {
+    Scrape { snapshot, is_for_etcd: true }.into_text()
+}
+
+#[derive(Debug)]
+struct Scrape {
+    snapshot: Snapshot,
+    is_for_etcd: bool,
+}
+
+impl Scrape {
+    fn into_text(self) -> String {
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        registry.register_collector(Box::new(self));
+        prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
+        text
+    }
+}
+
+impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
-        for metric in METRICS {
-            let samples = (metric.read)(self);
+        let etcd_metrics = if self.is_for_etcd { ETCD_METRICS } else { &[] };
+        for metric in METRICS.iter().chain(etcd_metrics) {
+            let samples = (metric.read)(&self.snapshot);
             if samples.is_empty() {
                 continue;
             }

@@ -12,17 +12,16 @@ use std::time::Duration;
 use protocol::{Certainty, Error, ErrorCode, MemberChange, MemberRole, MemberStatus, PeerState};
 use raft::{LEARNERS_MAX, NodeId, VOTERS_MAX};
 use replica::{Answer, Input, MembersRequest};
-use state::{Credential, MetadataChange, MetadataKey, MetadataKind, RevisionError};
+use state::{Credential, MetadataChange, MetadataKey, MetadataKind};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::quorum::{self, Risk};
 use super::records::{Attributes, Record, peer_address};
-use super::{Alarm, Author, Cluster, Member, TIMEOUT, timed_out};
+use super::{Alarm, Author, Cluster, Member, POLL, TIMEOUT, retry, timed_out};
+use crate::queries::revision_error;
 use crate::service::{Service, shutting_down};
 
-/// The pause between two checks of whether a change has taken effect.
-const POLL: Duration = Duration::from_millis(10);
 /// How long a promotion waits for a learner to catch up before it is rejected.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of changes that are hashed before other tasks get to run.
@@ -240,10 +239,10 @@ impl Administrator {
 
     /// Hashes all keys at a revision that etcd clients can read; 0 selects the current one. The
     /// work is proportional to the number of later changes, and runs without the state lock.
-    pub async fn hash_keys(&self, revision: u64) -> Result<KeysHash, RevisionError> {
+    pub async fn hash_keys(&self, revision: u64) -> Result<KeysHash, Error> {
         let (mut keys, later) = {
             let state = self.service.replica.state.read();
-            let revision = state.visible(revision)?;
+            let revision = state.visible(revision).map_err(|error| revision_error(&error))?;
             let hidden_below = state.hidden_below();
             let keys = KeysHash { hash: state.hash_keys(), revision, hidden_below };
             (keys, state.change_slice(revision.into(), usize::MAX))
@@ -286,21 +285,14 @@ impl Administrator {
         self.cluster().set(self.author, MetadataKey { kind, node }, change).await
     }
 
-    /// Sends a request to the leader. Retries while the leader is not ready for it, for example
-    /// because another change is in progress.
+    /// Asks the leader for a membership change or a leadership transfer.
     async fn request(&self, ask: MembersRequest) -> Result<(), Error> {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
+        retry(|| async {
             let nodes = self.service.gate.lock().nodes();
             let answer = self.service.call(|reply_to| Input::Members { reply_to, ask, nodes });
-            let Answer::Error(error) = answer.await else { return Ok(()) };
-            let is_transient =
-                error.code == ErrorCode::Unavailable && error.certainty == Certainty::NotDone;
-            if !is_transient || Instant::now() >= deadline {
-                return Err(error);
-            }
-            sleep(POLL).await;
-        }
+            if let Answer::Error(error) = answer.await { Err(error) } else { Ok(()) }
+        })
+        .await
     }
 
     /// Waits up to `limit` until this node's view of member `id` satisfies `is_done`, and returns

@@ -24,6 +24,32 @@ pub(super) const SETTINGS: &[Setting] = &[
         set: |draft, text| urls(text).map(|urls| draft.config.etcd.options.advertise = urls),
     },
     Setting {
+        flag: "etcd-name",
+        value_name: "NAME",
+        help: "Name of this node in the member list that etcd clients see [default: holdfast-ID]",
+        set: |draft, text| name(text).map(|name| draft.config.etcd.name = Some(name)),
+    },
+    Setting {
+        flag: "etcd-quota-bytes",
+        value_name: "BYTES",
+        help: "Size of the keys, values and history above which an etcd write raises the NOSPACE \
+               alarm, or 0 for no quota; etcd's --quota-backend-bytes [default: 0]",
+        set: |draft, text| {
+            size(text, 0..=u64::MAX).map(|bytes| draft.config.etcd.options.quota_bytes = bytes)
+        },
+    },
+    Setting {
+        flag: "etcd-reconfig-stable-ms",
+        value_name: "MS",
+        help: "How long a majority of the voters must have been connected before an etcd client \
+               may add or remove a member [default: 5000]",
+        set: |draft, text| {
+            let stable = Duration::from_millis(number(text, 0..=3_600_000)?);
+            draft.config.etcd.options.reconfig_stable = stable;
+            Ok(())
+        },
+    },
+    Setting {
         flag: "etcd-tls-cert",
         value_name: "FILE",
         help: "TLS certificate (PEM) for the etcd port [default: --tls-cert]",
@@ -99,6 +125,12 @@ pub(super) const SETTINGS: &[Setting] = &[
     },
 ];
 
+fn name(text: &str) -> Result<String, String> {
+    let is_valid = state::is_valid_name(text) && !text.contains([',', '=']);
+    let allowed = "a name of 1 to 255 bytes without spaces, commas and equals signs";
+    if is_valid { Ok(text.to_owned()) } else { Err(allowed.to_owned()) }
+}
+
 /// Parses a comma-separated list of `http://HOST:PORT` or `https://HOST:PORT`.
 fn urls(text: &str) -> Result<Vec<String>, String> {
     let url = |url: &str| {
@@ -106,5 +138,6 @@ fn urls(text: &str) -> Result<Vec<String>, String> {
         address.and_then(|address| check_address(address).ok()).map(|_| url.to_owned())
     };
     let urls: Option<_> = text.split(',').map(|it| url(it.trim())).collect();
-    urls.ok_or_else(|| "a list of URLs such as https://db-1.example.org:2379".to_owned())
+    let allowed = "a list of URLs such as https://db-1.example.org:2379, of at most 2048 bytes";
+    urls.filter(|_| text.len() <= 2_048).ok_or_else(|| allowed.to_owned())
 }

@@ -1,0 +1,99 @@
+//! Alarms: the Alarm call, and the check that an active alarm imposes on other calls.
+//!
+//! A stored alarm is replicated and stays active until an administrator deactivates it. It affects
+//! only the etcd API. A full disk also shows as a `NOSPACE` alarm, which clears itself.
+
+use etcd_api::alarm_request::AlarmAction;
+use etcd_api::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
+use service::cluster::{Alarm, AlarmKind, Cluster};
+
+use crate::call::Call;
+use crate::cluster::administrator;
+use crate::errors;
+use crate::status::{Code, Status};
+
+pub(crate) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    let invalid = |_| Status::new(Code::InvalidArgument, "unknown alarm action or type");
+    let action = AlarmAction::try_from(request.action).map_err(invalid)?;
+    let kind = match AlarmType::try_from(request.alarm).map_err(invalid)? {
+        AlarmType::None => None,
+        AlarmType::Nospace => Some(AlarmKind::NoSpace),
+        AlarmType::Corrupt => Some(AlarmKind::Corrupt),
+    };
+    let alarms = if action == AlarmAction::Get {
+        list(&call, kind).await?
+    } else {
+        let administrator = administrator(&call).await?;
+        match kind.map(|kind| Alarm { kind, node: request.member_id }) {
+            None => Vec::new(),
+            Some(alarm) if action == AlarmAction::Activate => {
+                administrator.raise_alarm(alarm).await.map(|()| vec![alarm])?
+            }
+            Some(alarm) => Vec::from_iter(administrator.clear_alarm(alarm).await?.then_some(alarm)),
+        }
+    };
+    let member =
+        |Alarm { kind, node }| AlarmMember { member_id: node, alarm: type_of(kind).into() };
+    let header = call.header(call.service().view().revision);
+    Ok(AlarmResponse { header, alarms: alarms.into_iter().map(member).collect() })
+}
+
+/// Fails while a `CORRUPT` alarm is active. Every call that reads or changes keys or leases checks
+/// this.
+pub(crate) fn check_intact(call: &Call) -> Result<(), Status> {
+    let alarms = Cluster::of(call.service()).stored_alarms();
+    let is_corrupt = alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
+    if is_corrupt { Err(errors::CORRUPT) } else { Ok(()) }
+}
+
+/// Fails while any alarm is active. Also raises a `NOSPACE` alarm and fails if `bytes` more would
+/// exceed the quota. Every call that stores data checks this.
+pub(crate) async fn check_space(call: &Call, bytes: usize) -> Result<(), Status> {
+    let cluster = Cluster::of(call.service());
+    if !cluster.stored_alarms().is_empty() {
+        return check_intact(call).and(Err(errors::NO_SPACE));
+    }
+    let quota_bytes = call.options().quota_bytes;
+    if quota_bytes == 0 || cluster.data_bytes() + bytes as u64 <= quota_bytes {
+        return Ok(());
+    }
+    // Boxed, so that this rare path does not enlarge the future of every write.
+    Box::pin(exceed_quota(call)).await
+}
+
+/// etcd's name for the reason of an alarm.
+pub(crate) fn name_of(kind: AlarmKind) -> &'static str {
+    match kind {
+        AlarmKind::NoSpace => "NOSPACE",
+        AlarmKind::Corrupt => "CORRUPT",
+    }
+}
+
+async fn exceed_quota(call: &Call) -> Result<(), Status> {
+    // The alarm stops the writes of all clients, so an unauthenticated request must not raise it.
+    call.require_user().await?;
+    Cluster::of(call.service()).raise_no_space().await?;
+    let quota_bytes = call.options().quota_bytes;
+    tracing::warn!(
+        quota_bytes,
+        "the data exceeds --etcd-quota-bytes, so etcd writes are rejected; delete keys, compact, \
+         and run `etcdctl alarm disarm`"
+    );
+    Err(errors::NO_SPACE)
+}
+
+async fn list(call: &Call, kind: Option<AlarmKind>) -> Result<Vec<Alarm>, Status> {
+    call.require_user().await?;
+    let cluster = Cluster::of(call.service());
+    cluster.catch_up().await?;
+    let mut alarms = cluster.condition().await?.alarms;
+    alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
+    Ok(alarms)
+}
+
+fn type_of(kind: AlarmKind) -> AlarmType {
+    match kind {
+        AlarmKind::NoSpace => AlarmType::Nospace,
+        AlarmKind::Corrupt => AlarmType::Corrupt,
+    }
+}

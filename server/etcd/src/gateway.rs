@@ -1,0 +1,246 @@
+//! The JSON gateway: every method of the route table as `POST /v3/...`.
+//!
+//! The gateway transcodes between JSON and protobuf, and calls the same handlers as gRPC. A stream
+//! of requests is a sequence of JSON objects in the body. A stream of responses has one line per
+//! message, `{"result":...}`, and ends with `{"error":...}` if the call fails.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http::header::ORIGIN;
+use http::{Method, Request, StatusCode};
+
+use self::split::{NotAnObject, Splitter};
+use crate::call::Call;
+use crate::connection::Connection;
+use crate::counters::OpenCall;
+use crate::errors;
+use crate::memory::Charge;
+use crate::message::{Frame, Requests, Responses};
+use crate::route::{Handler, Route, interruption};
+use crate::routes::ROUTES;
+use crate::status::{Code, Status};
+
+mod decode;
+mod encode;
+mod split;
+
+/// The prefixes of the gateway's paths. The route table uses the first.
+const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
+/// A JSON request may be this many times larger than the largest gRPC message, to allow for base64
+/// and field names.
+const JSON_EXPANSION: usize = 2;
+
+const NOT_FOUND: Status = Status::constant(Code::NotFound, "Not Found");
+const METHOD_NOT_ALLOWED: Status = Status::constant(Code::Unimplemented, "Method Not Allowed");
+const FROM_BROWSER: Status = Status::constant(
+    Code::PermissionDenied,
+    "the JSON gateway does not serve web pages; send the request without an Origin header",
+);
+
+/// A successful response.
+pub(crate) enum Json {
+    One(Bytes),
+    /// One line per item. The stream yields no errors, because the last line reports them.
+    Lines(Responses<Bytes>),
+}
+
+/// A failed call: its HTTP status and its JSON body.
+pub(crate) type Failure = (StatusCode, String);
+
+/// Returns the part of `path` after the gateway's prefix, if it has one.
+pub(crate) fn strip_prefix(path: &str) -> Option<&str> {
+    PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
+}
+
+/// Serves a request whose path has the gateway's prefix.
+pub(crate) async fn handle(
+    connection: Arc<Connection>,
+    request: Request<Requests<Bytes>>,
+) -> Result<Json, Failure> {
+    let route = route_of(&request).map_err(|status| failure(&status))?;
+    let call = Call::new(connection, request.headers()).map_err(|status| failure(&status))?;
+    let mut open = route.counters.start();
+    let reader = Reader::new(route, call.clone(), request.into_body());
+    let frames = match &route.handler {
+        Handler::Unary(handler) => {
+            let response = async {
+                let (request, _charge) = reader.only_message().await?;
+                to_json(route, &handler(call, request).await?, ("", ""))
+            };
+            let response = response.await;
+            open.finish(response.as_ref().err());
+            return response.map(Json::One).map_err(|status| failure(&status));
+        }
+        Handler::ServerStream(handler) => match reader.only_message().await {
+            Ok((request, _charge)) => handler(call.clone(), request).await,
+            Err(status) => Err(status),
+        },
+        Handler::Bidirectional(handler) => match call.check_leader() {
+            Ok(()) => handler(call.clone(), reader.into_stream()).await,
+            Err(status) => Err(status),
+        },
+    };
+    let frames = frames.unwrap_or_else(|status| Box::pin(stream::iter([Err(status)])));
+    // The first message decides the HTTP status, so the response waits for it.
+    let mut lines = lines(route, &call, frames, open);
+    let first = lines.next().await.transpose();
+    let first = first.map_err(|status| (http_status(status.code()), error_line(&status)))?;
+    let rest = lines.map(|line| Ok(line.unwrap_or_else(|status| error_line(&status).into())));
+    Ok(Json::Lines(Box::pin(stream::iter(first.map(Ok)).chain(rest))))
+}
+
+/// The response to a call that failed before it returned a message.
+pub(crate) fn failure(status: &Status) -> Failure {
+    (http_status(status.code()), error_object(status))
+}
+
+fn route_of<B>(request: &Request<B>) -> Result<&'static Route, Status> {
+    let path = strip_prefix(request.uri().path()).ok_or(NOT_FOUND)?;
+    // etcd also serves three of the lease methods under `kv/`.
+    let is_alias = matches!(path, "kv/lease/revoke" | "kv/lease/timetolive" | "kv/lease/leases");
+    let path = path.strip_prefix("kv/").filter(|_| is_alias).unwrap_or(path);
+    let route = ROUTES.iter().find(|route| strip_prefix(route.gateway_path) == Some(path));
+    let route = route.ok_or(NOT_FOUND)?;
+    if request.method() != Method::POST {
+        return Err(METHOD_NOT_ALLOWED);
+    }
+    // Browsers let any web page post to any address, including loopback, but always name the page
+    // in this header. Rejecting it prevents cross-site request forgery and DNS rebinding.
+    if request.headers().contains_key(ORIGIN) { Err(FROM_BROWSER) } else { Ok(route) }
+}
+
+/// Reads the JSON objects of a request body, and transcodes them to protobuf.
+struct Reader {
+    route: &'static Route,
+    call: Call,
+    body: Requests<Bytes>,
+    splitter: Splitter,
+    /// The memory of the incomplete object in the splitter.
+    charge: Option<Charge>,
+}
+
+impl Reader {
+    fn new(route: &'static Route, call: Call, body: Requests<Bytes>) -> Reader {
+        Reader { route, call, body, splitter: Splitter::default(), charge: None }
+    }
+
+    /// Reads the request of a call that has one. An empty body is an empty request.
+    async fn only_message(mut self) -> Result<(Bytes, Option<Charge>), Status> {
+        self.call.check_leader()?;
+        let message = self.next_message().await?.unwrap_or_default();
+        // Read the rest of the body, so that the connection can serve another request.
+        while self.body.next().await.transpose()?.is_some() {}
+        Ok(message)
+    }
+
+    fn into_stream(self) -> Requests<Bytes> {
+        let messages = stream::try_unfold(self, |mut reader| async move {
+            Ok(reader.next_message().await?.map(|(message, _)| (message, reader)))
+        });
+        Box::pin(messages.fuse())
+    }
+
+    async fn next_message(&mut self) -> Result<Option<(Bytes, Option<Charge>)>, Status> {
+        let Some(json) = self.next_object().await? else { return Ok(None) };
+        let message = decode::to_protobuf(self.route.request, &json);
+        self.charge = None;
+        let message = message.map_err(|error| invalid(error.to_string()))?;
+        if message.len() > self.call.options().message_bytes_max() {
+            return Err(errors::REQUEST_TOO_LARGE);
+        }
+        let charge = self.route.admit(&self.call, &message)?;
+        Ok(Some((message.into(), charge)))
+    }
+
+    async fn next_object(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            let object = self.splitter.next();
+            let object =
+                object.map_err(|NotAnObject| invalid("a request must be a JSON object"))?;
+            if object.is_some() {
+                return Ok(object);
+            }
+            let buffered = self.splitter.len();
+            if buffered > JSON_EXPANSION * self.call.options().message_bytes_max() {
+                return Err(errors::REQUEST_TOO_LARGE);
+            }
+            let Some(chunk) = self.body.next().await.transpose()? else {
+                return if buffered == 0 { Ok(None) } else { Err(invalid("unexpected EOF")) };
+            };
+            self.charge = None;
+            self.charge = Some(self.call.memory().reserve(buffered + chunk.len())?);
+            self.splitter.push(&chunk);
+        }
+    }
+}
+
+/// Transcodes a stream of responses. The result ends after the first error.
+fn lines(
+    route: &'static Route,
+    call: &Call,
+    frames: Responses<Frame>,
+    open: OpenCall,
+) -> Responses<Bytes> {
+    let lines = stream::unfold(Some((frames, interruption(call), open)), move |state| async move {
+        let (mut frames, mut interruption, mut open) = state?;
+        let frame = tokio::select! {
+            biased;
+            frame = frames.next() => frame.transpose(),
+            status = &mut interruption => Err(status),
+        };
+        let line = |frame| to_json(route, &frame, ("{\"result\":", "}\n"));
+        match frame.and_then(|frame| frame.map(line).transpose()) {
+            Ok(Some(line)) => Some((Ok(line), Some((frames, interruption, open)))),
+            end => {
+                open.finish(end.as_ref().err());
+                end.err().map(|status| (Err(status), None))
+            }
+        }
+    });
+    Box::pin(lines.fuse())
+}
+
+/// Transcodes a response, and puts it between two texts.
+fn to_json(route: &Route, frame: &Frame, (before, after): (&str, &str)) -> Result<Bytes, Status> {
+    route.counters.sent(frame.message().len());
+    let mut json = before.as_bytes().to_vec();
+    encode::write_message(route.response, frame.message(), &mut json)
+        .ok_or_else(|| Status::new(Code::Internal, "the response does not match its schema"))?;
+    json.extend_from_slice(after.as_bytes());
+    Ok(json.into())
+}
+
+fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Status {
+    Status::new(Code::InvalidArgument, message)
+}
+
+fn error_object(status: &Status) -> String {
+    let message = serde_json::Value::from(status.message());
+    format!("{{\"code\":{},\"message\":{message}}}", status.code() as u8)
+}
+
+fn error_line(status: &Status) -> String {
+    format!("{{\"error\":{}}}\n", error_object(status))
+}
+
+/// The HTTP status for a gRPC code, by the mapping of the gRPC gateway project.
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::Canceled => StatusCode::from_u16(499).expect("499 has three digits"),
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

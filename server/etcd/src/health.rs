@@ -1,0 +1,126 @@
+//! Health checks: `grpc.health.v1`, and the checks behind `/health`, `/livez` and `/readyz`.
+//!
+//! As in etcd, none of them needs authentication, and none reveals a key.
+
+use std::fmt::Write;
+
+use etcd_api::health_check_response::ServingStatus;
+use etcd_api::{HealthCheckRequest, HealthCheckResponse};
+use futures_util::{StreamExt, stream};
+use service::cluster::{AlarmKind, Cluster};
+
+use crate::alarm;
+use crate::call::Call;
+use crate::message::Responses;
+use crate::status::{Code, Status};
+
+/// One named check of `/livez` or `/readyz`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Check {
+    DataCorruption,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+}
+
+impl Check {
+    pub(crate) const LIVE: &[Check] = &[Check::SerializableRead];
+    pub(crate) const READY: &[Check] = &[
+        Check::DataCorruption,
+        Check::SerializableRead,
+        Check::LinearizableRead,
+        Check::NonLearner,
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Check::DataCorruption => "data_corruption",
+            Check::SerializableRead => "serializable_read",
+            Check::LinearizableRead => "linearizable_read",
+            Check::NonLearner => "non_learner",
+        }
+    }
+
+    async fn run(self, cluster: Cluster<'_>) -> Result<(), String> {
+        let failed_if = |has_failed, text: &str| if has_failed { Err(text.into()) } else { Ok(()) };
+        match self {
+            Check::DataCorruption => {
+                let is_active =
+                    cluster.stored_alarms().iter().any(|it| it.kind == AlarmKind::Corrupt);
+                failed_if(is_active, "alarm activated: CORRUPT")
+            }
+            // A node that restarts without a quorum cannot finish replaying its log, but another
+            // restart would not help it. So this check only requires that the replica responds.
+            Check::SerializableRead => cluster.condition().await.map(drop).map_err(text_of),
+            Check::LinearizableRead => cluster.try_catch_up().await.map_err(text_of),
+            Check::NonLearner => {
+                let condition = cluster.condition().await.map_err(text_of)?;
+                failed_if(condition.is_learner, "not supported for learner")
+            }
+        }
+    }
+}
+
+/// Runs `checks`, and returns whether all passed and a report with one line per check.
+pub(crate) async fn run_checks(cluster: Cluster<'_>, checks: Vec<Check>) -> (bool, String) {
+    let (mut has_passed, mut report) = (true, String::new());
+    for check in checks {
+        let (name, result) = (check.name(), check.run(cluster).await);
+        has_passed &= result.is_ok();
+        let written = match result {
+            Ok(()) => writeln!(report, "[+]{name} ok"),
+            Err(problem) => writeln!(report, "[-]{name} failed: {problem}"),
+        };
+        written.expect("writing to a string cannot fail");
+    }
+    (has_passed, report)
+}
+
+/// Runs the checks of `/health`, and returns the reason if one fails. `excluded` has the names of
+/// alarms to ignore. A serializable check needs no leader.
+pub(crate) async fn check_health(
+    (cluster, has_leader): (Cluster<'_>, bool),
+    excluded: &[&str],
+    is_serializable: bool,
+) -> Result<(), String> {
+    let range_error = |error| format!("RANGE ERROR:{}", text_of(error));
+    let alarms = cluster.condition().await.map_err(range_error)?.alarms;
+    let mut names = alarms.into_iter().map(|alarm| alarm::name_of(alarm.kind));
+    if let Some(name) = names.find(|name| !excluded.contains(name)) {
+        return Err(format!("ALARM {name}"));
+    }
+    if is_serializable {
+        return Ok(());
+    }
+    if !has_leader {
+        return Err("RAFT NO LEADER".to_owned());
+    }
+    cluster.try_catch_up().await.map_err(range_error)
+}
+
+/// `grpc.health.v1.Health/Check`. As in etcd, a node that answers calls is serving, even without a
+/// leader, and only the empty service name is known.
+pub(crate) async fn check(
+    _: Call,
+    request: HealthCheckRequest,
+) -> Result<HealthCheckResponse, Status> {
+    if !request.service.is_empty() {
+        return Err(Status::new(Code::NotFound, "unknown service"));
+    }
+    Ok(HealthCheckResponse { status: ServingStatus::Serving.into() })
+}
+
+/// `grpc.health.v1.Health/Watch`. The stream stays open until the replica stops.
+pub(crate) async fn watch(
+    _: Call,
+    request: HealthCheckRequest,
+) -> Result<Responses<HealthCheckResponse>, Status> {
+    let is_known = request.service.is_empty();
+    let status = if is_known { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
+    let first = stream::iter([Ok(HealthCheckResponse { status: status.into() })]);
+    Ok(Box::pin(first.chain(stream::pending())))
+}
+
+fn text_of(error: protocol::Error) -> String {
+    Status::from(error).message().to_owned()
+}

@@ -1,0 +1,125 @@
+//! The Cluster service.
+
+use std::time::Duration;
+
+use etcd::{Options, Status, errors};
+use etcd_api::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse, StatusRequest, StatusResponse,
+};
+
+use crate::harness::{Client, Cluster};
+
+async fn start(nodes: u64) -> Cluster {
+    let options = Options { reconfig_stable: Duration::ZERO, ..Options::default() };
+    Cluster::with_options(nodes, options).await
+}
+
+/// Lists the members, once all that have joined have announced their names.
+async fn list(client: &Client, joined: usize) -> MemberListResponse {
+    loop {
+        let request = MemberListRequest { linearizable: true };
+        let list: MemberListResponse = client.call("Cluster/MemberList", request).await.unwrap();
+        if list.members.iter().filter(|member| !member.name.is_empty()).count() == joined {
+            return list;
+        }
+    }
+}
+
+async fn add(client: &Client, url: &str, is_learner: bool) -> Result<u64, Status> {
+    let request = MemberAddRequest { peer_urls: vec![url.to_owned()], is_learner };
+    let added: MemberAddResponse = client.call("Cluster/MemberAdd", request).await?;
+    assert!(added.members.contains(added.member.as_ref().unwrap()));
+    Ok(added.member.unwrap().id)
+}
+
+async fn remove(client: &Client, id: u64) -> Result<Vec<u64>, Status> {
+    let removed: MemberRemoveResponse =
+        client.call("Cluster/MemberRemove", MemberRemoveRequest { id }).await?;
+    Ok(removed.members.iter().map(|member| member.id).collect())
+}
+
+async fn promote(client: &Client, id: u64) -> Status {
+    let request = MemberPromoteRequest { id };
+    client.call::<MemberPromoteResponse>("Cluster/MemberPromote", request).await.unwrap_err()
+}
+
+#[tokio::test]
+async fn every_node_lists_every_member_without_creating_a_revision() {
+    let cluster = start(3).await;
+    let member = |id| Member {
+        id,
+        name: format!("node-{id}"),
+        peer_urls: vec![format!("http://node-{id}:7410")],
+        client_urls: vec![format!("http://{}", cluster.address(id))],
+        is_learner: false,
+    };
+    for node in 1..=3 {
+        let client = cluster.client(node).await;
+        let list = list(&client, 3).await;
+        assert_eq!(list.members, [1, 2, 3].map(member));
+        assert_eq!(list.header.unwrap().member_id, node);
+        let status: StatusResponse =
+            client.call("Maintenance/Status", StatusRequest {}).await.unwrap();
+        assert_eq!((status.header.unwrap().revision, status.leader), (1, cluster.leader()));
+    }
+}
+
+#[tokio::test]
+async fn added_member_is_unstarted_and_does_not_cost_a_single_node_its_quorum() {
+    let cluster = start(1).await;
+    let client = cluster.client(1).await;
+    assert_eq!(add(&client, "http://new:1", false).await, Ok(2));
+    let peer_urls = vec!["http://new:1".to_owned()];
+    assert_eq!(list(&client, 1).await.members[1], Member { id: 2, peer_urls, ..Member::default() });
+    assert_eq!(add(&client, "http://other:1", false).await, Err(errors::MEMBER_NOT_ENOUGH_STARTED));
+    assert_eq!(remove(&client, 2).await, Ok(vec![1]));
+    assert_eq!(add(&client, "http://new:1", true).await, Ok(3), "an ID is not reused");
+}
+
+#[tokio::test]
+async fn invalid_membership_changes_get_etcds_errors() {
+    let cluster = start(1).await;
+    let client = cluster.client(1).await;
+    list(&client, 1).await;
+    assert_eq!(add(&client, "new:1", false).await, Err(errors::MEMBER_BAD_URLS));
+    assert_eq!(add(&client, "http://node-1:7410", false).await, Err(errors::PEER_URL_EXIST));
+    assert_eq!(remove(&client, 9).await, Err(errors::MEMBER_NOT_FOUND));
+    assert_eq!(remove(&client, 1).await, Err(errors::MEMBER_NOT_ENOUGH_STARTED));
+    assert_eq!(promote(&client, 1).await, errors::MEMBER_NOT_LEARNER);
+    let learner = add(&client, "http://new:1", true).await.unwrap();
+    assert_eq!(promote(&client, learner).await, errors::LEARNER_NOT_READY);
+}
+
+#[tokio::test]
+async fn membership_change_needs_stable_connections() {
+    let options = Options { reconfig_stable: Duration::from_hours(1), ..Options::default() };
+    let cluster = Cluster::with_options(3, options).await;
+    let client = cluster.client(1).await;
+    assert_eq!(add(&client, "http://new:1", false).await, Err(errors::UNHEALTHY));
+    assert_eq!(remove(&client, 2).await, Err(errors::UNHEALTHY));
+}
+
+#[tokio::test]
+async fn follower_removes_a_member_through_the_leader() {
+    let cluster = start(3).await;
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let mut remaining = vec![leader, follower];
+    remaining.sort_unstable();
+    let client = cluster.client(follower).await;
+    assert_eq!(remove(&client, 6 - leader - follower).await, Ok(remaining));
+    assert_eq!(list(&cluster.client(leader).await, 2).await.members.len(), 2);
+}
+
+#[tokio::test]
+async fn updated_peer_url_is_listed_on_every_node() {
+    let cluster = start(3).await;
+    let peer_urls = vec!["https://moved:1".to_owned()];
+    let request = MemberUpdateRequest { id: 2, peer_urls: peer_urls.clone() };
+    let client = cluster.client(cluster.follower()).await;
+    client.call::<MemberUpdateResponse>("Cluster/MemberUpdate", request).await.unwrap();
+    for node in 1..=3 {
+        assert_eq!(list(&cluster.client(node).await, 3).await.members[1].peer_urls, peer_urls);
+    }
+}

@@ -1,0 +1,75 @@
+//! `grpc.health.v1`, `/version`, `/health`, `/livez` and `/readyz`.
+
+use std::time::Duration;
+
+use etcd::Code;
+use etcd_api::alarm_request::AlarmAction;
+use etcd_api::health_check_response::ServingStatus;
+use etcd_api::{AlarmType, HealthCheckRequest, HealthCheckResponse};
+
+use crate::harness::Cluster;
+use crate::maintenance::alarm;
+
+const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
+
+async fn assert_page(cluster: &Cluster, node: u64, path: &str, (status, body): (u16, &str)) {
+    assert_eq!(cluster.http(node, "GET", path, "").await, (status, body.to_owned()), "{path}");
+}
+
+#[tokio::test]
+async fn healthy_node_passes_every_check() {
+    let cluster = Cluster::start(1).await;
+    let version = r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+    for (path, expected) in [
+        ("/version", (200, version)),
+        ("/health", (200, HEALTHY)),
+        ("/readyz", (200, "ok\n")),
+        ("/livez?verbose", (200, "[+]serializable_read ok\nok\n")),
+        ("/readyz/non_learner?verbose=1", (200, "[+]non_learner ok\nok\n")),
+        ("/livez/non_learner", (404, "404 page not found\n")),
+    ] {
+        assert_page(&cluster, 1, path, expected).await;
+    }
+    assert_eq!(cluster.http(1, "POST", "/health", "").await.0, 405);
+
+    let client = cluster.client(1).await;
+    let check = |service: &str| {
+        let request = HealthCheckRequest { service: service.to_owned() };
+        client.call::<HealthCheckResponse>("/grpc.health.v1.Health/Check", request)
+    };
+    assert_eq!(check("").await.unwrap().status(), ServingStatus::Serving);
+    assert_eq!(check("other").await.unwrap_err().code(), Code::NotFound);
+}
+
+#[tokio::test]
+async fn isolated_node_is_live_but_not_ready() {
+    let cluster = Cluster::start(3).await;
+    let node = cluster.follower();
+    cluster.simulated().isolate(node);
+    cluster.advance(Duration::from_secs(10)).await;
+    let no_leader = "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n";
+    let no_read = "[-]linearizable_read failed: etcdserver: no leader\n\n";
+    for (path, expected) in [
+        ("/health", (503, no_leader)),
+        ("/health?serializable=true", (200, HEALTHY)),
+        ("/livez", (200, "ok\n")),
+        ("/readyz/linearizable_read", (503, no_read)),
+        ("/readyz?exclude=linearizable_read", (200, "ok\n")),
+    ] {
+        assert_page(&cluster, node, path, expected).await;
+    }
+}
+
+#[tokio::test]
+async fn alarm_fails_the_checks_that_do_not_exclude_it() {
+    let cluster = Cluster::start(1).await;
+    alarm(&cluster.client(1).await, AlarmAction::Activate, AlarmType::Corrupt).await;
+    let corrupt = "[-]data_corruption failed: alarm activated: CORRUPT\n\n";
+    for (path, expected) in [
+        ("/health", (503, "{\"health\":\"false\",\"reason\":\"ALARM CORRUPT\"}\n")),
+        ("/health?exclude=NOSPACE&exclude=CORRUPT", (200, HEALTHY)),
+        ("/readyz/data_corruption", (503, corrupt)),
+    ] {
+        assert_page(&cluster, 1, path, expected).await;
+    }
+}

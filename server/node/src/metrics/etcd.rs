@@ -1,0 +1,245 @@
+//! The metrics that the etcd port serves in addition, under the names that etcd's dashboards and
+//! alerts read. A metric of etcd that has no true equivalent in holdfast is left out.
+
+use etcd::{API_VERSION, CLUSTER_VERSION, Code, MethodStats, method_stats};
+use protocol::{MemberRole, Role};
+use replica::Report;
+
+use super::Snapshot;
+use super::list::{Kind, Metric, Sample, Value, from_report, from_stat, one, samples, seconds};
+
+/// The metrics of the etcd port, in export order.
+pub(crate) const ETCD_METRICS: &[Metric] = &[
+    Metric {
+        name: "etcd_server_version",
+        kind: Kind::Gauge,
+        labels: &["server_version"],
+        help: "Always 1. The label holds the etcd version whose API the node serves",
+        read: |_| vec![Sample::labelled([&API_VERSION], 1)],
+    },
+    Metric {
+        name: "etcd_cluster_version",
+        kind: Kind::Gauge,
+        labels: &["cluster_version"],
+        help: "Always 1. The label holds the major and minor etcd version",
+        read: |_| vec![Sample::labelled([&CLUSTER_VERSION.trim_end_matches(".0")], 1)],
+    },
+    Metric {
+        name: "etcd_server_id",
+        kind: Kind::Gauge,
+        labels: &["server_id"],
+        help: "Always 1. The label holds the node ID in hexadecimal",
+        read: |snapshot| {
+            samples(&snapshot.report, |report| Sample::labelled([&hex(report.status.node)], 1))
+        },
+    },
+    Metric {
+        name: "etcd_server_has_leader",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "1 if the node knows the current leader, otherwise 0",
+        read: |snapshot| from_report(snapshot, |report| u64::from(report.status.leader.is_some())),
+    },
+    Metric {
+        name: "etcd_server_is_leader",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "1 if the node is the leader, otherwise 0",
+        read: |snapshot| from_report(snapshot, |it| u64::from(it.status.role == Role::Leader)),
+    },
+    Metric {
+        name: "etcd_server_is_learner",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "1 if the node is a learner that awaits no promotion, otherwise 0",
+        read: |snapshot| from_report(snapshot, |report| u64::from(is_learner(report))),
+    },
+    Metric {
+        name: "etcd_server_leader_changes_seen_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "Leader changes seen by this node, not counting its first leader",
+        read: |snapshot| from_report(snapshot, |report| report.tally.leader_changes),
+    },
+    Metric {
+        name: "etcd_server_proposals_committed_total",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "The commit index. One log entry holds many requests",
+        read: |snapshot| from_report(snapshot, |report| report.status.commit_index),
+    },
+    Metric {
+        name: "etcd_server_proposals_applied_total",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "The applied index",
+        read: |snapshot| from_report(snapshot, |report| report.status.applied_index),
+    },
+    Metric {
+        name: "etcd_server_proposals_pending",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Entries in this node's log that are not known to be committed",
+        read: |snapshot| {
+            from_report(snapshot, |it| it.status.last_index.saturating_sub(it.status.commit_index))
+        },
+    },
+    Metric {
+        name: "etcd_server_quota_backend_bytes",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "The value of `--etcd-quota-bytes`; only if a quota is set",
+        read: |it| samples(Some(it.node.etcd_quota_bytes).filter(|bytes| *bytes > 0), Sample::from),
+    },
+    Metric {
+        name: "etcd_disk_wal_fsync_duration_seconds",
+        kind: Kind::Histogram,
+        labels: &[],
+        help: "Latency of durable log writes",
+        read: |snapshot| from_report(snapshot, |report| report.engine.writes),
+    },
+    Metric {
+        name: "etcd_disk_wal_write_bytes_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "Bytes written to the log",
+        read: |snapshot| from_report(snapshot, |report| report.engine.frame_bytes),
+    },
+    Metric {
+        name: "etcd_mvcc_db_total_size_in_bytes",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Size of the keys, the values and the history. `holdfast_disk_used_bytes` has the disk usage",
+        read: |snapshot| from_report(snapshot, |report| report.data_bytes),
+    },
+    Metric {
+        name: "etcd_mvcc_db_total_size_in_use_in_bytes",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Equal to the total size, because holdfast needs no defragmentation",
+        read: |snapshot| from_report(snapshot, |report| report.data_bytes),
+    },
+    Metric {
+        name: "etcd_debugging_mvcc_keys_total",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Number of keys in the store",
+        read: |snapshot| from_report(snapshot, |report| report.status.keys),
+    },
+    Metric {
+        name: "etcd_debugging_mvcc_current_revision",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Current revision of the store",
+        read: |snapshot| from_report(snapshot, |report| report.status.revision),
+    },
+    Metric {
+        name: "etcd_debugging_mvcc_watcher_total",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Watches on this node that are waiting for a change",
+        read: |snapshot| from_stat(snapshot, "watches", Value::Integer),
+    },
+    Metric {
+        name: "etcd_network_active_peers",
+        kind: Kind::Gauge,
+        labels: &["Local", "Remote"],
+        help: "1 if this node is connected to the peer, otherwise 0. The labels hold node IDs in hexadecimal",
+        read: active_peers,
+    },
+    Metric {
+        name: "etcd_network_client_grpc_received_bytes_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "Bytes of request messages from etcd clients",
+        read: |_| one(method_stats().map(|it| it.counters.received_bytes()).sum::<u64>()),
+    },
+    Metric {
+        name: "etcd_network_client_grpc_sent_bytes_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "Bytes of response messages to etcd clients",
+        read: |_| one(method_stats().map(|it| it.counters.sent_bytes()).sum::<u64>()),
+    },
+    Metric {
+        name: "grpc_server_started_total",
+        kind: Kind::Counter,
+        labels: &["grpc_method", "grpc_service", "grpc_type"],
+        help: "Calls started, over gRPC or the JSON gateway",
+        read: |_| {
+            samples(method_stats(), |MethodStats { method, service, shape, counters, .. }| {
+                Sample::labelled([&method, &service, &shape], counters.started())
+            })
+        },
+    },
+    Metric {
+        name: "grpc_server_handled_total",
+        kind: Kind::Counter,
+        labels: &["grpc_code", "grpc_method", "grpc_service", "grpc_type"],
+        help: "Calls completed, by status code. A code other than `OK` appears once it has occurred",
+        read: handled_calls,
+    },
+    Metric {
+        name: "process_start_time_seconds",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Start time of the process, as Unix time",
+        read: |snapshot| one(seconds(snapshot.node.started_ms * 1_000)),
+    },
+    Metric {
+        name: "process_cpu_seconds_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "CPU time used by the process",
+        read: |snapshot| one(snapshot.process.cpu_seconds),
+    },
+    Metric {
+        name: "process_resident_memory_bytes",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Resident memory of the process",
+        read: |snapshot| one(snapshot.process.resident_bytes),
+    },
+    Metric {
+        name: "process_open_fds",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Open file descriptors",
+        read: |snapshot| one(snapshot.process.open_files),
+    },
+    Metric {
+        name: "process_max_fds",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Limit on open file descriptors",
+        read: |snapshot| one(snapshot.process.open_files_max),
+    },
+];
+
+fn hex(node: u64) -> String {
+    format!("{node:x}")
+}
+
+fn is_learner(report: &Report) -> bool {
+    let own = report.members.iter().find(|it| it.member.id.0 == report.status.node);
+    own.is_some_and(|own| own.role == MemberRole::Learner)
+}
+
+fn active_peers(snapshot: &Snapshot) -> Vec<Sample> {
+    let Some(report) = &snapshot.report else { return Vec::new() };
+    let local = hex(report.status.node);
+    samples(&report.status.peers, |peer| {
+        Sample::labelled([&local, &hex(peer.node)], u64::from(peer.connected))
+    })
+}
+
+fn handled_calls(_: &Snapshot) -> Vec<Sample> {
+    let sample = |stats: MethodStats, code| {
+        let MethodStats { method, service, shape, counters, .. } = stats;
+        let count = counters.handled(code);
+        let name = if code == Code::Ok { "OK".to_owned() } else { format!("{code:?}") };
+        let is_shown = code == Code::Ok || count > 0;
+        is_shown.then(|| Sample::labelled([&name, &method, &service, &shape], count))
+    };
+    method_stats().flat_map(|stats| Code::ALL.map(|code| sample(stats, code))).flatten().collect()
+}
