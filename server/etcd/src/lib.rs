@@ -16,6 +16,7 @@ mod auth;
 mod call;
 mod cluster;
 mod compact;
+mod concurrency;
 mod connection;
 mod counters;
 pub mod errors;

@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use crate::concurrency::{election, lock};
 use crate::counters::CallCounters;
 use crate::route::{Handler, Route};
 use crate::status::{Code, Status};
@@ -29,6 +30,13 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     Route::unary("/etcdserverpb.Lease/LeaseLeases", "/v3/lease/leases", lease::leases),
 
     // Lock and Election
+    Route::unary("/v3lockpb.Lock/Lock", "/v3/lock/lock", lock::lock),
+    Route::unary("/v3lockpb.Lock/Unlock", "/v3/lock/unlock", lock::unlock),
+    Route::unary("/v3electionpb.Election/Campaign", "/v3/election/campaign", election::campaign),
+    Route::unary("/v3electionpb.Election/Proclaim", "/v3/election/proclaim", election::proclaim),
+    Route::unary("/v3electionpb.Election/Leader", "/v3/election/leader", election::leader),
+    Route::server_stream("/v3electionpb.Election/Observe", "/v3/election/observe", election::observe),
+    Route::unary("/v3electionpb.Election/Resign", "/v3/election/resign", election::resign),
 
     // Cluster
     Route::unary("/etcdserverpb.Cluster/MemberList", "/v3/cluster/member/list", cluster::member_list),

@@ -24,6 +24,7 @@ use service::{EventPage, Handle, Op, Output, Value};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
+pub(crate) use self::events::key_value;
 use self::watcher::Watcher;
 use crate::call::Call;
 use crate::errors;

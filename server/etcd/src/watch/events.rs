@@ -17,7 +17,7 @@ use crate::message::Encoded;
 const EVENTS_FIELD: u32 = 11;
 
 /// Returns the key-value pair of an event. For a delete, it has only the key and the revision.
-fn key_value(event: &protocol::Event) -> KeyValue {
+pub(crate) fn key_value(event: &protocol::Event) -> KeyValue {
     let deleted = || KeyValue {
         key: event.key.clone(),
         mod_revision: event.revision.cast_signed(),

@@ -45,7 +45,7 @@ async fn authenticate(client: &Client, name: &str, password: &str) -> Result<Str
     Ok(client.call::<AuthenticateResponse>("Auth/Authenticate", request).await?.token)
 }
 
-async fn log_in(client: &Client, name: &str) -> Client {
+pub(crate) async fn log_in(client: &Client, name: &str) -> Client {
     client.with("token", &authenticate(client, name, PASSWORD).await.unwrap())
 }
 
@@ -69,7 +69,7 @@ fn app_permission() -> Permission {
 
 /// Adds `root`, and the user `app` with access to the prefix `app/`. Then enables authentication,
 /// and returns an anonymous client of node 1.
-async fn enable(cluster: &Cluster) -> Client {
+pub(crate) async fn enable(cluster: &Cluster) -> Client {
     let client = cluster.client(1).await;
     auth(&client, "RoleAdd", AuthRoleAddRequest { name: "app".into() }).await.unwrap();
     let grant = AuthRoleGrantPermissionRequest { name: "app".into(), perm: Some(app_permission()) };

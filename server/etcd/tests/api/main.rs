@@ -4,6 +4,7 @@
 
 mod auth;
 mod cluster;
+mod concurrency;
 mod gateway;
 mod harness;
 mod health;
@@ -11,3 +12,4 @@ mod kv;
 mod lease;
 mod maintenance;
 mod transport;
+mod watch;

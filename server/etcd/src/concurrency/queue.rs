@@ -1,0 +1,237 @@
+//! The queue of keys behind a lock or an election.
+//!
+//! A contender watches only the key directly ahead of it, so a release wakes one waiter.
+//!
+//! Invariants:
+//! - A contender wins only if its key still exists after all older keys are gone. A lease that
+//!   expired during the wait therefore never wins.
+//! - A contender that stops waiting deletes its key. If its node fails, the key ends with its lease.
+
+use bytes::Bytes;
+use etcd_api::compare::{CompareResult, CompareTarget, TargetUnion};
+use etcd_api::range_request::{SortOrder, SortTarget};
+use etcd_api::request_op::Request;
+use etcd_api::response_op::Response;
+use etcd_api::{
+    Compare, DeleteRangeRequest, KeyValue, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
+    ResponseHeader, TxnRequest, TxnResponse,
+};
+use protocol::{EventKind, KeyRange};
+use tokio::sync::oneshot;
+
+use super::changes::Changes;
+use crate::call::Call;
+use crate::status::Status;
+use crate::{errors, kv, lease};
+
+/// The TTL of the lease that is granted to a contender without one. Nothing renews that lease.
+const DEFAULT_TTL_S: i64 = 60;
+
+/// The keys of the contenders for one name.
+#[derive(Clone)]
+pub(super) struct Queue {
+    call: Call,
+    /// The name and a slash.
+    prefix: Bytes,
+}
+
+/// A contender's place in a queue. The create revision distinguishes it from a later key with the
+/// same name.
+#[derive(Clone, Debug)]
+pub(super) struct Ticket {
+    pub(super) key: Bytes,
+    pub(super) create_revision: i64,
+    pub(super) lease: i64,
+}
+
+/// A contender at the head of its queue.
+#[derive(Debug)]
+pub(super) struct Owner {
+    pub(super) ticket: Ticket,
+    /// The header of the transaction that joined the queue.
+    pub(super) joined: ResponseHeader,
+    /// The header of the request that found the contender at the head.
+    pub(super) confirmed: ResponseHeader,
+}
+
+/// The result of joining a queue.
+struct Joined {
+    ticket: Ticket,
+    header: ResponseHeader,
+    is_new: bool,
+    is_first: bool,
+}
+
+/// The result of a wait: `None` if the contender's key was deleted before it reached the head.
+type Acquired = Result<Option<Owner>, Status>;
+
+impl Queue {
+    pub(super) fn new(call: Call, name: &[u8]) -> Queue {
+        Queue { call, prefix: [name, b"/"].concat().into() }
+    }
+
+    pub(super) fn call(&self) -> &Call {
+        &self.call
+    }
+
+    pub(super) fn keys(&self) -> KeyRange {
+        KeyRange::prefix(self.prefix.clone())
+    }
+
+    /// Joins the queue under `lease`, or under a new lease if it is 0, and waits to reach the head.
+    /// A lease that is already queued keeps its place; `value`, if any, replaces its value.
+    ///
+    /// Dropping the future leaves the queue.
+    pub(super) async fn acquire(self, lease: i64, value: Option<Bytes>) -> Acquired {
+        // The work runs in its own task, which outlives a canceled call to delete the key.
+        let (caller, result) = oneshot::channel();
+        tokio::spawn(async move {
+            match self.join(lease, value).await {
+                Ok(joined) => self.wait(joined, caller).await,
+                Err(status) => drop(caller.send(Err(status))),
+            }
+        });
+        result.await.map_err(|_| errors::STOPPED)?
+    }
+
+    /// Reads the key at the head of the queue, if any.
+    pub(super) async fn head(&self) -> Result<(Option<KeyValue>, ResponseHeader), Status> {
+        let mut found = kv::range(self.call.clone(), self.first_by(SortOrder::Ascend)).await?;
+        Ok((found.kvs.pop(), found.header.unwrap_or_default()))
+    }
+
+    async fn join(&self, mut lease: i64, value: Option<Bytes>) -> Result<Joined, Status> {
+        if lease == 0 {
+            let request = LeaseGrantRequest { ttl: DEFAULT_TTL_S, id: 0 };
+            lease = lease::grant(self.call.clone(), request).await?.id;
+        }
+        let sign = if lease < 0 { "-" } else { "" };
+        let suffix = format!("{sign}{:x}", lease.unsigned_abs());
+        let key = Bytes::from([&self.prefix, suffix.as_bytes()].concat());
+        let mut ticket = Ticket { key: key.clone(), create_revision: 0, lease };
+        let put = ticket.put(value.clone().unwrap_or_default());
+        let own = Request::RequestRange(RangeRequest { key, ..RangeRequest::default() });
+        let head = Request::RequestRange(self.first_by(SortOrder::Ascend));
+        let request = TxnRequest {
+            compare: vec![ticket.is_current()],
+            success: operations([put, own.clone(), head.clone()]),
+            failure: operations([own, head]),
+        };
+        let TxnResponse { header, succeeded, responses } =
+            kv::txn(self.call.clone(), request).await?;
+        let mut found = responses.into_iter().filter_map(|op| {
+            let Some(Response::ResponseRange(mut range)) = op.response else { return None };
+            range.kvs.pop()
+        });
+        let (own, head) = found.next().zip(found.next()).ok_or(errors::KEY_NOT_FOUND)?;
+        ticket.create_revision = own.create_revision;
+        let mut is_first = head.create_revision == own.create_revision;
+        if let Some(value) = value.filter(|value| *value != own.value) {
+            is_first &= ticket.update(&self.call, value).await?.succeeded;
+        }
+        Ok(Joined { ticket, header: header.unwrap_or_default(), is_new: succeeded, is_first })
+    }
+
+    /// Waits until the contender reaches the head, and tells `caller`. Leaves the queue if the wait
+    /// fails or the caller goes away.
+    async fn wait(&self, joined: Joined, mut caller: oneshot::Sender<Acquired>) {
+        let Joined { ticket, header, is_new, is_first } = joined;
+        let confirmed = if is_first {
+            Ok(Some(header.clone()))
+        } else {
+            tokio::select! {
+                confirmed = self.reach_head(&ticket) => confirmed,
+                () = caller.closed() => return self.abandon(&ticket).await,
+            }
+        };
+        if confirmed.is_err() {
+            self.abandon(&ticket).await;
+        }
+        let owner = |confirmed| Owner { ticket: ticket.clone(), joined: header, confirmed };
+        let undelivered = caller.send(confirmed.map(|it| it.map(owner))).err();
+        // A key that an earlier call created may stand for a lock that the client knows it holds.
+        if is_new && matches!(undelivered, Some(Ok(Some(_)))) {
+            self.abandon(&ticket).await;
+        }
+    }
+
+    /// Waits until all keys older than the ticket are deleted. Returns the header of the read that
+    /// then found the ticket's own key, or `None` if that key is gone.
+    async fn reach_head(&self, ticket: &Ticket) -> Result<Option<ResponseHeader>, Status> {
+        let max_create_revision = ticket.create_revision - 1;
+        let ahead = RangeRequest { max_create_revision, ..self.first_by(SortOrder::Descend) };
+        loop {
+            let mut found = kv::range(self.call.clone(), ahead.clone()).await?;
+            let Some(predecessor) = found.kvs.pop() else { break };
+            let revision = found.header.unwrap_or_default().revision;
+            let key = KeyRange::key(predecessor.key);
+            let mut deletes = Changes::after(&self.call, revision, key, EventKind::Deleted).await?;
+            deletes.next().await?;
+        }
+        let own = RangeRequest { key: ticket.key.clone(), ..RangeRequest::default() };
+        let own = kv::range(self.call.clone(), own).await?;
+        let exists = own.kvs.first().is_some_and(|it| it.create_revision == ticket.create_revision);
+        Ok(exists.then(|| own.header.unwrap_or_default()))
+    }
+
+    /// Deletes the key of a contender that no longer waits.
+    async fn abandon(&self, ticket: &Ticket) {
+        if let Err(status) = ticket.delete(&self.call).await {
+            let error = status.message();
+            tracing::warn!(
+                error,
+                "the key of an abandoned lock or campaign stays until its lease ends"
+            );
+        }
+    }
+
+    /// Builds a read of the key with the lowest or the highest create revision.
+    fn first_by(&self, order: SortOrder) -> RangeRequest {
+        let KeyRange { start, end } = self.keys();
+        RangeRequest {
+            key: start,
+            range_end: end.expect("a prefix that ends in a slash has an upper bound"),
+            limit: 1,
+            sort_order: order as i32,
+            sort_target: SortTarget::Create as i32,
+            ..RangeRequest::default()
+        }
+    }
+}
+
+impl Ticket {
+    /// Sets the value of the key, if the contender is still queued.
+    pub(super) async fn update(&self, call: &Call, value: Bytes) -> Result<TxnResponse, Status> {
+        self.if_current(call, self.put(value)).await
+    }
+
+    /// Deletes the key, if the contender is still queued.
+    pub(super) async fn delete(&self, call: &Call) -> Result<TxnResponse, Status> {
+        let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
+        self.if_current(call, Request::RequestDeleteRange(delete)).await
+    }
+
+    async fn if_current(&self, call: &Call, request: Request) -> Result<TxnResponse, Status> {
+        let (compare, success) = (vec![self.is_current()], operations([request]));
+        kv::txn(call.clone(), TxnRequest { compare, success, failure: Vec::new() }).await
+    }
+
+    fn is_current(&self) -> Compare {
+        Compare {
+            result: CompareResult::Equal as i32,
+            target: CompareTarget::Create as i32,
+            key: self.key.clone(),
+            range_end: Bytes::new(),
+            target_union: Some(TargetUnion::CreateRevision(self.create_revision)),
+        }
+    }
+
+    fn put(&self, value: Bytes) -> Request {
+        let (key, lease) = (self.key.clone(), self.lease);
+        Request::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() })
+    }
+}
+
+fn operations<const N: usize>(requests: [Request; N]) -> Vec<RequestOp> {
+    requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
+}

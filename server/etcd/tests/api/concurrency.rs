@@ -1,0 +1,161 @@
+//! The Lock and Election services.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use etcd::{Code, Status};
+use etcd_api::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest,
+    LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, LockRequest, LockResponse,
+    ProclaimRequest, ProclaimResponse, RangeRequest, RangeResponse, ResignRequest, ResignResponse,
+    UnlockRequest, UnlockResponse,
+};
+use tokio::time::{sleep, timeout};
+
+use crate::harness::{Client, Cluster, Stream};
+
+/// Connects to a node, and grants leases with the IDs 1, 2, 3 and -255.
+async fn with_leases(cluster: &Cluster, node: u64) -> Client {
+    let client = cluster.client(node).await;
+    for id in [1, 2, 3, -255] {
+        let request = LeaseGrantRequest { ttl: 1_000, id };
+        client.call::<LeaseGrantResponse>("Lease/LeaseGrant", request).await.unwrap();
+    }
+    client
+}
+
+async fn revoke(client: &Client, id: i64) {
+    client
+        .call::<LeaseRevokeResponse>("Lease/LeaseRevoke", LeaseRevokeRequest { id })
+        .await
+        .unwrap();
+}
+
+/// Waits until the name `n` has this many contenders.
+async fn await_contenders(client: &Client, count: i64) {
+    let request = RangeRequest { key: "n/".into(), range_end: "n0".into(), ..Default::default() };
+    let poll = async {
+        while client.call::<RangeResponse>("KV/Range", request.clone()).await.unwrap().count
+            != count
+        {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(Duration::from_mins(1), poll).await.expect("the queue reaches the length");
+}
+
+async fn lock(client: &Client, lease: i64) -> Stream<LockResponse> {
+    client.server_stream("/v3lockpb.Lock/Lock", LockRequest { name: "n".into(), lease }).await
+}
+
+async fn unlock(client: &Client, key: Bytes) -> i64 {
+    let response = client.call::<UnlockResponse>("/v3lockpb.Lock/Unlock", UnlockRequest { key });
+    response.await.unwrap().header.unwrap().revision
+}
+
+async fn campaign(client: &Client, lease: i64, value: &'static str) -> Stream<CampaignResponse> {
+    let request = CampaignRequest { name: "n".into(), lease, value: value.into() };
+    client.server_stream("/v3electionpb.Election/Campaign", request).await
+}
+
+async fn proclaim(client: &Client, leader: Option<LeaderKey>) -> Result<(), Status> {
+    let request = ProclaimRequest { leader, value: "proclaimed".into() };
+    client.call::<ProclaimResponse>("/v3electionpb.Election/Proclaim", request).await.map(drop)
+}
+
+async fn leader_value(client: &Client) -> Result<Bytes, Status> {
+    let request = LeaderRequest { name: "n".into() };
+    let response: LeaderResponse = client.call("/v3electionpb.Election/Leader", request).await?;
+    Ok(response.kv.unwrap().value)
+}
+
+fn unknown<T>(message: &'static str) -> Result<T, Status> {
+    Err(Status::new(Code::Unknown, message))
+}
+
+#[tokio::test]
+async fn lock_passes_through_its_waiters_in_order_across_nodes() {
+    let cluster = Cluster::start(3).await;
+    let (first, second) = (with_leases(&cluster, 1).await, cluster.client(2).await);
+    let mut held = lock(&first, -255).await.message().await.key;
+    assert_eq!(held, "n/-ff");
+    assert_eq!(lock(&second, -255).await.message().await.key, held, "a lease holds its lock");
+    let mut waiters = Vec::new();
+    for (lease, count) in [(2, 2), (1, 3)] {
+        waiters.push((lease, lock(&second, lease).await));
+        await_contenders(&first, count).await;
+    }
+    for (lease, mut waiter) in waiters {
+        let released = unlock(&first, held).await;
+        let granted = waiter.message().await;
+        assert_eq!(granted.header.unwrap().revision, released);
+        held = granted.key;
+        assert_eq!(held, format!("n/{lease}"));
+    }
+}
+
+#[tokio::test]
+async fn canceled_waiter_leaves_the_queue_and_its_successor_keeps_waiting() {
+    let cluster = Cluster::start(1).await;
+    let client = with_leases(&cluster, 1).await;
+    let held = lock(&client, 1).await.message().await.key;
+    let canceled = lock(&client, 2).await;
+    await_contenders(&client, 2).await;
+    let mut last = lock(&client, 3).await;
+    await_contenders(&client, 3).await;
+    drop(canceled);
+    await_contenders(&client, 2).await;
+    let released = unlock(&client, held).await;
+    assert_eq!(last.message().await.header.unwrap().revision, released);
+}
+
+#[tokio::test]
+async fn waiter_whose_lease_has_ended_does_not_win() {
+    let cluster = Cluster::start(1).await;
+    let client = with_leases(&cluster, 1).await;
+    lock(&client, 1).await.message().await;
+    let (mut locker, mut candidate) = (lock(&client, 2).await, campaign(&client, 3, "v").await);
+    await_contenders(&client, 3).await;
+    for lease in [2, 3, 1] {
+        revoke(&client, lease).await;
+    }
+    assert_eq!(locker.next().await, unknown("mutex: session is expired"));
+    assert_eq!(candidate.next().await, unknown("election: not leader"));
+}
+
+#[tokio::test]
+async fn lock_without_a_lease_gets_one_and_an_unknown_lease_fails() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let missing = lock(&client, 7).await.next().await;
+    assert_eq!(missing, unknown("etcdserver: requested lease not found"));
+    lock(&client, 0).await.message().await;
+    cluster.advance(Duration::from_secs(61)).await;
+    await_contenders(&client, 0).await;
+}
+
+#[tokio::test]
+async fn observer_sees_each_leader_and_each_proclaimed_value() {
+    let cluster = Cluster::start(1).await;
+    let client = with_leases(&cluster, 1).await;
+    assert_eq!(leader_value(&client).await, unknown("election: no leader"));
+    let request = LeaderRequest { name: "n".into() };
+    let mut observer: Stream<LeaderResponse> =
+        client.server_stream("/v3electionpb.Election/Observe", request).await;
+    let first = campaign(&client, 1, "first").await.message().await.leader;
+    assert_eq!(observer.message().await.kv.unwrap().value, "first");
+    let mut second = campaign(&client, 2, "second").await;
+    await_contenders(&client, 2).await;
+    assert_eq!(proclaim(&client, first.clone()).await, Ok(()));
+    assert_eq!(observer.message().await.kv.unwrap().value, "proclaimed");
+
+    let resign = ResignRequest { leader: first.clone() };
+    client.call::<ResignResponse>("/v3electionpb.Election/Resign", resign).await.unwrap();
+    assert_eq!(second.message().await.leader.unwrap().key, "n/2");
+    assert_eq!(observer.message().await.kv.unwrap().value, "second");
+    assert_eq!(proclaim(&client, first).await, unknown("election: not leader"));
+    assert_eq!(proclaim(&client, None).await, unknown("\"leader\" field must be provided"));
+
+    campaign(&client, 2, "again").await.message().await;
+    assert_eq!(leader_value(&client).await.unwrap(), "again");
+}
