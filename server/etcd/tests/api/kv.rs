@@ -239,12 +239,14 @@ async fn headers_inside_a_transaction_hold_only_the_revision_so_far() {
 #[tokio::test]
 async fn range_stream_sends_pages_of_one_revision_and_a_final_summary() {
     let (cluster, client) = start().await;
-    for key in ["a", "b", "c", "d", "e"] {
+    for key in b'a'..=b'k' {
         // Give the small simulated disk time to prepare another log file.
-        cluster.advance(Duration::from_millis(500)).await;
-        write(&client, put(key, vec![7; 400 << 10])).await.unwrap();
+        cluster.advance(Duration::from_millis(200)).await;
+        write(&client, put(vec![key], vec![7; 200 << 10])).await.unwrap();
     }
-    for (limit, pages, more) in [(3, &["ab", "c"][..], true), (0, &["ab", "cd", "e"], false)] {
+    for (limit, pages, more) in
+        [(6, &["abcde", "f"][..], true), (0, &["abcde", "fghij", "k"], false)]
+    {
         let request = RangeRequest { limit, ..all() };
         let mut stream =
             client.server_stream::<RangeStreamResponse>("KV/RangeStream", request).await;
@@ -253,9 +255,9 @@ async fn range_stream_sends_pages_of_one_revision_and_a_final_summary() {
                 (stream.message().await.range_response.unwrap(), number == pages.len());
             assert_eq!(
                 summary(&page),
-                ((*keys).to_owned(), is_last && more, if is_last { 5 } else { 0 })
+                ((*keys).to_owned(), is_last && more, if is_last { 11 } else { 0 })
             );
-            assert_eq!(page.header.map(|header| header.revision), is_last.then_some(6));
+            assert_eq!(page.header.map(|header| header.revision), is_last.then_some(12));
             if limit == 0 {
                 write(&client, put("z", "1")).await.unwrap();
             }
