@@ -161,3 +161,38 @@ fn bounds_longer_than_any_key_select_the_right_keys() {
         assert!(matches!(deleted, Ok(KvResult::Delete { deleted, .. }) if deleted == count));
     }
 }
+
+/// A put that keeps the value shares its location with the previous version. A single node without
+/// caches can read the old versions only from that location.
+#[test]
+fn kept_value_stays_readable_at_old_revisions_after_garbage_collection() {
+    let (mut cluster, _) = filled(1);
+    let churn =
+        |cluster: &mut Cluster, puts| execute(cluster, (0..puts).map(|_| put("churn", 100_000)));
+    let location = |cluster: &Cluster| {
+        cluster
+            .service(1)
+            .state()
+            .read()
+            .get(b"00000")
+            .unwrap()
+            .value_request(b"")
+            .unwrap()
+            .location
+    };
+    let first = location(&cluster);
+    // Leave nothing else in the value's log file that could keep the file in use.
+    let revision = churn(&mut cluster, 13);
+    execute(&mut cluster, [Request::Compact { revision }]);
+    let keep = Put { key: "00000".into(), value: None, lease: Some(0), returns_previous: false };
+    call(&mut cluster, KvOp::Put(keep)).unwrap();
+    assert_eq!(location(&cluster), first);
+    churn(&mut cluster, 120);
+    assert_ne!(location(&cluster), first, "the garbage collector has moved the current version");
+    assert!(cluster.service(1).state().read().superseded_bytes(first.slot()) < 1_000);
+    for (revision, version) in [(revision, 1), (revision + 1, 2)] {
+        let read = KvOp::Range(Range { revision, ..Range::new(Keys::One("00000".into())) });
+        let (items, _) = items_and_count(call(&mut cluster, read));
+        assert_eq!((items[0].version, &items[0].value[..]), (version, &[7; 100][..]));
+    }
+}

@@ -6,7 +6,7 @@ use protocol::{Condition, Expiry, Relation, TRANSACTION_KEYS_MAX};
 use state::{
     AbortReason, ApplyBudget, CREDENTIAL_LEVEL, Command, EntryError, EntryReader, EntrySource,
     LEASE_LEVEL, LeaseCommand, LoadedValues, Operation, OperationWriter, Origin, Outcome, Progress,
-    TRANSACTION_DEPTH_MAX,
+    Restorer, State, TRANSACTION_DEPTH_MAX,
 };
 
 use crate::golden::check;
@@ -219,4 +219,42 @@ fn unlimited_delete_spans_steps_and_is_atomic() {
     assert_eq!(apply(set("b", Some("1"), Some(9))), (Some(AbortReason::LeaseNotFound), 4, keys));
     assert_eq!(apply(set("b", Some("1"), Some(0))), (None, 4, 2));
     assert_eq!((node.state.revision(), node.state.get(b"a").unwrap().version), (revision + 1, 1));
+}
+
+/// Only a key's current version is ever relocated. The older versions that shared its location stay
+/// behind, and must keep their log file in use until they are compacted.
+#[test]
+fn versions_that_share_a_location_each_hold_their_log_file() {
+    let mut node = node();
+    node.outcome(Origin::NONE, put("a", LONG));
+    let wanted = node.state.get(b"a").unwrap().value_request(b"a").unwrap();
+    let (old, footprint) = (wanted.location.slot(), node.state.live_bytes(wanted.location.slot()));
+    for _ in 0..2 {
+        run(&mut node, &[set("a", None, Some(0))]);
+    }
+    let usage = |state: &State, slot| (state.live_bytes(slot), state.superseded_bytes(slot));
+    assert_eq!(usage(&node.state, old), (footprint, 2 * footprint));
+    let new = node.log.put(&bytes(&format!("a{LONG}")));
+    node.state.relocate(b"a", wanted.location, new, wanted.checksum);
+
+    let mut restorer = Restorer::new();
+    restorer.push(&checkpoint(&node.state)).unwrap();
+    let restarted = Node { state: restorer.finish().unwrap(), log: node.log.clone() };
+    let installed = restore(&snapshot(&node));
+    for node in [&node, &restarted, &installed] {
+        for revision in 2..=4 {
+            assert_eq!(node.value_in(b"a", &node.state.get_at(b"a", revision).unwrap()), LONG);
+        }
+    }
+    for mut node in [node, restarted] {
+        for (revision, versions) in [(3, 2), (4, 1), (5, 0)] {
+            node.outcome(Origin::NONE, Command::Compact { revision, by_leader: true });
+            trim(&mut node.state);
+            assert_eq!(usage(&node.state, old), (0, versions * footprint));
+            assert_eq!(usage(&node.state, new.slot()), (footprint, 0));
+            node.state.view_begin();
+            assert_eq!(node.state.view_slots().contains(&old), versions > 0);
+            node.state.view_end();
+        }
+    }
 }
