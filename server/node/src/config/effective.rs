@@ -117,6 +117,7 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "etcd-watch-progress-interval" => {
             format!("{}s", config.etcd.options.watch_progress_interval.as_secs())
         }
+        "etcd-token-ttl" => format!("{}ms", config.etcd.options.token_ttl.as_millis()),
         "etcd-streams-max" => config.etcd.options.streams_max.to_string(),
         _ => return None,
     })

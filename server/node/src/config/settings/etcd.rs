@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use protocol::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
 use support::address::check_address;
 use support::units::parse_duration;
 
@@ -123,12 +124,27 @@ pub(super) const SETTINGS: &[Setting] = &[
             Ok(())
         },
     },
+    Setting {
+        flag: "etcd-token-ttl",
+        value_name: "TIME",
+        help: "How long an etcd client's login token stays valid without being used, from 1s to \
+               24h; etcd's --auth-token-ttl [default: 5m]",
+        set: |draft, text| token_ttl(text).map(|ttl| draft.config.etcd.options.token_ttl = ttl),
+    },
 ];
 
 fn name(text: &str) -> Result<String, String> {
     let is_valid = state::is_valid_name(text) && !text.contains([',', '=']);
     let allowed = "a name of 1 to 255 bytes without spaces, commas and equals signs";
     if is_valid { Ok(text.to_owned()) } else { Err(allowed.to_owned()) }
+}
+
+/// Parses the TTL of login tokens. A token is a session, so the limits of sessions apply.
+fn token_ttl(text: &str) -> Result<Duration, String> {
+    let allowed =
+        Duration::from_millis(SESSION_TTL_MS_MIN)..=Duration::from_millis(SESSION_TTL_MS_MAX);
+    let ttl = parse_duration(text)?;
+    if allowed.contains(&ttl) { Ok(ttl) } else { Err("a duration from 1s to 24h".to_owned()) }
 }
 
 /// Parses a comma-separated list of `http://HOST:PORT` or `https://HOST:PORT`.
