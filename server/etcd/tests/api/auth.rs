@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use base64ct::{Base64, Encoding};
+use bytes::Bytes;
 use etcd::{Code, Status, errors};
 use etcd_api::permission::Type;
+use etcd_api::watch_request::RequestUnion;
 use etcd_api::{
     AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
     AuthRoleListResponse, AuthRoleRevokePermissionRequest, AuthStatusResponse, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserGrantRoleRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
-    Permission, UserAddOptions,
+    DeleteRangeRequest, DeleteRangeResponse, Permission, PutRequest, RangeRequest, RangeResponse,
+    UserAddOptions, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use futures_util::future::join_all;
 use prost::Message;
@@ -18,7 +21,7 @@ use protocol::Login;
 use service::auth::{AuthError, Claims, Identity};
 use service::{Credentials, Order};
 
-use crate::harness::{Client, Cluster};
+use crate::harness::{Client, Cluster, Stream};
 
 /// The password of every user, and its bcrypt hash at the lowest cost.
 const PASSWORD: &str = "secret";
@@ -61,6 +64,25 @@ async fn permissions_of(client: &Client, role: &str) -> Result<Vec<Permission>, 
 
 async fn status(client: &Client) -> AuthStatusResponse {
     client.call("Auth/AuthStatus", ()).await.unwrap()
+}
+
+async fn put(client: &Client, key: impl Into<Bytes>) -> Result<(), Status> {
+    client.call("KV/Put", PutRequest { key: key.into(), ..PutRequest::default() }).await
+}
+
+async fn keys(client: &Client, key: Bytes, range_end: &'static str) -> Result<Vec<Bytes>, Status> {
+    let request = RangeRequest { key, range_end: range_end.into(), ..RangeRequest::default() };
+    let response: RangeResponse = client.call("KV/Range", request).await?;
+    Ok(response.kvs.into_iter().map(|it| it.key).collect())
+}
+
+/// Creates a watch on a new stream, and returns the stream and the cancel reason, if any.
+async fn watch(client: &Client, key: Bytes, end: &'static str) -> (Stream<WatchResponse>, String) {
+    let create = WatchCreateRequest { key, range_end: end.into(), ..Default::default() };
+    let mut stream = client.stream::<WatchResponse>("Watch/Watch").await;
+    stream.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    let reason = stream.message().await.cancel_reason;
+    (stream, reason)
 }
 
 fn app_permission() -> Permission {
@@ -262,4 +284,73 @@ async fn certificate_identifies_only_the_user_in_its_common_name() {
     for name in ["admin", "holdfast:admin", "kube-apiserver"] {
         assert_eq!(is_admin(name).await, Err(AuthError::UnknownUser));
     }
+}
+
+#[tokio::test]
+async fn key_calls_need_a_permission_for_their_whole_range() {
+    let cluster = Cluster::start(3).await;
+    enable(&cluster).await;
+    for node in 1..=3 {
+        let anonymous = cluster.client(node).await;
+        assert_eq!(put(&anonymous, "app/k").await, Err(errors::USER_EMPTY));
+        assert_eq!(keys(&anonymous, "app/k".into(), "").await, Err(errors::USER_EMPTY));
+        let stale = anonymous.with("token", "0.1");
+        assert_eq!(put(&stale, "app/k").await, Err(errors::INVALID_AUTH_TOKEN));
+
+        let app = log_in(&anonymous, "app").await;
+        put(&app, "app/k").await.unwrap();
+        assert_eq!(keys(&app, "app/".into(), "app0").await.unwrap(), ["app/k"]);
+        assert_eq!(put(&app, "other").await, Err(errors::PERMISSION_DENIED));
+        assert_eq!(keys(&app, "app/".into(), "\0").await, Err(errors::PERMISSION_DENIED));
+        let (_, reason) = watch(&app, "app/k".into(), "\0").await;
+        assert_eq!(reason, errors::PERMISSION_DENIED.to_string());
+    }
+}
+
+#[tokio::test]
+async fn watch_ends_when_its_permission_or_password_is_revoked() {
+    let cluster = Cluster::start(1).await;
+    let client = enable(&cluster).await;
+    let root = log_in(&client, "root").await;
+    add_user(&root, "other").await.unwrap();
+    grant_role(&root, "other", "app").await;
+    let (mut app, _) = watch(&log_in(&client, "app").await, "app/k".into(), "").await;
+    let (mut other, _) = watch(&log_in(&client, "other").await, "app/k".into(), "").await;
+
+    let change = AuthUserChangePasswordRequest { name: "other".into(), ..Default::default() };
+    auth(&root, "UserChangePassword", change).await.unwrap();
+    put(&root, "app/k").await.unwrap();
+    assert_eq!(app.message().await.events.len(), 1);
+    assert_eq!(other.next().await.unwrap_err().message(), errors::INVALID_AUTH_TOKEN.message());
+
+    let Permission { key, range_end, .. } = app_permission();
+    let revoke = AuthRoleRevokePermissionRequest { role: "app".into(), key, range_end };
+    auth(&root, "RoleRevokePermission", revoke).await.unwrap();
+    put(&root, "app/k").await.unwrap();
+    assert_eq!(app.next().await.unwrap_err().message(), errors::PERMISSION_DENIED.message());
+}
+
+#[tokio::test]
+async fn administrator_cannot_reach_the_reserved_keys() {
+    let cluster = Cluster::start(1).await;
+    let root = log_in(&enable(&cluster).await, "root").await;
+    let reserved = Bytes::from_static(&[0xff; 33]);
+    let root_record = Bytes::from([&reserved[..], b"uroot"].concat());
+    let (mut all, _) = watch(&root, "\0".into(), "\0").await;
+    let (mut within, _) = watch(&root, reserved.clone(), "\0").await;
+
+    assert!(put(&root, root_record.clone()).await.is_err());
+    for (key, end) in [("\0".into(), "\0"), (reserved, "\0"), (root_record, "")] {
+        assert!(keys(&root, key.clone(), end).await.unwrap().is_empty());
+        let delete = DeleteRangeRequest { key, range_end: end.into(), prev_kv: true };
+        let response: DeleteRangeResponse = root.call("KV/DeleteRange", delete).await.unwrap();
+        assert_eq!((response.deleted, response.prev_kvs.len()), (0, 0));
+    }
+    add_user(&root, "new").await.unwrap();
+    put(&root, "k").await.unwrap();
+    assert_eq!(all.message().await.events[0].kv.as_ref().unwrap().key, "k");
+    // A progress response follows all earlier events of its stream.
+    let progress = RequestUnion::ProgressRequest(etcd_api::WatchProgressRequest::default());
+    within.send(WatchRequest { request_union: Some(progress) });
+    assert!(within.message().await.events.is_empty());
 }
