@@ -59,7 +59,7 @@ pub enum LeaseCommand {
         /// The session number of the lease.
         session: u64,
         /// The stored deadline that has passed. The command does nothing if a renewal has changed
-        /// the deadline.
+        /// the deadline, or if the cluster time has not reached it.
         deadline_ms: u64,
     },
 }

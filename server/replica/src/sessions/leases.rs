@@ -24,7 +24,7 @@ struct Timer {
     deadline_ms: u64,
     /// When the lease expires or, if it is expiring, when the expiry is proposed again.
     due_us: u64,
-    /// Whether the expiry is proposed but not applied. The lease can then no longer be renewed.
+    /// Whether the expiry is proposed but not applied. A short lease can then not be renewed.
     is_expiring: bool,
 }
 
@@ -66,8 +66,8 @@ impl LeaseTimers {
     }
 
     /// Returns the timer of a lease, after restarting it if the request renews a short lease.
-    /// Returns `None` if the lease does not exist, or if the request renews a lease that is
-    /// expiring.
+    /// Returns `None` if the lease does not exist, or if the request renews a short lease that
+    /// is expiring.
     pub(super) fn serve(
         &mut self,
         state: &State,
@@ -77,7 +77,8 @@ impl LeaseTimers {
         let session = state.lease_session(request.id)?;
         let lease = state.lease_of_session(session)?;
         let timer = *self.timers.get(&session)?;
-        if request.renew && timer.is_expiring {
+        // The order in the log decides between the renewal and the expiry of a long lease.
+        if request.renew && timer.is_expiring && !lease.is_long() {
             return None;
         }
         let remaining_ms = if timer.is_expiring {

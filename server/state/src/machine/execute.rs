@@ -392,7 +392,8 @@ impl State {
             LeaseCommand::Renew { session } => return Some(leases.renew(session, self.time_ms)),
             LeaseCommand::Revoke { id } => leases.session_of(id),
             LeaseCommand::Expire { session, deadline_ms } => {
-                let is_due = |lease: Lease| lease.deadline_ms == deadline_ms;
+                let is_due =
+                    |lease: Lease| lease.deadline_ms == deadline_ms && deadline_ms <= self.time_ms;
                 leases.get(session).is_some_and(is_due).then_some(session)
             }
         };
