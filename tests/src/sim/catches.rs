@@ -33,6 +33,8 @@ pub const ALL: &[Catch] = &[
     within(20, Profile::Chaos, "KeepAliveNotCounted"),
     within(20, Profile::Chaos, "KeptAliveByFollower"),
     within(20, Profile::Chaos, "LeaderCountsLastIndex"),
+    within(20, Profile::Chaos, "LeaseRenewalNotCounted"),
+    within(20, Profile::Chaos, "LeaseRenewalNotLogged"),
     within(20, Profile::Chaos, "LocalPlaceInState"),
     within(20, Profile::Chaos, "LostNotTold"),
     within(20, Profile::Chaos, "NoClampOnTruncate"),

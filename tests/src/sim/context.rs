@@ -11,6 +11,7 @@ use replica::peer_message::PeerMessage;
 
 use super::cluster_time::ClusterTime;
 use super::fault_budget::FaultBudget;
+use super::leases::LeaseChecker;
 use super::links::LinkEvent;
 use super::network::{ConnId, NetEvent, Network};
 use super::oracle::{NodeView, Oracle};
@@ -136,6 +137,8 @@ pub struct Counters {
     pub sessions: u64,
     /// Sessions that their client reported as lost.
     pub sessions_lost: u64,
+    /// Lease operations that returned a result.
+    pub lease_results: u64,
     /// Watch events delivered to clients.
     pub watch_events: u64,
     /// Number of replies that watchers received to their progress requests.
@@ -215,6 +218,8 @@ pub struct Context {
     pub oracle: Oracle,
     /// Checks that sessions do not expire before their TTL.
     pub ttl_checker: TtlChecker,
+    /// Checks that leases do not expire before their TTL.
+    pub lease_checker: LeaseChecker,
     /// Checks that the timestamps of log entries never run ahead of the clocks.
     pub cluster_time: ClusterTime,
     /// Checks watch events against the applied changes.
@@ -241,6 +246,7 @@ impl Context {
             network,
             oracle: Oracle::new(voters),
             ttl_checker: TtlChecker::default(),
+            lease_checker: LeaseChecker::default(),
             cluster_time: ClusterTime::new(plan.drift_ppm),
             watch_checker: WatchChecker::default(),
             fault_budget: FaultBudget::new(guarantee, voters),

@@ -78,6 +78,7 @@ const MARKS: &[(Profile, &[(&str, u64)])] = &[
             ("power failures during startup", 100),
             ("exits on disk errors", 40),
             ("snapshot chunks", 40),
+            ("lease operations", 3_000),
             ("requests forwarded", 5_000),
         ],
     ),

@@ -32,6 +32,7 @@ use state::State;
 use self::memory::Bounds;
 use super::connections::Connections;
 use super::context::{Context, Event};
+use super::leases::LeaseClient;
 use super::links::{HandshakeEvent, LinkEvent, Links, host_of, order_of};
 use super::mutant::Mutant;
 use super::network::{ConnId, Host, NetOutput, Port, Power as NetPower};
@@ -40,6 +41,7 @@ use super::power::{Fuse, Power};
 use super::profile::Plan;
 use super::random::Random;
 
+mod leases;
 mod memory;
 mod repair;
 
@@ -157,6 +159,7 @@ struct Process {
     clock: Clock,
     links: Links,
     connections: Connections,
+    lease_client: Option<LeaseClient>,
     phase: Phase,
     inbox: Vec<Input>,
     /// Buffer for requests just taken from the client connections.
@@ -464,6 +467,7 @@ impl Node {
             },
             links,
             connections: Connections::new(host, self.plan.has_users),
+            lease_client: None,
             phase: Phase::Founding {
                 engine: Box::new(opened.engine),
                 recovered: Box::new(opened.recovered),
@@ -799,6 +803,7 @@ impl Node {
         }
         self.deliver(ctx);
         self.observe(ctx);
+        self.run_lease_workload(ctx);
         self.check_memory(ctx);
         self.close_links(ctx)?;
         self.plan_next_turn(ctx);
@@ -964,6 +969,7 @@ fn check_state(state: &State, ctx: &mut Context) -> Result<(), String> {
     // A partly applied entry has already set the state's timestamp, so count that entry as applied.
     let index = state.applied_index() + u64::from(state.is_within_entry());
     ctx.cluster_time.applied(index, state.time_ms(), ctx.now_us())?;
+    ctx.lease_checker.check(state, ctx.now_us())?;
     ctx.watch_checker.record(state)
 }
 

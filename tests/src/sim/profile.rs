@@ -415,6 +415,9 @@ pub struct Plan {
     /// few successful requests or too few faults by then, it is extended to at most twice this
     /// duration.
     pub duration_us: u64,
+    /// The longest pause between two [lease operations](super::leases) of one node, in
+    /// microseconds. `None` if the run has no lease operations.
+    pub lease_pause_us_max: Option<u64>,
     /// Number of client processes.
     pub clients: usize,
     /// Number of workers per client process. Each worker sends one request at a time.
@@ -536,6 +539,7 @@ impl Plan {
             watchers: random.index(3),
             turn_keys: random.skewed(&(1..=40)),
             pinned_ppm: pinned_ppm(profile, &mut random),
+            lease_pause_us_max: seed.is_multiple_of(3).then_some(400_000),
             has_users: false,
             profile,
         }

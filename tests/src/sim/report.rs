@@ -182,6 +182,7 @@ impl Summary {
             ("snapshots offered", counters.snapshots_offered),
             ("snapshot chunks", counters.snapshot_chunks),
             ("appends rejected", counters.appends_rejected),
+            ("lease operations", counters.lease_results),
             ("sessions", counters.sessions),
             ("sessions lost or closed", counters.sessions_lost),
             ("watch events delivered", counters.watch_events),

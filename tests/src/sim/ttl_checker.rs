@@ -47,7 +47,7 @@ pub struct TtlChecker {
 
 /// Returns how long a session with this TTL is certain to live, in microseconds. The result is
 /// shorter than the TTL, because the leader's clock may run 20% fast and counts time in ticks.
-fn certain_us(ttl_ms: u64) -> u64 {
+pub fn certain_us(ttl_ms: u64) -> u64 {
     (ttl_ms * 750).saturating_sub(100_000)
 }
 
