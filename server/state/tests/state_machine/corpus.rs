@@ -41,6 +41,7 @@ fn snapshot_decode_corpus_gives_a_valid_state_or_an_error() {
         ("own-in-pieces", prefixed(7 << 2, &checkpoint(&some.state))),
         ("peers-empty", prefixed(1, &snapshot(&empty))),
         ("peers", prefixed(1, &snapshot(&some))),
+        ("peers-with-leases", prefixed(1, &snapshot(&golden::node_with_leases()))),
         ("peers-in-pieces", prefixed(60 << 2 | 1, &snapshot(&some))),
     ];
     replay("snapshot_decode", &seeds, fuzzing::snapshot_decode);
@@ -55,6 +56,7 @@ fn state_machine_corpus_matches_the_model() {
         ("many", prefixed(1, &choices)),
         ("entry", prefixed(2, &entry(9, &golden::every_command()))),
         ("entry-of-kv-operations", prefixed(2, &kv_operations::golden_entry())),
+        ("entry-of-leases", prefixed(2, &entry(9, &golden::lease_commands()))),
         ("entry-of-one", prefixed(2, &golden::one_put())),
         ("entry-of-none", prefixed(2, &encode_raise(9, 1))),
     ];

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
 use state::{
-    Command, EntryBuilder, Expect, HISTORY_LEVEL, LEASE_LEVEL, LockTerms, OperationWriter, Origin,
-    State, Wait, encode_command, encode_lock_names, encode_operations,
+    Command, EntryBuilder, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand, LockTerms,
+    OperationWriter, Origin, State, Wait, encode_command, encode_lock_names, encode_operations,
 };
 
 /// A `SplitMix64` generator, implemented here so that a seed always yields the same sequence.
@@ -84,6 +84,8 @@ pub(crate) struct Clients {
     has_history: bool,
     /// Whether the cluster has reached `LEASE_LEVEL`.
     has_leases: bool,
+    /// The session number and stored deadline of each lease that the state knows.
+    deadlines: Vec<(u64, u64)>,
 }
 
 impl Clients {
@@ -102,6 +104,7 @@ impl Clients {
             revision: 1,
             has_history: false,
             has_leases: false,
+            deadlines: Vec::new(),
         }
     }
 
@@ -111,6 +114,8 @@ impl Clients {
         self.revision = state.revision();
         self.has_history = state.level() >= HISTORY_LEVEL;
         self.has_leases = state.level() >= LEASE_LEVEL;
+        self.deadlines =
+            state.leases_from(0).map(|(session, lease)| (session, lease.deadline_ms)).collect();
         for number in 0..self.spread.locks {
             let name = Bytes::from(format!("lock-{number}"));
             if let Some(lock) = state.lock(&name) {
@@ -185,6 +190,9 @@ impl Clients {
     }
 
     fn fresh(&mut self) -> Command {
+        if self.has_leases && self.random.one_in(10) {
+            return Command::Lease(self.lease_command());
+        }
         if self.has_leases && self.random.one_in(8) {
             let mut writer = OperationWriter::default();
             self.write_kv_operations(&mut writer, 0);
@@ -352,6 +360,25 @@ impl Clients {
                     });
                 }
             }
+        }
+    }
+
+    fn lease_command(&mut self) -> LeaseCommand {
+        let random = &mut self.random;
+        let id = [-1, 1, 2][random.below_usize(3)];
+        // Sometimes name a session that may be native, or a deadline that may be outdated.
+        let known = self.deadlines.iter().rev().nth(random.below_usize(4)).copied();
+        let (session, deadline_ms) = known.unwrap_or((1 + random.below(self.spread.sessions), 0));
+        let deadline_ms = deadline_ms.saturating_sub(u64::from(random.one_in(5)));
+        match random.below(8) {
+            0..4 => {
+                let ttl_s = [60, 61, 61][random.below_usize(3)];
+                let remaining_ms = [0, 5, u64::MAX][random.below_usize(3)];
+                LeaseCommand::Grant { id, ttl_s, remaining_ms }
+            }
+            4 => LeaseCommand::Revoke { id },
+            5 => LeaseCommand::Renew { session },
+            _ => LeaseCommand::Expire { session, deadline_ms },
         }
     }
 

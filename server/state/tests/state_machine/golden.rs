@@ -188,7 +188,7 @@ fn a_snapshot_with_history_keeps_its_bytes() {
 
 /// Returns the lease commands. Applied after [`every_command`], they leave a live short lease, a
 /// live long lease and an ended lease.
-fn lease_commands() -> Vec<(Origin, Command)> {
+pub(crate) fn lease_commands() -> Vec<(Origin, Command)> {
     let grant =
         |id, ttl_s, remaining_ms| Command::Lease(LeaseCommand::Grant { id, ttl_s, remaining_ms });
     let commands = [
@@ -201,6 +201,14 @@ fn lease_commands() -> Vec<(Origin, Command)> {
         Command::Lease(LeaseCommand::Expire { session: 100, deadline_ms: 5 }),
     ];
     commands.map(|command| (Origin::NONE, command)).into()
+}
+
+pub(crate) fn node_with_leases() -> Node {
+    let mut node = Node::new();
+    node.raise(LEASE_LEVEL);
+    node.apply(&every_command());
+    node.apply(&lease_commands());
+    node
 }
 
 #[test]

@@ -285,7 +285,16 @@ impl Download {
 /// Overwrites the header's hash and recomputes its checksum, as an attacker would.
 pub(crate) fn forge_header(bytes: &mut [u8], hash: u128) {
     bytes[88..104].copy_from_slice(&hash.to_le_bytes());
-    let end = if bytes[8] == 2 { 104 } else { 128 };
+    let end = match bytes[8] {
+        2 => 104,
+        3 => 128,
+        _ => {
+            // The checkpoint of an empty state is its header.
+            let mut empty = Node::new();
+            empty.raise(state::LEASE_LEVEL);
+            checkpoint(&empty.state).len() - 8
+        }
+    };
     // Write the checksum only if the header is complete: the restorer rejects a truncated header
     // anyway.
     if let Some((covered, rest)) = bytes.split_at_mut_checked(end)

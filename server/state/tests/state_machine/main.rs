@@ -14,6 +14,7 @@ mod history;
 mod keys;
 mod kv_operations;
 mod large_deletes;
+mod leases;
 mod locks;
 mod metadata;
 mod model;

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use protocol::{Condition, Expiry, Property};
 use state::{
-    AbortReason, Applied, Command, ConditionRef, Expect, LocatedOperation, Operation, Operations,
-    Origin, Outcome, RESOLVED, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW,
+    AbortReason, Applied, Command, ConditionRef, Expect, LeaseCommand, LeaseOutcome,
+    LocatedOperation, Operation, Operations, Origin, Outcome, RESOLVED, SESSION_TTL_MS_MAX,
+    SESSION_TTL_MS_MIN, SESSION_WINDOW,
 };
 
 use crate::budgets::Step;
@@ -30,6 +31,13 @@ struct ModelSession {
     nonce: u128,
     lowest: u64,
     answers: Vec<Answer>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct ModelLease {
+    pub(crate) id: i64,
+    pub(crate) ttl_s: u64,
+    pub(crate) deadline_ms: u64,
 }
 
 #[derive(Clone)]
@@ -64,7 +72,9 @@ pub(crate) struct Model {
     sessions: Vec<ModelSession>,
     opened: u64,
     /// The session number of each live lease, by lease ID.
-    leases: BTreeMap<i64, u64>,
+    pub(crate) leases: BTreeMap<i64, u64>,
+    /// Every lease that was ever granted, by session number.
+    pub(crate) granted: BTreeMap<u64, ModelLease>,
     /// The offset of each consumer.
     pub(crate) consumers: BTreeMap<Bytes, u64>,
     pub(crate) metadata: BTreeMap<state::MetadataKey, Bytes>,
@@ -87,6 +97,7 @@ impl Model {
             sessions: Vec::new(),
             opened: 0,
             leases: BTreeMap::new(),
+            granted: BTreeMap::new(),
             consumers: BTreeMap::new(),
             metadata: BTreeMap::new(),
             resolved: Vec::new(),
@@ -206,6 +217,7 @@ impl Model {
                 return crate::metadata::apply_to_model(&mut self.metadata, *key, change);
             }
             Command::SessionOpen { ttl_ms, nonce, .. } => return self.open(*ttl_ms, *nonce),
+            Command::Lease(command) => return Outcome::Lease(self.execute_lease(*command)),
             Command::SessionClose { session } => return self.end(*session, None),
             Command::SessionExpire { session, generation } => {
                 let alive = self.sessions().iter().any(|s| (s.0, s.1) == (*session, *generation));
@@ -498,6 +510,43 @@ impl Model {
             }
         }
         Ok(())
+    }
+
+    fn execute_lease(&mut self, command: LeaseCommand) -> LeaseOutcome {
+        let live = |session: u64| {
+            self.granted.get(&session).filter(|lease| self.leases.get(&lease.id) == Some(&session))
+        };
+        match command {
+            LeaseCommand::Grant { id, .. } if self.leases.contains_key(&id) => LeaseOutcome::Exists,
+            LeaseCommand::Grant { id, ttl_s, remaining_ms } => {
+                self.opened += 1;
+                let deadline_ms = self.time_ms + remaining_ms.min(ttl_s * 1_000);
+                let deadline_ms = if ttl_s > 60 { deadline_ms } else { 0 };
+                self.leases.insert(id, self.opened);
+                self.granted.insert(self.opened, ModelLease { id, ttl_s, deadline_ms });
+                LeaseOutcome::Granted { id, session: self.opened }
+            }
+            LeaseCommand::Renew { session } if live(session).is_some_and(|it| it.ttl_s > 60) => {
+                let lease = self.granted.get_mut(&session).unwrap();
+                lease.deadline_ms = self.time_ms + lease.ttl_s * 1_000;
+                LeaseOutcome::Renewed { session }
+            }
+            LeaseCommand::Renew { .. } => LeaseOutcome::NotFound,
+            LeaseCommand::Revoke { id } => self.end_lease(id),
+            LeaseCommand::Expire { session, deadline_ms } => match live(session) {
+                Some(lease) if lease.deadline_ms == deadline_ms && deadline_ms <= self.time_ms => {
+                    self.end_lease(lease.id)
+                }
+                _ => LeaseOutcome::NotFound,
+            },
+        }
+    }
+
+    fn end_lease(&mut self, id: i64) -> LeaseOutcome {
+        let Some(session) = self.leases.remove(&id) else { return LeaseOutcome::NotFound };
+        let keys = self.keys.clone();
+        self.delete(|key| keys[key].end == Expiry::Session(session));
+        LeaseOutcome::Ended { session, revision: self.revision }
     }
 
     fn lease_of(&self, item: &ModelItem) -> i64 {

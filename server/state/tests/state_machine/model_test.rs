@@ -52,7 +52,7 @@ fn check(seed: u64, spread: Spread, entries: usize, counts: &mut OutcomeCounts) 
 #[test]
 fn random_histories_give_the_models_outcomes_and_survive_snapshots() {
     let mut counts = OutcomeCounts::new();
-    for seed in 0..280 {
+    for seed in 0..380 {
         check(seed, SMALL, 80, &mut counts);
     }
     let resolved = ["Granted", "NotAcquired", "SessionEnded"].map(|name| (true, name));
@@ -65,6 +65,11 @@ fn random_histories_give_the_models_outcomes_and_survive_snapshots() {
         "Granted",
         "JumpedAhead",
         "MetadataSet",
+        "Lease(Ended",
+        "Lease(Exists)",
+        "Lease(Granted",
+        "Lease(NotFound)",
+        "Lease(Renewed",
         "NotAcquired",
         "NotEmpty",
         "NotHolder",

@@ -5,9 +5,9 @@ use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, Operation, Relation};
 use state::{
     ADMIN_ROLE, ADMINISTRATOR, CREDENTIAL_LEVEL, Command, Credential, Denial, EntryBuilder,
-    EntryError, Expect, Grant, HISTORY_LEVEL, KEY_BYTES_MAX, LockTerms, Origin, Outcome, Record,
-    ResourceKind, SESSION_WINDOW, Verb, Verbs, Wait, encode_command, encode_lock_names,
-    set_principal, strip_credential,
+    EntryError, Expect, Grant, HISTORY_LEVEL, KEY_BYTES_MAX, LeaseCommand, LockTerms, Origin,
+    Outcome, Record, ResourceKind, SESSION_WINDOW, Verb, Verbs, Wait, encode_command,
+    encode_lock_names, set_principal, strip_credential,
 };
 
 use crate::golden::check;
@@ -261,7 +261,7 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         Command::HideHistory { .. },
         // Only the leader issues these commands.
         Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. },
-        // The permissions for a lease depend on its keys; see `leases.rs`.
+        // The permissions for a lease depend on its keys, and have their own test.
         Command::Lease(_),
         // This command needs a higher feature level, and has its own test.
         Command::SetMetadata { .. }
@@ -490,4 +490,30 @@ fn only_administrators_and_nodes_change_the_cluster_metadata() {
     };
     assert!(is_allowed(ADMINISTRATOR, false) && is_allowed(0, true));
     assert!(!is_allowed(user, false) && !is_allowed(user, true) && !is_allowed(0, false));
+}
+
+#[test]
+fn revoking_or_renewing_a_lease_needs_write_permission_on_its_keys() {
+    let (mut node, user) = node(&[(WRITE, KEYS, "mine")]);
+    node.raise(state::LEASE_LEVEL);
+    let credential = Credential::CERTIFICATE;
+    for (id, key) in [(1, "mine"), (2, "other")] {
+        let grant = LeaseCommand::Grant { id, ttl_s: 600, remaining_ms: u64::MAX };
+        let attach = kv_operations::transaction(&[kv_operations::set(key, Some("1"), Some(id))]);
+        run(&mut node, ADMINISTRATOR, Origin::NONE, &Command::Lease(grant));
+        run(&mut node, ADMINISTRATOR, Origin::NONE, &attach);
+        let session = node.state.lease_session(id).unwrap();
+        for (command, is_allowed) in [
+            (LeaseCommand::Expire { session, deadline_ms: 0 }, false),
+            (LeaseCommand::Renew { session }, key == "mine"),
+            (LeaseCommand::Revoke { id }, key == "mine"),
+        ] {
+            let signed = signed_with((user, credential), Origin::NONE, &Command::Lease(command));
+            assert_eq!(
+                is_forbidden(apply(&mut node, &signed).unwrap()),
+                !is_allowed,
+                "{command:?}"
+            );
+        }
+    }
 }

@@ -14,7 +14,7 @@ use state::{
 use crate::budgets;
 use crate::generator::{Clients, Random};
 use crate::harness::{Node, checkpoint, restore, snapshot, trim};
-use crate::model::{Model, ModelItem};
+use crate::model::{Model, ModelItem, ModelLease};
 
 pub(crate) struct Trial {
     pub(crate) clients: Clients,
@@ -62,6 +62,7 @@ impl Trial {
         let expected = self.model.apply(&commands);
         assert_eq!(self.node.apply(&commands), expected);
         assert_same(&self.node, &self.model);
+        assert_same_leases(&self.node, &self.model);
         assert_same_past(&self.node, &self.model, &mut self.clients.random);
         assert_changes_replay(&self.node, &self.model, &mut self.clients.random);
         self.check_past_hash();
@@ -162,6 +163,28 @@ fn assert_same(node: &Node, model: &Model) {
         (name, holders.collect(), waiters.collect(), lock.queue().closed_until_ms)
     });
     assert_eq!(seen.collect::<Vec<_>>(), model.locks.seen());
+}
+
+/// Checks the live leases, and the lease ID of every current and retained version.
+fn assert_same_leases(node: &Node, model: &Model) {
+    let state = &node.state;
+    assert_eq!(state.leases_count(), model.leases.len());
+    for (id, session) in &model.leases {
+        let state::Lease { id, ttl_s, deadline_ms, .. } = state.lease(*id).unwrap();
+        assert_eq!(ModelLease { id, ttl_s, deadline_ms }, model.granted[session]);
+        let attached = model.keys.iter().filter(|(_, item)| item.end == Expiry::Session(*session));
+        assert!(state.lease_keys(*session).eq(attached.map(|(key, _)| &key[..])));
+    }
+    let Some(floor) = model.floor else { return };
+    // The changes of the oldest readable revision may or may not be retained.
+    let changes = state.changes_after((floor - 1).into());
+    let changes = changes.or_else(|_| state.changes_after(floor.into())).unwrap();
+    let versions = changes.flat_map(|change| [change.before, change.after]).flatten();
+    for item in versions.chain(state.scan(b"", None).map(|(_, item)| item)) {
+        let Expiry::Session(session) = item.end else { continue };
+        let expected = model.granted.get(&session).map_or(0, |lease| lease.id);
+        assert_eq!(state.lease_id(item.end), expected);
+    }
 }
 
 pub(crate) fn to_model(node: &Node, key: &[u8], item: &ItemRef<'_>) -> ModelItem {
