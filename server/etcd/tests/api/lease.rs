@@ -6,9 +6,11 @@ use etcd::{Status, errors};
 use etcd_api::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse,
 };
 
+use crate::auth::{enable, log_in};
 use crate::harness::{Client, Cluster};
 
 async fn grant(client: &Client, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
@@ -21,6 +23,19 @@ async fn revoke(client: &Client, id: i64) -> Result<LeaseRevokeResponse, Status>
 
 async fn time_to_live(client: &Client, id: i64) -> LeaseTimeToLiveResponse {
     client.call("Lease/LeaseTimeToLive", LeaseTimeToLiveRequest { id, keys: true }).await.unwrap()
+}
+
+async fn attach(client: &Client, key: &'static str, lease: i64) {
+    let request = PutRequest { key: key.into(), lease, ..Default::default() };
+    client.call::<PutResponse>("KV/Put", request).await.unwrap();
+}
+
+/// Returns the lease ID of each key at `revision`.
+async fn leases_of_keys(client: &Client, revision: i64) -> Vec<i64> {
+    let request =
+        RangeRequest { key: "a".into(), range_end: "z".into(), revision, ..Default::default() };
+    let response: RangeResponse = client.call("KV/Range", request).await.unwrap();
+    response.kvs.iter().map(|kv| kv.lease).collect()
 }
 
 #[tokio::test]
@@ -76,4 +91,46 @@ async fn list_is_ordered_by_expiry_and_omits_expired_leases() {
     let list: LeaseLeasesResponse =
         client.call("Lease/LeaseLeases", LeaseLeasesRequest {}).await.unwrap();
     assert_eq!(list.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [3, 1]);
+}
+
+#[tokio::test]
+async fn revocation_and_expiry_delete_the_attached_keys_in_one_revision() {
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client(cluster.follower()).await;
+    grant(&client, -1, 600).await.unwrap();
+    grant(&client, 2, 30).await.unwrap();
+    for (key, lease) in [("b", -1), ("a", -1), ("c", -1), ("c", 2), ("d", 2)] {
+        attach(&client, key, lease).await;
+    }
+    assert_eq!(time_to_live(&client, -1).await.keys, ["a", "b"]);
+    assert_eq!(revoke(&client, -1).await.unwrap().header.unwrap().revision, 7);
+    assert_eq!(leases_of_keys(&client, 0).await, [2, 2]);
+    cluster.advance(Duration::from_secs(31)).await;
+    assert_eq!(leases_of_keys(&client, 0).await, [0; 0]);
+    assert_eq!(time_to_live(&client, 2).await.header.unwrap().revision, 8);
+    assert_eq!(leases_of_keys(&client, 6).await, [-1, -1, 2, 2]);
+}
+
+#[tokio::test]
+async fn lease_calls_need_permissions_on_the_attached_keys() {
+    let cluster = Cluster::start(3).await;
+    let anonymous = enable(&cluster).await;
+    assert_eq!(grant(&anonymous, 1, 60).await, Err(errors::USER_EMPTY));
+    let client = cluster.client(cluster.follower()).await;
+    let (root, app) = (log_in(&client, "root").await, log_in(&client, "app").await);
+    let denied = Some(errors::PERMISSION_DENIED);
+    for (id, ttl, key, error) in
+        [(1, 600, "app/a", None), (2, 60, "b", denied.clone()), (3, 600, "c", denied)]
+    {
+        grant(&root, id, ttl).await.unwrap();
+        attach(&root, key, id).await;
+        for (keys, error) in [(false, None), (true, error.clone())] {
+            let request = LeaseTimeToLiveRequest { id, keys };
+            assert_eq!(app.call::<()>("Lease/LeaseTimeToLive", request).await.err(), error);
+        }
+        assert_eq!(app.call::<()>("Lease/LeaseLeases", ()).await.err(), error);
+        let keep_alive = LeaseKeepAliveRequest { id };
+        assert_eq!(app.call::<()>("Lease/LeaseKeepAlive", keep_alive).await.err(), error);
+        assert_eq!(revoke(&app, id).await.err(), error);
+    }
 }
