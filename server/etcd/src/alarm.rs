@@ -38,8 +38,7 @@ pub(crate) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(member).collect() })
 }
 
-/// Fails while a `CORRUPT` alarm is active. Every call that reads or changes keys or leases checks
-/// this.
+/// Fails while a `CORRUPT` alarm is active. Every call that deletes data checks this.
 pub(crate) fn check_intact(call: &Call) -> Result<(), Status> {
     let alarms = Cluster::of(call.service()).stored_alarms();
     let is_corrupt = alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
@@ -54,7 +53,7 @@ pub(crate) async fn check_space(call: &Call, bytes: usize) -> Result<(), Status>
         return check_intact(call).and(Err(errors::NO_SPACE));
     }
     let quota_bytes = call.options().quota_bytes;
-    if quota_bytes == 0 || cluster.data_bytes() + bytes as u64 <= quota_bytes {
+    if quota_bytes == 0 || cluster.charged_bytes() + bytes as u64 <= quota_bytes {
         return Ok(());
     }
     // Boxed, so that this rare path does not enlarge the future of every write.

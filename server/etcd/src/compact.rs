@@ -8,8 +8,8 @@ use etcd_api::{CompactionRequest, CompactionResponse};
 use service::Op;
 
 use crate::call::Call;
-use crate::errors;
 use crate::status::Status;
+use crate::{alarm, errors};
 
 /// Serves `KV.Compact`.
 pub(crate) async fn compact(
@@ -17,6 +17,7 @@ pub(crate) async fn compact(
     request: CompactionRequest,
 ) -> Result<CompactionResponse, Status> {
     call.require_admin().await?;
+    alarm::check_intact(&call)?;
     let revision = u64::try_from(request.revision).map_err(|_| errors::COMPACTED)?;
     let reply = call.execute(Op::HideHistory { revision }).await?;
     Ok(CompactionResponse { header: call.header(reply.revision) })

@@ -14,8 +14,8 @@ use service::Value;
 use service::kv::{KvOp, KvResult};
 
 use crate::call::Call;
-use crate::errors;
 use crate::status::{Code, Status};
+use crate::{alarm, errors};
 
 mod duplicates;
 mod request;
@@ -34,7 +34,7 @@ pub(crate) async fn range(call: Call, request: RangeRequest) -> Result<RangeResp
 
 pub(crate) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Status> {
     validate::put(&request)?;
-    check_size(&call, &request)?;
+    alarm::check_space(&call, check_size(&call, &request)?).await?;
     let result = execute(&call, KvOp::Put(request::put(request))).await?;
     Ok(response::put(result, &|revision| call.header(revision)))
 }
@@ -45,25 +45,31 @@ pub(crate) async fn delete_range(
 ) -> Result<DeleteRangeResponse, Status> {
     validate::delete_range(&request)?;
     check_size(&call, &request)?;
+    alarm::check_intact(&call)?;
     let result = execute(&call, KvOp::Delete(request::delete(&request))).await?;
     Ok(response::delete(result, &|revision| call.header(revision)))
 }
 
 pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, Status> {
     validate::txn(&request, call.options().txn_ops_max)?;
-    if !request::has_only_ranges(&request) {
+    let op = KvOp::Transaction(request::transaction(&request));
+    if op.stores() {
+        alarm::check_space(&call, check_size(&call, &request)?).await?;
+    } else if !request::has_only_ranges(&request) {
         check_size(&call, &request)?;
+        alarm::check_intact(&call)?;
     }
-    let result = execute(&call, KvOp::Transaction(request::transaction(&request))).await?;
+    let result = execute(&call, op).await?;
     Ok(response::txn(&request, result, &|revision| call.header(revision)))
 }
 
-/// Applies the limit on the size of a request that goes through the log.
-fn check_size(call: &Call, request: &impl Message) -> Result<(), Status> {
-    if request.encoded_len() > call.options().request_bytes_max {
+/// Applies the limit on the size of a request that goes through the log, and returns that size.
+fn check_size(call: &Call, request: &impl Message) -> Result<usize, Status> {
+    let bytes = request.encoded_len();
+    if bytes > call.options().request_bytes_max {
         return Err(errors::REQUEST_TOO_LARGE);
     }
-    Ok(())
+    Ok(bytes)
 }
 
 async fn execute(call: &Call, op: KvOp) -> Result<KvResult, Status> {

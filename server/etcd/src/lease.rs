@@ -14,9 +14,9 @@ use service::Value;
 use service::lease::{LEASE_TTL_S_MAX, LeaseOp, LeaseReply, LeaseResult};
 
 use crate::call::{Call, Reply};
-use crate::errors;
 use crate::message::{Requests, Responses};
 use crate::status::Status;
+use crate::{alarm, errors};
 
 /// A shorter TTL is raised to this many seconds, as in etcd with its default election timeout.
 const TTL_S_MIN: i64 = 2;
@@ -35,6 +35,7 @@ pub(crate) async fn grant(
     if ttl_s > LEASE_TTL_S_MAX {
         return Err(errors::LEASE_TTL_TOO_LARGE);
     }
+    alarm::check_space(&call, 0).await?;
     let reply = lease_reply(call.execute(LeaseOp::Grant { id: request.id, ttl_s }).await?);
     let LeaseResult::Granted { id } = reply.result else { return Err(errors::LEASE_EXIST) };
     Ok(LeaseGrantResponse { header: call.header(reply.revision), id, ttl, error: String::new() })
@@ -45,6 +46,7 @@ pub(crate) async fn revoke(
     call: Call,
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Status> {
+    alarm::check_intact(&call)?;
     let reply = lease_reply(call.execute(LeaseOp::Revoke { id: request.id }).await?);
     if reply.result != LeaseResult::Revoked {
         return Err(errors::LEASE_NOT_FOUND);

@@ -211,6 +211,15 @@ impl<'a> Cluster<'a> {
         self.service.replica.state.read().data_bytes()
     }
 
+    /// The size that counts against a quota. Hidden history is freed a few seconds after a client
+    /// has compacted it. Until then no history counts, so that the client can write again at once.
+    pub fn charged_bytes(self) -> u64 {
+        let state = self.service.replica.state.read();
+        let is_shrinking =
+            state.hidden_below() > Some(state.oldest_revision()) || state.untrimmed() > 0;
+        if is_shrinking { state.current_bytes() } else { state.data_bytes() }
+    }
+
     /// Raises a [`AlarmKind::NoSpace`] alarm on behalf of this node.
     pub async fn raise_no_space(self) -> Result<(), Error> {
         let alarm = Alarm { kind: AlarmKind::NoSpace, node: self.service.node };

@@ -218,7 +218,7 @@ impl KvOp {
     }
 
     /// Returns whether the operation may store data.
-    pub(crate) fn stores(&self) -> bool {
+    pub fn stores(&self) -> bool {
         self.any(|op| matches!(op, KvOp::Put(_)))
     }
 

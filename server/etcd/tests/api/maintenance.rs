@@ -1,12 +1,15 @@
 //! The Maintenance service, except for snapshots.
 
-use etcd::{Status, errors};
+use etcd::{Options, Status, errors};
 use etcd_api::alarm_request::AlarmAction;
 use etcd_api::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeRequest, DowngradeResponse,
-    MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse,
+    DefragmentRequest, DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse,
+    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, MoveLeaderRequest,
+    MoveLeaderResponse, PutRequest, PutResponse, StatusRequest, StatusResponse,
 };
 
+use crate::auth::{enable, log_in};
 use crate::harness::{Client, Cluster};
 
 pub(crate) async fn alarm(
@@ -24,6 +27,82 @@ async fn status(client: &Client) -> StatusResponse {
 
 async fn move_leader(client: &Client, target_id: u64) -> Result<MoveLeaderResponse, Status> {
     client.call("Maintenance/MoveLeader", MoveLeaderRequest { target_id }).await
+}
+
+async fn put(client: &Client, key: &'static str, bytes: usize) -> Result<i64, Status> {
+    let request =
+        PutRequest { key: key.into(), value: vec![b'v'; bytes].into(), ..PutRequest::default() };
+    Ok(client.call::<PutResponse>("KV/Put", request).await?.header.unwrap().revision)
+}
+
+async fn delete(client: &Client, key: &'static str) -> Result<i64, Status> {
+    let request = DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() };
+    Ok(client
+        .call::<DeleteRangeResponse>("KV/DeleteRange", request)
+        .await?
+        .header
+        .unwrap()
+        .revision)
+}
+
+async fn compact(client: &Client, revision: i64) {
+    let request = CompactionRequest { revision, physical: true };
+    client.call::<CompactionResponse>("KV/Compact", request).await.unwrap();
+}
+
+async fn hash_kv(client: &Client, revision: i64) -> Result<(u32, i64), Status> {
+    let response: HashKvResponse =
+        client.call("Maintenance/HashKV", HashKvRequest { revision }).await?;
+    Ok((response.hash, response.compact_revision))
+}
+
+#[tokio::test]
+async fn hash_of_a_revision_is_the_same_later_and_on_every_node() {
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client(1).await;
+    put(&client, "a", 100).await.unwrap();
+    let revision = put(&client, "b", 1).await.unwrap();
+    let (hash, compacted) = hash_kv(&client, 0).await.unwrap();
+    assert_eq!(compacted, -1);
+    put(&client, "a", 1).await.unwrap();
+    delete(&client, "b").await.unwrap();
+    compact(&client, revision).await;
+    assert_ne!(hash_kv(&client, 0).await.unwrap().0, hash);
+    for node in 1..=3 {
+        let client = cluster.client(node).await;
+        // The write brings the node up to date.
+        let newest = put(&client, "c", 1).await.unwrap();
+        assert_eq!(hash_kv(&client, revision).await, Ok((hash, revision)));
+        assert_eq!(hash_kv(&client, revision - 1).await, Err(errors::COMPACTED));
+        assert_eq!(hash_kv(&client, newest + 1).await, Err(errors::FUTURE_REV));
+    }
+}
+
+#[tokio::test]
+async fn exceeded_quota_stops_puts_until_space_is_freed_and_the_alarm_deactivated() {
+    let options = Options { quota_bytes: 50_000, ..Options::default() };
+    let cluster = Cluster::with_options(1, options).await;
+    let client = cluster.client(1).await;
+    put(&client, "a", 20_000).await.unwrap();
+    put(&client, "a", 20_000).await.unwrap();
+    assert_eq!(put(&client, "a", 20_000).await, Err(errors::NO_SPACE));
+    assert_eq!(put(&client, "a", 1).await, Err(errors::NO_SPACE));
+    compact(&client, delete(&client, "a").await.unwrap()).await;
+    client
+        .call::<DefragmentResponse>("Maintenance/Defragment", DefragmentRequest {})
+        .await
+        .unwrap();
+    assert_eq!(alarm(&client, AlarmAction::Deactivate, AlarmType::Nospace).await.len(), 1);
+    put(&client, "a", 20_000).await.unwrap();
+}
+
+#[tokio::test]
+async fn corrupt_alarm_stops_deletes_too() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    alarm(&client, AlarmAction::Activate, AlarmType::Corrupt).await;
+    assert_eq!(put(&client, "a", 1).await, Err(errors::CORRUPT));
+    assert_eq!(delete(&client, "a").await, Err(errors::CORRUPT));
 }
 
 #[tokio::test]
@@ -65,4 +144,28 @@ async fn every_downgrade_is_rejected() {
         let result = client.call::<DowngradeResponse>("Maintenance/Downgrade", request).await;
         assert_eq!(result, Err(error));
     }
+}
+
+#[tokio::test]
+async fn reads_need_a_user_and_all_other_calls_an_administrator() {
+    let cluster = Cluster::start(1).await;
+    let anonymous = enable(&cluster).await;
+    let (user, root) = (log_in(&anonymous, "app").await, log_in(&anonymous, "root").await);
+    for method in ["Maintenance/Status", "Maintenance/Alarm", "Cluster/MemberList"] {
+        assert_eq!(anonymous.call::<()>(method, ()).await, Err(errors::USER_EMPTY), "{method}");
+        assert_eq!(user.call::<()>(method, ()).await, Ok(()), "{method}");
+    }
+    let maintenance = ["Defragment", "Hash", "HashKV", "MoveLeader", "Downgrade"];
+    let membership = ["Add", "Remove", "Update", "Promote"];
+    let methods = maintenance.map(|name| format!("Maintenance/{name}")).into_iter();
+    for method in methods.chain(membership.map(|name| format!("Cluster/Member{name}"))) {
+        assert_eq!(user.call::<()>(&method, ()).await, Err(errors::PERMISSION_DENIED), "{method}");
+        assert_ne!(root.call::<()>(&method, ()).await, Err(errors::PERMISSION_DENIED), "{method}");
+    }
+    let activate = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 1, alarm: 1 };
+    assert_eq!(
+        user.call::<()>("Maintenance/Alarm", activate).await,
+        Err(errors::PERMISSION_DENIED)
+    );
+    assert_eq!(alarm(&root, AlarmAction::Activate, AlarmType::Nospace).await.len(), 1);
 }

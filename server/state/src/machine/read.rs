@@ -304,9 +304,13 @@ impl State {
 
     /// Returns about how many bytes the keys, the values and the history take in a snapshot.
     pub fn data_bytes(&self) -> u64 {
-        let (keys, history) = (&self.store.keys, self.store.history.as_ref());
-        let history = history.map_or(0, |it| it.encoded_bytes_max() + it.located_bytes());
-        keys.encoded_bytes() + keys.located_bytes() + history
+        let history = self.store.history.as_ref();
+        self.current_bytes() + history.map_or(0, |it| it.encoded_bytes_max() + it.located_bytes())
+    }
+
+    /// Returns how many bytes the current keys and values take in a snapshot.
+    pub fn current_bytes(&self) -> u64 {
+        self.store.keys.encoded_bytes() + self.store.keys.located_bytes()
     }
 
     /// Returns the access control table.
