@@ -13,7 +13,7 @@ import sys
 import tempfile
 import time
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -44,6 +44,8 @@ class Job:
     # The default is the job's temporary directory.
     directory: Path | None = None
     env: Mapping[str, str] = field(default_factory=dict)
+    # Returns the arguments that make the command skip the given tests.
+    skip: Callable[[Sequence[str]], list[str]] = lambda _: []
 
 
 @dataclass
@@ -100,9 +102,7 @@ def run_suite(suite: str, jobs: Sequence[Job], holdfast: Path | None, only: str,
     jobs = [job for job in jobs if re.search(only, job.name) and job.name not in results.excluded]
 
     def run(job: Job) -> bool:
-        subtests = [name for name in results.excluded if name.startswith(f"{job.name}/")]
-        skip = "|".join("/".join(f"^{re.escape(level)}$" for level in name.split("/")) for name in subtests)
-        return run_job(job, [f"-test.skip={skip}"] if skip else [], holdfast, results.logs / f"{job.name}.log")
+        return run_job(job, job.skip(results.excluded), holdfast, results.logs / f"{job.name}.log")
 
     pool = ThreadPoolExecutor(concurrency)
     try:

@@ -2,7 +2,7 @@
 
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -32,7 +32,16 @@ def go_jobs(tests: tuple[Path, Path], pattern: str, *flags: str) -> list[Job]:
     """One job per test, so that a panic or a leftover server affects no other test."""
     program, directory = tests
     names = re.findall(r"^Test\w+$", tools.output(program, "-test.list", f"^{pattern}", cwd=directory), re.MULTILINE)
-    return [Job(name, [program, *flags, "-test.v", "-test.timeout=15m", f"-test.run=^{name}$"], 1000, directory) for name in names]
+    command: list[str | Path] = [program, *flags, "-test.v", "-test.timeout=15m"]
+    return [Job(name, [*command, f"-test.run=^{name}$"], 1000, directory, skip=skip_go_tests) for name in names]
+
+
+def skip_go_tests(names: Sequence[str]) -> list[str]:
+    return ["-test.skip=" + "|".join("/".join(f"^{re.escape(level)}$" for level in name.split("/")) for name in names)]
+
+
+def skip_python_tests(names: Sequence[str]) -> list[str]:
+    return [f"--deselect={name}" for name in names]
 
 
 def differential(options: Options) -> list[Job]:
@@ -66,7 +75,8 @@ def kubernetes_cacher(_: Options) -> list[Job]:
 def pytest_job(package: str, tests: str, variable: str) -> Job:
     environment = tools.python_environment()
     pytest: list[str | Path] = [environment / "bin" / "python", "-m", "pytest", "-v", "--timeout=60", "-p", "no:cacheprovider", "--no-cov"]
-    return Job(package, script("with_server.py", "--", *pytest, tests), 1800, environment / "sources" / package, {variable: URL})
+    command = script("with_server.py", "--", *pytest, tests)
+    return Job(package, command, 1800, environment / "sources" / package, {variable: URL}, skip_python_tests)
 
 
 def aetcd(_: Options) -> list[Job]:
