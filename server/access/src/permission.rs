@@ -51,10 +51,10 @@ impl KeyAccess {
 }
 
 impl KeyPermission {
-    /// The permission to read and write all keys.
+    /// The permission that etcd reports for the role `root`. Its empty key cannot be granted.
     pub(crate) const ALL: KeyPermission = KeyPermission {
         access: KeyAccess::ReadWrite,
-        key: Bytes::from_static(NUL),
+        key: Bytes::new(),
         range_end: Bytes::from_static(NUL),
     };
 
