@@ -8,6 +8,8 @@ import itertools
 import json
 import random
 import shutil
+import signal
+import subprocess
 import sys
 import threading
 import time
@@ -16,7 +18,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from kubernetes_api import ControlPlane, Object
-from servers import WORK, Cluster, Failure, check, make_certificates, require, run, wait_until
+from servers import WORK, Cluster, Failure, check, make_certificates, require, spawn, wait_until
+from shim import NATIVE_HOST
 
 CORE = "/api/v1/namespaces/default"
 WIDGETS = "/apis/example.com/v1/namespaces/default/widgets"
@@ -215,10 +218,14 @@ def import_scenario(prefix: Path) -> None:
         return
     with check("import"):
         target = Cluster(3, STORE_FLAGS, tls=True)
+        importer = start_import(source)
+        for resource in resources * 100:
+            resource.change_one()
         before = [api.list(path)[0] for path in RESOURCES]
         event = create_event(api)
         api.stop()
-        import_cluster(source, target)
+        importer.send_signal(signal.SIGUSR1)
+        require(importer.wait() == 0, "the import failed")
         source.stop()
     with check("objects-keep-their-resource-versions"):
         api.start(target)
@@ -231,8 +238,13 @@ def import_scenario(prefix: Path) -> None:
         require(api.send("GET", f"{CORE}/events/{event}")[0] == 404, "the imported Event remains")
 
 
-def import_cluster(source: Cluster, target: Cluster) -> None:
-    run("holdfast", "import", "etcd", WORK)
+def start_import(source: Cluster) -> subprocess.Popen[bytes]:
+    """Starts a live import into the cluster on the default port, and waits until the import follows etcd."""
+    files = {"cacert": "ca.crt", "cert": "client.crt", "key": "client.key"}
+    tls = [f"--{side}{flag}={file}" for side in ("", "from-") for flag, file in files.items()]
+    process = spawn("import", "holdfast", "import", "etcd", f"--from={source.urls[0]}", f"--endpoints={NATIVE_HOST}:2379", *tls)
+    wait_until("the import follows etcd", lambda: "following etcd" in (WORK / "import.log").read_text())
+    return process
 
 
 def main() -> None:

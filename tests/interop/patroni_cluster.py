@@ -36,7 +36,7 @@ class Node:
                 "bin_dir": str(postgresql / "bin"),
                 "data_dir": str(WORK / self.name),
                 "pgpass": str(WORK / f"{self.name}.pgpass"),
-                "parameters": {"unix_socket_directories": str(WORK)},
+                "parameters": {"unix_socket_directories": str(WORK), "dynamic_shared_memory_type": "mmap"},
                 "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust", "local all all trust"],
                 "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
             },

@@ -44,6 +44,8 @@ class Job:
     # The default is the job's temporary directory.
     directory: Path | None = None
     env: Mapping[str, str] = field(default_factory=dict)
+    # Whether the job must run alone, because it measures time or saturates the machine.
+    is_exclusive: bool = False
     # Returns the arguments that make the command skip the given tests.
     skip: Callable[[Sequence[str]], list[str]] = lambda _: []
 
@@ -101,15 +103,19 @@ def run_suite(suite: str, jobs: Sequence[Job], holdfast: Path | None, only: str,
     results.excluded = [name for name in exclusions(suite) if holdfast and re.search(only, name.partition("/")[0])]
     jobs = [job for job in jobs if re.search(only, job.name) and job.name not in results.excluded]
 
-    def run(job: Job) -> bool:
-        return run_job(job, job.skip(results.excluded), holdfast, results.logs / f"{job.name}.log")
+    def run(job: Job) -> tuple[Job, str, bool]:
+        log = results.logs / f"{job.name}.log"
+        has_succeeded = run_job(job, job.skip(results.excluded), holdfast, log)
+        return job, log.read_text(errors="replace"), has_succeeded
 
     pool = ThreadPoolExecutor(concurrency)
     try:
-        for job, has_succeeded in zip(jobs, pool.map(run, jobs), strict=True):
-            results.add(job, (results.logs / f"{job.name}.log").read_text(errors="replace"), has_succeeded)
+        for outcome in pool.map(run, [job for job in jobs if not job.is_exclusive]):
+            results.add(*outcome)
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
+    for outcome in map(run, [job for job in jobs if job.is_exclusive]):
+        results.add(*outcome)
     results.seconds = time.monotonic() - begun
     return results
 

@@ -58,10 +58,10 @@ def spawn(name: str, *command: str | Path) -> subprocess.Popen[bytes]:
 
 
 def make_certificates() -> None:
-    """Writes ca.crt, and server.crt and client.crt with their keys. Both are valid for 127.0.0.1."""
+    """Writes ca.crt, and server.crt and client.crt with their keys. Both are valid for the addresses of the etcd and native ports."""
     create = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-noenc", "-days", "2"]
     signed = ["-CA", f"{WORK}/ca.crt", "-CAkey", f"{WORK}/ca.key", "-addext", "basicConstraints=CA:FALSE"]
-    signed += ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "extendedKeyUsage=serverAuth,clientAuth"]
+    signed += ["-addext", "subjectAltName=IP:127.0.0.1,IP:127.0.0.2", "-addext", "extendedKeyUsage=serverAuth,clientAuth"]
     for name, flags in {"ca": [], "server": signed, "client": signed}.items():
         run(*create, *flags, "-subj", f"/O=system:masters/CN={name}", "-keyout", WORK / f"{name}.key", "-out", WORK / f"{name}.crt")
 

@@ -37,12 +37,13 @@ RENAMED = {
     "heartbeat-interval": "heartbeat-ms",
     "election-timeout": "election-timeout-ms",
 }
-# These flags tune etcd's storage, logs or password hashing, or ask for what holdfast always does.
+# These flags tune etcd's storage, logs, password hashing or internal features, or ask for what holdfast always does.
 IGNORED = {
     "bcrypt-cost",
     "compaction-batch-limit",
     "compaction-sleep-interval",
     "enable-grpc-gateway",
+    "feature-gates",
     "initial-cluster-token",
     "log-level",
     "peer-client-cert-auth",
@@ -85,7 +86,7 @@ def listeners(flags: Flags) -> Flags:
 
 
 def membership(flags: Flags, state: Path) -> Flags:
-    """Numbers the first members from 1. A member that joins gets the next ID, as MemberAdd has reserved it."""
+    """Numbers the initial members from 1. A member that joins gets the next ID, as MemberAdd has reserved it."""
     own = address(flags.pop("initial-advertise-peer-urls"))
     peers = [address(member.partition("=")[2]) for member in flags.pop("initial-cluster").split(",")]
     is_joining = flags.pop("initial-cluster-state", "new") == "existing"
@@ -95,7 +96,9 @@ def membership(flags: Flags, state: Path) -> Flags:
             highest = max(int(path.read_text()) for peer in peers if (path := state / f"{peer}.id").exists())
             (state / f"{own}.id").write_text(str(highest + 1))
         else:
-            for number, peer in enumerate(peers, 1):
+            # etcd's tests isolate the first member by blocking its incoming connections. In holdfast the lower ID connects to the
+            # higher one, so the first member gets the highest ID.
+            for number, peer in enumerate(reversed(peers), 1):
                 (state / f"{peer}.id").write_text(str(number))
     ids = {peer: (state / f"{peer}.id").read_text() for peer in peers}
     return {"id": ids[own], "peers": ",".join(f"{number}={peer}" for peer, number in ids.items()), "join": str(is_joining).lower()}

@@ -12,6 +12,8 @@ from sandbox import BIN_PLACEHOLDER, Job
 SERVER = f"{BIN_PLACEHOLDER}/etcd"
 # The tests of etcd's e2e package that go through a client. The others test etcd's own files, flags, upgrades and proxies.
 CLIENT_FACING = r"Test(CtlV3|CurlV3|CurlWatch|Watch|HTTP|Lease|Txn|Delete|Resume|StartWatcher)"
+# These tests measure delays or start up to a thousand processes.
+EXCLUSIVE = r"TestWatchDelay|TestCurlV3_MaxStreams"
 URL = "http://127.0.0.1:2379"
 
 
@@ -33,7 +35,10 @@ def go_jobs(tests: tuple[Path, Path], pattern: str, *flags: str) -> list[Job]:
     program, directory = tests
     names = re.findall(r"^Test\w+$", tools.output(program, "-test.list", f"^{pattern}", cwd=directory), re.MULTILINE)
     command: list[str | Path] = [program, *flags, "-test.v", "-test.timeout=15m"]
-    return [Job(name, [*command, f"-test.run=^{name}$"], 1000, directory, skip=skip_go_tests) for name in names]
+    return [
+        Job(name, [*command, f"-test.run=^{name}$"], 1000, directory, is_exclusive=bool(re.match(EXCLUSIVE, name)), skip=skip_go_tests)
+        for name in names
+    ]
 
 
 def skip_go_tests(names: Sequence[str]) -> list[str]:
@@ -76,7 +81,7 @@ def pytest_job(package: str, tests: str, variable: str) -> Job:
     environment = tools.python_environment()
     pytest: list[str | Path] = [environment / "bin" / "python", "-m", "pytest", "-v", "--timeout=60", "-p", "no:cacheprovider", "--no-cov"]
     command = script("with_server.py", "--", *pytest, tests)
-    return Job(package, command, 1800, environment / "sources" / package, {variable: URL}, skip_python_tests)
+    return Job(package, command, 1800, environment / "sources" / package, {variable: URL}, skip=skip_python_tests)
 
 
 def aetcd(_: Options) -> list[Job]:

@@ -60,6 +60,7 @@ func runEpisode(seed uint64, count int) *episode {
 
 func (e *episode) step(usesAuth bool) {
 	user := e.caller(e.isAuthEnabled)
+	e.isRestricted = e.isAuthEnabled && user != root
 	switch n := e.IntN(1000); {
 	case n < 220:
 		e.change(call{"Put", e.put(), user})
@@ -76,7 +77,7 @@ func (e *episode) step(usesAuth bool) {
 	case n < 720 && usesAuth:
 		e.authStep(user)
 	case n < 780:
-		e.read(call{"RangeStream", e.rangeRequest(), user})
+		e.read(call{"RangeStream", e.streamRequest(), user})
 	default:
 		e.read(call{"Range", e.rangeRequest(), user})
 	}

@@ -26,6 +26,9 @@ type generator struct {
 	*rand.Rand
 	keys                []string
 	revision, compacted int64
+	// isRestricted is set while the caller is not the administrator, and suppresses empty ranges.
+	// holdfast always permits them; on etcd that depends on the permissions near the range.
+	isRestricted bool
 	// seen has a recent version of each key.
 	seen map[string]*mvccpb.KeyValue
 }
@@ -76,7 +79,11 @@ func (g *generator) keyRange(singlePercent float64) (key, end []byte) {
 		prefix := pick(g, [2]string{"a", "b"}, [2]string{"a/", "a0"}, [2]string{"b", "c"})
 		return []byte(prefix[0]), []byte(prefix[1])
 	default:
-		return g.key(), g.key()
+		key, end = g.key(), g.key()
+		if g.isRestricted && bytes.Compare(key, end) >= 0 {
+			return key, nil
+		}
+		return key, end
 	}
 }
 
@@ -136,6 +143,16 @@ func (g *generator) rangeRequest() *pb.RangeRequest {
 	}
 	if g.chance(0.2) {
 		r.SortTarget = 9
+	}
+	return r
+}
+
+// streamRequest never has a sort target without an order. etcd accepts that combination but sorts
+// each chunk separately, so that it skips and repeats keys.
+func (g *generator) streamRequest() *pb.RangeRequest {
+	r := g.rangeRequest()
+	if r.SortOrder == pb.RangeRequest_NONE {
+		r.SortTarget = pb.RangeRequest_KEY
 	}
 	return r
 }

@@ -41,7 +41,6 @@ type results struct {
 	// planned counts the requests of finished and running episodes, sent those of finished ones.
 	planned, sent, events int
 	counts                map[string]int
-	shortestReports       map[string]string
 }
 
 func (r *results) claim() (seed uint64, count int) {
@@ -62,12 +61,12 @@ func (r *results) add(e *episode) {
 	r.sent += e.sent
 	r.events += e.events
 	for _, found := range e.differences {
-		shortest, isKnown := r.shortestReports[found.kind]
-		if !isKnown || len(found.report) < len(shortest) {
-			r.shortestReports[found.kind] = found.report
+		if r.counts[found.kind] == 0 {
+			fmt.Printf("difference: %s\n%s\n", found.kind, found.report)
 		}
 		r.counts[found.kind]++
 	}
+	fmt.Printf("seed %d: %d requests, %d differences\n", e.seed, e.sent, len(e.differences))
 }
 
 func main() {
@@ -76,7 +75,7 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
-	all := &results{nextSeed: *firstSeed, counts: map[string]int{}, shortestReports: map[string]string{}}
+	all := &results{nextSeed: *firstSeed, counts: map[string]int{}}
 	var running sync.WaitGroup
 	for range *workers {
 		running.Go(func() {
@@ -88,7 +87,7 @@ func main() {
 	running.Wait()
 
 	for _, kind := range slices.Sorted(maps.Keys(all.counts)) {
-		fmt.Printf("difference: %s (%d times)\n%s\n", kind, all.counts[kind], all.shortestReports[kind])
+		fmt.Printf("%d times: %s\n", all.counts[kind], kind)
 	}
 	fmt.Printf("result: %d requests, %d watch events, %d kinds of difference\n", all.sent, all.events, len(all.counts))
 	if len(all.counts) > 0 {

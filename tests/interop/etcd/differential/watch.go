@@ -140,6 +140,7 @@ func (e *episode) watchStep() {
 	if e.isAuthEnabled && e.chance(40) {
 		user = pick(e.generator, users[0], users[1], "", forger)
 	}
+	e.isRestricted = user != e.administrator()
 	s := e.streams[user]
 	if s == nil {
 		reference, referenceErr := openStream(e.reference, user)
