@@ -30,6 +30,8 @@ pub(crate) async fn grant(
     call: Call,
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Status> {
+    // etcd checks the credentials before the TTL.
+    call.require_user().await?;
     let ttl = request.ttl.max(TTL_S_MIN);
     let ttl_s = ttl.cast_unsigned();
     if ttl_s > LEASE_TTL_S_MAX {
