@@ -25,6 +25,8 @@
 //! # Ok(()) }
 //! ```
 
+use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -34,8 +36,8 @@ use std::time::Duration;
 use ::tls::Stream;
 use bytes::{Buf, BytesMut};
 use protocol::{
-    Certainty, Consistency, ErrorCode, Frame, HANDSHAKE_BODY_BYTES_MAX, Hello, Origin, Request,
-    Response, Welcome, frame,
+    BulkRequest, BulkResponse, Certainty, Consistency, ErrorCode, Frame, HANDSHAKE_BODY_BYTES_MAX,
+    Hello, Login, Origin, Request, Response, Welcome, frame,
 };
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -83,6 +85,16 @@ impl Connection {
         hello: &Hello,
         tls: Option<&Tls>,
     ) -> Result<Connection, Error> {
+        Connection::log_in(addr, hello, tls, None).await
+    }
+
+    /// Like [`Connection::connect_with`], but also authenticates with `login` if it is set.
+    pub(crate) async fn log_in(
+        addr: &str,
+        hello: &Hello,
+        tls: Option<&Tls>,
+        login: Option<&Login>,
+    ) -> Result<Connection, Error> {
         let tls = tls.map(Tls::connector).transpose()?;
         let addrs =
             NodeAddr::of(addr).addresses().await.map_err(|error| unreachable(addr, &error))?;
@@ -91,7 +103,10 @@ impl Connection {
         let wrapped = wrap_stream(tls.as_ref(), addr, stream).await;
         let stream = wrapped.map_err(|error| unreachable(addr, &error))?;
         let mut wire = Handshake { stream, out: BytesMut::new(), input: BytesMut::new() };
-        hello.encode_into(1, &mut wire.out);
+        match login {
+            Some(login) => login.encode_into(hello, 1, &mut wire.out),
+            None => hello.encode_into(1, &mut wire.out),
+        }
         let reply = wire.first_frame().await.map_err(|error| unreachable(addr, &error))?;
         let welcome = Welcome::decode(reply.header.kind, reply.body)
             .map_err(|error| Error::UnexpectedReply { problem: format!("{addr}: {error}") })??;
@@ -152,19 +167,49 @@ impl Connection {
         replies: &mut Vec<Reply>,
     ) -> Poll<Result<(), Error>> {
         loop {
-            // Only a write error returns here. If the write is still blocked, go on to read: the
-            // server may be waiting for this client to read its responses, so waiting for the write
-            // could deadlock.
-            if let Poll::Ready(Err(error)) = self.poll_send(cx) {
-                return Poll::Ready(Err(self.lost(&error)));
-            }
-            if let Err(error) = ready!(self.poll_receive(cx)) {
-                return Poll::Ready(Err(self.lost(&error)));
-            }
+            ready!(self.poll_input(cx))?;
             if self.take_replies(replies)? > 0 {
                 return Poll::Ready(Ok(()));
             }
         }
+    }
+
+    /// Sends `requests` and returns their responses in the same order, or the first error. After an
+    /// error the connection is unusable.
+    ///
+    /// Requires: no other request is unanswered.
+    pub(crate) async fn call_bulk(
+        &mut self,
+        requests: &[BulkRequest],
+    ) -> Result<Vec<BulkResponse>, Error> {
+        for request in requests {
+            let id = self.take_id();
+            request.encode_into(id, &mut self.out);
+        }
+        let mut responses = BTreeMap::new();
+        while responses.len() < requests.len() {
+            let Some(Frame { header, body }) = self.take_frame()? else {
+                poll_fn(|cx| self.poll_input(cx)).await?;
+                continue;
+            };
+            if let Ok(Response::Error(error)) = Response::decode(header.kind, body.clone()) {
+                return Err(error.into());
+            }
+            let response = BulkResponse::decode(header.kind, body).map_err(malformed)?;
+            responses.insert(header.request_id, response);
+        }
+        Ok(responses.into_values().collect())
+    }
+
+    /// Sends the queued requests, and waits until more input has arrived.
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        // Only a write error returns here. If the write is still blocked, go on to read: the server
+        // may be waiting for this client to read its responses, so waiting for the write could
+        // deadlock.
+        if let Poll::Ready(Err(error)) = self.poll_send(cx) {
+            return Poll::Ready(Err(self.lost(&error)));
+        }
+        self.poll_receive(cx).map_err(|error| self.lost(&error))
     }
 
     fn take_id(&mut self) -> u64 {
@@ -184,16 +229,16 @@ impl Connection {
     /// Appends every fully received response to `replies` and returns the number appended.
     fn take_replies(&mut self, replies: &mut Vec<Reply>) -> Result<usize, Error> {
         let before = replies.len();
-        let cap = self.welcome.limits.reply_body_bytes_max();
-        let bad = |problem: String| Error::UnexpectedReply { problem };
-        while let Some(Frame { header, body }) =
-            frame::decode(&mut self.input, cap).map_err(|error| bad(error.to_string()))?
-        {
-            let response =
-                Response::decode(header.kind, body).map_err(|error| bad(error.to_string()))?;
+        while let Some(Frame { header, body }) = self.take_frame()? {
+            let response = Response::decode(header.kind, body).map_err(malformed)?;
             replies.push(Reply { request_id: header.request_id, response });
         }
         Ok(replies.len() - before)
+    }
+
+    fn take_frame(&mut self) -> Result<Option<Frame>, Error> {
+        frame::decode(&mut self.input, self.welcome.limits.reply_body_bytes_max())
+            .map_err(malformed)
     }
 
     fn lost(&self, error: &io::Error) -> Error {
@@ -274,6 +319,10 @@ pub(crate) fn poll_read_some(
         ))),
         _ => Poll::Ready(Ok(())),
     }
+}
+
+fn malformed(error: impl Display) -> Error {
+    Error::UnexpectedReply { problem: error.to_string() }
 }
 
 fn unreachable(addr: &str, error: &io::Error) -> Error {

@@ -54,6 +54,7 @@
 
 #![forbid(unsafe_code)]
 
+mod bulk;
 mod client;
 mod connection;
 pub mod core;
@@ -71,6 +72,7 @@ mod transaction;
 mod watch;
 
 pub use self::tls::Tls;
+pub use bulk::BulkClient;
 pub use client::{
     Client, ClientOptions, CompareAndSetReply, DeleteReply, GetReply, LockReply, LocksPage,
     RangePage,

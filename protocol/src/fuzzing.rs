@@ -7,8 +7,8 @@ use bytes::BytesMut;
 use crate::frame::{self, Frame};
 use crate::kind;
 use crate::{
-    DecodeError, EventBatch, HANDSHAKE_BODY_BYTES_MAX, Hello, Limits, Request, Response,
-    StreamRequest, StreamResponse, Welcome,
+    BulkRequest, BulkResponse, DecodeError, EventBatch, HANDSHAKE_BODY_BYTES_MAX, Hello, Limits,
+    Request, Response, StreamRequest, StreamResponse, Welcome,
 };
 
 /// Decodes `data` as every message type, and asserts that decoded messages survive a round trip.
@@ -61,6 +61,14 @@ fn decode_as_every_type(frame: &Frame) {
     }
     if kind == kind::EVENTS {
         assert_eq!(decode_batch(frame), Response::decode(kind, frame.body.clone()));
+    }
+    if let Ok(request) = BulkRequest::decode(kind, frame.body.clone()) {
+        assert!(BulkRequest::has_kind(kind) && request.kind() == kind);
+        round_trip(frame, |id, out| request.encode_into(id, out));
+    }
+    if let Ok(response) = BulkResponse::decode(kind, frame.body.clone()) {
+        assert!(BulkResponse::has_kind(kind) && response.kind() == kind);
+        round_trip(frame, |id, out| response.encode_into(id, out));
     }
     if let Ok(request) = StreamRequest::decode(kind, frame.body.clone()) {
         assert!(StreamRequest::has_kind(kind) && request.kind() == kind);

@@ -69,6 +69,14 @@ pub const LOCK_QUERY: u8 = 0x42;
 pub const LOCK_CLAIM: u8 = 0x43;
 /// Lists one page of locks, with their holders and waiters.
 pub const LOCKS: u8 = 0x44;
+/// Applies one batch of an import.
+pub const IMPORT: u8 = 0x50;
+/// Creates a lease with a given ID.
+pub const LEASE_GRANT: u8 = 0x51;
+/// Ends a lease.
+pub const LEASE_REVOKE: u8 = 0x52;
+/// Lists one page of leases.
+pub const LEASES: u8 = 0x53;
 
 /// The server's first frame.
 pub const WELCOME: u8 = 0x81;
@@ -130,6 +138,10 @@ pub const LOCK_RELEASED: u8 = 0xc2;
 pub const LOCK_STATE: u8 = 0xc3;
 /// Answers [`LOCKS`] with one page of locks.
 pub const LOCK_LIST: u8 = 0xc4;
+/// Answers [`IMPORT`], [`LEASE_GRANT`] and [`LEASE_REVOKE`].
+pub const BULK_DONE: u8 = 0xd0;
+/// Answers [`LEASES`] with one page of leases.
+pub const LEASE_LIST: u8 = 0xd3;
 /// Reports a failed request, or a connection-level error if the request ID is 0.
 pub const ERROR: u8 = 0xff;
 

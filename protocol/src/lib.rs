@@ -29,6 +29,7 @@
 
 #![forbid(unsafe_code)]
 
+mod bulk;
 mod codec;
 mod consistency;
 mod error;
@@ -53,6 +54,10 @@ mod transaction;
 mod validate;
 mod watch;
 
+pub use bulk::{
+    BulkRequest, BulkResponse, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep,
+    LEASE_PAGE_MAX, LeaseStatus,
+};
 pub use codec::DecodeError;
 pub use consistency::Consistency;
 pub use error::{Certainty, Error, ErrorCode, LeaderHint};
@@ -96,7 +101,7 @@ pub use response::Stat as Figure;
 pub use watch::ChangePosition as Moment;
 
 /// The newest protocol version that this crate supports. The handshake negotiates the version.
-pub const PROTOCOL_VERSION: u16 = 4;
+pub const PROTOCOL_VERSION: u16 = 5;
 
 /// The oldest protocol version that this crate supports.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use protocol::{ErrorCode, PROTOCOL_VERSION, StreamRequest, kind};
+use protocol::{BulkRequest, ErrorCode, PROTOCOL_VERSION, StreamRequest, kind};
 
 use crate::samples::{self, Message};
 
@@ -50,7 +50,7 @@ fn error_table_of_the_document_has_every_code_in_order() {
 }
 
 /// Every frame type, with its name in the protocol reference.
-pub(crate) const KINDS: [(u8, &str); 65] = [
+pub(crate) const KINDS: [(u8, &str); 71] = [
     (kind::HELLO, "Hello"),
     (kind::PING, "Ping"),
     (kind::STATUS, "Status"),
@@ -88,6 +88,10 @@ pub(crate) const KINDS: [(u8, &str); 65] = [
     (kind::LOCK_QUERY, "LockQuery"),
     (kind::LOCK_CLAIM, "LockClaim"),
     (kind::LOCKS, "Locks"),
+    (kind::IMPORT, "Import"),
+    (kind::LEASE_GRANT, "LeaseGrant"),
+    (kind::LEASE_REVOKE, "LeaseRevoke"),
+    (kind::LEASES, "Leases"),
     (kind::WELCOME, "Welcome"),
     (kind::PONG, "Pong"),
     (kind::NODE_STATUS, "NodeStatus"),
@@ -115,6 +119,8 @@ pub(crate) const KINDS: [(u8, &str); 65] = [
     (kind::LOCK_RELEASED, "LockReleased"),
     (kind::LOCK_STATE, "LockState"),
     (kind::LOCK_LIST, "LockList"),
+    (kind::BULK_DONE, "BulkDone"),
+    (kind::LEASE_LIST, "LeaseList"),
     (kind::ERROR, "Error"),
 ];
 
@@ -140,7 +146,9 @@ fn documented_version_table_lists_new_requests() {
             let (kind, since) = match message {
                 Message::Request(request) => (request.kind(), request.since()),
                 Message::StreamRequest(request) => (request.kind(), StreamRequest::SINCE),
+                Message::BulkRequest(request) => (request.kind(), BulkRequest::SINCE),
                 Message::Hello(_)
+                | Message::BulkResponse(_)
                 | Message::Welcome(_)
                 | Message::Response(_)
                 | Message::StreamResponse(_) => continue,

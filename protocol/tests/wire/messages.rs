@@ -5,11 +5,11 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use protocol::{
-    Certainty, ChangePosition, Consistency, ConsumerOffset, DecodeError, Error, ErrorCode, Event,
-    EventKind, Expect, Filter, Hello, Item, KeyChange, KeyRange, LABEL_BYTES_MAX, LeaderHint,
-    Limits, LockClaimant, LockHolder, LockMode, LockStatus, Order, Origin, RangeItem, Request,
-    Response, SESSION_TTL_MS_MAX, Scan, Stat, StreamRequest, StreamResponse, Wait, Watch, frame,
-    fuzzing, kind,
+    BulkRequest, BulkResponse, Certainty, ChangePosition, Consistency, ConsumerOffset, DecodeError,
+    Error, ErrorCode, Event, EventKind, Expect, Filter, Hello, Item, KeyChange, KeyRange,
+    LABEL_BYTES_MAX, LeaderHint, Limits, LockClaimant, LockHolder, LockMode, LockStatus, Order,
+    Origin, RangeItem, Request, Response, SESSION_TTL_MS_MAX, Scan, Stat, StreamRequest,
+    StreamResponse, Wait, Watch, frame, fuzzing, kind,
 };
 
 use crate::samples;
@@ -422,7 +422,12 @@ fn every_frame_type_has_at_most_one_decoder() {
         assert_eq!(stream_response, StreamResponse::has_kind(kind), "{kind:#04x}");
         let request = knows(Request::decode(kind, Bytes::new()).err());
         let response = knows(Response::decode(kind, Bytes::new()).err());
-        let decoders = [request, response, stream_request, stream_response];
+        let bulk_request = knows(BulkRequest::decode(kind, Bytes::new()).err());
+        let bulk_response = knows(BulkResponse::decode(kind, Bytes::new()).err());
+        assert_eq!(bulk_request, BulkRequest::has_kind(kind), "{kind:#04x}");
+        assert_eq!(bulk_response, BulkResponse::has_kind(kind), "{kind:#04x}");
+        let decoders =
+            [request, response, stream_request, stream_response, bulk_request, bulk_response];
         assert!(decoders.into_iter().filter(|knows| *knows).count() <= 1, "{kind:#04x}");
     }
 }

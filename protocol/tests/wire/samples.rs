@@ -2,11 +2,12 @@
 
 use bytes::{Bytes, BytesMut};
 use protocol::{
-    Certainty, ChangePosition, Condition, Consistency, ConsumerOffset, DiskStatus, Error,
-    ErrorCode, Event, EventKind, Expect, Filter, Hello, Item, KeyChange, KeyRange, LeaderHint,
-    Lifetime, Limits, LockClaimant, LockHolder, LockMode, LockStatus, MemberChange, MemberRole,
-    MemberStatus, Members, NodeStatus, Operation, OperationResult, Order, Origin, PeerState,
-    PeerStatus, Property, RangeItem, Relation, Request, Response, Role, Scan, Stat, StreamRequest,
+    BulkRequest, BulkResponse, Certainty, ChangePosition, Condition, Consistency, ConsumerOffset,
+    DiskStatus, Error, ErrorCode, Event, EventKind, Expect, Filter, Hello, ImportBatch,
+    ImportChange, ImportStep, Item, KeyChange, KeyRange, LeaderHint, LeaseStatus, Lifetime, Limits,
+    LockClaimant, LockHolder, LockMode, LockStatus, MemberChange, MemberRole, MemberStatus,
+    Members, NodeStatus, Operation, OperationResult, Order, Origin, PeerState, PeerStatus,
+    Property, RangeItem, Relation, Request, Response, Role, Scan, Stat, StreamRequest,
     StreamResponse, Wait, Watch, Welcome,
 };
 
@@ -19,6 +20,8 @@ pub(crate) enum Message {
     Response(Response),
     StreamRequest(StreamRequest),
     StreamResponse(StreamResponse),
+    BulkRequest(BulkRequest),
+    BulkResponse(BulkResponse),
 }
 
 /// The request ID with which every sample message is encoded.
@@ -32,6 +35,8 @@ impl Message {
             Message::Welcome(welcome) => welcome.encode_into(REQUEST_ID, &mut out),
             Message::Request(request) => request.encode_into(REQUEST_ID, &mut out),
             Message::Response(response) => response.encode_into(REQUEST_ID, &mut out),
+            Message::BulkRequest(request) => request.encode_into(REQUEST_ID, &mut out),
+            Message::BulkResponse(response) => response.encode_into(REQUEST_ID, &mut out),
             Message::StreamRequest(request) => request.encode_into(REQUEST_ID, &mut out),
             Message::StreamResponse(response) => response.encode_into(REQUEST_ID, &mut out),
         }
@@ -52,6 +57,8 @@ impl Message {
             }),
             Message::Request(_) => Request::decode(kind, body).map(Message::Request),
             Message::Response(_) => Response::decode(kind, body).map(Message::Response),
+            Message::BulkRequest(_) => BulkRequest::decode(kind, body).map(Message::BulkRequest),
+            Message::BulkResponse(_) => BulkResponse::decode(kind, body).map(Message::BulkResponse),
             Message::StreamRequest(_) => {
                 StreamRequest::decode(kind, body).map(Message::StreamRequest)
             }
@@ -83,6 +90,7 @@ pub(crate) fn all() -> Vec<(&'static str, Message)> {
     let replies = replies().into_iter().map(|(name, reply)| (name, Message::Response(reply)));
     samples.extend(replies);
     samples.extend(streams());
+    samples.extend(bulk());
     samples
 }
 
@@ -91,6 +99,7 @@ fn handshake() -> Vec<(&'static str, Message)> {
     let newest = Hello::new("golden");
     let version_2 = Hello { version_max: 2, ..newest.clone() };
     let version_3 = Hello { version_max: 3, ..newest.clone() };
+    let version_4 = Hello { version_max: 4, ..newest.clone() };
     let any = Hello { version_max: 1, ..newest.clone() };
     let hello = Hello { cluster_id: Some(cluster_id), ..any.clone() };
     let limits = Limits {
@@ -102,18 +111,48 @@ fn handshake() -> Vec<(&'static str, Message)> {
     let welcome = Welcome { version: 1, cluster_id, node: 1, leader: Some(leader()), limits };
     let alone = Welcome { leader: None, ..welcome.clone() };
     let welcome_version = |version| Message::Welcome(Welcome { version, ..welcome.clone() });
-    let [second, third, fourth] = [2, 3, 4].map(welcome_version);
+    let [second, third, fourth, fifth] = [2, 3, 4, 5].map(welcome_version);
     vec![
         ("hello_any_cluster", Message::Hello(any)),
         ("hello_one_cluster", Message::Hello(hello)),
         ("hello_version_2", Message::Hello(version_2)),
         ("hello_version_3", Message::Hello(version_3)),
-        ("hello_version_4", Message::Hello(newest)),
+        ("hello_version_4", Message::Hello(version_4)),
+        ("hello_version_5", Message::Hello(newest)),
         ("welcome", Message::Welcome(welcome)),
         ("welcome_version_2", second),
         ("welcome_version_3", third),
         ("welcome_version_4", fourth),
+        ("welcome_version_5", fifth),
         ("welcome_without_leader", Message::Welcome(alone)),
+    ]
+}
+
+fn bulk() -> Vec<(&'static str, Message)> {
+    let (key, value) = (bytes("city"), bytes("Berlin"));
+    let changes = vec![
+        ImportChange::Put {
+            key: key.clone(),
+            value,
+            create_revision: 2,
+            mod_revision: 9,
+            version: 3,
+        },
+        ImportChange::Delete { key: bytes("town") },
+        ImportChange::Attach { key, lease: -2 },
+        ImportChange::Advance { revision: 12 },
+    ];
+    let batch = ImportBatch { import: 7, sequence: 2, step: ImportStep::Continue, changes };
+    let grant = BulkRequest::GrantLease { id: -2, ttl_s: 3_600, remaining_ms: 90_000 };
+    let live = LeaseStatus { session: 5, id: -2, ttl_s: 3_600, remaining_ms: Some(90_000) };
+    let leases = vec![live, LeaseStatus { session: 6, id: 9, ttl_s: 5, remaining_ms: None }];
+    vec![
+        ("import", Message::BulkRequest(BulkRequest::Import(batch))),
+        ("lease_grant", Message::BulkRequest(grant)),
+        ("lease_revoke", Message::BulkRequest(BulkRequest::RevokeLease { id: -2 })),
+        ("leases", Message::BulkRequest(BulkRequest::Leases { first_session: 5, limit: 2 })),
+        ("bulk_done", Message::BulkResponse(BulkResponse::Done)),
+        ("lease_list", Message::BulkResponse(BulkResponse::Leases { leases, more: true })),
     ]
 }
 

@@ -114,6 +114,7 @@ impl Records {
             | Record::Role(_)
             | Record::Grant { .. }
             | Record::AuthRevision
+            | Record::Import
             | Record::TokenEpoch => false,
         })
     }

@@ -219,6 +219,11 @@ impl Authorizer {
             Query::Transaction(record) => self.check_reads(&record.operations),
             Query::Lease(_) => self.check_user(),
             Query::Kv(query) => query.unauthorized().map_or(Ok(()), |op| self.check_kv_reads(op)),
+            // A backup reads all keys, and the change feed watches them.
+            Query::LeasePage { .. } => {
+                let all = KeyRange::between(Vec::new(), RESERVED_KEYS);
+                if self.may_watch(&all) { self.check_user() } else { keys(Verb::Read, &all) }
+            }
             Query::Readers => self.check(&Permission { verb: Verb::Tail, target: Target::Nothing }),
             Query::Lock { name } => self.check(&Permission::lock(Verb::Read, name)),
             Query::Locks { range, .. } => {

@@ -1,6 +1,8 @@
 //! The input of the service interface.
 
-use protocol::{Expect, IfNotLeader, Request, StreamRequest, Tally, Watch, kind};
+use protocol::{
+    BulkRequest, Expect, IfNotLeader, ImportChange, Request, StreamRequest, Tally, Watch, kind,
+};
 
 use crate::kv::KvOp;
 use crate::lease::LeaseOp;
@@ -32,6 +34,8 @@ pub enum Op {
     /// Requests a watch progress report. The reply is a linearizable revision. All previously
     /// opened watch streams of this connection have delivered their events up to that revision.
     Progress,
+    /// A request of a backup or import tool, whose result is a [`Value::Bulk`](crate::Value::Bulk).
+    Bulk(BulkRequest),
     /// A lease operation, whose result is a [`Value::Lease`](crate::Value::Lease).
     Lease(LeaseOp),
     /// Opens a [local watch](crate::local_watch) stream, whose ID is the ID of this operation. The
@@ -93,6 +97,7 @@ impl Op {
             Op::Watch(_) | Op::LocalWatch(_) => kind::WATCH_OPEN,
             Op::HideHistory { .. } => kind::COMPACT,
             Op::CancelWatch { .. } => kind::WATCH_CANCEL,
+            Op::Bulk(request) => request.kind(),
             Op::Lease(op) => op.kind(),
             Op::Progress | Op::LocalProgress => kind::WATCH_PROGRESS,
             Op::Kv(op) => op.kind(),
@@ -111,6 +116,9 @@ impl Op {
             Op::Request(Request::Transaction { operations, .. }) => Tally::of(operations).bytes,
             Op::LocalWatch(watch) => watch.key_bytes(),
             Op::Kv(op) => op.payload_bytes(),
+            Op::Bulk(BulkRequest::Import(batch)) => {
+                batch.changes.iter().map(ImportChange::bytes).sum()
+            }
             _ => 0,
         };
         OP_BYTES + payload as u64
@@ -132,6 +140,12 @@ impl From<LeaseOp> for Op {
 impl From<KvOp> for Op {
     fn from(op: KvOp) -> Op {
         Op::Kv(op)
+    }
+}
+
+impl From<BulkRequest> for Op {
+    fn from(request: BulkRequest) -> Op {
+        Op::Bulk(request)
     }
 }
 

@@ -22,6 +22,7 @@ use crate::value::Value;
 
 mod events;
 mod kv;
+mod lease_page;
 mod locks;
 mod page;
 mod transaction;
@@ -76,6 +77,13 @@ pub enum Query {
     Readers,
     /// Reads leases.
     Lease(LeaseQuery),
+    /// Reads one page of leases, in the order of their sessions.
+    LeasePage {
+        /// The lowest session to list.
+        first_session: u64,
+        /// Maximum number of leases; 0 means a full page.
+        limit: u32,
+    },
     /// Reads one page of locks, with their holders and waiters.
     Locks {
         /// The range of lock names.
@@ -170,6 +178,10 @@ impl View<'_> {
                 Ok(QueryStep::Answered)
             }
             Query::Kv(_) => unreachable!("a key-value query runs its own steps"),
+            Query::LeasePage { first_session, limit } => {
+                sink.value(request_id, Value::Bulk(lease_page::page(self, *first_session, *limit)));
+                Ok(QueryStep::Answered)
+            }
             Query::Readers => Ok(QueryStep::Found(self.answer_readers())),
             Query::Lock { name } => Ok(QueryStep::Found(self.answer_lock(name))),
             Query::Locks { range, limit } => Ok(QueryStep::Found(locks::page(self, range, *limit))),
@@ -428,6 +440,7 @@ pub fn answer_exceeds(state: &State, query: &Query, bytes_max: usize) -> bool {
         // transaction must always get its reply. A key-value query is checked after each step.
         Query::Count(_)
         | Query::Kv(_)
+        | Query::LeasePage { .. }
         | Query::Readers
         | Query::Lock { .. }
         | Query::Locks { .. }

@@ -17,9 +17,11 @@ use state::{
 use crate::queries::{Count, Query};
 use crate::{authorizer::Authorizer, budget::Work};
 
+mod bulk;
 mod kv;
 mod reserved_keys;
 
+pub(crate) use bulk::plan_bulk;
 pub(crate) use kv::{KvPlan, plan_kv, sheddable_kv_work};
 use reserved_keys::hide_in_request;
 pub(crate) use reserved_keys::hide_reserved_keys;
@@ -456,6 +458,7 @@ pub fn reply_for(outcome: Outcome) -> Response {
             Certainty::NotDone,
             "the sequence number is too far ahead of the session's oldest pending request",
         ),
+        Outcome::Imported { .. } => Response::Error(bulk::batch_refused()),
         Outcome::MetadataFull => {
             let message = format!(
                 "the cluster metadata has reached its limit of {} records; deactivate alarms",

@@ -1,6 +1,6 @@
 //! The results of operations, including those that the native protocol cannot express.
 
-use protocol::{Item, OperationResult, RangeItem, Response};
+use protocol::{BulkResponse, Item, OperationResult, RangeItem, Response};
 
 use crate::kv::KvResult;
 use crate::lease::LeaseReply;
@@ -16,6 +16,8 @@ pub enum Value {
     /// The result of an [`Op::Request`](crate::Op::Request). The service delivers it as an
     /// [`Output::Reply`](crate::Output::Reply), never as an [`Output::Value`](crate::Output::Value).
     Response(Response),
+    /// The result of an [`Op::Bulk`](crate::Op::Bulk).
+    Bulk(BulkResponse),
     /// The result of an [`Op::Lease`](crate::Op::Lease).
     Lease(LeaseReply),
     /// The result of an [`Op::LocalWatch`](crate::Op::LocalWatch).
@@ -30,8 +32,11 @@ impl Value {
     pub fn estimated_bytes(&self) -> usize {
         match self {
             Value::Response(response) => reply_bytes(response),
+            Value::Bulk(BulkResponse::Leases { leases, .. }) => {
+                OVERHEAD_BYTES + size_of_val(&leases[..])
+            }
             Value::Lease(reply) => OVERHEAD_BYTES + reply.payload_bytes(),
-            Value::WatchOpened(_) => OVERHEAD_BYTES,
+            Value::Bulk(_) | Value::WatchOpened(_) => OVERHEAD_BYTES,
             Value::Kv(result) => result.estimated_bytes(),
         }
     }

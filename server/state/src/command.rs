@@ -1,7 +1,7 @@
 //! The commands that clients and the leader submit to the state machine, and their limits.
 
 use bytes::Bytes;
-use protocol::{LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
+use protocol::{ImportStep, LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
 use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
 use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL};
@@ -200,6 +200,18 @@ pub enum Command<B = Bytes> {
         /// most [`NUMBER_MAX`].
         number: u64,
     },
+    /// Applies one batch of an import, which stores keys with given revisions. Earlier revisions
+    /// become unreadable. Requires [`LEASE_LEVEL`].
+    Import {
+        /// The random number that identifies the import.
+        import: u64,
+        /// The number of the batch within the import.
+        sequence: u64,
+        /// Whether the batch starts or continues the import.
+        step: ImportStep,
+        /// The changes, encoded by [`encode_import_changes`](super::encode_import_changes).
+        changes: B,
+    },
     /// Commits the offset of a change feed consumer. Compaction retains the consumer's unread
     /// changes, within limits.
     KeepPlace {
@@ -356,6 +368,9 @@ impl Command {
             }
             Command::HideHistory { revision } => CommandRef::HideHistory { revision: *revision },
             Command::JumpAhead { number } => CommandRef::JumpAhead { number: *number },
+            Command::Import { import, sequence, step, changes } => {
+                CommandRef::Import { import: *import, sequence: *sequence, step: *step, changes }
+            }
             Command::KeepPlace { reader, revision } => {
                 CommandRef::KeepPlace { reader, revision: *revision }
             }
@@ -401,6 +416,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::Compact { .. }
             | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
+            | CommandRef::Import { .. }
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire
             | CommandRef::SessionOpen { .. }
@@ -441,6 +457,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::Expire
             | CommandRef::LockRevoke { .. } => HISTORY_LEVEL,
             CommandRef::HideHistory { .. }
+            | CommandRef::Import { .. }
             | CommandRef::Lease(_)
             | CommandRef::SetMetadata { .. } => LEASE_LEVEL,
         }
@@ -505,6 +522,10 @@ impl<'a> CommandRef<'a> {
             }
             CommandRef::SetMetadata { change, .. } => {
                 at_most("metadata value", change.value(), METADATA_BYTES_MAX)
+            }
+            // The limit leaves room for the largest key and value, with their header and padding.
+            CommandRef::Import { changes, .. } => {
+                at_most("import batch", changes, VALUE_BYTES_MAX + 2 * KEY_BYTES_MAX)
             }
             CommandRef::SessionOpen { label, .. } => at_most("label", label, KEY_BYTES_MAX),
             // Check only the total size of a transaction here. The entry decoder validates the

@@ -272,6 +272,11 @@ impl History {
             .unwrap_or_else(|| Item::absent(0, 0))
     }
 
+    /// Removes the tombstone of a key, if it has one. The key's deletion must be compacted next.
+    pub(crate) fn forget_tombstone(&mut self, key: &[u8]) {
+        self.tombstones.remove(key);
+    }
+
     /// Records the time and user of a revision, unless the latest record has the same user and a
     /// time within [`TIME_STEP_MS`].
     pub(crate) fn record_meta(&mut self, run: MetaRun) {

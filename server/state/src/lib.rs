@@ -28,6 +28,7 @@ mod entry;
 mod expiry_index;
 mod hash;
 mod history;
+mod import;
 mod item;
 mod key;
 mod keys;
@@ -68,6 +69,10 @@ pub use entry::{
     encode_raise, open_command, set_principal, strip_credential, time_of,
 };
 pub use history::{HistoryExtent, Retention, RevisionMeta};
+pub use import::{
+    IMPORT_VERSION_MAX, ImportMarker, LocatedChange, encode_import_changes, import_changes,
+    import_problem,
+};
 pub use item::{INLINE_BYTES_MAX, ItemRef, LoadedValues};
 pub use keys::prefix_end;
 pub use lease::{LEASE_TTL_S_MAX, Lease, LeaseCommand, LeaseOutcome, SHORT_LEASE_TTL_S_MAX};

@@ -17,6 +17,7 @@ use crate::transaction::TransactionPlan;
 
 mod apply;
 mod execute;
+mod import;
 mod read;
 mod reclaim;
 mod verify;

@@ -124,6 +124,12 @@ pub enum Outcome {
         /// Whether this command ended the session.
         existed: bool,
     },
+    /// The result of an import command.
+    Imported {
+        /// Whether the batch was applied, by this command or by an earlier attempt. If not, the
+        /// batch does not follow the stored import marker, and nothing was done.
+        is_applied: bool,
+    },
     /// The result of a lease command.
     Lease(LeaseOutcome),
     /// The lock was granted to the sender's acquire request.
@@ -264,6 +270,7 @@ impl Outcome {
             | Outcome::Revoked { .. }
             | Outcome::SessionOpened { .. }
             | Outcome::SessionClosed { .. }
+            | Outcome::Imported { .. }
             | Outcome::Lease(_)
             | Outcome::Cancelled { .. }
             | Outcome::SessionUnknown

@@ -90,6 +90,7 @@ impl AccessControl {
                     Record::Role(_)
                     | Record::Token { .. }
                     | Record::AuthRevision
+                    | Record::Import
                     | Record::TokenEpoch,
                 )
                 | None => {}

@@ -1,8 +1,8 @@
-//! The versioned key-value store. [`Edit`] is the only way to modify keys.
+//! The versioned key-value store. [`Edit`] is the only way to modify keys, except in an import.
 //!
 //! Invariants:
 //! - The revision increases by one for each [`Edit`] that changes a key. Only a revision bump
-//!   increases it otherwise.
+//!   or an import increases it otherwise.
 //! - The first feature level keeps no history, so that its state matches that of the first release.
 
 use crate::changes::ChangeSlice;
@@ -133,6 +133,35 @@ impl Store {
     /// Resumes an edit. `changes` is the count that [`Edit::pause`] returned.
     pub(crate) fn resume(&mut self, meta: RevisionMeta, changes: u64) -> Edit<'_> {
         Edit { store: self, meta, changes }
+    }
+
+    /// Sets or removes a key without recording a change. The caller must call [`Store::skip_to`]
+    /// before the store is read again, because the history no longer leads to the current keys.
+    pub(crate) fn overwrite(&mut self, key: &[u8], item: Option<Item>) {
+        self.invalidate_if_reserved(key);
+        if item.is_some() || self.keys.item(key).is_some() {
+            self.keys.replace(key, item);
+        }
+        if let Some(history) = &mut self.history {
+            history.forget_tombstone(key);
+        }
+    }
+
+    /// Raises the revision, and compacts all changes. Earlier revisions become unreadable.
+    pub(crate) fn skip_to(&mut self, revision: u64) {
+        assert!(revision > self.revision, "a revision must not show two different states");
+        self.revision = revision;
+        if let Some(history) = &mut self.history {
+            history.compact(revision + 1, revision);
+        }
+    }
+
+    /// Invalidates the access control table if `key` is reserved.
+    fn invalidate_if_reserved(&mut self, key: &[u8]) {
+        if key >= RESERVED_KEYS {
+            let changes = self.access_control.changes + 1;
+            self.access_control = AccessControlCache { table: OnceLock::new(), changes };
+        }
     }
 
     /// Checks that `revision` can be read and returns it, resolving 0 to the current revision.
@@ -295,7 +324,7 @@ pub(crate) struct Edit<'a> {
 
 impl Edit<'_> {
     pub(crate) fn put(&mut self, key: &[u8], hint: Hint, value: NewValue<'_>) {
-        self.invalidate_if_reserved(key);
+        self.store.invalidate_if_reserved(key);
         let (before, after) = self.store.keys.put((key, hint), self.next_position(), value);
         if let Some(history) = &mut self.store.history {
             history.add(key, before, after);
@@ -308,7 +337,7 @@ impl Edit<'_> {
     ///
     /// Requires: the key exists.
     pub(crate) fn put_same_value(&mut self, key: &[u8], end: Option<Expiry>) {
-        self.invalidate_if_reserved(key);
+        self.store.invalidate_if_reserved(key);
         let before = self.store.keys.item(key).expect("the key exists").clone();
         let after = before.with_same_value(self.next_position(), end);
         self.store.keys.replace(key, Some(after.clone()));
@@ -323,7 +352,7 @@ impl Edit<'_> {
         let Some(before) = self.store.keys.remove(key) else {
             return false;
         };
-        self.invalidate_if_reserved(key);
+        self.store.invalidate_if_reserved(key);
         let (revision, place) = self.next_position();
         if let Some(history) = &mut self.store.history {
             history.add(key, Some(before), Item::absent(revision, place));
@@ -402,14 +431,6 @@ impl Edit<'_> {
             }
         }
         *revision
-    }
-
-    /// Invalidates the access control table if `key` is reserved.
-    fn invalidate_if_reserved(&mut self, key: &[u8]) {
-        if key >= RESERVED_KEYS {
-            let changes = self.store.access_control.changes + 1;
-            self.store.access_control = AccessControlCache { table: OnceLock::new(), changes };
-        }
     }
 
     fn next_position(&self) -> (u64, u64) {

@@ -330,6 +330,7 @@ fn remove(
             | Record::User(_)
             | Record::Token { .. }
             | Record::AuthRevision
+            | Record::Import
             | Record::TokenEpoch => false,
         });
         if deleted.is_empty() {

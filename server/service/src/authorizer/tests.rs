@@ -155,7 +155,9 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         Query::Transaction(_), Query::Kv(_), Query::Readers, Query::Locks { .. }, Query::Lock { .. }
     ] but not [
         // The permissions for a lease depend on its keys in the state.
-        Query::Lease(_)
+        Query::Lease(_),
+        // Either of two permissions on all keys allows a page of leases.
+        Query::LeasePage { .. }
     ]);
     queries
 }

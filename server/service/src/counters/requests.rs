@@ -49,7 +49,7 @@ impl LatencyClass {
 const UNKNOWN: &str = "unknown";
 
 /// Every request kind: its wire code, its name and its latency class.
-const KINDS: [(u8, &str, Option<LatencyClass>); 34] = [
+const KINDS: [(u8, &str, Option<LatencyClass>); 38] = [
     (kind::PING, "ping", None),
     (kind::STATUS, "status", None),
     (kind::MEMBERS, "members", None),
@@ -75,6 +75,10 @@ const KINDS: [(u8, &str, Option<LatencyClass>); 34] = [
     (kind::WATCH_CANCEL, "watch_cancel", None),
     (kind::WATCH_PROGRESS, "watch_progress", None),
     (kind::READERS, "readers", None),
+    (kind::IMPORT, "import", None),
+    (kind::LEASE_GRANT, "lease_grant", None),
+    (kind::LEASE_REVOKE, "lease_revoke", None),
+    (kind::LEASES, "leases", None),
     (kind::SESSION_OPEN, "session_open", None),
     (kind::SESSION_KEEP_ALIVE, "session_keep_alive", None),
     (kind::SESSION_CLOSE, "session_close", None),
@@ -270,7 +274,8 @@ mod tests {
         for number in 1..=127 {
             let decoded = Request::decode(number, Bytes::new());
             let is_request = !matches!(decoded, Err(DecodeError::UnknownKind { .. }))
-                || protocol::StreamRequest::has_kind(number);
+                || protocol::StreamRequest::has_kind(number)
+                || protocol::BulkRequest::has_kind(number);
             let is_named = KINDS.iter().any(|(known, ..)| *known == number);
             assert_eq!(is_request, is_named, "{number:#x}");
         }

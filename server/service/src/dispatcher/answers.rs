@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use protocol::{Error, ErrorCode, Operation, Response};
+use protocol::{BulkRequest, BulkResponse, Error, ErrorCode, Operation, Response};
 use raft::Micros;
 use replica::{Answer, LatencyBreakdown, ReplyTo};
 use state::Outcome;
@@ -109,6 +109,13 @@ impl<S: ReplySink> Dispatcher<S> {
                 let error = self.authorizer.explain(denial);
                 self.is_logged_out |= error.code == ErrorCode::Unauthenticated;
                 Response::Error(error)
+            }
+            // A bulk request is idempotent, so a lease that already exists or has already ended is
+            // a success, too.
+            Answer::Outcome(Outcome::Imported { is_applied: true } | Outcome::Lease(_))
+                if BulkRequest::has_kind(pending.kind) =>
+            {
+                return self.reply_value(pending, Value::Bulk(BulkResponse::Done));
             }
             Answer::Outcome(outcome) => reply_for(outcome),
             Answer::Alive { ttl_ms } => Response::SessionAlive { ttl_ms },

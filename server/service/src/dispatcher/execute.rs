@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use protocol::{
-    Consistency, Error, ErrorCode, IfNotLeader, Operation, Request, Response, Scan, Tally,
+    BulkRequest, Consistency, Error, ErrorCode, IfNotLeader, Operation, Request, Response, Scan,
+    Tally,
 };
 use replica::{Input, Proposal};
 use state::mutant::{self, Mutant};
@@ -17,7 +18,7 @@ use crate::kv::KvOp;
 use crate::op::{Envelope, Op};
 use crate::queries::{KvQuery, Query};
 use crate::requests::{
-    KvPlan, Plan, plan, plan_hide_history, plan_kv, sheddable_kv_work, sheddable_work,
+    KvPlan, Plan, plan, plan_bulk, plan_hide_history, plan_kv, sheddable_kv_work, sheddable_work,
 };
 use crate::service::shutting_down;
 use crate::sink::ReplySink;
@@ -44,6 +45,7 @@ impl<S: ReplySink> Dispatcher<S> {
                 self.count_done(pending);
                 self.finish_barriers();
             }
+            Op::Bulk(request) => self.start_bulk(pending, if_not_leader, &request),
             Op::Lease(op) => self.start_lease(pending, op),
             Op::Progress => {
                 self.authorizer.refresh(&self.service);
@@ -104,6 +106,22 @@ impl<S: ReplySink> Dispatcher<S> {
                     Proposal { reply_to, if_not_leader, command, room, wait: None, level };
                 self.inputs.push(Input::Propose(proposal));
             }
+            Err(error) => self.reject(pending, error),
+        }
+    }
+
+    fn start_bulk(
+        &mut self,
+        pending: PendingRequest,
+        if_not_leader: IfNotLeader,
+        request: &BulkRequest,
+    ) {
+        let is_read = matches!(request, BulkRequest::Leases { .. });
+        let admitted = self.admit(Some(if is_read { Work::Read } else { Work::Write }));
+        let (limits, authorizer) = (&self.service.limits, &self.authorizer);
+        let admitted = admitted.and_then(|()| authorizer.check_user());
+        match admitted.and_then(|()| plan_bulk(request, limits, authorizer, &mut self.commands)) {
+            Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
         }
     }

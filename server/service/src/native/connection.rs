@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use protocol::{Error, ErrorCode, Frame, FrameError, Header, Request, Response, StreamRequest};
+use protocol::{
+    BulkRequest, Error, ErrorCode, Frame, FrameError, Header, Request, Response, StreamRequest,
+};
 use replica::ClientId;
 
 use super::frames::Frames;
@@ -168,6 +170,9 @@ impl Connection {
         let envelope = Envelope { id, bytes: u64::from(body_bytes), if_not_leader };
         let submitted = if StreamRequest::has_kind(kind) {
             StreamRequest::decode(kind, body)
+                .map(|request| self.dispatcher.submit_in(envelope, request.into()))
+        } else if BulkRequest::has_kind(kind) {
+            BulkRequest::decode(kind, body)
                 .map(|request| self.dispatcher.submit_in(envelope, request.into()))
         } else {
             Request::decode(kind, body)

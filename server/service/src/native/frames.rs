@@ -8,6 +8,7 @@ use protocol::{
 };
 
 use crate::sink::ReplySink;
+use crate::value::Value;
 use crate::watch::EventPage;
 
 /// The largest output buffer that a connection keeps for reuse once the buffer is empty. A larger
@@ -26,6 +27,13 @@ pub struct Frames {
 impl ReplySink for Frames {
     fn reply(&mut self, request_id: u64, reply: &Response) {
         reply.encode_into(request_id, &mut self.output);
+    }
+
+    fn value(&mut self, request_id: u64, value: Value) {
+        let Value::Bulk(response) = value else {
+            unreachable!("no other operation of the native protocol yields a value");
+        };
+        response.encode_into(request_id, &mut self.output);
     }
 
     fn got(&mut self, request_id: u64, revision: u64, item: Option<ItemRef<'_>>) {

@@ -1,7 +1,7 @@
 //! The `client_frames` fuzz target. It sends arbitrary bytes, split at arbitrary points, to the
 //! leader of a single-node cluster, and reads the replies at arbitrary times.
 
-use protocol::StreamResponse;
+use protocol::{BulkResponse, StreamResponse};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -140,6 +140,8 @@ impl Client {
             let (kind, id) = (reply.header.kind, reply.header.request_id);
             if StreamResponse::has_kind(kind) {
                 StreamResponse::decode(kind, reply.body).expect("the reply is valid");
+            } else if BulkResponse::has_kind(kind) {
+                BulkResponse::decode(kind, reply.body).expect("the reply is valid");
             } else {
                 Response::decode(kind, reply.body).expect("the reply is valid");
             }

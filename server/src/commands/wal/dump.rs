@@ -138,6 +138,7 @@ impl<'a> Summary<'a> {
             CommandRef::HideHistory { .. } => ("hide history", &[][..], None),
             CommandRef::Expire => ("expire", &[][..], None),
             CommandRef::JumpAhead { .. } => ("jump ahead", &[][..], None),
+            CommandRef::Import { .. } => ("import", &[][..], None),
             CommandRef::KeepPlace { reader, .. } => ("keep place of", reader, None),
             CommandRef::SessionOpen { label, .. } => ("open session", label, None),
             CommandRef::SessionClose { .. } => ("close session", &[][..], None),

@@ -1,12 +1,13 @@
 //! Decodes and validates a single command.
 
-use protocol::{Condition, Relation};
+use protocol::{Condition, ImportChange, Relation};
 
 use super::error::EntryError;
 use super::layout::{LOCK_ACQUIRE, Parts, RawCommand, WAIT_TRY, decode_parts};
 use crate::bytes_reader::Cursor;
 use crate::command::{CommandRef, ExpectRef, Origin};
 use crate::hash::{Domain, ItemHash};
+use crate::import::{self, ImportMarker, LocatedChange};
 use crate::operation::{ConditionRef, LocatedOperation, Operation, Operations};
 use crate::rbac::Credential;
 
@@ -57,7 +58,20 @@ impl<'a> DecodedCommand<'a> {
             };
             Some(NewItem { key, value, value_checksum, key_offset })
         };
-        own.into_iter().chain(self.operations().walk().filter_map(put))
+        let (changes, offset) = self.import_changes();
+        let imported = move |LocatedChange { change, value_checksum, key_offset }| {
+            let ImportChange::Put { key, value, .. } = change else { return None };
+            Some(NewItem { key, value, value_checksum, key_offset: offset + key_offset })
+        };
+        let imported = import::import_changes(changes).filter_map(imported);
+        own.into_iter().chain(self.operations().walk().filter_map(put)).chain(imported)
+    }
+
+    /// Returns the encoded changes of an import and their offset in the entry's payload. Any other
+    /// command has no such changes.
+    pub(crate) fn import_changes(&self) -> (&'a [u8], usize) {
+        let CommandRef::Import { changes, .. } = self.command else { return (&[], 0) };
+        (changes, self.key_offset + ImportMarker::BYTES)
     }
 
     /// Returns the operations of a transaction, or an empty list for any other command.
@@ -132,6 +146,11 @@ pub(super) fn check_command<'a>(
         if position > 0 && operations.compares_ranges() {
             return Err(EntryError::NotFirst { position });
         }
+    }
+    if let CommandRef::Import { changes, .. } = command
+        && !import::are_valid(changes)
+    {
+        return Err(EntryError::Form { position, kind: parts.kind, variant: parts.variant });
     }
     verify_value(position, parts.value, value_checksum)?;
     Ok(DecodedCommand { origin, user, credential, command, value_checksum, key_offset })

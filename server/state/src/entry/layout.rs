@@ -4,12 +4,14 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, BytesMut};
+use protocol::ImportStep;
 
 use super::COMMAND_HEADER_BYTES;
 use crate::bytes_reader::{Cursor, length_u32};
 use crate::command::{
     COMMAND_ALIGN_BYTES, Command, CommandRef, ExpectRef, LockTerms, Origin, Wait,
 };
+use crate::import::ImportMarker;
 use crate::lease::LeaseCommand;
 use crate::metadata::{MetadataChange, MetadataKey, MetadataKind};
 use crate::rbac::Credential;
@@ -30,6 +32,7 @@ const BUMP_REVISION: u8 = 7;
 const COMMIT_OFFSET: u8 = 8;
 pub(super) const EXPIRE: u8 = 9;
 pub(super) const HIDE_HISTORY: u8 = 10;
+const IMPORT: u8 = 12;
 /// Flag in the kind byte: the command ends with a user ID and a credential.
 const HAS_PRINCIPAL: u8 = 0x80;
 const SESSION_OPEN: u8 = 16;
@@ -134,8 +137,8 @@ pub(super) struct Parts<'a> {
     pub(super) argument: u64,
     pub(super) key: &'a [u8],
     pub(super) value: &'a [u8],
-    /// The expected value of a compare-and-set, or the operations of a transaction. `argument`
-    /// holds its length.
+    /// The expected value of a compare-and-set, the operations of a transaction, or the changes of
+    /// an import. `argument` holds its length.
     pub(super) appendix: &'a [u8],
 }
 
@@ -173,6 +176,11 @@ impl<'a> Parts<'a> {
             CommandRef::Expire => Parts { kind: EXPIRE, ..NO_PARTS },
             CommandRef::JumpAhead { number } => {
                 Parts { kind: BUMP_REVISION, argument: number, ..NO_PARTS }
+            }
+            CommandRef::Import { import, sequence, step, changes: appendix } => {
+                *number = ImportMarker { import, sequence }.to_bytes();
+                let (variant, argument) = (step.to_byte(), appendix.len() as u64);
+                Parts { kind: IMPORT, variant, argument, value: number, appendix, ..NO_PARTS }
             }
             CommandRef::KeepPlace { reader, revision } => {
                 Parts { kind: COMMIT_OFFSET, argument: revision, key: reader, ..NO_PARTS }
@@ -315,6 +323,11 @@ impl<'a> Parts<'a> {
             (HIDE_HISTORY, 0) => CommandRef::HideHistory { revision: argument },
             (EXPIRE, 0) => CommandRef::Expire,
             (BUMP_REVISION, 0) => CommandRef::JumpAhead { number: argument },
+            (IMPORT, variant) => {
+                let ImportMarker { import, sequence } = ImportMarker::from_bytes(value)?;
+                let step = ImportStep::from_byte(variant)?;
+                CommandRef::Import { import, sequence, step, changes: appendix }
+            }
             (COMMIT_OFFSET, 0) => CommandRef::KeepPlace { reader: key, revision: argument },
             (SESSION_OPEN, 0) => {
                 let nonce = u128::from_le_bytes(value.try_into().ok()?);
@@ -402,7 +415,7 @@ pub(super) fn decode_parts<'a>(reader: &mut Cursor<'a>) -> Option<RawCommand<'a>
         lowest_unanswered: command.u64()?,
     };
     let argument = command.u64()?;
-    let has_appendix = kind == TRANSACTION || is_value_compared(kind, variant);
+    let has_appendix = matches!(kind, TRANSACTION | IMPORT) || is_value_compared(kind, variant);
     let appendix_bytes = if has_appendix { usize::try_from(argument).ok()? } else { 0 };
     let key = command.take(key_bytes)?;
     let value = command.take(value_bytes)?;

@@ -5,13 +5,15 @@
 use std::mem;
 
 use engine::tree::Hint;
+use protocol::ImportStep;
 
-use super::State;
+use super::{State, import};
 use crate::authorizer::Authorizer;
 use crate::budget::{ApplyBudget, IncrementalDelete, Progress};
 use crate::command::{CommandRef, LockNames, Origin};
 use crate::entry::DecodedCommand;
 use crate::history::{History, RevisionMeta};
+use crate::import::ImportMarker;
 use crate::item::NewValue;
 use crate::keys::DeleteSet;
 use crate::lease::{Lease, LeaseCommand, LeaseOutcome};
@@ -71,6 +73,9 @@ impl State {
                 Outcome::Deleted { revision: self.store.revision, deleted }
             }
             CommandRef::JumpAhead { number } => self.bump_if_empty(number),
+            CommandRef::Import { import, sequence, step, .. } => {
+                self.import(ImportMarker { import, sequence }, step, decoded, source, budget)
+            }
             CommandRef::KeepPlace { reader, revision } => {
                 self.consumers.commit_offset(reader, revision, self.store.revision)
             }
@@ -207,6 +212,7 @@ impl State {
             CommandRef::Compact { .. }
             | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
+            | CommandRef::Import { .. }
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire
             | CommandRef::SessionOpen { .. }
@@ -325,6 +331,22 @@ impl State {
         }
         self.store.hidden_below = Some(revision);
         Outcome::Compacted { revision: self.store.oldest_visible() }
+    }
+
+    fn import(
+        &mut self,
+        batch: ImportMarker,
+        step: ImportStep,
+        decoded: &DecodedCommand<'_>,
+        source: &EntrySource<'_>,
+        budget: &mut ApplyBudget,
+    ) -> Outcome {
+        if let Some(outcome) = import::refusal(&self.store, self.locks.table.len(), batch, step) {
+            return outcome;
+        }
+        budget.spend(import::apply(&mut self.store, &self.sessions.leases, batch, decoded, source));
+        self.forget_ended_leases();
+        Outcome::Imported { is_applied: true }
     }
 
     /// Returns the timestamp to record in locks. It is 0 at the initial format version

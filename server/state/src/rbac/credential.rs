@@ -39,6 +39,7 @@ impl Credential {
             | Record::Role(_)
             | Record::Grant { .. }
             | Record::AuthRevision
+            | Record::Import
             | Record::TokenEpoch => None,
         }
     }

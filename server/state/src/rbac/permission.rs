@@ -136,6 +136,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::Lease(LeaseCommand::Expire { .. })
             | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
+            | CommandRef::Import { .. }
             | CommandRef::LockRevoke { .. }
             | CommandRef::SetMetadata { .. }
             | CommandRef::Expire

@@ -15,6 +15,7 @@ pub const NAME_BYTES_MAX: usize = 255;
 pub const ADMIN_ROLE: &str = "admin";
 
 const PREPARATION: u8 = b'p';
+const IMPORT: u8 = b'i';
 const USER: u8 = b'u';
 const MEMBER: u8 = b'm';
 const ROLE: u8 = b'r';
@@ -30,6 +31,8 @@ pub enum Record<'a> {
     /// While this key exists, users can be set up without access control being enforced. It has no
     /// effect once a user has the admin role.
     Preparation,
+    /// Exists while an import is unfinished. It has no effect on access control.
+    Import,
     /// Defines a user. The key's value is the password hash, or empty if the user has no password.
     User(&'a str),
     /// Assigns a role to a user.
@@ -132,6 +135,7 @@ impl<'a> Record<'a> {
     pub fn to_key(self) -> Vec<u8> {
         let (kind, parts): (u8, [&[u8]; 2]) = match &self {
             Record::Preparation => (PREPARATION, [&[], &[]]),
+            Record::Import => (IMPORT, [&[], &[]]),
             Record::User(name) => (USER, [name.as_bytes(), &[]]),
             Record::Member { user, role } => (MEMBER, [user.as_bytes(), role.as_bytes()]),
             Record::Role(name) => (ROLE, [name.as_bytes(), &[]]),
@@ -169,6 +173,7 @@ impl<'a> Record<'a> {
             PREPARATION if rest.is_empty() => Record::Preparation,
             AUTH_REVISION if rest.is_empty() => Record::AuthRevision,
             TOKEN_EPOCH if rest.is_empty() => Record::TokenEpoch,
+            IMPORT if rest.is_empty() => Record::Import,
             USER => Record::User(name(rest)?),
             ROLE => Record::Role(name(rest)?),
             MEMBER => {

@@ -130,6 +130,7 @@ fn records_round_trip_and_invalid_keys_are_rejected() {
         Record::Grant { role: "r", grant: Grant { end: None, ..grant } },
         Record::Token { hash: [7; 32], user: "u" },
         Record::AuthRevision,
+        Record::Import,
         Record::TokenEpoch,
     ];
     for record in records {

@@ -11,6 +11,10 @@ use state::{
     OperationWriter, Origin, State, Wait, encode_command, encode_lock_names, encode_operations,
 };
 
+// The fuzz target includes this file by its path, so the child needs an explicit one.
+#[path = "generator/import.rs"]
+mod import;
+
 /// A `SplitMix64` generator, implemented here so that a seed always yields the same sequence.
 pub(crate) struct Random {
     state: u64,
@@ -192,6 +196,9 @@ impl Clients {
     fn fresh(&mut self) -> Command {
         if self.has_leases && self.random.one_in(10) {
             return Command::Lease(self.lease_command());
+        }
+        if self.has_leases && self.random.one_in(16) {
+            return self.import();
         }
         if self.has_leases && self.random.one_in(8) {
             let mut writer = OperationWriter::default();

@@ -13,6 +13,7 @@ use state::{
 };
 
 use crate::harness::*;
+use crate::imports::import_commands;
 use crate::transactions::transaction;
 
 pub(crate) fn check(name: &str, bytes: &[u8]) {
@@ -257,6 +258,11 @@ fn metadata_keeps_its_bytes_in_an_entry_and_in_a_snapshot() {
     check("snapshot_metadata.bin", &snapshot(&node));
 }
 
+#[test]
+fn an_entry_of_every_import_step_and_change_keeps_its_bytes() {
+    check("entry_import.bin", &entry(1_700_000_000_005, &import_commands()));
+}
+
 fn document() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/state-format.md");
     std::fs::read_to_string(path).unwrap()
@@ -279,7 +285,7 @@ fn documented_commands_all_have_golden_bytes() {
     let commands =
         [every_command(), history_commands(), lease_commands(), hide_history(), vec![transaction]]
             .concat();
-    let commands = [commands, metadata_commands()].concat();
+    let commands = [commands, metadata_commands(), import_commands()].concat();
     let kind = |command| entry(1, &[command])[ENTRY_HEADER_BYTES + 4];
     assert_eq!(documented, commands.into_iter().map(kind).collect());
 }

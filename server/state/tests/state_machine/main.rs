@@ -11,6 +11,7 @@ mod generator;
 mod golden;
 mod harness;
 mod history;
+mod imports;
 mod keys;
 mod kv_operations;
 mod large_deletes;

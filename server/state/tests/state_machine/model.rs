@@ -6,13 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use protocol::{Condition, Expiry, Property};
 use state::{
-    AbortReason, Applied, Command, ConditionRef, Expect, LeaseCommand, LeaseOutcome,
+    AbortReason, Applied, Command, ConditionRef, Expect, ImportMarker, LeaseCommand, LeaseOutcome,
     LocatedOperation, Operation, Operations, Origin, Outcome, RESOLVED, SESSION_TTL_MS_MAX,
     SESSION_TTL_MS_MIN, SESSION_WINDOW,
 };
 
 use crate::budgets::Step;
 use crate::model_locks::{Grants, ModelLocks};
+
+// The fuzz target includes this file by its path, so the child needs an explicit one.
+#[path = "model/import.rs"]
+mod import;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ModelItem {
@@ -193,11 +197,17 @@ impl Model {
                 self.grant(grants);
                 return deleted;
             }
-            Command::JumpAhead { .. } if !self.keys.is_empty() || !self.locks.seen().is_empty() => {
-                let (keys, locks) = (self.keys.len() as u64, self.locks.seen().len() as u64);
-                return Outcome::NotEmpty { keys, locks };
+            Command::Import { import, sequence, step, changes } => {
+                return self.import(
+                    ImportMarker { import: *import, sequence: *sequence },
+                    *step,
+                    changes,
+                );
             }
             Command::JumpAhead { number } => {
+                if let Some(refusal) = self.not_empty() {
+                    return refusal;
+                }
                 for counter in [&mut self.revision, &mut self.locks.grants, &mut self.opened] {
                     *counter = *number.max(counter);
                 }

@@ -63,6 +63,7 @@ fn random_histories_give_the_models_outcomes_and_survive_snapshots() {
         "CompareAndSet",
         "Deleted",
         "Granted",
+        "Imported",
         "JumpedAhead",
         "MetadataSet",
         "Lease(Ended",

@@ -245,6 +245,10 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         (release("l", 1), vec![]),
         (Command::KeepPlace { reader: bytes("x"), revision: 1 }, vec![(Verb::Tail, KEYS, "x")]),
         (Command::Compact { revision: 1, by_leader: false }, vec![(Verb::Admin, KEYS, "x")]),
+        (
+            crate::imports::batch(1, 1, protocol::ImportStep::Begin, &[]),
+            vec![(Verb::Admin, KEYS, "x")],
+        ),
         (Command::JumpAhead { number: 1 }, vec![(Verb::Admin, KEYS, "x")]),
         (Command::LockRevoke { name: bytes("l"), token: 1 }, vec![(Verb::Admin, KEYS, "x")]),
         (Command::SessionOpen { ttl_ms: 1_000, nonce: 9, label: bytes("") }, vec![]),
@@ -255,7 +259,7 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         Command::CompareAndSet { .. }, Command::Transaction { .. }, Command::Compact { .. },
         Command::JumpAhead { .. }, Command::KeepPlace { .. }, Command::SessionOpen { .. },
         Command::SessionClose { .. }, Command::LockAcquire { .. }, Command::LockRelease { .. },
-        Command::LockRevoke { .. }
+        Command::LockRevoke { .. }, Command::Import { .. }
     ] but not [
         // This command needs a later feature level, and has its own test below.
         Command::HideHistory { .. },

@@ -1,0 +1,128 @@
+//! A client for the requests of backup and import tools.
+
+use std::time::Duration;
+
+use protocol::{BulkRequest, BulkResponse, Certainty, ErrorCode, Hello, LeaseStatus};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::core::is_loopback_endpoint;
+use crate::{ClientOptions, Connection, Error};
+
+/// The delay before a failed attempt is repeated on the next node.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The time after which an attempt is abandoned, so that one stalled node cannot use up the whole
+/// timeout.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Sends [`BulkRequest`]s to a cluster. Applications should use [`Client`](crate::Client).
+///
+/// The client talks to one node at a time, which relays writes to the leader. All bulk requests are
+/// idempotent, so the client repeats them on other nodes until the timeout of its options.
+pub struct BulkClient {
+    endpoints: Vec<String>,
+    options: ClientOptions,
+    connection: Option<Connection>,
+    /// The number of connection attempts, which selects the next endpoint.
+    attempts: usize,
+}
+
+impl BulkClient {
+    /// Creates a client for the nodes at `endpoints` (`host:port`). It connects lazily.
+    pub fn new(endpoints: &[String], options: ClientOptions) -> BulkClient {
+        BulkClient { endpoints: endpoints.to_vec(), options, connection: None, attempts: 0 }
+    }
+
+    /// Returns the cluster's size limit for values, in bytes.
+    pub async fn value_bytes_max(&mut self) -> Result<usize, Error> {
+        self.call_all(&[]).await?;
+        let connection = self.connection.as_ref().expect("a successful call keeps its connection");
+        Ok(connection.welcome().limits.value_bytes_max as usize)
+    }
+
+    /// Lists all leases, including ended leases to which a readable revision may refer.
+    pub async fn leases(&mut self) -> Result<Vec<LeaseStatus>, Error> {
+        let mut all: Vec<LeaseStatus> = Vec::new();
+        loop {
+            let first_session = all.last().map_or(0, |last| last.session + 1);
+            match self.call_all(&[BulkRequest::Leases { first_session, limit: 0 }]).await?.pop() {
+                Some(BulkResponse::Leases { leases, more }) => {
+                    all.extend(leases);
+                    if !more {
+                        return Ok(all);
+                    }
+                }
+                other => return Err(Error::UnexpectedReply { problem: format!("{other:?}") }),
+            }
+        }
+    }
+
+    /// Sends `requests` concurrently, and returns their responses in the same order. If one request
+    /// fails, the others may have taken effect.
+    pub async fn call_all(&mut self, requests: &[BulkRequest]) -> Result<Vec<BulkResponse>, Error> {
+        let started = Instant::now();
+        loop {
+            let attempt_timeout = ATTEMPT_TIMEOUT.min(self.options.timeout);
+            let attempt = timeout(attempt_timeout, self.attempt(requests)).await;
+            let error = match attempt {
+                Ok(Ok(responses)) => return Ok(responses),
+                Ok(Err(error)) => error,
+                Err(_) => Error::Timeout {
+                    certainty: Certainty::Unknown,
+                    problem: "the node did not respond".to_owned(),
+                },
+            };
+            if !is_transient(&error) || started.elapsed() >= self.options.timeout {
+                return Err(error);
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Sends `requests` once. The connection is kept only if all of them succeed.
+    async fn attempt(&mut self, requests: &[BulkRequest]) -> Result<Vec<BulkResponse>, Error> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect().await?,
+        };
+        let responses = connection.call_bulk(requests).await?;
+        self.connection = Some(connection);
+        Ok(responses)
+    }
+
+    async fn connect(&mut self) -> Result<Connection, Error> {
+        let index = self.attempts.checked_rem(self.endpoints.len()).ok_or(Error::NoEndpoints)?;
+        self.attempts += 1;
+        let ClientOptions { name, cluster_id, tls, login, .. } = &self.options;
+        let (addr, hello) =
+            (&self.endpoints[index], Hello { cluster_id: *cluster_id, ..Hello::new(name.clone()) });
+        // Without TLS, a password or token must not leave this machine.
+        let login = login.as_ref().filter(|_| tls.is_some() || is_loopback_endpoint(addr));
+        let connection = Connection::log_in(addr, &hello, tls.as_ref(), login).await?;
+        let welcome = connection.welcome();
+        if welcome.version < BulkRequest::SINCE {
+            let message = format!("{addr} runs a release without leases and imports");
+            return Err(protocol::Error::not_done(ErrorCode::UnsupportedVersion, message).into());
+        }
+        if let Some(leader) = &welcome.leader
+            && !self.endpoints.contains(&leader.addr)
+        {
+            self.endpoints.push(leader.addr.clone());
+        }
+        Ok(connection)
+    }
+}
+
+/// Returns whether a later attempt, possibly on another node, may succeed.
+fn is_transient(error: &Error) -> bool {
+    matches!(
+        error.code(),
+        ErrorCode::NotLeader
+            | ErrorCode::Unavailable
+            | ErrorCode::Timeout
+            | ErrorCode::LeadershipLost
+            | ErrorCode::ShuttingDown
+            | ErrorCode::TooManyRequests
+            // A new cluster raises its feature level once all its members have connected.
+            | ErrorCode::UpgradePending
+    )
+}

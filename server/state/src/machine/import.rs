@@ -1,0 +1,83 @@
+//! Executes an import command. [`crate::import`] explains how the history stays consistent.
+
+use protocol::{Expiry, ImportChange, ImportStep};
+
+use crate::entry::DecodedCommand;
+use crate::import::{ImportMarker, LocatedChange, import_changes};
+use crate::item::{Item, NewValue, VersionWord};
+use crate::lease::Leases;
+use crate::outcome::Outcome;
+use crate::rbac::{RESERVED_KEYS, Record};
+use crate::source::EntrySource;
+use crate::store::Store;
+use crate::value::ValueRef;
+
+/// Returns the outcome of a batch that must not be applied, because it is a retry or its
+/// precondition does not hold. `locks` is the number of locks in the state.
+pub(super) fn refusal(
+    store: &Store,
+    locks: u64,
+    batch: ImportMarker,
+    step: ImportStep,
+) -> Option<Outcome> {
+    let marker = store.keys.item(&Record::Import.to_key());
+    let stored = marker.and_then(|item| match item.value.to_ref() {
+        ValueRef::Inline(value) => ImportMarker::from_bytes(value),
+        ValueRef::At(_) => None,
+    });
+    let applied = stored.filter(|stored| stored.import == batch.import).map(|it| it.sequence);
+    if applied.is_some_and(|applied| applied >= batch.sequence) {
+        return Some(Outcome::Imported { is_applied: true });
+    }
+    let is_next = match step {
+        ImportStep::Begin => marker.is_none(),
+        ImportStep::Restart => marker.is_some(),
+        ImportStep::Continue => applied.is_some_and(|applied| applied + 1 == batch.sequence),
+    };
+    if !is_next {
+        return Some(Outcome::Imported { is_applied: false });
+    }
+    let keys = store.keys.count(b"", Some(RESERVED_KEYS));
+    (step == ImportStep::Begin && (keys > 0 || locks > 0))
+        .then_some(Outcome::NotEmpty { keys, locks })
+}
+
+/// Applies the changes of a batch and stores its marker. Returns the number of changes.
+pub(super) fn apply(
+    store: &mut Store,
+    leases: &Leases,
+    batch: ImportMarker,
+    decoded: &DecodedCommand<'_>,
+    source: &EntrySource<'_>,
+) -> u64 {
+    let (mut revision, mut count) = (store.revision + 1, 0);
+    let (encoded, offset) = decoded.import_changes();
+    for LocatedChange { change, value_checksum, key_offset } in import_changes(encoded) {
+        count += 1;
+        match change {
+            ImportChange::Put { key, value, create_revision, mod_revision, version } => {
+                let value = source.new_value(offset + key_offset, value, value_checksum);
+                let item = Item::set(None, (mod_revision, 0), value);
+                let version_word = VersionWord::new(version, 0);
+                store.overwrite(key, Some(Item { create_revision, version_word, ..item }));
+                revision = revision.max(mod_revision);
+            }
+            ImportChange::Delete { key } => store.overwrite(key, None),
+            ImportChange::Attach { key, lease } => {
+                let attached =
+                    store.keys.item(key).zip(leases.session_of(lease)).map(|(item, session)| {
+                        Item { end: Expiry::Session(session).to_word(), ..item.clone() }
+                    });
+                store.overwrite(key, attached);
+            }
+            ImportChange::Advance { revision: at_least } => revision = revision.max(at_least),
+        }
+    }
+    // The marker is short enough to be stored inline, so its place in the log is never used.
+    let bytes = &batch.to_bytes();
+    let marker =
+        NewValue { bytes, checksum: crc32fast::hash(bytes), place: source.place, end: None };
+    store.overwrite(&Record::Import.to_key(), Some(Item::set(None, (revision, 0), marker)));
+    store.skip_to(revision);
+    count
+}
