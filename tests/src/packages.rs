@@ -8,7 +8,7 @@ use serde_json::Value;
 
 mod image;
 
-const PUBLISHED: [&str; 16] = [
+const PUBLISHED: [&str; 18] = [
     "holdfast-access",
     "holdfast-backup",
     "holdfast-client",
@@ -16,6 +16,8 @@ const PUBLISHED: [&str; 16] = [
     "holdfast-engine",
     "holdfast-etcd",
     "holdfast-etcd-api",
+    "holdfast-etcd-snapshot",
+    "holdfast-migrate",
     "holdfast-node",
     "holdfast-protocol",
     "holdfast-raft",

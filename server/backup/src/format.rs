@@ -1,4 +1,4 @@
-//! The backup file format: a header, blocks of records in key order, and a trailer.
+//! The backup file format: a header, blocks of sorted records, and a trailer.
 //! `docs/internals/backup-format.md` specifies the layout.
 //!
 //! The reader treats the file as untrusted: every part has a checksum, and the trailer records the
@@ -10,20 +10,24 @@ use std::io::{self, Read, Write};
 use bytes::{Buf, BufMut, Bytes};
 use protocol::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
+use self::record::RECORD_HEADER_BYTES_MAX;
+pub(crate) use self::record::Record;
+pub use self::record::{KeyRecord, LeaseRecord};
+
+mod record;
+
 const MAGIC: [u8; 8] = *b"hfbackup";
-/// The format version that this release writes, and the only one that it reads.
-const VERSION: u32 = 1;
+/// The format version that this release writes, and the newest one that it reads.
+const VERSION: u32 = 2;
 const HEADER_BYTES: usize = 56;
 /// Size of a block header in bytes. The header holds the length of the block's records, the record
 /// count and the checksum.
 const BLOCK_HEADER_BYTES: usize = 12;
 const CHECKSUM_BYTES: usize = 4;
-/// Size of a record header: the key length, the value length and the expiry time.
-const RECORD_HEADER_BYTES: usize = 14;
 /// Size limit of a block. Only a block with a single record may exceed it.
 const BLOCK_BYTES: usize = 1 << 20;
-const BLOCK_BYTES_MAX: usize = RECORD_HEADER_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX;
-const TRAILER_BYTES: usize = 16;
+const BLOCK_BYTES_MAX: usize = RECORD_HEADER_BYTES_MAX + KEY_BYTES_MAX + VALUE_BYTES_MAX;
+const TRAILER_BYTES: usize = 24;
 
 const _: () = assert!(BLOCK_BYTES <= BLOCK_BYTES_MAX && TRAILER_BYTES <= BLOCK_BYTES);
 const _: () = assert!(KEY_BYTES_MAX <= u16::MAX as usize);
@@ -42,35 +46,34 @@ pub(crate) struct Header {
     pub(crate) created_ms: u64,
 }
 
-/// The key and byte counts of a backup.
+/// The key, byte and lease counts of a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Totals {
     /// The number of keys.
     pub(crate) keys: u64,
     /// The total size of all keys and values, in bytes.
     pub(crate) bytes: u64,
+    /// The number of leases.
+    pub(crate) leases: u64,
 }
 
 impl Totals {
-    pub(crate) fn add(&mut self, record: &Record) {
+    fn add(&mut self, record: &Record) {
+        match record {
+            Record::Key(record) => self.add_key(record),
+            Record::Lease(_) => self.leases += 1,
+        }
+    }
+
+    pub(crate) fn add_key(&mut self, record: &KeyRecord) {
         self.keys += 1;
         self.bytes += record.bytes() as u64;
     }
-}
 
-/// One key in a backup, with its value and expiry time.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Record {
-    pub(crate) key: Bytes,
-    pub(crate) value: Bytes,
-    /// The expiry time in milliseconds since the Unix epoch, or 0 if the key has no TTL.
-    pub(crate) expires_ms: u64,
-}
-
-impl Record {
-    /// The combined size of the key and the value.
-    pub(crate) fn bytes(&self) -> usize {
-        self.key.len() + self.value.len()
+    /// Encodes the totals as the trailer of a backup. Version 1 has no lease count.
+    fn to_trailer(self, version: u32) -> Vec<u8> {
+        let leases = (version > 1).then_some(self.leases);
+        [self.keys, self.bytes].into_iter().chain(leases).flat_map(u64::to_le_bytes).collect()
     }
 }
 
@@ -79,7 +82,9 @@ impl Record {
 pub(crate) enum BackupError {
     #[error("not a holdfast backup")]
     NotABackup,
-    #[error("the backup has format version {found}, but this release reads only version {VERSION}")]
+    #[error(
+        "the backup has format version {found}, but this release reads only versions 1 to {VERSION}"
+    )]
     Version { found: u32 },
     #[error("the backup is truncated: it ends after {bytes} bytes")]
     Truncated { bytes: u64 },
@@ -117,18 +122,13 @@ impl<W: Write> Writer<W> {
         self.totals
     }
 
-    /// Appends a record. Keys must be pushed in ascending order, and the key and value must be
-    /// within the protocol's size limits.
+    /// Appends a record. Records must be pushed in the order of [`Record::position`], and the key
+    /// and value must be within the protocol's size limits.
     pub(crate) fn push(&mut self, record: &Record) -> io::Result<()> {
-        let Record { key, value, expires_ms } = record;
-        if self.records.len() + RECORD_HEADER_BYTES + record.bytes() > BLOCK_BYTES {
+        if self.records.len() + record.encoded_bytes_max() > BLOCK_BYTES {
             self.write_block()?;
         }
-        self.records.put_u16_le(u16::try_from(key.len()).expect("a key has at most 4 KiB"));
-        self.records.put_u32_le(u32::try_from(value.len()).expect("a value has at most 8 MiB"));
-        self.records.put_u64_le(*expires_ms);
-        self.records.put_slice(key);
-        self.records.put_slice(value);
+        record.encode(&mut self.records);
         self.count += 1;
         self.totals.add(record);
         Ok(())
@@ -137,8 +137,7 @@ impl<W: Write> Writer<W> {
     /// Writes the last block and the trailer, and returns the totals.
     pub(crate) fn finish(mut self) -> io::Result<Totals> {
         self.write_block()?;
-        self.records.put_u64_le(self.totals.keys);
-        self.records.put_u64_le(self.totals.bytes);
+        self.records = self.totals.to_trailer(VERSION);
         self.write_part()?;
         self.to.flush()?;
         Ok(self.totals)
@@ -173,16 +172,18 @@ pub(crate) struct Reader<R> {
     from: R,
     /// The number of bytes read so far.
     at: u64,
+    version: u32,
     header: Header,
     totals: Totals,
-    last_key: Bytes,
+    /// The position of the last record.
+    last: (u8, Bytes),
 }
 
 impl<R: Read> Reader<R> {
     pub(crate) fn open(from: R) -> Result<Reader<R>, BackupError> {
         let header = Header { cluster: 0, revision: 0, token: 0, created_ms: 0 };
-        let (totals, last_key) = (Totals::default(), Bytes::new());
-        let mut reader = Reader { from, at: 0, header, totals, last_key };
+        let (totals, last) = Default::default();
+        let mut reader = Reader { from, at: 0, version: VERSION, header, totals, last };
         reader.header = reader.read_header()?;
         Ok(reader)
     }
@@ -238,7 +239,7 @@ impl<R: Read> Reader<R> {
         }
         let mut fields = fields;
         match fields.get_u32_le() {
-            VERSION => {}
+            version @ 1..=VERSION => self.version = version,
             found => return Err(BackupError::Version { found }),
         }
         Ok(Header {
@@ -250,23 +251,18 @@ impl<R: Read> Reader<R> {
     }
 
     /// Decodes the records of one block. Returns `None` if the block is malformed. A valid block
-    /// holds exactly `count` records. Keys and values must be within the size limits, and each key
-    /// must sort after the previous key in the backup.
+    /// holds exactly `count` records. Keys and values must be within the size limits, and each
+    /// record must sort after the previous one in the backup.
     fn decode(&mut self, count: u32, mut bytes: Bytes) -> Option<Vec<Record>> {
+        let decode =
+            if self.version == 1 { Record::decode_version_1 } else { Record::decode_version_2 };
         let mut records = Vec::new();
         for _ in 0..count {
-            let key_bytes = usize::from(bytes.try_get_u16_le().ok()?);
-            let value_bytes = bytes.try_get_u32_le().ok()? as usize;
-            let expires_ms = bytes.try_get_u64_le().ok()?;
-            if key_bytes + value_bytes > bytes.len() || value_bytes > VALUE_BYTES_MAX {
+            let record = decode(&mut bytes)?;
+            if record.position() <= self.last {
                 return None;
             }
-            let (key, value) = (bytes.split_to(key_bytes), bytes.split_to(value_bytes));
-            if key <= self.last_key || key_bytes > KEY_BYTES_MAX {
-                return None;
-            }
-            self.last_key = key.clone();
-            let record = Record { key, value, expires_ms };
+            self.last = record.position();
             self.totals.add(&record);
             records.push(record);
         }
@@ -274,12 +270,13 @@ impl<R: Read> Reader<R> {
     }
 
     /// Validates the trailer, which starts at file offset `at`, and checks that no data follows it.
-    fn check_trailer(&mut self, at: u64, mut stored: &[u8]) -> Result<(), BackupError> {
+    fn check_trailer(&mut self, at: u64, stored: &[u8]) -> Result<(), BackupError> {
         let corrupt = |problem| Err(BackupError::Corrupt { at, problem });
-        let (Ok(keys), Ok(bytes)) = (stored.try_get_u64_le(), stored.try_get_u64_le()) else {
+        let expected = self.totals.to_trailer(self.version);
+        if stored.len() != expected.len() {
             return corrupt("is neither a data block nor a valid trailer");
-        };
-        if self.totals != (Totals { keys, bytes }) || !stored.is_empty() {
+        }
+        if stored != expected {
             return corrupt("has totals that do not match the records");
         }
         if !self.read_up_to(1)?.is_empty() {

@@ -1,4 +1,7 @@
 //! `holdfast backup`: saves all keys of a cluster to one file, and verifies or restores that file.
+//!
+//! The commands that migrate from and to etcd reuse the [`Importer`], the [`Target`] file and the
+//! [`Progress`] line.
 
 use std::fs::File;
 use std::io;
@@ -11,9 +14,15 @@ use ctl::outcome::{Exit, Failure};
 use serde_json::{Value, json};
 
 use self::format::{BackupError, Header, Reader, Totals};
+pub use self::format::{KeyRecord, LeaseRecord};
+pub use self::import::{ImportTarget, Importer};
+pub use self::progress::Progress;
+pub use self::target::Target;
 
 mod format;
+mod import;
 mod progress;
+mod reserved;
 mod restore;
 mod save;
 mod target;
@@ -23,8 +32,8 @@ const LONG_ABOUT: &str = "\
 Save, verify and restore backups.
 
 A backup is a consistent copy of all keys at one revision, taken while the cluster serves \
-requests. A backup includes users and roles, but not sessions, locks or ephemeral keys. For \
-disaster recovery, restore it into an empty cluster.
+requests. A backup includes users, roles, and etcd leases with their keys, but not native \
+sessions, locks or ephemeral keys. For disaster recovery, restore it into an empty cluster.
 
 If FILE is `-`, `save` writes to stdout, and `verify` and `restore` read from stdin.";
 
@@ -40,7 +49,7 @@ Exit codes: 1 if the backup is corrupt, 4 if the cluster to restore into is not 
 
 /// How long a backup or restore keeps retrying after a cluster failure, for example during a leader
 /// election.
-const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
+pub const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Save, verify and restore backups
 #[derive(Debug, clap::Args)]
@@ -126,6 +135,7 @@ fn summary_json(header: &Header, totals: Totals) -> Value {
         "made_ms": header.created_ms,
         "keys": totals.keys,
         "bytes": totals.bytes,
+        "leases": totals.leases,
     })
 }
 

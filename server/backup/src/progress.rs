@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::format::Totals;
 
 /// A progress line on stderr. It is hidden if stderr is not a terminal.
-pub(crate) struct Progress {
+pub struct Progress {
     /// The action to report, such as `saved` or `restored`.
     verb: &'static str,
     /// The total number of keys, if known.
@@ -16,7 +16,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn new(verb: &'static str, keys: Option<u64>) -> Progress {
+    /// Starts a progress line for an action on `keys` keys.
+    pub fn new(verb: &'static str, keys: Option<u64>) -> Progress {
         let style = ProgressStyle::with_template("{spinner} {msg} [{elapsed}]");
         let bar = ProgressBar::new_spinner();
         bar.set_style(style.expect("the template is valid"));
@@ -25,9 +26,18 @@ impl Progress {
     }
 
     pub(crate) fn show(&self, done: Totals) {
-        let Progress { verb, keys, .. } = self;
-        let of = keys.map(|keys| format!(" of {keys}")).unwrap_or_default();
-        self.bar.set_message(format!("{verb} {}{of} keys, {} MiB", done.keys, done.bytes >> 20));
+        self.show_keys(done.keys, done.bytes);
+    }
+
+    /// Shows that `done` keys with a total of `bytes` bytes have been processed.
+    pub fn show_keys(&self, done: u64, bytes: u64) {
+        let of = self.keys.map(|keys| format!(" of {keys}")).unwrap_or_default();
+        self.show_text(&format!("{done}{of} keys, {} MiB", bytes >> 20));
+    }
+
+    /// Shows the action, followed by `text`.
+    pub fn show_text(&self, text: &str) {
+        self.bar.set_message(format!("{} {text}", self.verb));
     }
 }
 

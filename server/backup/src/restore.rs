@@ -1,37 +1,35 @@
 //! `holdfast backup restore`: loads a backup into an empty cluster.
+//!
+//! A key is written as a new key, unless it has an etcd lease. Such a key keeps its revisions,
+//! because etcd's locks and elections order their waiters by create revision.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
 use std::time::Duration;
 
-use client::{Client, Condition, Error, Expect, Lifetime, Operation, Session};
+use client::{Client, Condition, Error, Expect, Operation, Session};
 use ctl::access::ReservedKeys;
 use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs};
-use protocol::{ErrorCode, KEY_TTL_MS_MAX, KEY_TTL_MS_MIN};
+use protocol::ErrorCode;
 use serde_json::json;
-use state::{RESERVED_KEYS, Record as OwnKey, bump_counter};
+use state::{RESERVED_KEYS, bump_counter};
 use support::clock::Clock;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::format::{BackupError, Header, Reader, Record, Totals};
+use crate::format::{BackupError, Header, KeyRecord, LeaseRecord, Reader, Record, Totals};
+use crate::import::{ImportTarget, Importer};
 use crate::progress::Progress;
-use crate::{FileArgs, RETRY_TIMEOUT, Source, format_key_count};
+use crate::{FileArgs, RETRY_TIMEOUT, Source, format_key_count, reserved};
 
 /// Maximum number of puts in flight. A session allows twice as many unanswered requests.
 const REQUESTS_MAX: usize = 512;
 const REQUESTS_BYTES_MAX: usize = 8 << 20;
 /// Number of backup blocks that the reader thread may read ahead of the puts.
 const BLOCKS_AHEAD: usize = 2;
-
-/// Maximum number of role, permission and token records to restore in one transaction.
-const RESERVED_KEYS_PER_TXN: usize = 10;
-/// Maximum total size of the role, permission and token records in one transaction. It leaves room
-/// for the request's encoding within 12 KiB, the smallest request size limit of any cluster.
-const RESERVED_BYTES_PER_TXN: usize = 8 << 10;
 
 /// Delay between retries while a new cluster is still forming.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -71,7 +69,7 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
             (&source.file).seek(SeekFrom::Start(start)).map_err(|error| failure(error.into()))?;
             reader = source.reader()?;
         }
-        let mut puts = Restorer::begin(&client, revision).await?;
+        let mut puts = Restorer::begin(&args.connect, &client, revision).await?;
         puts.skip_reserved = args.without_users;
         let put_all = put_all(&source, reader, &mut puts, &Progress::new("restored", keys)).await;
         put_all.map_err(|failure| partial_restore_failure(puts.done, failure))?;
@@ -88,8 +86,12 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
             let keys = format_key_count(totals.keys - reserved_keys, reserved_keys);
             output.line(&format!("restored {keys}"))?
         }
-        Format::Json => output
-            .json(&json!({ "keys": totals.keys, "bytes": totals.bytes, "revision": revision }))?,
+        Format::Json => output.json(&json!({
+            "keys": totals.keys,
+            "bytes": totals.bytes,
+            "leases": totals.leases,
+            "revision": revision,
+        }))?,
     };
     Ok(Exit::Done)
 }
@@ -150,16 +152,18 @@ async fn put_all(
             }
         };
         for record in block {
-            if *record.key < *RESERVED_KEYS {
-                puts.put(record).await?;
-            } else if !puts.skip_reserved {
-                reserved.push(record);
+            match record {
+                Record::Lease(lease) => puts.add_lease(lease).await?,
+                Record::Key(record) if *record.key < *RESERVED_KEYS => puts.put(record).await?,
+                Record::Key(_) if puts.skip_reserved => {}
+                Record::Key(record) => reserved.push(record),
             }
         }
         progress.show(puts.done);
     }
     puts.flush().await?;
-    puts.put_reserved(reserved).await
+    puts.grant_leases().await?;
+    puts.put_reserved(&reserved).await
 }
 
 /// Reads blocks on a separate thread, so that a slow input stream cannot block the session's
@@ -180,7 +184,11 @@ fn read_ahead(mut reader: Reader<File>) -> mpsc::Receiver<Result<Vec<Record>, Ba
 /// Writes restored keys to the cluster through a bounded pipeline. The session makes each put
 /// exactly-once, even across a leader change.
 struct Restorer {
+    connect: ConnectArgs,
     session: Session,
+    /// Writes the keys that have a lease. It exists only if the backup has leases.
+    importer: Option<Importer>,
+    leases: Vec<LeaseRecord>,
     in_flight: JoinSet<Result<PutDone, Failure>>,
     bytes: usize,
     done: Totals,
@@ -208,12 +216,19 @@ struct Restored {
 }
 
 impl Restorer {
-    async fn begin(client: &Client, revision: u64) -> Result<Restorer, Failure> {
+    async fn begin(
+        connect: &ConnectArgs,
+        client: &Client,
+        revision: u64,
+    ) -> Result<Restorer, Failure> {
         let client = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
         let session = client.session(RETRY_TIMEOUT, "backup restore").await?;
         let (in_flight, done) = (JoinSet::new(), Totals::default());
         Ok(Restorer {
+            connect: connect.clone(),
             session,
+            importer: None,
+            leases: Vec::new(),
             in_flight,
             bytes: 0,
             done,
@@ -224,7 +239,39 @@ impl Restorer {
         })
     }
 
-    async fn put(&mut self, record: Record) -> Result<(), Failure> {
+    /// Remembers a lease. Leases precede all keys in a backup, so the cluster is still empty when
+    /// the first lease begins the import.
+    async fn add_lease(&mut self, lease: LeaseRecord) -> Result<(), Failure> {
+        if self.importer.is_none() {
+            let target = ImportTarget::connect(&self.connect).await?;
+            let is_repeated = target.has_unfinished_import().await?;
+            let importer = if is_repeated { target.restart().await } else { target.begin().await };
+            self.importer = Some(importer?);
+        }
+        self.leases.push(lease);
+        Ok(())
+    }
+
+    /// Grants the leases and attaches their keys. Skips ended leases that have no keys.
+    async fn grant_leases(&mut self) -> Result<(), Failure> {
+        let Some(mut importer) = self.importer.take() else { return Ok(()) };
+        let (mut leases, with_keys) = (std::mem::take(&mut self.leases), importer.lease_ids());
+        leases.retain(|lease| lease.remaining_ms > 0 || with_keys.contains(&lease.id));
+        self.done.leases = leases.len() as u64;
+        importer.grant_leases(leases).await?;
+        self.revision = importer.finish(&[]).await?;
+        Ok(())
+    }
+
+    async fn put(&mut self, record: KeyRecord) -> Result<(), Failure> {
+        if record.lease != 0 {
+            self.done.add_key(&record);
+            let importer = self.importer.as_mut().ok_or_else(|| {
+                let key = escaped(&record.key);
+                Failure::failed(format!("key `{key}` has a lease, but the backup has no leases"))
+            })?;
+            return importer.put(record).await;
+        }
         let bytes = record.bytes();
         while self.in_flight.len() >= REQUESTS_MAX
             || self.bytes > 0 && self.bytes + bytes > REQUESTS_BYTES_MAX
@@ -232,24 +279,24 @@ impl Restorer {
             self.complete_one().await?;
         }
         self.bytes += bytes;
-        self.done.add(&record);
+        self.done.add_key(&record);
         let session = self.session.clone();
         self.in_flight.spawn(async move {
-            let Record { key, value, expires_ms } = record;
-            let revision = if expires_ms == 0 {
-                let put = session.compare_and_set(key.clone(), Expect::Absent, Some(value)).await?;
+            let key = &record.key;
+            let revision = if record.expires_ms == 0 {
+                let value = Some(record.value.clone());
+                let put = session.compare_and_set(key.clone(), Expect::Absent, value).await?;
                 put.swapped.then_some(put.revision)
             } else {
                 let absent = Operation::Require(Condition::absent(key.clone()));
-                let put = Operation::put_for(ttl_until(expires_ms), key.clone(), value);
-                match session.transaction([absent, put]).await {
+                match session.transaction([absent, reserved::put(&record)]).await {
                     Err(error) if error.code() == ErrorCode::ConditionFailed => None,
                     put => Some(put?.revision),
                 }
             };
             revision.map(|revision| PutDone { bytes, revision }).ok_or_else(|| {
                 let message =
-                    format!("another client wrote key `{}` during the restore", escaped(&key));
+                    format!("another client wrote key `{}` during the restore", escaped(key));
                 Failure::new(Exit::ConditionFalse, message)
             })
         });
@@ -258,10 +305,7 @@ impl Restorer {
 
     /// Restores the reserved keys, which store users, roles and tokens. Existing users remain, but
     /// the backup overwrites users of the same name.
-    ///
-    /// All user records go last, in one transaction. Writing the first user can enable
-    /// authentication, which would lock this client out.
-    async fn put_reserved(&mut self, records: Vec<Record>) -> Result<(), Failure> {
+    async fn put_reserved(&mut self, records: &[KeyRecord]) -> Result<(), Failure> {
         self.reserved_keys = records.len() as u64;
         if records.is_empty() {
             return Ok(());
@@ -269,24 +313,10 @@ impl Restorer {
         // Read the existing users first: the restore may enable authentication or replace this
         // client's password.
         let existing = ReservedKeys::read(self.session.client()).await?;
-        self.users_note = Some(users_note(existing, &records));
-        // User records sort after all other reserved keys.
-        let users = records.partition_point(|record| !record.key.starts_with(&OwnKey::users()));
-        let (others, users) = records.split_at(users);
-        for records in reserved_batches(others).into_iter().chain([users]) {
-            for record in records {
-                self.done.add(record);
-            }
-            let puts = records.iter().map(|Record { key, value, expires_ms }| {
-                let (key, value) = (key.clone(), value.clone());
-                match expires_ms {
-                    0 => Operation::put(key, value),
-                    _ => Operation::put_for(ttl_until(*expires_ms), key, value),
-                }
-            });
-            if !records.is_empty() {
-                self.revision = self.session.transaction(puts).await?.revision;
-            }
+        self.users_note = Some(users_note(existing, records));
+        self.revision = reserved::put_all(&self.session, records, Vec::new()).await?;
+        for record in records {
+            self.done.add_key(record);
         }
         Ok(())
     }
@@ -316,25 +346,9 @@ impl Restorer {
     }
 }
 
-/// Splits reserved records into transactions. A record above the size limit is sent alone.
-fn reserved_batches(mut records: &[Record]) -> Vec<&[Record]> {
-    let mut batches = Vec::new();
-    while !records.is_empty() {
-        let mut bytes = 0;
-        let fitting = records.iter().take(RESERVED_KEYS_PER_TXN).take_while(|record| {
-            bytes += record.bytes();
-            bytes <= RESERVED_BYTES_PER_TXN
-        });
-        let (batch, rest) = records.split_at(fitting.count().max(1));
-        batches.push(batch);
-        records = rest;
-    }
-    batches
-}
-
 /// Builds a note for the operator about the cluster's users after the restore. `keys` holds the
 /// cluster's existing user and role records, and `restored` holds those of the backup.
-fn users_note(mut keys: ReservedKeys, restored: &[Record]) -> String {
+fn users_note(mut keys: ReservedKeys, restored: &[KeyRecord]) -> String {
     let outcome = if keys.is_empty() {
         "the cluster now has the users, passwords and tokens of the backup"
     } else {
@@ -348,12 +362,6 @@ fn users_note(mut keys: ReservedKeys, restored: &[Record]) -> String {
     }
 }
 
-/// Converts an expiry time to a TTL. A key that has already expired gets the minimum TTL.
-fn ttl_until(expires_ms: u64) -> Lifetime {
-    let left_ms = expires_ms.saturating_sub(Clock::start().wall_ms());
-    Lifetime::Millis(left_ms.clamp(KEY_TTL_MS_MIN, KEY_TTL_MS_MAX))
-}
-
 fn partial_restore_failure(done: Totals, failure: Failure) -> Failure {
     let message = format!("the restore failed after about {} keys: {}", done.keys, failure.message);
     let hint = match &failure.hint {
@@ -361,23 +369,4 @@ fn partial_restore_failure(done: Totals, failure: Failure) -> Failure {
         None => PARTIAL_RESTORE_HINT.to_owned(),
     };
     Failure { message, ..failure }.hint(hint)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Regression test: ten permissions with long key ranges exceeded a small request size limit.
-    #[test]
-    fn reserved_records_are_batched_by_count_and_size() {
-        let batch_sizes = |count: usize, key_bytes: usize| -> Vec<usize> {
-            let key = || vec![b'k'; key_bytes].into();
-            let record = |_| Record { key: key(), value: Vec::new().into(), expires_ms: 0 };
-            let records: Vec<Record> = (0..count).map(record).collect();
-            reserved_batches(&records).into_iter().map(<[Record]>::len).collect()
-        };
-        assert_eq!(batch_sizes(23, 20), [10, 10, 3]);
-        assert_eq!(batch_sizes(5, 3_500), [2, 2, 1]);
-        assert_eq!(batch_sizes(2, 9_000), [1, 1]);
-    }
 }

@@ -1,24 +1,25 @@
-//! `holdfast backup save`: writes all keys at one revision to a file or stream.
+//! `holdfast backup save`: writes all keys and leases at one revision to a file or stream.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
     reason = "any other response type, present or future, is a server bug"
 )]
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use client::{Client, Error, Expiry, KeyRange, RangeItem, RangePage, Scan};
+use client::{BulkClient, Client, Error, Expiry, Item, KeyRange, RangeItem, RangePage, Scan};
 use ctl::connect::{ConnectArgs, block_on, needs_upgrade, unexpected};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs};
 use ctl::signals::{Signals, exit_of};
-use protocol::{ErrorCode, Request, Response};
+use protocol::{ErrorCode, LeaseStatus, Request, Response};
 use state::RESERVED_KEYS;
 use support::clock::Clock;
 
-use crate::format::{Header, Record, Totals, Writer};
+use crate::format::{Header, KeyRecord, LeaseRecord, Record, Totals, Writer};
 use crate::progress::Progress;
 use crate::target::Target;
 use crate::{FileArgs, RETRY_TIMEOUT, format_key_count, summary_json};
@@ -59,8 +60,9 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
             }
         };
         let client = args.connect.cluster()?.client;
+        let bulk = args.connect.target()?.bulk_client(client.timeout().max(RETRY_TIMEOUT));
         tokio::select! {
-            saved = save(&client, &mut target) => saved.map(Ok),
+            saved = save(&client, bulk, &mut target) => saved.map(Ok),
             signal = signal => Ok(Err(exit_of(signal.as_raw()))),
         }
     })?;
@@ -85,7 +87,11 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
 
 /// Writes the backup to `target`. Returns the backup's header, its key and byte counts, and the
 /// number of keys that store users and roles.
-async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u64), Failure> {
+async fn save(
+    client: &Client,
+    bulk: BulkClient,
+    target: &mut Target,
+) -> Result<(Header, Totals, u64), Failure> {
     let status = match client.call(Request::Status).await? {
         Response::Status(status) => *status,
         other => return Err(unexpected(&other)),
@@ -102,12 +108,19 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
     let revision = page.as_ref().map_or(status.revision, |page| page.revision);
     let created_ms = Clock::start().wall_ms();
     let header = Header { cluster: status.cluster_id, revision, token, created_ms };
+    // The list includes every lease that a key has at `revision`, as long as that revision is
+    // readable. The scan of the reserved keys below fails if it is not.
+    let leases = list_leases(bulk).await?;
+    let lease_ids = leases.iter().map(|lease| (lease.session, lease.id)).collect();
 
     let progress = Progress::new("saved", Some(keys));
     let cannot_write = target.failure();
     let mut writer = Writer::begin(target, &header).map_err(&cannot_write)?;
+    for record in lease_records(&leases) {
+        writer.push(&record).map_err(&cannot_write)?;
+    }
     while let Some(RangePage { items, .. }) = page {
-        push(&mut writer, items).map_err(&cannot_write)?;
+        push(&mut writer, items, &lease_ids).map_err(&cannot_write)?;
         progress.show(writer.totals());
         page = pages.next().await.map_err(|error| scan_failure(revision, error))?;
     }
@@ -118,7 +131,7 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
     let mut pages = retrying.pages(reserved);
     loop {
         match pages.next().await {
-            Ok(Some(page)) => push(&mut writer, page.items).map_err(&cannot_write)?,
+            Ok(Some(page)) => push(&mut writer, page.items, &lease_ids).map_err(&cannot_write)?,
             Ok(None) => break,
             Err(error) if error.code() == ErrorCode::PermissionDenied => {
                 // A failed write to stderr cannot be reported anywhere.
@@ -135,17 +148,49 @@ async fn save(client: &Client, target: &mut Target) -> Result<(Header, Totals, u
     Ok((header, totals, totals.keys - keys))
 }
 
-fn push(writer: &mut Writer<&mut Target>, items: Vec<RangeItem>) -> io::Result<()> {
+/// Writes keys. `lease_ids` maps each session that represents a lease to the lease's ID.
+fn push(
+    writer: &mut Writer<&mut Target>,
+    items: Vec<RangeItem>,
+    lease_ids: &BTreeMap<u64, i64>,
+) -> io::Result<()> {
     for RangeItem { key, item } in items {
-        let expires_ms = match item.end() {
-            Expiry::Never => 0,
-            Expiry::Time(ms) => ms,
-            // Skip ephemeral keys, because their sessions will not exist in a restored cluster.
-            Expiry::Session(_) => continue,
+        let (expires_ms, lease) = match item.end() {
+            Expiry::Never => (0, 0),
+            Expiry::Time(ms) => (ms, 0),
+            Expiry::Session(session) => match lease_ids.get(&session) {
+                Some(id) => (0, *id),
+                // Skip ephemeral keys, because their sessions will not exist in a restored cluster.
+                None => continue,
+            },
         };
-        writer.push(&Record { key, value: item.value, expires_ms })?;
+        let Item { value, create_revision, mod_revision, version, .. } = item;
+        let record =
+            KeyRecord { key, value, expires_ms, lease, create_revision, mod_revision, version };
+        writer.push(&Record::Key(record))?;
     }
     Ok(())
+}
+
+async fn list_leases(mut bulk: BulkClient) -> Result<Vec<LeaseStatus>, Failure> {
+    match bulk.leases().await {
+        // A cluster has no leases until all its nodes support them.
+        Err(error) if needs_upgrade(&error) => Ok(Vec::new()),
+        leases => Ok(leases?),
+    }
+}
+
+/// Returns one record per lease ID, in the order of the file. If an ID was reused, the record
+/// describes its latest lease.
+fn lease_records(leases: &[LeaseStatus]) -> impl Iterator<Item = Record> {
+    let entry = |&LeaseStatus { id, ttl_s, remaining_ms, .. }| {
+        let record =
+            Record::Lease(LeaseRecord { id, ttl_s, remaining_ms: remaining_ms.unwrap_or(0) });
+        (record.position(), record)
+    };
+    let mut records = BTreeMap::new();
+    records.extend(leases.iter().map(entry));
+    records.into_values()
 }
 
 async fn highest_fencing_token(client: &Client) -> Result<u64, Failure> {

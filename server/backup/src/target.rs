@@ -11,7 +11,8 @@ use tempfile::{Builder, NamedTempFile};
 /// File name prefix of a backup that is still being written.
 const TEMPORARY_PREFIX: &str = ".holdfast-backup-";
 
-pub(crate) struct Target {
+/// An open destination. Dropping it without [`Target::commit`] removes an incomplete file.
+pub struct Target {
     to: Destination,
     /// The name of the destination in error messages.
     name: String,
@@ -28,7 +29,7 @@ enum Destination {
 impl Target {
     /// Opens the destination at `path`, or stdout if `path` is `-`. An existing file is an error
     /// unless `force` is set.
-    pub(crate) fn open(path: &Path, force: bool) -> Result<Target, Failure> {
+    pub fn open(path: &Path, force: bool) -> Result<Target, Failure> {
         if path == Path::new("-") {
             if io::stdout().is_terminal() {
                 return Err(Failure::usage("refusing to write a binary backup to a terminal")
@@ -59,19 +60,19 @@ impl Target {
 
     /// Returns true if the destination is a file, and false for a stream. A file is written under a
     /// temporary name, and must be removed if the backup is interrupted.
-    pub(crate) fn is_file(&self) -> bool {
+    pub fn is_file(&self) -> bool {
         matches!(self.to, Destination::File { .. })
     }
 
     /// Returns a function for `map_err` that converts a write error to a `Failure`. The message
     /// names this destination.
-    pub(crate) fn failure(&self) -> impl Fn(io::Error) -> Failure + use<> {
+    pub fn failure(&self) -> impl Fn(io::Error) -> Failure + use<> {
         let name = self.name.clone();
         move |error| cannot_write(&name, &error)
     }
 
     /// Syncs the backup and, for a file, renames it into place.
-    pub(crate) fn commit(self) -> Result<(), Failure> {
+    pub fn commit(self) -> Result<(), Failure> {
         let name = self.name;
         let committed = match self.to {
             Destination::Stream(stream) => match stream.sync_all() {

@@ -19,6 +19,7 @@ pub mod exec;
 pub mod get;
 pub mod history;
 pub mod hold;
+mod leases;
 pub mod lock;
 pub mod locks;
 pub mod outcome;

@@ -18,6 +18,7 @@ use tokio::time::{Interval, interval, sleep, timeout};
 
 use crate::connect::{ConnectArgs, block_on, bytes_of, escaped, revision_arg, word_parser};
 use crate::events::{RetryingWatch, change};
+use crate::leases::LeaseCache;
 use crate::outcome::{Exit, Failure};
 use crate::output::{Output, OutputArgs, json_text, notice, reader_gone, unread_bytes};
 use crate::signals::{Signals, exit_of};
@@ -48,7 +49,8 @@ line per revision, in revision order, and then waits for new changes:
 
 All changes of one transaction are on one line, in execution order. If authentication is \
 enabled, \"user\" is the user who made the change. A user who has since been removed appears as \
-# followed by a numeric ID.
+# followed by a numeric ID. A key with an etcd lease has \"lease\", the ID in hexadecimal, and \
+\"lease_ttl_s\".
 
 With --as NAME, the cluster stores the position of that reader once per second and on exit. The \
 next `tail` with the same name resumes there, from any machine. Delivery is at least once: after \
@@ -154,6 +156,7 @@ async fn newest_revision(client: &Client) -> Result<u64, Failure> {
 /// The state of a running `tail`, which copies changes from a watch to stdout.
 struct Tail {
     watcher: RetryingWatch,
+    leases: LeaseCache,
     output: Output,
     /// The number of revisions that `--limit` still allows.
     left: u64,
@@ -233,7 +236,8 @@ impl Tail {
         let position =
             Position { client, reader, revision, committed, written: 0, unread: VecDeque::new() };
         let left = args.limit.unwrap_or(u64::MAX);
-        Ok(Tail { watcher, output: Output::stdout(), left, last, line: None, position })
+        let leases = LeaseCache::new(args.connect.target()?.bulk_client(args.connect.timeout));
+        Ok(Tail { watcher, leases, output: Output::stdout(), left, last, line: None, position })
     }
 
     async fn run(mut self) -> Result<Exit, Failure> {
@@ -271,6 +275,7 @@ impl Tail {
         while self.watcher.revision() < self.last {
             let revisions =
                 tasks.during(self.watcher.next_revisions(), &mut self.position).await??;
+            tasks.during(self.leases.load(&revisions), &mut self.position).await??;
             if !self.write(&revisions, tasks).await? {
                 break;
             }
@@ -290,7 +295,8 @@ impl Tail {
                 break;
             }
             tasks.during(yield_now(), &mut self.position).await?;
-            self.line = Some(Line { revision, bytes: (line(events) + "\n").into(), written: 0 });
+            let bytes = (line(events, &self.leases) + "\n").into();
+            self.line = Some(Line { revision, bytes, written: 0 });
             self.finish_line(tasks).await?;
             self.left -= 1;
             if self.left == 0 {
@@ -414,8 +420,13 @@ fn is_stdout_writable() -> bool {
     ready != Ok(0) && ready != Err(Errno::INTR)
 }
 
-fn line(events: &[Event]) -> String {
-    let changes: Vec<_> = events.iter().map(|event| change(event, Values::Shown)).collect();
+fn line(events: &[Event], leases: &LeaseCache) -> String {
+    let describe = |event| {
+        let mut change = change(event, Values::Shown);
+        leases.annotate(event, &mut change);
+        change
+    };
+    let changes: Vec<_> = events.iter().map(describe).collect();
     let (revision, time_ms, user) =
         events.first().map_or((0, 0, ""), |event| (event.revision, event.time_ms, &event.user));
     let mut line = json!({ "revision": revision, "time_ms": time_ms, "changes": changes });

@@ -35,6 +35,7 @@ mod multiplexer;
 mod options;
 mod route;
 mod routes;
+mod snapshot;
 mod status;
 mod transport;
 mod watch;

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use crate::concurrency::{election, lock};
 use crate::counters::CallCounters;
 use crate::route::{Handler, Route};
+use crate::snapshot;
 use crate::status::{Code, Status};
 use crate::{alarm, auth, cluster, compact, health, lease, maintenance, watch};
 
@@ -53,6 +54,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| vec![
     Route::unary("/etcdserverpb.Maintenance/HashKV", "/v3/maintenance/hashkv", maintenance::hash_kv),
     Route::unary("/etcdserverpb.Maintenance/MoveLeader", "/v3/maintenance/transfer-leadership", maintenance::move_leader),
     Route::unary("/etcdserverpb.Maintenance/Downgrade", "/v3/maintenance/downgrade", maintenance::downgrade),
+    Route::server_stream("/etcdserverpb.Maintenance/Snapshot", "/v3/maintenance/snapshot", snapshot::snapshot),
 
     // Auth
     Route::unary("/etcdserverpb.Auth/AuthEnable", "/v3/auth/enable", auth::enable),

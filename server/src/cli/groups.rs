@@ -14,7 +14,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Locks, sessions and elections", &["lock", "locks", "session", "elect"]),
     ("Nodes and cluster", &["dev", "serve", "config", "status", "top", "member"]),
     ("Security", &["user", "role", "can-i", "cert"]),
-    ("Backup and diagnostics", &["backup", "doctor", "wal", "debug"]),
+    ("Backup and diagnostics", &["backup", "import", "export", "doctor", "wal", "debug"]),
     ("Shell", &["completions"]),
 ];
 

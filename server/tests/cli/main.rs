@@ -18,6 +18,7 @@ mod keys;
 mod lock;
 mod locks;
 mod machines;
+mod migrate;
 mod offline;
 mod rejections;
 mod scripts;

@@ -8,7 +8,7 @@ use super::{Package, assert_no_violations, packages};
 /// The allowed dependencies of each package, keyed by the package's directory. A row names only
 /// packages of earlier rows, which rules out cycles.
 ///
-/// `server/ctl` and `server/backup` are clients of a cluster. The node's crates must not depend on
+/// `server/ctl`, `server/backup` and `server/migrate` are clients. The node's crates must not use
 /// them; only the `server` binary depends on both client and node crates. A front end for another
 /// client protocol may depend on `server/service`, `protocol` and `tls` only.
 #[rustfmt::skip]
@@ -25,12 +25,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("server/support", &["engine", "raft", "protocol", "tls"]),
     ("server/state", &["engine", "protocol"]),
     ("server/access", &["protocol", "server/support", "server/state"]),
+    ("server/etcd-snapshot", &["protocol", "server/etcd-api", "server/state", "server/access"]),
     ("server/replica", &["engine", "raft", "protocol", "server/support", "server/state"]),
     ("server/service", &[
         "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
         "server/access",
     ]),
-    ("server/etcd", &["protocol", "tls", "server/etcd-api", "server/service"]),
+    ("server/etcd", &["protocol", "tls", "server/etcd-api", "server/etcd-snapshot", "server/service"]),
     ("server/node", &[
         "engine", "raft", "protocol", "tls", "server/support", "server/state", "server/replica",
         "server/service", "server/etcd",
@@ -39,11 +40,18 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("server/ctl", &[
         "engine", "raft", "protocol", "tls", "client", "server/support", "server/state",
     ]),
-    ("server/backup", &["protocol", "client", "server/support", "server/state", "server/ctl"]),
+    ("server/backup", &[
+        "protocol", "client", "server/support", "server/state", "server/access", "server/ctl",
+    ]),
+    ("server/migrate", &[
+        "protocol", "client", "server/etcd-api", "server/support", "server/state", "server/access",
+        "server/etcd-snapshot", "server/ctl", "server/backup",
+    ]),
 
     ("server", &[
         "engine", "raft", "protocol", "tls", "client", "server/support", "server/state",
         "server/replica", "server/service", "server/node", "server/ctl", "server/backup",
+        "server/migrate",
     ]),
 ];
 

@@ -10,13 +10,30 @@ const HEADER: Header = Header {
     created_ms: 1_700_000_000_000,
 };
 
+fn key_record(key: impl Into<Bytes>, value: impl Into<Bytes>) -> KeyRecord {
+    KeyRecord { key: key.into(), value: value.into(), ..KeyRecord::default() }
+}
+
 fn record(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Record {
-    Record { key: key.into(), value: value.into(), expires_ms: 0 }
+    Record::Key(key_record(key, value))
+}
+
+/// The keys of the golden file of version 1.
+fn version_1_keys() -> [KeyRecord; 3] {
+    let empty = KeyRecord { expires_ms: 1_700_000_060_000, ..key_record("empty", "") };
+    [key_record("city", "Berlin"), empty, key_record(&b"\xff\x00"[..], &b"\r\n\x00"[..])]
 }
 
 fn records() -> Vec<Record> {
-    let (city, odd) = (record("city", "Berlin"), record(&b"\xff\x00"[..], &b"\r\n\x00"[..]));
-    vec![city, Record { expires_ms: 1_700_000_060_000, ..record("empty", "") }, odd]
+    let lease = LeaseRecord { id: 0x1234, ttl_s: 3_600, remaining_ms: 90_000 };
+    let mut keys = version_1_keys().map(|key| KeyRecord {
+        create_revision: 2,
+        mod_revision: 5,
+        version: 3,
+        ..key
+    });
+    keys[0].lease = lease.id;
+    [Record::Lease(lease)].into_iter().chain(keys.map(Record::Key)).collect()
 }
 
 fn backup(records: &[Record]) -> Vec<u8> {
@@ -56,7 +73,7 @@ fn backups_round_trip_for_all_block_layouts() {
 /// `HOLDFAST_REWRITE_GOLDEN=1` regenerates the golden file. Review the diff afterwards.
 #[test]
 fn backup_matches_golden_bytes() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden_backup/backup.hfb");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden_backup/version_2.hfb");
     let bytes = backup(&records());
     if std::env::var_os("HOLDFAST_REWRITE_GOLDEN").is_some() {
         std::fs::write(&path, &bytes).unwrap();
@@ -71,6 +88,22 @@ fn backup_matches_golden_bytes() {
     });
     let dump: String = rows.collect();
     assert!(document.contains(&dump), "the example should read\n{dump}");
+}
+
+#[test]
+fn version_1_stays_readable() {
+    let bytes = include_bytes!("../../tests/golden_backup/backup.hfb");
+    assert_eq!(read(bytes).unwrap(), (HEADER, version_1_keys().map(Record::Key).to_vec()));
+}
+
+#[test]
+fn unknown_key_spaces_and_record_kinds_are_rejected() {
+    for field in 0..2 {
+        let mut bytes = backup(&[record("a", "1")]);
+        bytes[HEADER_BYTES + BLOCK_HEADER_BYTES + field] = 7;
+        fix_checksums(&mut bytes);
+        assert!(rejection(&bytes).contains("has malformed or unsorted records"));
+    }
 }
 
 #[test]
@@ -120,11 +153,11 @@ fn misplaced_valid_blocks_are_rejected() {
 #[test]
 fn unknown_format_version_is_rejected() {
     let mut bytes = backup(&records());
-    bytes[8] = 2;
+    bytes[8] = 3;
     fix_checksums(&mut bytes);
     assert_eq!(
         rejection(&bytes),
-        "the backup has format version 2, but this release reads only version 1"
+        "the backup has format version 3, but this release reads only versions 1 to 2"
     );
 }
 

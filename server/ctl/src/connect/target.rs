@@ -18,7 +18,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::{Client, ClientOptions, Login, Tls};
+use client::{BulkClient, Client, ClientOptions, Login, Tls};
 use serde::{Deserialize, Serialize};
 use support::address::check_address;
 
@@ -92,6 +92,16 @@ impl Target {
 
     /// Creates a client that identifies itself as `name` in the handshake.
     pub(crate) fn connect_as(&self, name: &str, timeout: Duration) -> Result<Cluster, Failure> {
+        let client = Client::connect(&self.endpoints, self.options(name, timeout))?;
+        Ok(Cluster { client, endpoints: self.endpoints.clone() })
+    }
+
+    /// Creates a client for the requests of backups and imports, without sending anything.
+    pub fn bulk_client(&self, timeout: Duration) -> BulkClient {
+        BulkClient::new(&self.endpoints, self.options("holdfast", timeout))
+    }
+
+    fn options(&self, name: &str, timeout: Duration) -> ClientOptions {
         let mut options = ClientOptions::default();
         name.clone_into(&mut options.name);
         options.timeout = timeout;
@@ -106,8 +116,7 @@ impl Target {
             });
             options.login_file = file.as_ref().map(PathBuf::from);
         }
-        let client = Client::connect(&self.endpoints, options)?;
-        Ok(Cluster { client, endpoints: self.endpoints.clone() })
+        options
     }
 }
 

@@ -11,5 +11,6 @@ mod health;
 mod kv;
 mod lease;
 mod maintenance;
+mod snapshot;
 mod transport;
 mod watch;

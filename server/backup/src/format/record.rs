@@ -1,0 +1,152 @@
+//! The records of a backup, and their encoding in each format version.
+
+use bytes::{Buf, BufMut, Bytes};
+use protocol::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+
+/// The size of the largest record header: the key space, the record kind, the key length, the value
+/// length and the five numbers of a key.
+pub(super) const RECORD_HEADER_BYTES_MAX: usize = 48;
+
+/// The key space of leases, whose keys are lease IDs.
+const LEASE_SPACE: u8 = 0;
+/// The key space of the native protocol and the etcd API, including the reserved keys.
+const KEY_SPACE: u8 = 1;
+
+const KEY_KIND: u8 = 1;
+const LEASE_KIND: u8 = 2;
+
+/// One element of a backup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Record {
+    Lease(LeaseRecord),
+    Key(KeyRecord),
+}
+
+/// A key with its value and metadata. Version 1 of the format has only the key, the value and the
+/// expiry time, and the other fields are then 0.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct KeyRecord {
+    /// The key.
+    pub key: Bytes,
+    /// The value.
+    pub value: Bytes,
+    /// The expiry time in milliseconds since the Unix epoch, or 0 if the key has no TTL.
+    pub expires_ms: u64,
+    /// The ID of the key's lease, or 0 if it has none.
+    pub lease: i64,
+    /// The revision at which the key was created.
+    pub create_revision: u64,
+    /// The revision of the key's last modification.
+    pub mod_revision: u64,
+    /// The number of puts since the key was created.
+    pub version: u64,
+}
+
+/// A lease of the etcd API.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaseRecord {
+    /// The lease ID, which is never 0.
+    pub id: i64,
+    /// The granted TTL, in seconds.
+    pub ttl_s: u64,
+    /// The time that the lease has left. It is 0 if the lease has ended.
+    pub remaining_ms: u64,
+}
+
+impl KeyRecord {
+    /// The combined size of the key and the value.
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+}
+
+impl Record {
+    /// Returns the key space and the key. A backup's records are in ascending order of both.
+    pub(crate) fn position(&self) -> (u8, Bytes) {
+        match self {
+            Record::Lease(lease) => (LEASE_SPACE, Bytes::copy_from_slice(&lease.id.to_le_bytes())),
+            Record::Key(record) => (KEY_SPACE, record.key.clone()),
+        }
+    }
+
+    /// Returns an upper bound on the encoded size.
+    pub(super) fn encoded_bytes_max(&self) -> usize {
+        match self {
+            Record::Lease(_) => RECORD_HEADER_BYTES_MAX,
+            Record::Key(record) => RECORD_HEADER_BYTES_MAX + record.bytes(),
+        }
+    }
+
+    /// Appends the record in the current format version.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        let (kind, numbers, value): (u8, &[u64], &[u8]) = match self {
+            Record::Lease(lease) => (LEASE_KIND, &[lease.ttl_s, lease.remaining_ms], &[]),
+            Record::Key(it) => {
+                let lease = it.lease.cast_unsigned();
+                let (create_revision, mod_revision) = (it.create_revision, it.mod_revision);
+                (
+                    KEY_KIND,
+                    &[it.expires_ms, lease, create_revision, mod_revision, it.version],
+                    &it.value,
+                )
+            }
+        };
+        let (space, key) = self.position();
+        out.put_slice(&[space, kind]);
+        out.put_u16_le(u16::try_from(key.len()).expect("a key has at most 4 KiB"));
+        out.put_u32_le(u32::try_from(value.len()).expect("a value has at most 8 MiB"));
+        for number in numbers {
+            out.put_u64_le(*number);
+        }
+        out.put_slice(&key);
+        out.put_slice(value);
+    }
+
+    /// Takes a record of format version 1 from `bytes`. Returns `None` if it is malformed.
+    pub(super) fn decode_version_1(bytes: &mut Bytes) -> Option<Record> {
+        let ([expires_ms], key, value) = take_fields(bytes)?;
+        Some(Record::Key(KeyRecord { key, value, expires_ms, ..KeyRecord::default() }))
+    }
+
+    /// Takes a record of format version 2 from `bytes`. Returns `None` if it is malformed.
+    pub(super) fn decode_version_2(bytes: &mut Bytes) -> Option<Record> {
+        match (bytes.try_get_u8().ok()?, bytes.try_get_u8().ok()?) {
+            (LEASE_SPACE, LEASE_KIND) => {
+                let ([ttl_s, remaining_ms], key, value) = take_fields(bytes)?;
+                let id = i64::from_le_bytes((*key).try_into().ok()?);
+                let lease = LeaseRecord { id, ttl_s, remaining_ms };
+                (id != 0 && value.is_empty()).then_some(Record::Lease(lease))
+            }
+            (KEY_SPACE, KEY_KIND) => {
+                let ([expires_ms, lease, create_revision, mod_revision, version], key, value) =
+                    take_fields(bytes)?;
+                let lease = lease.cast_signed();
+                let record = KeyRecord {
+                    key,
+                    value,
+                    expires_ms,
+                    lease,
+                    create_revision,
+                    mod_revision,
+                    version,
+                };
+                (expires_ms == 0 || lease == 0).then_some(Record::Key(record))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Takes the lengths, `N` numbers, the key and the value of a record, and checks the size limits.
+fn take_fields<const N: usize>(bytes: &mut Bytes) -> Option<([u64; N], Bytes, Bytes)> {
+    let key_bytes = usize::from(bytes.try_get_u16_le().ok()?);
+    let value_bytes = bytes.try_get_u32_le().ok()? as usize;
+    let mut numbers = [0; N];
+    for number in &mut numbers {
+        *number = bytes.try_get_u64_le().ok()?;
+    }
+    let is_valid = (1..=KEY_BYTES_MAX).contains(&key_bytes)
+        && value_bytes <= VALUE_BYTES_MAX
+        && key_bytes + value_bytes <= bytes.len();
+    is_valid.then(|| (numbers, bytes.split_to(key_bytes), bytes.split_to(value_bytes)))
+}

@@ -1,0 +1,229 @@
+//! Writes keys with given revisions and leases to a cluster, for restores and imports.
+//!
+//! Keys are written without their leases. The leases are granted last, and their keys are attached
+//! then, so that no lease expires while the copy runs. Until then, the importer keeps the names of
+//! the leased keys in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use bytes::Bytes;
+use client::{BulkClient, Client, Condition, KeyRange, Operation};
+use ctl::connect::ConnectArgs;
+use ctl::outcome::{Exit, Failure};
+use protocol::{
+    BulkRequest, ErrorCode, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep, LeaseStatus,
+};
+use state::{ImportMarker, RESERVED_KEYS, Record as ReservedRecord};
+
+use crate::format::{KeyRecord, LeaseRecord};
+use crate::{RETRY_TIMEOUT, reserved};
+
+/// A batch is sent when it has this size, or the cluster's value size limit if that is lower.
+const BATCH_BYTES: usize = 1 << 20;
+/// The number of leases that are granted or revoked concurrently.
+const LEASES_PER_CALL: usize = 256;
+
+/// The cluster that receives an import.
+pub struct ImportTarget {
+    client: Client,
+    bulk: BulkClient,
+    value_bytes_max: usize,
+}
+
+/// An import that has begun.
+pub struct Importer {
+    target: ImportTarget,
+    /// The marker that the cluster stores after the last batch.
+    marker: ImportMarker,
+    batch: Vec<ImportChange>,
+    batch_bytes: usize,
+    /// The lease of each imported key that has one.
+    leased: BTreeMap<Bytes, i64>,
+}
+
+impl ImportTarget {
+    /// Connects to the cluster. Fails after the user's `--timeout` if the cluster has no quorum;
+    /// later requests are retried for longer, so that they survive a leader election.
+    pub async fn connect(connect: &ConnectArgs) -> Result<ImportTarget, Failure> {
+        let client = connect.cluster()?.client;
+        client.get(marker_key()).await?;
+        let timeout = client.timeout().max(RETRY_TIMEOUT);
+        let mut bulk = connect.target()?.bulk_client(timeout);
+        let value_bytes_max = bulk.value_bytes_max().await?;
+        Ok(ImportTarget { client: client.with_timeout(timeout), bulk, value_bytes_max })
+    }
+
+    /// The cluster's size limit for values, in bytes.
+    pub fn value_bytes_max(&self) -> usize {
+        self.value_bytes_max
+    }
+
+    /// Returns whether an import has begun and not finished. It is either running or interrupted.
+    pub async fn has_unfinished_import(&self) -> Result<bool, Failure> {
+        Ok(self.client.get(marker_key()).await?.item.is_some())
+    }
+
+    /// Counts the keys, except those that store users and roles.
+    pub async fn count_keys(&self) -> Result<u64, Failure> {
+        Ok(self.client.count(0, application_keys()).await?.count)
+    }
+
+    /// Lists the leases that have not ended.
+    pub async fn live_leases(&mut self) -> Result<Vec<LeaseStatus>, Failure> {
+        let mut leases = self.bulk.leases().await?;
+        leases.retain(LeaseStatus::is_live);
+        Ok(leases)
+    }
+
+    /// Begins an import into an empty cluster.
+    pub async fn begin(self) -> Result<Importer, Failure> {
+        Importer::start(self, ImportStep::Begin).await
+    }
+
+    /// Begins an import that replaces an unfinished one, and deletes all keys and leases.
+    pub async fn restart(self) -> Result<Importer, Failure> {
+        // Take over the marker first, so that the earlier import fails if it is still running.
+        let mut importer = Importer::start(self, ImportStep::Restart).await?;
+        let target = &mut importer.target;
+        target.client.delete_range(application_keys()).await?;
+        for leases in target.live_leases().await?.chunks(LEASES_PER_CALL) {
+            let revoke = |lease: &LeaseStatus| BulkRequest::RevokeLease { id: lease.id };
+            target.bulk.call_all(&leases.iter().map(revoke).collect::<Vec<_>>()).await?;
+        }
+        Ok(importer)
+    }
+}
+
+impl Importer {
+    async fn start(target: ImportTarget, step: ImportStep) -> Result<Importer, Failure> {
+        let import = support::random::random().map(u64::from_le_bytes).map_err(|error| {
+            Failure::failed(format!("the system's random number generator failed: {error}"))
+        })?;
+        let marker = ImportMarker { import, sequence: 0 };
+        let mut importer =
+            Importer { target, marker, batch: Vec::new(), batch_bytes: 0, leased: BTreeMap::new() };
+        importer.send(step).await?;
+        Ok(importer)
+    }
+
+    /// The cluster that receives the import.
+    pub fn target(&self) -> &ImportTarget {
+        &self.target
+    }
+
+    /// Stores a key with its revisions and version. Ignores the record's expiry time.
+    pub async fn put(&mut self, record: KeyRecord) -> Result<(), Failure> {
+        let KeyRecord { key, value, create_revision, mod_revision, version, lease, .. } = record;
+        if lease == 0 {
+            self.leased.remove(&key);
+        } else {
+            // Copy the key, because a slice would keep the whole input buffer alive.
+            self.leased.insert(Bytes::copy_from_slice(&key), lease);
+        }
+        self.push(ImportChange::Put { key, value, create_revision, mod_revision, version }).await
+    }
+
+    /// Deletes a key.
+    pub async fn delete(&mut self, key: Bytes) -> Result<(), Failure> {
+        self.leased.remove(&key);
+        self.push(ImportChange::Delete { key }).await
+    }
+
+    /// Raises the cluster's revision to at least `revision`.
+    pub async fn advance(&mut self, revision: u64) -> Result<(), Failure> {
+        self.push(ImportChange::Advance { revision }).await
+    }
+
+    /// Sends the changes that are still buffered, and waits until the cluster has applied them.
+    pub async fn flush(&mut self) -> Result<(), Failure> {
+        if self.batch.is_empty() { Ok(()) } else { self.send(ImportStep::Continue).await }
+    }
+
+    /// Returns the IDs of the leases that imported keys refer to.
+    pub fn lease_ids(&self) -> BTreeSet<i64> {
+        self.leased.values().copied().collect()
+    }
+
+    /// Grants `leases` and attaches their keys. A key whose lease is not among them counts as
+    /// expired, and is deleted.
+    pub async fn grant_leases(&mut self, mut leases: Vec<LeaseRecord>) -> Result<(), Failure> {
+        let mut keys: BTreeMap<i64, Vec<Bytes>> = BTreeMap::new();
+        for (key, lease) in mem::take(&mut self.leased) {
+            keys.entry(lease).or_default().push(key);
+        }
+        // Grant the shortest leases last, so that they run for the least time before the end.
+        leases.sort_by_key(|lease| std::cmp::Reverse(lease.remaining_ms));
+        for leases in leases.chunks(LEASES_PER_CALL) {
+            let grant = |&LeaseRecord { id, ttl_s, remaining_ms }| BulkRequest::GrantLease {
+                id,
+                ttl_s,
+                remaining_ms,
+            };
+            self.target.bulk.call_all(&leases.iter().map(grant).collect::<Vec<_>>()).await?;
+            for &LeaseRecord { id: lease, .. } in leases {
+                for key in keys.remove(&lease).unwrap_or_default() {
+                    self.push(ImportChange::Attach { key, lease }).await?;
+                }
+            }
+            self.flush().await?;
+        }
+        for key in keys.into_values().flatten() {
+            self.push(ImportChange::Delete { key }).await?;
+        }
+        self.flush().await
+    }
+
+    /// Writes the reserved keys that store users and roles, marks the import as finished, and
+    /// returns the cluster's revision. This may enable authentication, which locks the client out.
+    pub async fn finish(mut self, reserved_keys: &[KeyRecord]) -> Result<u64, Failure> {
+        self.flush().await?;
+        let marker = Bytes::copy_from_slice(&self.marker.to_bytes());
+        let is_ours = Condition::value(marker_key(), marker);
+        let closing = vec![Operation::Require(is_ours), Operation::delete(marker_key())];
+        let session = self.target.client.session(RETRY_TIMEOUT, "import").await?;
+        let revision = reserved::put_all(&session, reserved_keys, closing).await;
+        // If the close fails, the session simply expires.
+        session.close().await.ok();
+        revision.map_err(explain)
+    }
+
+    async fn push(&mut self, change: ImportChange) -> Result<(), Failure> {
+        if self.batch.len() == IMPORT_CHANGES_MAX
+            || self.batch_bytes + change.bytes() > BATCH_BYTES.min(self.target.value_bytes_max)
+        {
+            self.flush().await?;
+        }
+        self.batch_bytes += change.bytes();
+        self.batch.push(change);
+        Ok(())
+    }
+
+    async fn send(&mut self, step: ImportStep) -> Result<(), Failure> {
+        self.marker.sequence += 1;
+        self.batch_bytes = 0;
+        let ImportMarker { import, sequence } = self.marker;
+        let batch = ImportBatch { import, sequence, step, changes: mem::take(&mut self.batch) };
+        let sent = self.target.bulk.call_all(&[BulkRequest::Import(batch)]).await;
+        sent.map(drop).map_err(explain)
+    }
+}
+
+fn marker_key() -> Bytes {
+    ReservedRecord::Import.to_key().into()
+}
+
+fn application_keys() -> KeyRange {
+    KeyRange::between(Bytes::new(), RESERVED_KEYS)
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other errors are not specific to imports")]
+fn explain(error: client::Error) -> Failure {
+    match error.code() {
+        ErrorCode::NotEmpty => Failure::new(Exit::ConditionFalse, error.to_string()),
+        ErrorCode::ConditionFailed => {
+            Failure::new(Exit::ConditionFalse, "another import has replaced this one")
+        }
+        _ => error.into(),
+    }
+}

@@ -1,0 +1,67 @@
+//! Writes the buckets of an export that are small enough to build in memory: all except the keys.
+
+use std::collections::BTreeMap;
+
+use access::AuthStore;
+use bytes::Bytes;
+use prost::Message;
+
+use crate::bolt::writer::{BucketSize, Writer};
+use crate::schema::{self, Lease, RevisionKey, STORAGE_VERSION, big_endian};
+
+type Bucket = BTreeMap<Bytes, Bytes>;
+
+/// Starts a database with everything but the keys, for which it reserves `keys_size`.
+pub(super) fn begin(
+    revision: u64,
+    leases: &[Lease],
+    auth_store: &AuthStore,
+    keys_size: BucketSize,
+) -> Writer {
+    let lease =
+        |lease: &Lease| (big_endian(lease.id.cast_unsigned()), lease.encode_to_vec().into());
+    let users = auth_store.users.iter().map(|it| (it.name.clone().into(), schema::encode_user(it)));
+    let roles = auth_store.roles.iter().map(|it| (it.name.clone().into(), schema::encode_role(it)));
+    let mut buckets: Vec<(&'static str, Bucket)> = vec![
+        (schema::META, meta(revision)),
+        (schema::LEASES, leases.iter().map(lease).collect()),
+        (schema::AUTH, auth(auth_store)),
+        (schema::USERS, users.collect()),
+        (schema::ROLES, roles.collect()),
+    ];
+    buckets.extend(schema::CLUSTER_BUCKETS.map(|name| (name, Bucket::new())));
+
+    let mut writer = Writer::new(buckets.iter().map(|(_, it)| size(it)).chain([keys_size]));
+    for (name, bucket) in buckets {
+        for (key, value) in bucket {
+            writer.push(key, value);
+        }
+        writer.finish_bucket(name);
+    }
+    writer
+}
+
+/// Marks `revision` as compacted, so that etcd rejects reads and watches of earlier revisions.
+fn meta(revision: u64) -> Bucket {
+    let compacted = RevisionKey::first_of(revision).encode();
+    Bucket::from([
+        (schema::FINISHED_COMPACTION.into(), compacted.clone()),
+        (schema::SCHEDULED_COMPACTION.into(), compacted),
+        (schema::STORAGE_VERSION_KEY.into(), STORAGE_VERSION.into()),
+    ])
+}
+
+fn auth(auth_store: &AuthStore) -> Bucket {
+    Bucket::from([
+        (schema::AUTH_ENABLED.into(), vec![u8::from(auth_store.is_enabled)].into()),
+        (schema::AUTH_REVISION.into(), big_endian(auth_store.revision.max(1))),
+    ])
+}
+
+fn size(bucket: &Bucket) -> BucketSize {
+    let mut size = BucketSize::default();
+    for (key, value) in bucket {
+        size.add(key.len(), value.len());
+    }
+    size
+}

@@ -1,0 +1,103 @@
+//! The Snapshot call of the Maintenance service, which streams an etcd snapshot file.
+//!
+//! The file is built from ordinary scans at one revision while it is sent, so it needs no disk
+//! space, and the scans hold the history that they need like those of a backup.
+
+use std::time::SystemTime;
+
+use etcd_api::{SnapshotRequest, SnapshotResponse};
+use etcd_snapshot::{Export, ExportOptions, STORAGE_VERSION, ScanPage, Source};
+use futures_util::stream;
+use protocol::{BulkRequest, BulkResponse, LeaseStatus, Request, Response, Scan};
+use service::Value;
+
+use crate::call::Call;
+use crate::memory::Charge;
+use crate::message::Responses;
+use crate::status::{Code, Status};
+
+/// The memory for sorting keys by revision. A snapshot scans the keys once per this many bytes.
+const WINDOW_BYTES: usize = 32 << 20;
+
+/// The size of the SHA-256 digest that ends the file. etcd does not count it as remaining bytes.
+const DIGEST_BYTES: u64 = 32;
+
+pub(crate) async fn snapshot(
+    call: Call,
+    _: SnapshotRequest,
+) -> Result<Responses<SnapshotResponse>, Status> {
+    call.require_admin().await?;
+    let memory = call.memory().reserve(WINDOW_BYTES)?;
+    let options = ExportOptions { now_ms: now_ms(), window_bytes: WINDOW_BYTES, with_users: true };
+    let export = Export::begin(Node(call), options).await?;
+    let summary = export.summary();
+    if !summary.users_without_password.is_empty() {
+        let users = summary.users_without_password.join(", ");
+        tracing::warn!(users, "the etcd snapshot omits passwords that etcd cannot verify");
+    }
+    let remaining_bytes = summary.file_bytes - DIGEST_BYTES;
+    let transfer = Transfer { export, remaining_bytes, _memory: memory };
+    Ok(Box::pin(stream::try_unfold(transfer, Transfer::next)))
+}
+
+/// A snapshot that is being sent.
+struct Transfer {
+    export: Export<Node>,
+    remaining_bytes: u64,
+    /// Charges the export's window to the node's memory budget.
+    _memory: Charge,
+}
+
+impl Transfer {
+    async fn next(mut self) -> Result<Option<(SnapshotResponse, Transfer)>, Status> {
+        let Some(blob) = self.export.next().await? else { return Ok(None) };
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(blob.len() as u64);
+        let response = SnapshotResponse {
+            // etcd sends no header either.
+            header: None,
+            remaining_bytes: self.remaining_bytes,
+            blob,
+            version: STORAGE_VERSION.to_owned(),
+        };
+        Ok(Some((response, self)))
+    }
+}
+
+/// This node, as the source of an export.
+struct Node(Call);
+
+impl Source for Node {
+    type Error = Status;
+
+    async fn scan(&mut self, scan: Scan) -> Result<ScanPage, Status> {
+        let reply = self.0.execute(Request::Scan(scan)).await?.response;
+        let Value::Response(Response::Range { revision, items, more }) = reply else {
+            return Err(unexpected_reply());
+        };
+        Ok(ScanPage { revision, items, more })
+    }
+
+    async fn leases(&mut self) -> Result<Vec<LeaseStatus>, Status> {
+        let mut all: Vec<LeaseStatus> = Vec::new();
+        loop {
+            let first_session = all.last().map_or(0, |last| last.session + 1);
+            let reply = self.0.execute(BulkRequest::Leases { first_session, limit: 0 }).await?;
+            let Value::Bulk(BulkResponse::Leases { leases, more }) = reply.response else {
+                return Err(unexpected_reply());
+            };
+            all.extend(leases);
+            if !more {
+                return Ok(all);
+            }
+        }
+    }
+}
+
+fn now_ms() -> u64 {
+    let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn unexpected_reply() -> Status {
+    Status::new(Code::Internal, "the service gave an unexpected reply during a snapshot")
+}

@@ -1,0 +1,153 @@
+//! The flags that say how to reach etcd. Each is a flag of `etcdctl` with the prefix `--from`.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ctl::connect::non_empty_arg;
+use ctl::outcome::Failure;
+use ctl::secret;
+use etcd_api::AuthenticateRequest;
+use http::Uri;
+use http::uri::Authority;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::TlsConnector;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct EtcdArgs {
+    /// Copy the live etcd cluster at these client URLs; one is enough
+    #[arg(long, value_name = "URL,…", value_delimiter = ',', value_parser = endpoint_arg)]
+    from: Vec<Endpoint>,
+    /// Use TLS, and verify etcd with this CA certificate
+    #[arg(long, value_name = "FILE", requires = "from")]
+    from_cacert: Option<PathBuf>,
+    /// Client certificate for etcd
+    #[arg(long, value_name = "FILE", requires_all = ["from_cacert", "from_key"])]
+    from_cert: Option<PathBuf>,
+    /// Private key of the client certificate for etcd
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+    /// Authenticate to etcd as this user
+    #[arg(long, value_name = "NAME[:PASSWORD]", requires = "from", value_parser = non_empty_arg)]
+    from_user: Option<String>,
+    /// Read the etcd user's password from the first line of this file [default: prompt]
+    #[arg(long, value_name = "FILE", requires = "from_user")]
+    from_password_file: Option<PathBuf>,
+}
+
+/// A client URL of etcd.
+#[derive(Clone, Debug)]
+pub(super) struct Endpoint {
+    pub(super) authority: Authority,
+    /// Whether the URL starts with `https` or `http`; `None` if it has no scheme.
+    is_https: Option<bool>,
+}
+
+/// Everything that is needed to connect to etcd.
+pub(super) struct Settings {
+    pub(super) endpoints: Vec<Endpoint>,
+    pub(super) tls: Option<TlsConnector>,
+    pub(super) login: Option<AuthenticateRequest>,
+    /// The time limit for establishing a connection.
+    pub(super) timeout: Duration,
+}
+
+impl EtcdArgs {
+    pub(crate) fn has_user(&self) -> bool {
+        self.from_user.is_some()
+    }
+
+    pub(super) fn settings(&self, timeout: Duration) -> Result<Settings, Failure> {
+        let has_tls = self.from_cacert.is_some();
+        if self.from.iter().any(|endpoint| endpoint.is_https == Some(!has_tls)) {
+            return Err(Failure::usage(
+                "an https URL in --from needs --from-cacert, and an http URL excludes it",
+            ));
+        }
+        let tls = self.from_cacert.as_deref().map(|cacert| self.tls(cacert)).transpose()?;
+        let login = self.from_user.as_deref().map(|user| self.login(user)).transpose()?;
+        Ok(Settings { endpoints: self.from.clone(), tls, login, timeout })
+    }
+
+    fn tls(&self, cacert: &Path) -> Result<TlsConnector, Failure> {
+        let mut roots = RootCertStore::empty();
+        for certificate in certificates(cacert)? {
+            roots.add(certificate).map_err(|error| unusable(cacert, error))?;
+        }
+        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports TLS 1.2 and 1.3")
+            .with_root_certificates(roots);
+        let mut config = match self.from_cert.as_deref().zip(self.from_key.as_deref()) {
+            Some((cert, key)) => {
+                let private_key =
+                    PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
+                let config = builder.with_client_auth_cert(certificates(cert)?, private_key);
+                config.map_err(|error| unusable(cert, error))?
+            }
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(Arc::new(config).into())
+    }
+
+    fn login(&self, user: &str) -> Result<AuthenticateRequest, Failure> {
+        let (name, password) = match (&self.from_password_file, user.split_once(':')) {
+            (Some(path), _) => (user, secret::from_file(path)?),
+            (None, Some((name, password))) => (name, password.to_owned()),
+            (None, None) => (user, secret::prompt_password(&format!("etcd password of {user}"))?),
+        };
+        Ok(AuthenticateRequest { name: name.to_owned(), password })
+    }
+}
+
+impl Settings {
+    /// Returns the endpoint to use after this many failures.
+    pub(super) fn endpoint(&self, failures: usize) -> &Endpoint {
+        &self.endpoints[failures % self.endpoints.len()]
+    }
+}
+
+fn endpoint_arg(text: &str) -> Result<Endpoint, &'static str> {
+    const EXPECTED: &str = "expected http://HOST:PORT, https://HOST:PORT or HOST:PORT";
+    let uri: Uri = text.trim().parse().map_err(|_| EXPECTED)?;
+    let is_https = match uri.scheme_str() {
+        None => None,
+        Some("http") => Some(false),
+        Some("https") => Some(true),
+        Some(_) => return Err(EXPECTED),
+    };
+    let authority = uri.authority().filter(|authority| authority.port().is_some());
+    Ok(Endpoint { authority: authority.ok_or(EXPECTED)?.clone(), is_https })
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
+    let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    match all.map_err(|error| unusable(path, error))? {
+        all if all.is_empty() => Err(unusable(path, "the file has no PEM certificate")),
+        all => Ok(all),
+    }
+}
+
+fn unusable(path: &Path, error: impl Display) -> Failure {
+    Failure::failed(format!("cannot use {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoint_is_a_url_or_an_address_with_a_port() {
+        let parse = |text| endpoint_arg(text).map(|it| (it.authority.to_string(), it.is_https));
+        assert_eq!(parse("https://etcd-1:2379/"), Ok(("etcd-1:2379".to_owned(), Some(true))));
+        assert_eq!(parse("[::1]:2379"), Ok(("[::1]:2379".to_owned(), None)));
+        for text in ["", "etcd-1", "http://etcd-1", "unix://etcd:1"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! `holdfast export etcd`: writes all keys at one revision as an etcd snapshot file.
+
+use std::future::pending;
+use std::io::Write;
+use std::path::PathBuf;
+
+use backup::{Progress, RETRY_TIMEOUT, Target};
+use clap::Subcommand;
+use client::{BulkClient, Client, KeyRange, Scan};
+use ctl::connect::{ConnectArgs, block_on, needs_upgrade, unexpected};
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{Format, Output, OutputArgs, notice};
+use ctl::signals::{Signals, exit_of};
+use etcd_snapshot::{Export, ExportOptions, ExportSummary, ScanPage, Source};
+use protocol::{ErrorCode, LeaseStatus, Request, Response};
+use serde_json::json;
+use support::clock::Clock;
+
+/// The memory for sorting keys by revision. The export scans the cluster once per this many bytes.
+const WINDOW_BYTES: usize = 256 << 20;
+
+const LONG_ABOUT: &str = "\
+Writes all keys at one revision as an etcd snapshot file, with their revisions, leases, users and \
+roles. `etcdutl snapshot restore` of etcd 3.6 or later creates an etcd data directory from the \
+file, and `holdfast import etcd` reads it, too.
+
+A key with a TTL gets a lease. Locks and the ephemeral keys of native sessions are omitted. etcd \
+verifies only passwords that were set through the etcd API; the other users need a new password.
+
+If FILE is `-`, the snapshot is written to stdout.";
+
+const AFTER_HELP: &str = "\
+Examples:
+  holdfast export etcd snapshot.db
+  etcdutl snapshot restore snapshot.db --data-dir /var/lib/etcd";
+
+/// Export data for another system
+#[derive(Debug, clap::Args)]
+#[command(after_help = AFTER_HELP)]
+pub struct Args {
+    #[command(subcommand)]
+    format: ExportFormat,
+}
+
+#[derive(Debug, Subcommand)]
+enum ExportFormat {
+    /// Write all keys as an etcd snapshot file
+    #[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
+    Etcd(EtcdArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct EtcdArgs {
+    /// The snapshot file; `-` is stdout
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Overwrite an existing file
+    #[arg(long)]
+    force: bool,
+    /// Omit users and roles, so that etcd starts with authentication disabled
+    #[arg(long)]
+    without_users: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `holdfast export`.
+pub fn run(args: &Args) -> Result<Exit, Failure> {
+    let ExportFormat::Etcd(args) = &args.format;
+    // Prompt for any password before catching signals, so that Ctrl-C can end the prompt.
+    args.connect.target()?;
+    let mut target = Target::open(&args.file, args.force)?;
+    let is_file = target.is_file();
+    let exported = block_on(async {
+        // Catch signals only if there is a temporary file to remove.
+        let mut signals = is_file.then(Signals::catch).transpose()?;
+        let signal = async {
+            match &mut signals {
+                Some(signals) => signals.next().await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            summary = export(args, &mut target) => summary.map(Ok),
+            signal = signal => Ok(Err(exit_of(signal.as_raw()))),
+        }
+    })?;
+    let summary = match exported {
+        Ok(summary) => summary,
+        Err(exit) => return Ok(exit),
+    };
+    target.commit()?;
+    warn_of_losses(&summary);
+    if is_file {
+        report(&summary, args.output.format)?;
+    }
+    Ok(Exit::Done)
+}
+
+async fn export(args: &EtcdArgs, target: &mut Target) -> Result<ExportSummary, Failure> {
+    let client = args.connect.cluster()?.client;
+    // Without a quorum, fail after the user's `--timeout` instead of the longer one of the scans.
+    let keys = client.count(0, KeyRange::all()).await.map_err(explain)?.count;
+    let timeout = client.timeout().max(RETRY_TIMEOUT);
+    let bulk = args.connect.target()?.bulk_client(timeout);
+    let cluster = Cluster { client: client.with_timeout(timeout), bulk };
+    let options = ExportOptions {
+        now_ms: Clock::start().wall_ms(),
+        window_bytes: WINDOW_BYTES,
+        with_users: !args.without_users,
+    };
+    let progress = Progress::new("exporting", None);
+    progress.show_text(&format!("{keys} keys"));
+    let mut export = Export::begin(cluster, options).await?;
+    let (mut written, total) = (0, export.summary().file_bytes);
+    while let Some(piece) = export.next().await? {
+        target.write_all(&piece).map_err(target.failure())?;
+        written += piece.len();
+        progress.show_text(&format!("{keys} keys, {} of {} MiB", written >> 20, total >> 20));
+    }
+    Ok(export.summary().clone())
+}
+
+/// The cluster to export.
+struct Cluster {
+    client: Client,
+    bulk: BulkClient,
+}
+
+impl Source for Cluster {
+    type Error = Failure;
+
+    async fn scan(&mut self, scan: Scan) -> Result<ScanPage, Failure> {
+        let response = self.client.call(Request::Scan(scan)).await.map_err(explain)?;
+        let Response::Range { revision, items, more } = response else {
+            return Err(unexpected(&response));
+        };
+        Ok(ScanPage { revision, items, more })
+    }
+
+    async fn leases(&mut self) -> Result<Vec<LeaseStatus>, Failure> {
+        match self.bulk.leases().await {
+            // A cluster has no leases until all its nodes support them.
+            Err(error) if needs_upgrade(&error) => Ok(Vec::new()),
+            leases => leases.map_err(explain),
+        }
+    }
+}
+
+fn explain(error: client::Error) -> Failure {
+    Failure::from(error)
+        .hint_if(
+            ErrorCode::PermissionDenied,
+            "an export requires the `backup` permission: `holdfast role grant ROLE backup`",
+        )
+        .hint_if(
+            ErrorCode::Compacted,
+            "retry; if it fails again, retain more history on all nodes: `serve --history 1h`",
+        )
+}
+
+fn warn_of_losses(summary: &ExportSummary) {
+    if summary.omitted_keys > 0 {
+        let keys = summary.omitted_keys;
+        notice(&format!("warning: the file omits {keys} ephemeral keys of native sessions"));
+    }
+    if !summary.users_without_password.is_empty() {
+        let users = summary.users_without_password.join(", ");
+        notice(&format!(
+            "warning: etcd cannot verify the passwords of these users: {users}; set them with \
+             `etcdctl user passwd` and export again, or export with --without-users"
+        ));
+    }
+}
+
+fn report(summary: &ExportSummary, format: Format) -> Result<bool, Failure> {
+    let ExportSummary { revision, keys, leases, users, roles, file_bytes, .. } = summary;
+    match format {
+        Format::Plain => Output::stdout().line(&format!(
+            "exported {keys} keys, {leases} leases, {users} users and {roles} roles at revision \
+             {revision}"
+        )),
+        Format::Json => Output::stdout().json(&json!({
+            "revision": revision,
+            "keys": keys,
+            "leases": leases,
+            "users": users,
+            "roles": roles,
+            "file_bytes": file_bytes,
+            "omitted_keys": summary.omitted_keys,
+            "users_without_password": summary.users_without_password,
+        })),
+    }
+}

@@ -1,0 +1,270 @@
+//! `holdfast import etcd`: checks the source and the target, and then copies keys, leases and users.
+
+use std::cell::Cell;
+use std::future::pending;
+use std::path::PathBuf;
+
+use backup::{ImportTarget, Importer, LeaseRecord};
+use clap::ArgGroup;
+use ctl::connect::{ConnectArgs, block_on};
+use ctl::outcome::{Exit, Failure};
+use ctl::output::{Format, Output, OutputArgs, notice};
+use ctl::signals::{Signals, exit_of};
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::file::SnapshotFile;
+use super::live::LiveCluster;
+use super::screen::Screen;
+use super::users::Users;
+use crate::etcd_client::{EtcdArgs, EtcdClient};
+
+const LONG_ABOUT: &str = "\
+Copies an etcd snapshot file or a live etcd cluster into an empty cluster. Keys keep their create \
+revision, mod revision, version and lease, and the revision continues above that of etcd. Older \
+revisions are not copied. Anything that does not fit is listed before anything is copied.
+
+With --from, the command copies the cluster at one revision, and then follows its changes and \
+shows the lag. To switch, stop the clients of etcd, then press Ctrl-C or send SIGUSR1. The command \
+copies the last changes, starts the leases and exits. Start the clients on holdfast after that.
+
+A snapshot file includes users and roles. A live cluster does not reveal password hashes, so pass \
+a snapshot with --users-from.
+
+Do not use the cluster before the command has succeeded. `holdfast import status` recognizes an \
+interrupted import, and --restart repeats it.";
+
+const AFTER_HELP: &str = "\
+Examples:
+  holdfast import etcd snapshot.db
+  holdfast import etcd --from http://etcd-1:2379 --dry-run
+  holdfast import etcd --from https://etcd-1:2379 --from-cacert ca.crt \\
+      --from-cert client.crt --from-key client.key
+
+Exit codes: 1 if something does not fit or the file is corrupt, 4 if the cluster is not empty.";
+
+const INTERRUPTED_HINT: &str = "the import is incomplete; run the command again with --restart";
+
+#[derive(Debug, clap::Args)]
+#[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
+#[command(group = ArgGroup::new("source").required(true).args(["file", "from"]))]
+#[expect(clippy::struct_excessive_bools, reason = "each one is an independent flag")]
+pub(super) struct Args {
+    /// The snapshot file, from `etcdctl snapshot save` or `holdfast export etcd`
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    etcd: EtcdArgs,
+    /// Copy the live cluster at one revision and exit, without following its changes
+    #[arg(long, conflicts_with = "file")]
+    once: bool,
+    /// Take the users and roles of the live cluster from this snapshot file
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "without_users"])]
+    users_from: Option<PathBuf>,
+    /// Do not import users and roles
+    #[arg(long)]
+    without_users: bool,
+    /// Check the source and the target, but copy nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Delete all keys and leases of an unfinished import, and start again
+    #[arg(long)]
+    restart: bool,
+    /// Omit the keys that do not fit, instead of failing
+    #[arg(long)]
+    skip_incompatible: bool,
+    /// Accept a file without a valid digest, such as member/snap/db of a stopped etcd
+    #[arg(long)]
+    skip_hash_check: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+enum Source {
+    File(SnapshotFile),
+    Live(LiveCluster),
+}
+
+/// The result of a finished import.
+struct Summary {
+    source_revision: u64,
+    revision: u64,
+    keys: u64,
+    leases: usize,
+    skipped_keys: usize,
+}
+
+pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
+    let open = |path: &PathBuf| SnapshotFile::open(path, args.skip_hash_check);
+    let (mut source, auth_store) = if let Some(path) = &args.file {
+        let mut file = open(path)?;
+        let auth_store = (!args.without_users).then(|| file.auth_store()).transpose()?;
+        (Source::File(file), auth_store)
+    } else {
+        let auth_store =
+            args.users_from.as_ref().map(|path| open(path)?.auth_store()).transpose()?;
+        let client = EtcdClient::new(&args.etcd, args.connect.timeout)?;
+        (Source::Live(LiveCluster::new(client)), auth_store)
+    };
+    block_on(async {
+        let mut target = ImportTarget::connect(&args.connect).await?;
+        let is_restart = check_target(&mut target, args.restart).await?;
+        let users = Users::new(auth_store.unwrap_or_default(), target.value_bytes_max());
+        let revision = check_source(args, &mut source, &target, &users).await?;
+        if args.dry_run {
+            return report_dry_run(revision, args.output.format);
+        }
+        let importer = if is_restart { target.restart().await? } else { target.begin().await? };
+        let summary = copy(args, source, importer, &users).await.map_err(interrupted)?;
+        report(&summary, &users, args.output.format)
+    })
+}
+
+/// Fails unless the cluster is empty, or holds an unfinished import that `may_restart` allows to be
+/// replaced. Returns whether it holds such an import.
+async fn check_target(target: &mut ImportTarget, may_restart: bool) -> Result<bool, Failure> {
+    if target.has_unfinished_import().await? {
+        if may_restart {
+            return Ok(true);
+        }
+        let message = "the cluster holds an import that is running or was interrupted";
+        return Err(Failure::new(Exit::ConditionFalse, message)
+            .hint("--restart deletes all keys and leases of the cluster, and imports again"));
+    }
+    let (keys, leases) = (target.count_keys().await?, target.live_leases().await?.len());
+    if keys > 0 || leases > 0 {
+        let message = format!(
+            "the cluster holds {keys} keys and {leases} leases; data can be imported only into an \
+             empty cluster"
+        );
+        return Err(Failure::new(Exit::ConditionFalse, message));
+    }
+    Ok(false)
+}
+
+/// Reads the whole source, and lists everything that does not fit. Returns the source's revision.
+async fn check_source(
+    args: &Args,
+    source: &mut Source,
+    target: &ImportTarget,
+    users: &Users,
+) -> Result<u64, Failure> {
+    let mut screen = Screen::new(target.value_bytes_max(), args.skip_incompatible);
+    let revision = match source {
+        Source::File(file) => file.check(&mut screen)?,
+        Source::Live(cluster) => cluster.check(&mut screen).await?,
+    };
+    for problem in screen.problems().chain(users.problems().iter().cloned()) {
+        notice(&format!("does not fit: {problem}"));
+    }
+    screen.require_fit()?;
+    users.require_fit()?;
+    if args.etcd.has_user() && args.users_from.is_none() && !args.without_users {
+        notice("warning: the users and roles of etcd are not imported; see --users-from");
+    }
+    Ok(revision)
+}
+
+async fn copy(
+    args: &Args,
+    source: Source,
+    mut importer: Importer,
+    users: &Users,
+) -> Result<Summary, Failure> {
+    let mut screen = Screen::new(importer.target().value_bytes_max(), args.skip_incompatible);
+    let mut cluster = match source {
+        Source::File(mut file) => {
+            let revision = file.copy(&mut screen, &mut importer).await?;
+            return finish(importer, revision, file.leases()?, &screen, users).await;
+        }
+        Source::Live(cluster) => cluster,
+    };
+    cluster.copy(&mut screen, &mut importer).await?;
+
+    // Until here, a signal ends the process. From now on, the first signal requests the switch.
+    let is_switching = Cell::new(false);
+    let catch = || Signals::catch_all(&[Signal::INT, Signal::USR1]);
+    let mut signals = (!args.once).then(catch).transpose()?;
+    let second_signal = async {
+        let Some(signals) = &mut signals else { return pending().await };
+        signals.next().await;
+        is_switching.set(true);
+        signals.next().await
+    };
+    let switch = async {
+        if !args.once {
+            cluster.follow(&mut screen, &mut importer, &is_switching).await?;
+        }
+        let leases = cluster.finish(&screen, &mut importer).await?;
+        finish(importer, cluster.revision(), leases, &screen, users).await
+    };
+    tokio::select! {
+        summary = switch => summary,
+        signal = second_signal => Err(Failure::new(exit_of(signal.as_raw()), "interrupted")),
+    }
+}
+
+/// Starts the leases, writes the users and roles, and marks the import as finished.
+async fn finish(
+    mut importer: Importer,
+    source_revision: u64,
+    leases: Vec<LeaseRecord>,
+    screen: &Screen,
+    users: &Users,
+) -> Result<Summary, Failure> {
+    screen.require_fit()?;
+    let (lease_count, skipped_keys) = (leases.len(), screen.rejected_keys());
+    importer.advance(source_revision).await?;
+    importer.grant_leases(leases).await?;
+    let keys = importer.target().count_keys().await?;
+    let revision = importer.finish(users.records()).await?;
+    Ok(Summary { source_revision, revision, keys, leases: lease_count, skipped_keys })
+}
+
+fn interrupted(failure: Failure) -> Failure {
+    let hint = match &failure.hint {
+        Some(hint) => format!("{hint}; {INTERRUPTED_HINT}"),
+        None => INTERRUPTED_HINT.to_owned(),
+    };
+    failure.hint(hint)
+}
+
+fn report_dry_run(revision: u64, format: Format) -> Result<Exit, Failure> {
+    let mut output = Output::stdout();
+    match format {
+        Format::Plain => output.line(&format!("revision {revision} of etcd can be imported"))?,
+        Format::Json => output.json(&json!({ "source_revision": revision }))?,
+    };
+    Ok(Exit::Done)
+}
+
+fn report(summary: &Summary, users: &Users, format: Format) -> Result<Exit, Failure> {
+    let Summary { source_revision, revision, keys, leases, skipped_keys } = summary;
+    if *skipped_keys > 0 {
+        notice(&format!("warning: omitted {skipped_keys} keys that do not fit"));
+    }
+    if users.enables_authentication() {
+        notice(
+            "note: the cluster now requires authentication, with the users and passwords of etcd",
+        );
+    }
+    let (mut output, (users, roles)) = (Output::stdout(), users.counts());
+    match format {
+        Format::Plain => output.line(&format!(
+            "imported {keys} keys, {leases} leases, {users} users and {roles} roles from revision \
+             {source_revision}; the cluster is at revision {revision}"
+        ))?,
+        Format::Json => output.json(&json!({
+            "source_revision": source_revision,
+            "revision": revision,
+            "keys": keys,
+            "leases": leases,
+            "users": users,
+            "roles": roles,
+            "skipped_keys": skipped_keys,
+        }))?,
+    };
+    Ok(Exit::Done)
+}

@@ -1,0 +1,294 @@
+//! A running etcd cluster as the source of an import: a paged copy at one revision, and then a
+//! watch from the next revision until the switch. The import never writes to etcd.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::io::{IsTerminal, stderr};
+use std::time::Duration;
+
+use backup::{Importer, LeaseRecord, Progress};
+use bytes::Bytes;
+use ctl::outcome::Failure;
+use ctl::output::notice;
+use etcd_api::event::EventType;
+use etcd_api::{KeyValue, LeaseTimeToLiveResponse, RangeRequest, WatchResponse};
+use etcd_snapshot::Change;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval};
+
+use super::screen::Screen;
+use crate::etcd_client::{Channel, EtcdClient, EtcdError, Watch, all_keys};
+
+/// The intended size of a page. etcd limits pages only by key count, so the count adapts.
+const PAGE_BYTES: usize = 16 << 20;
+const FIRST_PAGE_KEYS: usize = 64;
+const PAGE_KEYS_MAX: usize = 10_000;
+
+/// How often the followed changes are written to the target, and the lag is measured.
+const TICK: Duration = Duration::from_millis(200);
+/// How often the lag is logged if stderr is not a terminal.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// A watch that is behind and has had no event for this long is asked for its progress. Not every
+/// revision has an event if the source is holdfast's own etcd port.
+const IDLE_MAX: Duration = Duration::from_secs(3);
+
+/// The number of concurrent requests for the TTLs of leases.
+const LEASES_PER_CALL: usize = 64;
+
+pub(super) struct LiveCluster {
+    client: EtcdClient,
+    /// The revision of etcd up to which all changes were passed to the importer.
+    revision: u64,
+}
+
+/// The position of a paged scan of all keys at one revision.
+struct Pages {
+    /// The request for the next page, or `None` after the last one.
+    next: Option<RangeRequest>,
+    keys: u64,
+    bytes: u64,
+}
+
+/// What the follower knows about its lag.
+struct Lag {
+    progress: Progress,
+    logged_at: Option<Instant>,
+    advanced_at: Instant,
+    /// The revision of etcd when the switch was requested. The follower stops there.
+    last_revision: Option<u64>,
+}
+
+impl LiveCluster {
+    pub(super) fn new(client: EtcdClient) -> LiveCluster {
+        LiveCluster { client, revision: 0 }
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Reads all keys without copying anything, and returns the revision that it read.
+    pub(super) async fn check(&mut self, screen: &mut Screen) -> Result<u64, Failure> {
+        let (mut pages, progress) = self.begin_scan("checked").await?;
+        while let Some(records) = pages.next(&mut self.client, &progress).await? {
+            for record in records {
+                screen.check(&Change::Put(record));
+            }
+        }
+        Ok(self.revision)
+    }
+
+    /// Imports all keys at the current revision.
+    pub(super) async fn copy(
+        &mut self,
+        screen: &mut Screen,
+        importer: &mut Importer,
+    ) -> Result<(), Failure> {
+        let (mut pages, progress) = self.begin_scan("copied").await?;
+        while let Some(records) = pages.next(&mut self.client, &progress).await? {
+            for record in records {
+                screen.import(Change::Put(record), importer).await?;
+            }
+            screen.require_fit()?;
+        }
+        importer.flush().await
+    }
+
+    /// Imports the changes after the copy. Once `is_switching` is set, catches up with etcd and
+    /// returns.
+    pub(super) async fn follow(
+        &mut self,
+        screen: &mut Screen,
+        importer: &mut Importer,
+        is_switching: &Cell<bool>,
+    ) -> Result<(), Failure> {
+        notice(&format!(
+            "copied revision {} and following etcd; to switch, stop its clients, then press Ctrl-C \
+             or send SIGUSR1",
+            self.revision
+        ));
+        let mut lag = Lag::new();
+        let mut ticks = interval(TICK);
+        let mut watch = self.watch().await?;
+        while lag.last_revision.is_none_or(|last| self.revision < last) {
+            let result = tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    screen.require_fit()?;
+                    importer.flush().await?;
+                    let measured = lag.measure(&mut watch, self.revision, is_switching.get()).await;
+                    // Leave a whole interval for events, however long this tick took.
+                    ticks.reset();
+                    measured
+                }
+                response = watch.next() => match response {
+                    Ok(response) => {
+                        lag.advanced_at = Instant::now();
+                        self.import_events(response, screen, importer).await?;
+                        Ok(())
+                    }
+                    Err(error) => Err(error),
+                },
+            };
+            if let Err(error) = result {
+                self.client.recover(error).await?;
+                watch = self.watch().await?;
+            }
+        }
+        importer.flush().await
+    }
+
+    /// Verifies the number of imported keys, and returns the leases with their remaining TTLs.
+    pub(super) async fn finish(
+        &mut self,
+        screen: &Screen,
+        importer: &mut Importer,
+    ) -> Result<Vec<LeaseRecord>, Failure> {
+        let (revision, expected) = (self.revision, self.count_keys().await?);
+        let found = importer.target().count_keys().await? + screen.rejected_keys() as u64;
+        if found != expected {
+            return Err(Failure::failed(format!(
+                "etcd has {expected} keys at revision {revision}, but the import has {found}"
+            ))
+            .hint("no client may write to the cluster during an import"));
+        }
+        let leases = self.leases(importer.lease_ids()).await?;
+        let newest = self.client.call(Channel::revision).await?;
+        if newest > revision {
+            notice(&format!(
+                "warning: etcd is now at revision {newest}; its changes after revision {revision} \
+                 are not imported, except for expired leases"
+            ));
+            // Clients may have seen the later revisions, so the cluster must not reuse them.
+            importer.advance(newest).await?;
+        }
+        Ok(leases)
+    }
+
+    /// Starts a scan at the current revision, which becomes the revision of the import.
+    async fn begin_scan(&mut self, verb: &'static str) -> Result<(Pages, Progress), Failure> {
+        self.revision = self.client.call(Channel::revision).await?;
+        let progress = Progress::new(verb, Some(self.count_keys().await?));
+        let first = RangeRequest { limit: to_i64(FIRST_PAGE_KEYS), ..all_keys(self.revision) };
+        Ok((Pages { next: Some(first), keys: 0, bytes: 0 }, progress))
+    }
+
+    async fn count_keys(&mut self) -> Result<u64, Failure> {
+        let request = RangeRequest { count_only: true, ..all_keys(self.revision) };
+        Ok(self.client.call(|channel| channel.range(request.clone())).await?.count.cast_unsigned())
+    }
+
+    async fn watch(&mut self) -> Result<Watch, Failure> {
+        self.client.call(|channel| channel.watch(self.revision + 1)).await
+    }
+
+    async fn import_events(
+        &mut self,
+        response: WatchResponse,
+        screen: &mut Screen,
+        importer: &mut Importer,
+    ) -> Result<(), Failure> {
+        if response.events.is_empty() {
+            // This is a progress report: etcd has sent all events up to the header's revision.
+            let revision = response.header.map_or(0, |header| header.revision.cast_unsigned());
+            self.revision = self.revision.max(revision);
+        }
+        // A response holds whole revisions, so the watch can resume after the last one.
+        for event in response.events {
+            let is_delete = event.r#type() == EventType::Delete;
+            let record = event.kv.unwrap_or_default();
+            self.revision = self.revision.max(record.mod_revision.cast_unsigned());
+            let change = if is_delete { Change::Delete(record.key) } else { Change::Put(record) };
+            screen.import(change, importer).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads all live leases. `ids` are asked for in addition to those that etcd lists, because an
+    /// etcd member lists only the leases that it has applied.
+    async fn leases(&mut self, mut ids: BTreeSet<i64>) -> Result<Vec<LeaseRecord>, Failure> {
+        ids.extend(self.client.call(Channel::lease_ids).await?);
+        let mut leases = Vec::new();
+        for ids in Vec::from_iter(ids).chunks(LEASES_PER_CALL) {
+            let responses = self.client.call(|channel| times_to_live(channel, ids)).await?;
+            leases.extend(responses.iter().filter_map(to_lease));
+        }
+        Ok(leases)
+    }
+}
+
+impl Pages {
+    async fn next(
+        &mut self,
+        client: &mut EtcdClient,
+        progress: &Progress,
+    ) -> Result<Option<Vec<KeyValue>>, Failure> {
+        progress.show_keys(self.keys, self.bytes);
+        let Some(request) = self.next.take() else { return Ok(None) };
+        let page = client.call(|channel| channel.range(request.clone())).await?;
+        let bytes: usize = page.kvs.iter().map(|it| it.key.len() + it.value.len()).sum();
+        self.keys += page.kvs.len() as u64;
+        self.bytes += bytes as u64;
+        self.next = page.kvs.last().filter(|_| page.more).map(|last| {
+            let fitting = page.kvs.len() * PAGE_BYTES / bytes.max(1);
+            let limit = to_i64(fitting.clamp(1, PAGE_KEYS_MAX.min(4 * page.kvs.len())));
+            RangeRequest { key: Bytes::from([&last.key[..], b"\0"].concat()), limit, ..request }
+        });
+        Ok(Some(page.kvs))
+    }
+}
+
+impl Lag {
+    fn new() -> Lag {
+        let progress = Progress::new("following", None);
+        Lag { progress, logged_at: None, advanced_at: Instant::now(), last_revision: None }
+    }
+
+    /// Compares `revision`, up to which the target has the changes, with the revision of etcd. The
+    /// request uses the connection of the watch, so it also detects a stalled connection.
+    async fn measure(
+        &mut self,
+        watch: &mut Watch,
+        revision: u64,
+        is_switching: bool,
+    ) -> Result<(), EtcdError> {
+        let newest = watch.channel().revision().await?;
+        if is_switching {
+            self.last_revision.get_or_insert(newest);
+        }
+        if newest <= revision {
+            self.advanced_at = Instant::now();
+        } else if self.advanced_at.elapsed() > IDLE_MAX {
+            self.advanced_at = Instant::now();
+            watch.request_progress()?;
+        }
+        let lag = newest.saturating_sub(revision);
+        let text = format!("etcd at revision {revision}, lag {lag} revisions");
+        self.progress.show_text(&text);
+        if !stderr().is_terminal() && self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            self.logged_at = Some(Instant::now());
+            notice(&format!("following {text}"));
+        }
+        Ok(())
+    }
+}
+
+async fn times_to_live(
+    channel: Channel,
+    ids: &[i64],
+) -> Result<Vec<LeaseTimeToLiveResponse>, EtcdError> {
+    let requests: JoinSet<_> = ids.iter().map(|id| channel.clone().time_to_live(*id)).collect();
+    requests.join_all().await.into_iter().collect()
+}
+
+/// Returns `None` for a lease that does not exist.
+fn to_lease(response: &LeaseTimeToLiveResponse) -> Option<LeaseRecord> {
+    let ttl_s = u64::try_from(response.granted_ttl).ok().filter(|ttl_s| *ttl_s > 0)?;
+    // etcd rounds the remaining time down to whole seconds, but no lease may expire early.
+    let remaining_s = ttl_s.min(response.ttl.max(0).cast_unsigned() + 1);
+    Some(LeaseRecord { id: response.id, ttl_s, remaining_ms: remaining_s.saturating_mul(1_000) })
+}
+
+fn to_i64(keys: usize) -> i64 {
+    i64::try_from(keys).expect("a page has at most 10,000 keys")
+}

@@ -1,0 +1,142 @@
+//! Tests of `holdfast import` and `holdfast export`. A second node plays the live etcd cluster.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::{Node, Process, dead_endpoint, free_port, holdfast, run};
+
+/// A snapshot of a real etcd at revision 6. It has the keys `city` and `leased`, one lease, the
+/// users `app` and `root`, and authentication enabled.
+const SNAPSHOT: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/etcd_snapshot_decode/etcd-3.7");
+
+fn path(dir: &TempDir, name: &str) -> String {
+    dir.path().join(name).to_str().unwrap().to_owned()
+}
+
+/// Returns a key's value, create revision, mod revision and version, and whether it has a lease.
+fn describe(node: &Node, key: &str) -> Value {
+    let it = node.run(&["get", key, "-o", "json"]).expect(0, &[]).json();
+    let has_lease = it["session"].is_u64();
+    json!([it["value"], it["create_revision"], it["mod_revision"], it["version"], has_lease])
+}
+
+fn with_snapshot_keys(node: Node) -> Node {
+    node.run(&["import", "etcd", SNAPSHOT, "--without-users"]).expect(0, &[]);
+    node
+}
+
+/// Starts a node with an etcd port, and returns the port's address.
+fn start_source() -> (Node, &'static str) {
+    let address: &'static str = format!("127.0.0.1:{}", free_port()).leak();
+    (with_snapshot_keys(Node::start_with(vec!["--etcd-listen", address].leak())), address)
+}
+
+/// Starts a live import, and waits until it follows the source.
+fn follow(target: &Node, source: &str) -> Process {
+    let mut command = target.client(&["import", "etcd", "--from", source]);
+    let mut import = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::piped()));
+    let mut lines = BufReader::new(import.0.stderr.as_mut().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("lag 0 revisions")));
+    import
+}
+
+#[test]
+fn snapshot_is_imported_with_its_revisions_leases_and_users() {
+    let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
+    let imported = node.run(&["import", "etcd", SNAPSHOT, "-o", "json"]);
+    let imported = imported.expect(0, &["now requires authentication"]).json();
+    let counts = ["source_revision", "keys", "leases", "users", "roles"].map(|it| &imported[it]);
+    assert_eq!(json!(counts), json!([6, 2, 1, 2, 2]));
+    assert!(imported["revision"].as_u64() > Some(6));
+
+    node.run(&["get", "city"]).expect(1, &["authenticat"]);
+    let password = path(&dir, "password");
+    std::fs::write(&password, "secret\n").unwrap();
+    let city = node.run(&["get", "city", "--user", "root", "--password-file", &password]);
+    assert_eq!(city.expect(0, &[]).text().trim_end(), "Berlin");
+}
+
+#[test]
+fn leases_survive_a_backup_and_an_export() {
+    let (first, dir) = (with_snapshot_keys(Node::start()), tempfile::tempdir().unwrap());
+    assert_eq!(describe(&first, "city"), json!(["Berlin", 2, 3, 2, false]));
+    first.run(&["import", "etcd", SNAPSHOT]).expect(4, &["2 keys and 1 leases"]);
+    let (backup, export) = (path(&dir, "backup"), path(&dir, "export"));
+    first.run(&["backup", "save", &backup]).expect(0, &[]);
+
+    let restored = Node::start();
+    let summary = restored.run(&["backup", "restore", &backup, "-o", "json"]).expect(0, &[]).json();
+    assert_eq!((&summary["keys"], &summary["leases"]), (&json!(2), &json!(1)));
+    restored.run(&["import", "status"]).expect(0, &[]);
+    restored.run(&["export", "etcd", &export]).expect(0, &[]);
+
+    let last = Node::start();
+    last.run(&["import", "etcd", &export]).expect(0, &[]);
+    assert_eq!(describe(&last, "leased"), json!(["x", 5, 5, 1, true]));
+    assert_eq!(describe(&last, "city"), describe(&restored, "city"));
+}
+
+#[test]
+fn live_import_follows_the_source_until_the_switch() {
+    let ((source, address), target) = (start_source(), Node::start());
+    let mut import = follow(&target, address);
+    source.run(&["put", "town", "Ulm"]).expect(0, &[]);
+    source.run(&["del", "city"]).expect(0, &[]);
+    import.signal(Signal::USR1);
+    assert!(import.wait().success(), "{}", import.read_stderr());
+    for key in ["leased", "town"] {
+        assert_eq!(describe(&target, key), describe(&source, key));
+    }
+    target.run(&["get", "city"]).expect(3, &[]);
+}
+
+#[test]
+fn interrupted_import_is_recognized_and_repeated_only_on_request() {
+    let ((source, address), target) = (start_source(), Node::start());
+    let mut import = follow(&target, address);
+    import.signal(Signal::KILL);
+    import.wait();
+    target.run(&["import", "status"]).expect(4, &[]);
+    source.run(&["del", "city"]).expect(0, &[]);
+
+    target.run(&["import", "etcd", "--from", address, "--once"]).expect(4, &["hint: --restart"]);
+    target.run(&["import", "etcd", "--from", address, "--once", "--restart"]).expect(0, &[]);
+    target.run(&["import", "status"]).expect(0, &[]);
+    assert_eq!(target.run(&["range"]).text(), "leased\tx\n");
+}
+
+#[test]
+fn keys_that_do_not_fit_are_listed_before_anything_is_copied() {
+    let (source, dir) = (Node::start(), tempfile::tempdir().unwrap());
+    source.run(&["put", "large", &"v".repeat(5_000)]).expect(0, &[]);
+    source.run(&["put", "small", "v"]).expect(0, &[]);
+    let file = path(&dir, "export");
+    source.run(&["export", "etcd", &file]).expect(0, &[]);
+
+    let target = Node::start_with(&["--value-bytes-max", "4096"]);
+    let listed = "does not fit: key `large`: the value has 5000 bytes";
+    target.run(&["import", "etcd", &file]).expect(1, &[listed, "--skip-incompatible"]);
+    assert_eq!(target.run(&["range"]).text(), "");
+    target.run(&["import", "etcd", &file, "--skip-incompatible"]).expect(0, &[listed]);
+    assert_eq!(target.run(&["range"]).text(), "small\tv\n");
+}
+
+#[test]
+fn corrupt_snapshot_is_rejected_without_a_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, mut bytes) = (path(&dir, "snapshot"), std::fs::read(SNAPSHOT).unwrap());
+    let import = |bytes: &[u8]| {
+        std::fs::write(&file, bytes).unwrap();
+        run(&mut holdfast(&["import", "etcd", &file, "--endpoints", &dead_endpoint()]))
+    };
+    import(b"hfbackup").expect(1, &["not an etcd snapshot", "backup restore"]);
+    import(&bytes[..10_000]).expect(1, &["truncated"]);
+    import(&bytes[..bytes.len() - 32]).expect(1, &["no SHA-256 digest", "--skip-hash-check"]);
+    bytes[10_000] ^= 1;
+    import(&bytes).expect(1, &["digest does not match"]);
+}
