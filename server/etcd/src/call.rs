@@ -17,8 +17,8 @@ pub(crate) use crate::multiplexer::Reply;
 use crate::options::Options;
 use crate::status::Status;
 
-/// How long an operation is retried while the cluster has no leader. This is etcd's default
-/// request timeout.
+/// How long an operation is retried while the cluster has no leader or is overloaded. This is
+/// etcd's default request timeout.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(7);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -140,7 +140,10 @@ impl Call {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            self.await_retry(error, &mut deadline).await?;
+            match overload_delay(&error) {
+                Some(delay) if has_time(&mut deadline) => Box::pin(sleep(delay)).await,
+                _ => self.await_retry(error, &mut deadline).await?,
+            }
         }
     }
 
@@ -163,8 +166,7 @@ impl Call {
         if !is_transient(&error) || self.lacks_required_leader() {
             return Err(error);
         }
-        let now = Instant::now();
-        if now >= *deadline.get_or_insert(now + RETRY_TIMEOUT) {
+        if !has_time(deadline) {
             let is_leaderless = error.code != ErrorCode::UpgradePending;
             let code = if is_leaderless { ErrorCode::Timeout } else { error.code };
             return Err(Error { code, ..error });
@@ -176,6 +178,20 @@ impl Call {
     fn lacks_required_leader(&self) -> bool {
         self.requires_leader && !self.service().has_leader()
     }
+}
+
+/// Whether `deadline` lies in the future. The first call sets it.
+fn has_time(deadline: &mut Option<Instant>) -> bool {
+    let now = Instant::now();
+    now < *deadline.get_or_insert(now + RETRY_TIMEOUT)
+}
+
+/// The delay after which the service expects to accept an operation that it has shed. The native
+/// client library waits for this delay itself, but etcd's clients would report a failure.
+fn overload_delay(error: &Error) -> Option<Duration> {
+    let was_shed =
+        (error.code, error.certainty) == (ErrorCode::TooManyRequests, Certainty::NotDone);
+    error.retry_after_ms.filter(|_| was_shed).map(|ms| Duration::from_millis(ms.into()))
 }
 
 /// Whether an operation had no effect, and may succeed once the cluster has elected a leader or
