@@ -9,8 +9,6 @@
 //!
 //! Clients match the codes and texts of errors, so those in [`errors`] are part of the interface.
 
-#![allow(dead_code, reason = "the handlers follow")]
-
 mod alarm;
 mod auth;
 mod call;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::RwLock;
-use protocol::{Error, ErrorCode};
+use protocol::{Error, ErrorCode, frame};
 use service::Service;
 use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
 use tls::{Arrival, Port, Stream};
@@ -143,8 +143,9 @@ async fn detect(stream: &mut Stream, input: &mut BytesMut) -> io::Result<Protoco
             return Ok(Protocol::Http2);
         }
         if !PREFACE.starts_with(input) && input.len() >= 3 {
-            // An HTTP method has at least three capital letters.
-            let is_http = input[..3].iter().all(u8::is_ascii_uppercase);
+            // An HTTP method has at least three capital letters, and so has a native frame.
+            let is_http =
+                input[..3].iter().all(u8::is_ascii_uppercase) && !input.starts_with(&frame::MAGIC);
             return Ok(if is_http { Protocol::Http1 } else { Protocol::Other });
         }
     }

@@ -1,7 +1,5 @@
 //! A simulated cluster with an etcd port on each node, and a small gRPC client.
 
-#![allow(dead_code, reason = "the tests of the handlers follow")]
-
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::Arc;

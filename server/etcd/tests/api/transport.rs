@@ -1,18 +1,296 @@
-//! Framing, limits and protocol detection.
+//! Framing, limits, deadlines, shutdown and protocol detection.
 
-use etcd::{Code, Status};
+use std::time::Duration;
 
-use crate::harness::Cluster;
+use bytes::{Bytes, BytesMut};
+use etcd::{Code, Options, Status, errors};
+use etcd_api::request_op::Request;
+use etcd_api::watch_request::RequestUnion;
+use etcd_api::{
+    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
+};
+use prost::Message;
+use protocol::{ErrorCode, Hello, Response};
+use tokio::task::JoinSet;
+
+use crate::harness::{Client, Cluster, Stream, frame};
+
+fn put(key: &str, value_bytes: usize) -> PutRequest {
+    let (key, value) = (key.to_owned().into(), vec![7; value_bytes].into());
+    PutRequest { key, value, ..PutRequest::default() }
+}
+
+fn get(key: &str) -> RangeRequest {
+    RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
+}
+
+async fn watch(client: &Client, key: &'static str) -> Stream<WatchResponse> {
+    let mut stream: Stream<WatchResponse> = client.stream("Watch/Watch").await;
+    let create = WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() };
+    stream.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    assert!(stream.message().await.created);
+    stream
+}
+
+/// Sends `body` as the whole body of a call, and returns the error.
+async fn rejection(client: &Client, method: &str, body: impl Into<Bytes>) -> Status {
+    let mut stream = client.stream::<()>(method).await;
+    stream.send_raw(body.into());
+    stream.close();
+    stream.next().await.unwrap_err()
+}
+
+fn held_bytes(cluster: &Cluster) -> u64 {
+    cluster.simulated().budget(1).held_bytes()
+}
+
+/// Lets the cluster run until `condition` holds.
+async fn until(cluster: &Cluster, condition: impl Fn() -> bool) {
+    for _ in 0..60_000 {
+        if condition() {
+            return;
+        }
+        cluster.advance(Duration::from_millis(1)).await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    panic!("the condition never held");
+}
 
 #[tokio::test]
-async fn unknown_service_is_unimplemented() {
+async fn unknown_service_and_method_are_unimplemented() {
     let cluster = Cluster::start(1).await;
-    let result = cluster.client(1).await.call::<()>("/other.Service/Method", ()).await;
-    assert_eq!(result, Err(Status::new(Code::Unimplemented, "unknown service other.Service")));
+    let client = cluster.client(1).await;
+    for (path, text) in [
+        ("/other.Service/Method", "unknown service other.Service"),
+        ("KV/Other", "unknown method Other for service etcdserverpb.KV"),
+    ] {
+        assert_eq!(client.call::<()>(path, ()).await, Err(Status::new(Code::Unimplemented, text)));
+    }
 }
 
 #[tokio::test]
 async fn same_port_serves_http_1() {
     let cluster = Cluster::start(1).await;
     assert_eq!(cluster.http(1, "GET", "/missing", "").await.0, 404);
+}
+
+#[tokio::test]
+async fn native_client_is_told_that_it_has_the_wrong_port() {
+    let cluster = Cluster::start(1).await;
+    let mut hello = BytesMut::new();
+    Hello::new("test").encode_into(1, &mut hello);
+    let mut output = BytesMut::from(&cluster.exchange(1, &hello).await[..]);
+    let frame = protocol::frame::decode(&mut output, 4096).unwrap().unwrap();
+    let Ok(Response::Error(error)) = Response::decode(frame.header.kind, frame.body) else {
+        panic!("the reply is not an error")
+    };
+    assert_eq!(error.code, ErrorCode::BadFrame);
+    assert!(error.message.contains("this port serves the etcd API"), "{error}");
+}
+
+#[tokio::test]
+async fn malformed_calls_fail_and_leave_the_connection_usable() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let valid = frame(&put("key", 10).encode_to_vec());
+    let cases: [(Bytes, Code, &str); 8] = [
+        (Bytes::new(), Code::Internal, "cardinality violation: received no request"),
+        (valid.repeat(2).into(), Code::Internal, "cardinality violation: received multiple"),
+        (valid.slice(..3), Code::Internal, "unexpected EOF"),
+        (valid.slice(..valid.len() - 1), Code::Internal, "unexpected EOF"),
+        (frame(b"\x0a\x09key"), Code::Internal, "grpc: error unmarshalling request"),
+        (frame(&[0xff; 600]), Code::Internal, "grpc: error unmarshalling request"),
+        ("\x01\0\0\0\0".into(), Code::Unimplemented, "grpc: compression"),
+        (
+            "\0\x7f\0\0\0".into(),
+            Code::ResourceExhausted,
+            "grpc: received message larger than max (2130706432 vs. 2097152)",
+        ),
+    ];
+    for (body, code, text) in cases {
+        let status = rejection(&client, "KV/Put", body).await;
+        assert!(status.code() == code && status.message().starts_with(text), "{status}");
+    }
+    let found: RangeResponse = client.call("KV/Range", get("key")).await.unwrap();
+    assert_eq!(found.count, 0);
+}
+
+#[tokio::test]
+async fn message_may_arrive_one_byte_at_a_time() {
+    let cluster = Cluster::start(1).await;
+    let mut stream = cluster.client(1).await.stream::<()>("KV/Put").await;
+    for byte in frame(&put("key", 10).encode_to_vec()) {
+        stream.send_raw(vec![byte].into());
+    }
+    stream.close();
+    assert_eq!(stream.next().await, Ok(Some(())));
+}
+
+#[tokio::test]
+async fn request_limit_is_a_setting() {
+    for (request_bytes_max, expected) in
+        [(100 << 10, Err(errors::REQUEST_TOO_LARGE)), (200 << 10, Ok(()))]
+    {
+        let options = Options { request_bytes_max, ..Options::default() };
+        let cluster = Cluster::with_options(1, options).await;
+        let client = cluster.client(1).await;
+        assert_eq!(client.call::<()>("KV/Put", put("key", 128 << 10)).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn wide_or_deep_transaction_is_rejected_before_it_is_decoded() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    // A million empty operations, which would take hundreds of megabytes once decoded.
+    let wide = frame(&b"\x12\x00".repeat(1_000_000));
+    assert_eq!(rejection(&client, "KV/Txn", wide).await, errors::TOO_MANY_OPS);
+    for depth in [60, 200] {
+        let nest = |txn, _| {
+            let success = vec![RequestOp { request: Some(Request::RequestTxn(txn)) }];
+            TxnRequest { success, ..TxnRequest::default() }
+        };
+        let deep = (0..depth).fold(TxnRequest::default(), nest);
+        assert_eq!(client.call::<()>("KV/Txn", deep).await, Err(errors::TOO_MANY_OPS));
+    }
+}
+
+#[tokio::test]
+async fn concurrent_calls_beyond_the_limits_on_streams_and_operations_all_complete() {
+    for (streams_max, calls) in [(8, 100), (16_384, 4_500)] {
+        let cluster = Cluster::with_options(1, Options { streams_max, ..Options::default() }).await;
+        let client = cluster.client(1).await;
+        // The first call lets the client learn the limit.
+        client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+        let mut gets = JoinSet::new();
+        for _ in 0..calls {
+            let client = client.clone();
+            gets.spawn(async move { client.call::<RangeResponse>("KV/Range", get("key")).await });
+        }
+        assert!(gets.join_all().await.into_iter().all(|found| found.unwrap().count == 1));
+    }
+}
+
+#[tokio::test]
+async fn incomplete_requests_cannot_exceed_the_memory_budget() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let mut incomplete = Vec::new();
+    for _ in 0..300 {
+        let mut stream = client.stream::<()>("KV/Put").await;
+        // The prefix of a message of 2 MiB.
+        stream.send_raw("\0\0\x20\0\0".into());
+        incomplete.push(stream);
+    }
+    assert_eq!(incomplete.last_mut().unwrap().next().await, Err(errors::TOO_MANY_REQUESTS));
+    assert!(held_bytes(&cluster) <= cluster.simulated().budget(1).bytes_max());
+    client.call::<()>("KV/Put", put("small", 1)).await.unwrap();
+    drop(incomplete);
+    until(&cluster, || held_bytes(&cluster) < 1 << 20).await;
+}
+
+#[tokio::test]
+async fn unread_responses_pause_the_calls_of_their_connection() {
+    let cluster = Cluster::start(1).await;
+    let (client, other) = (cluster.client(1).await, cluster.client(1).await);
+    client.call::<()>("KV/Put", put("key", 128 << 10)).await.unwrap();
+    let mut unread = JoinSet::new();
+    let (start, started) = tokio::sync::watch::channel(false);
+    for _ in 0..200 {
+        let mut stream = client.server_stream::<RangeResponse>("KV/Range", get("key")).await;
+        let mut started = started.clone();
+        unread.spawn(async move {
+            started.wait_for(|it| *it).await.unwrap();
+            stream.message().await.count
+        });
+    }
+    until(&cluster, || held_bytes(&cluster) > 4 << 20).await;
+    other.call::<()>("KV/Put", put("other", 1)).await.unwrap();
+    assert!(held_bytes(&cluster) < 16 << 20, "{}", held_bytes(&cluster));
+    start.send_replace(true);
+    assert_eq!(unread.join_all().await, [1; 200]);
+}
+
+#[tokio::test]
+async fn unread_stream_is_bounded_and_blocks_no_other_call() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let mut stream = watch(&client, "key").await;
+    for _ in 0..80 {
+        client.call::<()>("KV/Put", put("key", 128 << 10)).await.unwrap();
+    }
+    assert!(held_bytes(&cluster) < 6 << 20, "{}", held_bytes(&cluster));
+    let mut events = 0;
+    while events < 80 {
+        events += stream.message().await.events.len();
+    }
+}
+
+#[tokio::test]
+async fn canceled_streams_and_closed_connections_release_their_memory() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    drop(watch(&client, "key").await);
+    client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+    let idle = held_bytes(&cluster);
+    let mut streams = Vec::new();
+    for _ in 0..50 {
+        streams.push(watch(&client, "key").await);
+    }
+    assert!(held_bytes(&cluster) > idle);
+    drop(streams);
+    until(&cluster, || held_bytes(&cluster) <= idle).await;
+    drop(client);
+    until(&cluster, || held_bytes(&cluster) == 0).await;
+}
+
+#[tokio::test]
+async fn deadline_ends_a_waiting_call() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await.with("grpc-timeout", "5m");
+    for method in ["KV/Put", "Watch/Watch"] {
+        let status = client.stream::<()>(method).await.next().await.unwrap_err();
+        assert_eq!(status.code(), Code::DeadlineExceeded);
+    }
+}
+
+#[tokio::test]
+async fn calls_that_require_a_leader_fail_without_one() {
+    let cluster = Cluster::start(3).await;
+    let node = cluster.follower();
+    let client = cluster.client(node).await;
+    let strict = client.with("hasleader", "true");
+    let mut stream = watch(&strict, "key").await;
+    cluster.simulated().isolate(node);
+    until(&cluster, || !cluster.simulated().service(node).has_leader()).await;
+    let local = RangeRequest { serializable: true, ..get("key") };
+    assert_eq!(strict.call::<()>("KV/Range", local.clone()).await, Err(errors::NO_LEADER));
+    client.call::<()>("KV/Range", local).await.unwrap();
+    assert_eq!(stream.next().await, Err(errors::NO_LEADER));
+}
+
+#[tokio::test]
+async fn write_waits_for_a_leader() {
+    let cluster = Cluster::start(3).await;
+    let node = cluster.follower();
+    let client = cluster.client(node).await;
+    cluster.simulated().isolate(node);
+    until(&cluster, || !cluster.simulated().service(node).has_leader()).await;
+    let mut write = client.server_stream::<()>("KV/Put", put("key", 1)).await;
+    cluster.advance(Duration::from_secs(2)).await;
+    cluster.simulated().reconnect();
+    cluster.advance(Duration::from_secs(1)).await;
+    assert_eq!(write.next().await, Ok(Some(())));
+}
+
+#[tokio::test]
+async fn stopping_node_ends_its_streams_and_closes_its_connections() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let mut stream = watch(&client, "key").await;
+    cluster.simulated().stop(1);
+    assert_eq!(stream.next().await, Err(errors::STOPPED));
+    drop(stream);
+    until(&cluster, || held_bytes(&cluster) == 0).await;
 }
