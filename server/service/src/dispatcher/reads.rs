@@ -227,7 +227,9 @@ impl<S: ReplySink> Dispatcher<S> {
             unreachable!("a fetch returns values")
         };
         match filled {
-            Ok(()) => self.confirmed.push(Read { pending, query: Query::Kv(query) }),
+            // The query goes before the reads that have not started. Otherwise they would all fetch
+            // their values before the first result reaches the output, whose limit pauses them.
+            Ok(()) => self.confirmed.push_front(Read { pending, query: Query::Kv(query) }),
             Err(error) => {
                 self.building_bytes -= query.bytes();
                 self.fail(pending, query.explain(error));
