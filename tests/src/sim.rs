@@ -34,6 +34,7 @@ pub mod corruption;
 pub mod coverage;
 pub mod disk_reader;
 pub mod fault_budget;
+pub mod kv;
 pub mod leases;
 pub mod ledger;
 pub mod links;

@@ -11,6 +11,7 @@ use replica::peer_message::PeerMessage;
 
 use super::cluster_time::ClusterTime;
 use super::fault_budget::FaultBudget;
+use super::kv::KvChecker;
 use super::leases::LeaseChecker;
 use super::links::LinkEvent;
 use super::network::{ConnId, NetEvent, Network};
@@ -139,6 +140,8 @@ pub struct Counters {
     pub sessions_lost: u64,
     /// Lease operations that returned a result.
     pub lease_results: u64,
+    /// Operations of the [key-value workload](super::kv) that returned a result.
+    pub kv_results: u64,
     /// Watch events delivered to clients.
     pub watch_events: u64,
     /// Number of replies that watchers received to their progress requests.
@@ -220,6 +223,8 @@ pub struct Context {
     pub ttl_checker: TtlChecker,
     /// Checks that leases do not expire before their TTL.
     pub lease_checker: LeaseChecker,
+    /// Checks the results of the key-value workload against each other.
+    pub kv_checker: KvChecker,
     /// Checks that the timestamps of log entries never run ahead of the clocks.
     pub cluster_time: ClusterTime,
     /// Checks watch events against the applied changes.
@@ -247,6 +252,7 @@ impl Context {
             oracle: Oracle::new(voters),
             ttl_checker: TtlChecker::default(),
             lease_checker: LeaseChecker::default(),
+            kv_checker: KvChecker::default(),
             cluster_time: ClusterTime::new(plan.drift_ppm),
             watch_checker: WatchChecker::default(),
             fault_budget: FaultBudget::new(guarantee, voters),

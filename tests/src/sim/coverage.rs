@@ -79,6 +79,7 @@ const MARKS: &[(Profile, &[(&str, u64)])] = &[
             ("exits on disk errors", 40),
             ("snapshot chunks", 40),
             ("lease operations", 3_000),
+            ("key-value operations", 3_000),
             ("requests forwarded", 5_000),
         ],
     ),

@@ -32,6 +32,7 @@ use state::State;
 use self::memory::Bounds;
 use super::connections::Connections;
 use super::context::{Context, Event};
+use super::kv::KvClient;
 use super::leases::LeaseClient;
 use super::links::{HandshakeEvent, LinkEvent, Links, host_of, order_of};
 use super::mutant::Mutant;
@@ -41,6 +42,7 @@ use super::power::{Fuse, Power};
 use super::profile::Plan;
 use super::random::Random;
 
+mod kv;
 mod leases;
 mod memory;
 mod repair;
@@ -160,6 +162,7 @@ struct Process {
     links: Links,
     connections: Connections,
     lease_client: Option<LeaseClient>,
+    kv_client: Option<KvClient>,
     phase: Phase,
     inbox: Vec<Input>,
     /// Buffer for requests just taken from the client connections.
@@ -468,6 +471,7 @@ impl Node {
             links,
             connections: Connections::new(host, self.plan.has_users),
             lease_client: None,
+            kv_client: None,
             phase: Phase::Founding {
                 engine: Box::new(opened.engine),
                 recovered: Box::new(opened.recovered),
@@ -804,6 +808,7 @@ impl Node {
         self.deliver(ctx);
         self.observe(ctx);
         self.run_lease_workload(ctx);
+        self.run_kv_workload(ctx);
         self.check_memory(ctx);
         self.close_links(ctx)?;
         self.plan_next_turn(ctx);

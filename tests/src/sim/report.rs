@@ -183,6 +183,7 @@ impl Summary {
             ("snapshot chunks", counters.snapshot_chunks),
             ("appends rejected", counters.appends_rejected),
             ("lease operations", counters.lease_results),
+            ("key-value operations", counters.kv_results),
             ("sessions", counters.sessions),
             ("sessions lost or closed", counters.sessions_lost),
             ("watch events delivered", counters.watch_events),
