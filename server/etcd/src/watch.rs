@@ -36,6 +36,9 @@ mod watcher;
 
 /// The watch ID of a rejected watch, and of a progress response for all watches.
 const NO_WATCH_ID: i64 = -1;
+/// A stream with more watches than this forgets a compacted watch at once. The memory budget covers
+/// only running watches, and some clients never cancel an ended one.
+const WATCHERS_WITH_ENDED_MAX: usize = 64;
 /// A stream yields to other tasks after this many steps without a response.
 const YIELD_STEPS: u64 = 16;
 
@@ -257,6 +260,10 @@ impl WatchStream {
     /// client cancels it, and the response header has no revision.
     fn compacted(&mut self, op: u64) {
         let Some(watch_id) = self.update_watcher(op, Watcher::end) else { return };
+        if self.watchers.len() > WATCHERS_WITH_ENDED_MAX {
+            self.watchers.remove(&op);
+            self.ops.remove(&watch_id);
+        }
         let compact_revision = self.call.service().oldest_watch_start().cast_signed();
         let response = self.response(watch_id, 0);
         self.send(&WatchResponse { canceled: true, compact_revision, ..response });
