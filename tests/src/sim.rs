@@ -38,6 +38,7 @@ pub mod kv;
 pub mod leases;
 pub mod ledger;
 pub mod links;
+pub mod local_watches;
 pub mod members;
 pub mod monotonic_checker;
 pub mod mutant;

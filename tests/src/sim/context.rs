@@ -144,6 +144,8 @@ pub struct Counters {
     pub kv_results: u64,
     /// Watch events delivered to clients.
     pub watch_events: u64,
+    /// Events delivered to the local watches inside the nodes.
+    pub local_watch_events: u64,
     /// Number of replies that watchers received to their progress requests.
     pub watch_progress_replies: u64,
     /// Watches that had to restart because their next revision was compacted.

@@ -35,6 +35,7 @@ use super::context::{Context, Event};
 use super::kv::KvClient;
 use super::leases::LeaseClient;
 use super::links::{HandshakeEvent, LinkEvent, Links, host_of, order_of};
+use super::local_watches::LocalWatchClient;
 use super::mutant::Mutant;
 use super::network::{ConnId, Host, NetOutput, Port, Power as NetPower};
 use super::oracle::NodeView;
@@ -44,6 +45,7 @@ use super::random::Random;
 
 mod kv;
 mod leases;
+mod local_watches;
 mod memory;
 mod repair;
 
@@ -164,6 +166,7 @@ struct Process {
     lease_client: Option<LeaseClient>,
     kv_client: Option<KvClient>,
     phase: Phase,
+    local_watch_client: Option<LocalWatchClient>,
     inbox: Vec<Input>,
     /// Buffer for requests just taken from the client connections.
     new_requests: Vec<Input>,
@@ -468,6 +471,7 @@ impl Node {
                 rate_ppm: 1_000_000 - self.plan.drift_ppm
                     + self.random.below(2 * self.plan.drift_ppm + 1),
             },
+            local_watch_client: None,
             links,
             connections: Connections::new(host, self.plan.has_users),
             lease_client: None,
@@ -810,6 +814,7 @@ impl Node {
         self.run_lease_workload(ctx);
         self.run_kv_workload(ctx);
         self.check_memory(ctx);
+        self.run_local_watch_workload(ctx);
         self.close_links(ctx)?;
         self.plan_next_turn(ctx);
         Ok(())

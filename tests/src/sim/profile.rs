@@ -406,6 +406,7 @@ impl QuietPeriod {
 
 /// All parameters of a run, derived from its profile and seed.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub struct Plan {
     /// The concrete profile, after resolving `Mixed`.
     pub profile: Profile,
@@ -420,6 +421,9 @@ pub struct Plan {
     pub lease_pause_us_max: Option<u64>,
     /// Number of client processes.
     pub clients: usize,
+    /// Whether the nodes run the [workload](super::local_watches) for the watches and compactions
+    /// of the etcd API.
+    pub has_local_watch_workload: bool,
     /// Number of workers per client process. Each worker sends one request at a time.
     pub workers: usize,
     /// Number of watchers per client process.
@@ -541,6 +545,7 @@ impl Plan {
             pinned_ppm: pinned_ppm(profile, &mut random),
             lease_pause_us_max: seed.is_multiple_of(3).then_some(400_000),
             has_users: false,
+            has_local_watch_workload: seed % 3 == 1,
             profile,
         }
     }

@@ -187,6 +187,7 @@ impl Summary {
             ("sessions", counters.sessions),
             ("sessions lost or closed", counters.sessions_lost),
             ("watch events delivered", counters.watch_events),
+            ("local watch events", counters.local_watch_events),
             ("watch progress replies", counters.watch_progress_replies),
             ("watches compacted", counters.watches_compacted),
             ("requests forwarded", counters.requests_forwarded),
