@@ -417,7 +417,7 @@ pub fn was_killed(status: ExitStatus) -> bool {
 }
 
 /// A loopback address 127.a.b.c that is unique across processes and across this process's clusters.
-fn own_address() -> Ipv4Addr {
+pub fn own_address() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     // Process ids are below 2^22, so concurrent processes rarely share the low 16 bits.

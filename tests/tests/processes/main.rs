@@ -18,6 +18,7 @@ mod corruption;
 mod crashes;
 mod elections;
 mod etcd;
+mod etcd_members;
 mod expiry;
 mod forwarding;
 mod large_deletes;

@@ -1,8 +1,15 @@
-//! Runs the [lease workload](crate::sim::leases) in a node's process.
+//! Runs the [lease workload](crate::sim::leases) in a node's process, and changes the cluster
+//! metadata beside it.
+
+use bytes::BytesMut;
+use protocol::IfNotLeader;
+use replica::{ClientId, Input, Proposal, ReplyTo, SpaceNeed};
+use state::{CommandRef, MetadataChange, MetadataKey, MetadataKind, Origin, encode_command_ref};
 
 use super::{Node, Phase};
 use crate::sim::context::Context;
 use crate::sim::leases::LeaseClient;
+use crate::sim::random::Random;
 
 impl Node {
     /// Checks the results of this process's lease operations, and submits the next one.
@@ -24,6 +31,9 @@ impl Node {
         while let Some((submitted, result)) = client.poll() {
             ctx.counters.lease_results += 1;
             ctx.note(&[node.0], || format!("node {node}: {submitted:?} returns {result:?}"));
+            if !ctx.faults_stopped && self.random.chance(250_000) {
+                serving.inbox().push(metadata_change(&mut self.random));
+            }
             let committed = ctx.oracle.committed();
             if let Err(reason) = ctx.lease_checker.record(submitted, &result, committed, now_us) {
                 ctx.oracle.fail(|| format!("node {node}: {reason}"));
@@ -31,4 +41,24 @@ impl Node {
         }
         self.take_requests(now_us);
     }
+}
+
+/// Builds a random change to the cluster metadata, whose reply is discarded. The state hash covers
+/// the metadata, so the oracle notices if a restart or a snapshot loses the change.
+fn metadata_change(random: &mut Random) -> Input {
+    let key = MetadataKey { kind: *random.pick(&MetadataKind::ALL), node: random.below(3) };
+    let value = random.below(1_000).to_le_bytes();
+    let changes =
+        [MetadataChange::Put(&value[..]), MetadataChange::Create(&value), MetadataChange::Delete];
+    let change = CommandRef::SetMetadata { key, change: *random.pick(&changes), by_node: true };
+    let mut command = BytesMut::new();
+    encode_command_ref(Origin::NONE, &change, &mut command);
+    Input::Propose(Proposal {
+        reply_to: ReplyTo::new(ClientId(u64::MAX), 0),
+        if_not_leader: IfNotLeader::Relay,
+        command: command.freeze(),
+        room: SpaceNeed::Frees,
+        wait: None,
+        level: change.level(),
+    })
 }
