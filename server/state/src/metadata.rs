@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use crate::hash::{Domain, ItemHash};
-use crate::outcome::Outcome;
 
 /// The maximum number of metadata records.
 pub const METADATA_RECORDS_MAX: usize = 1_000;
@@ -128,17 +127,23 @@ impl Metadata {
         self.iter().map(hash).fold(0, u128::wrapping_add)
     }
 
-    pub(crate) fn apply(&mut self, key: MetadataKey, change: MetadataChange<&[u8]>) -> Outcome {
+    /// Applies a change, and returns whether the record existed. Returns `None` if the table is
+    /// full.
+    pub(crate) fn apply(
+        &mut self,
+        key: MetadataKey,
+        change: MetadataChange<&[u8]>,
+    ) -> Option<bool> {
         let existed = self.0.contains_key(&key);
         match change {
             MetadataChange::Delete => drop(self.0.remove(&key)),
             MetadataChange::Create(_) if existed => {}
-            _ if !existed && self.len() >= METADATA_RECORDS_MAX => return Outcome::MetadataFull,
+            _ if !existed && self.len() >= METADATA_RECORDS_MAX => return None,
             MetadataChange::Put(value) | MetadataChange::Create(value) => {
                 self.0.insert(key, value.into());
             }
         }
-        Outcome::MetadataSet { existed }
+        Some(existed)
     }
 
     /// Adds a record from a snapshot, whose records must be in ascending order.

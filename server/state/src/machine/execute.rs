@@ -102,7 +102,10 @@ impl State {
             CommandRef::LockCancel { name, session, sequence } => {
                 self.cancel(name, Claim { session, sequence })
             }
-            CommandRef::SetMetadata { key, change, .. } => self.metadata.apply(key, change),
+            CommandRef::SetMetadata { key, change, .. } => {
+                let existed = self.metadata.apply(key, change);
+                existed.map_or(Outcome::MetadataFull, |existed| Outcome::MetadataSet { existed })
+            }
             CommandRef::LockRevoke { name, token } => self.release(name, None, token),
             CommandRef::Put { .. }
             | CommandRef::Delete { .. }
