@@ -5,11 +5,13 @@
 //! message, `{"result":...}`, and ends with `{"error":...}` if the call fails.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::header::ORIGIN;
 use http::{Method, Request, StatusCode};
+use tokio::time::{Instant, timeout_at};
 
 use self::split::{NotAnObject, Splitter};
 use crate::call::Call;
@@ -31,6 +33,8 @@ const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 /// A JSON request may be this many times larger than the largest gRPC message, to allow for base64
 /// and field names.
 const JSON_EXPANSION: usize = 2;
+/// How long a client may take to send the rest of a request whose memory is reserved.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NOT_FOUND: Status = Status::constant(Code::NotFound, "Not Found");
 const METHOD_NOT_ALLOWED: Status = Status::constant(Code::Unimplemented, "Method Not Allowed");
@@ -131,7 +135,8 @@ impl Reader {
         self.call.check_leader()?;
         let message = self.next_message().await?.unwrap_or_default();
         // Read the rest of the body, so that the connection can serve another request.
-        while self.body.next().await.transpose()?.is_some() {}
+        let deadline = Some(Instant::now() + MESSAGE_TIMEOUT);
+        while self.next_chunk(deadline).await?.is_some() {}
         Ok(message)
     }
 
@@ -155,6 +160,7 @@ impl Reader {
     }
 
     async fn next_object(&mut self) -> Result<Option<Bytes>, Status> {
+        let mut deadline = None;
         loop {
             let object = self.splitter.next();
             let object =
@@ -166,13 +172,24 @@ impl Reader {
             if buffered > JSON_EXPANSION * self.call.options().message_bytes_max() {
                 return Err(errors::REQUEST_TOO_LARGE);
             }
-            let Some(chunk) = self.body.next().await.transpose()? else {
+            // A stream may be idle between two objects for any time, and then holds no memory.
+            if buffered == 0 {
+                self.charge = None;
+            } else {
+                deadline.get_or_insert_with(|| Instant::now() + MESSAGE_TIMEOUT);
+            }
+            let Some(chunk) = self.next_chunk(deadline).await? else {
                 return if buffered == 0 { Ok(None) } else { Err(invalid("unexpected EOF")) };
             };
             self.charge = None;
             self.charge = Some(self.call.memory().reserve(buffered + chunk.len())?);
             self.splitter.push(&chunk);
         }
+    }
+
+    async fn next_chunk(&mut self, deadline: Option<Instant>) -> Result<Option<Bytes>, Status> {
+        let Some(deadline) = deadline else { return self.body.next().await.transpose() };
+        timeout_at(deadline, self.body.next()).await.map_err(|_| errors::TIMEOUT)?.transpose()
     }
 }
 
