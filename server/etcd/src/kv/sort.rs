@@ -48,6 +48,11 @@ impl Sort {
         self.has_filters
     }
 
+    /// Returns whether the items are ordered by their keys, as the service returns them.
+    pub(super) fn is_by_key(self) -> bool {
+        self.target == SortTarget::Key
+    }
+
     pub(super) fn needs_values(self) -> bool {
         self.target == SortTarget::Value
     }
@@ -60,7 +65,7 @@ impl Sort {
 
     /// Returns how many items the service must read; 0 means all.
     pub(super) fn read_limit(self) -> u64 {
-        if self.target == SortTarget::Key || self.limit == 0 {
+        if self.is_by_key() || self.limit == 0 {
             self.limit
         } else if self.is_custom() || self.has_filters {
             0

@@ -1,11 +1,15 @@
 //! `RangeStream`: a Range whose items are read and sent one page at a time.
 //!
 //! All pages show one revision, and the next page is read only when the client has room for it.
-//! Only the last message has a header, `more` and `count`.
+//! Only the last message has a header, `more` and `count`. A range that is sorted by anything but
+//! its keys must be read completely before its first message.
+
+use std::mem;
 
 use etcd_api::{RangeRequest, RangeResponse, RangeStreamResponse};
 use futures_util::stream;
-use protocol::Consistency;
+use prost::Message;
+use protocol::{Consistency, RANGE_PAGE_BYTES_MAX};
 use service::kv::{Keys, KvOp, KvResult, Range};
 
 use super::sort::Sort;
@@ -42,6 +46,10 @@ pub(crate) async fn range_stream(
             "RangeStream does not support revision filters",
         ));
     }
+    if !sort.is_by_key() {
+        let messages = split(super::range(call, request).await?);
+        return Ok(Box::pin(stream::iter(messages.into_iter().map(Ok))));
+    }
     let limit = request.limit.try_into().unwrap_or(0);
     let next = Range { limit, is_paged: true, ..request::range(&request) };
     let pager = Pager { call, request, next, summary: None };
@@ -51,6 +59,24 @@ pub(crate) async fn range_stream(
             None => Ok(None),
         }
     })))
+}
+
+/// Splits a complete response into messages of about one page each.
+fn split(mut response: RangeResponse) -> Vec<RangeStreamResponse> {
+    let (mut pages, mut bytes) = (Vec::new(), 0);
+    for kv in mem::take(&mut response.kvs) {
+        if bytes > 0 && bytes + kv.encoded_len() > RANGE_PAGE_BYTES_MAX {
+            pages.push(RangeResponse {
+                kvs: mem::take(&mut response.kvs),
+                ..RangeResponse::default()
+            });
+            bytes = 0;
+        }
+        bytes += kv.encoded_len();
+        response.kvs.push(kv);
+    }
+    pages.push(response);
+    pages.into_iter().map(|page| RangeStreamResponse { range_response: Some(page) }).collect()
 }
 
 impl Pager {

@@ -264,6 +264,14 @@ async fn range_stream_sends_pages_of_one_revision_and_a_final_summary() {
         }
         assert_eq!(stream.next().await, Ok(None));
     }
+    // Without an order, a sort target is accepted and sorts the whole range.
+    let request = RangeRequest { sort_target: SortTarget::Value.into(), ..all() };
+    write(&client, put("z", "\0")).await.unwrap();
+    let mut stream = client.server_stream::<RangeStreamResponse>("KV/RangeStream", request).await;
+    for (keys, count) in [("zabcde", 0), ("fghij", 0), ("k", 12)] {
+        let page = stream.message().await.range_response.unwrap();
+        assert_eq!(summary(&page), (keys.to_owned(), false, count));
+    }
     let request = RangeRequest { min_mod_revision: 1, ..all() };
     let mut stream = client.server_stream::<RangeStreamResponse>("KV/RangeStream", request).await;
     assert_eq!(stream.next().await.unwrap_err().code(), Code::Unimplemented);
