@@ -135,7 +135,14 @@ impl<'a> Cluster<'a> {
 
     /// Like [`Cluster::catch_up`], but fails at once if this node has no leader.
     pub async fn try_catch_up(self) -> Result<(), Error> {
+        let had_leader = self.service.has_leader();
         match timeout(TIMEOUT, self.service.call(Input::Read)).await {
+            Ok(Answer::Error(error))
+                if had_leader
+                    && matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable) =>
+            {
+                Err(Error { code: ErrorCode::LeadershipLost, ..error })
+            }
             Ok(Answer::Error(error)) => Err(error),
             Ok(_) => Ok(()),
             Err(_) => Err(timed_out(Certainty::NotDone)),

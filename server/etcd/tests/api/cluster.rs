@@ -63,6 +63,7 @@ async fn every_node_lists_every_member_without_creating_a_revision() {
         let status: StatusResponse =
             client.call("Maintenance/Status", StatusRequest {}).await.unwrap();
         assert_eq!((status.header.unwrap().revision, status.leader), (1, cluster.leader()));
+        assert!(status.db_size > 0, "the JSON gateway would omit the size");
     }
 }
 

@@ -16,6 +16,7 @@ use crate::lock::{Lock, LockView};
 use crate::metadata::Metadata;
 use crate::rbac::AccessControl;
 use crate::session::SessionView;
+use crate::snapshot::records::HEADER_BYTES_MIN;
 use crate::store::{Order, RevisionError, ScannedKey};
 
 impl State {
@@ -308,9 +309,10 @@ impl State {
         self.current_bytes() + history.map_or(0, |it| it.encoded_bytes_max() + it.located_bytes())
     }
 
-    /// Returns how many bytes the current keys and values take in a snapshot.
+    /// Returns about how many bytes a snapshot of only the current keys and values takes. The
+    /// result includes a header, so it is never 0.
     pub fn current_bytes(&self) -> u64 {
-        self.store.keys.encoded_bytes() + self.store.keys.located_bytes()
+        HEADER_BYTES_MIN as u64 + self.store.keys.encoded_bytes() + self.store.keys.located_bytes()
     }
 
     /// Returns the access control table.

@@ -28,7 +28,7 @@ pub(crate) const SNAPSHOT_VERSION_MIN: u32 = 2;
 
 pub(crate) const MAGIC: [u8; 8] = *b"hfstate\0";
 /// The header size in version 2. Version 3 adds three words.
-const HEADER_BYTES_MIN: usize = 112;
+pub(crate) const HEADER_BYTES_MIN: usize = 112;
 const HISTORY_BOUNDS_BYTES: usize = 24;
 /// The number of words that version 4 adds to the header of version 3.
 const V4_WORDS: usize = 3;
