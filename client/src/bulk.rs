@@ -95,7 +95,8 @@ impl BulkClient {
         let ClientOptions { name, cluster_id, tls, login, .. } = &self.options;
         let (addr, hello) =
             (&self.endpoints[index], Hello { cluster_id: *cluster_id, ..Hello::new(name.clone()) });
-        // Without TLS, a password or token must not leave this machine.
+        // Log in only over TLS or loopback, so that no password or token leaves this machine
+        // unencrypted.
         let login = login.as_ref().filter(|_| tls.is_some() || is_loopback_endpoint(addr));
         let connection = Connection::log_in(addr, &hello, tls.as_ref(), login).await?;
         let welcome = connection.welcome();
@@ -122,7 +123,8 @@ fn is_transient(error: &Error) -> bool {
             | ErrorCode::LeadershipLost
             | ErrorCode::ShuttingDown
             | ErrorCode::TooManyRequests
-            // A new cluster raises its feature level once all its members have connected.
+            // Retry `UpgradePending`, because a new cluster raises its feature level once all
+            // members have connected.
             | ErrorCode::UpgradePending
     )
 }

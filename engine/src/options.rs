@@ -6,8 +6,9 @@ use crate::format::{
     SLOT_BYTES_MIN,
 };
 
-/// The upper limit for `clean_below_percent`. Above it, copying the live values out of a log file
-/// costs more than it frees. Also, files that hold large values never get fuller than this.
+/// The upper limit for `clean_below_percent`. At 70% live data, garbage collection already copies 7
+/// bytes for every 3 that it reclaims. Also, a full log file of very large values may be only about
+/// 75% live, so a higher threshold could select files without garbage.
 const CLEAN_BELOW_PERCENT_MAX: u8 = 70;
 /// How recovery handles entries that had been durable but are now corrupt.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]

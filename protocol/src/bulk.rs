@@ -29,7 +29,8 @@ pub enum BulkRequest {
         id: i64,
         /// The TTL, in seconds.
         ttl_s: u64,
-        /// The time until the lease expires unless it is renewed, if that is less than the TTL.
+        /// The time until the lease expires unless it is renewed, in milliseconds. A value above
+        /// the TTL counts as the TTL.
         remaining_ms: u64,
     },
     /// Ends a lease if it exists, and deletes its keys. Answered with [`BulkResponse::Done`].
@@ -131,7 +132,7 @@ pub enum ImportChange<B = Bytes> {
         /// The lease ID.
         lease: i64,
     },
-    /// Raises the cluster's revision to at least this one.
+    /// Raises the cluster's revision to at least `revision`.
     Advance {
         /// The revision of the source cluster.
         revision: u64,

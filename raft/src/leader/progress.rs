@@ -41,7 +41,8 @@ pub(super) struct Progress {
     pub(super) removed: Option<LogIndex>,
 }
 
-/// A barrier entry in the leader's log. Its commit ends one member's recovery from data loss.
+/// A barrier entry that the leader appended for a member that is recovering from data loss. The
+/// recovery ends once the entry is committed and is durable on that member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Barrier {
     pub(super) recovery_id: RecoveryId,

@@ -144,7 +144,8 @@ impl Catalog {
         role == ADMIN_ROLE || self.admin_grant_of(role).is_some()
     }
 
-    /// Returns the stored names of each administrator and of the role that makes it one.
+    /// Returns the stored names of the user and the role for each role assignment that makes a user
+    /// an administrator.
     pub(crate) fn administrators(&self) -> Vec<(&str, &str)> {
         let mut admin_roles = BTreeMap::new();
         let memberships = self.records().filter_map(|(_, record)| {

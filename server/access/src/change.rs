@@ -44,7 +44,8 @@ pub enum Change {
         /// The user's name.
         user: String,
     },
-    /// Replaces a user's password. A user without a password stays without one.
+    /// Replaces a user's password. A user who was created without a password does not get a
+    /// password.
     ChangePassword {
         /// The user's name.
         user: String,
@@ -58,7 +59,7 @@ pub enum Change {
         /// The role's name.
         role: String,
     },
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     RevokeRole {
         /// The user's name.
         user: String,
@@ -70,7 +71,7 @@ pub enum Change {
         /// The role's name.
         role: String,
     },
-    /// Deletes a role, and takes it from all users.
+    /// Deletes a role, and revokes the role from all users.
     DeleteRole {
         /// The role's name.
         role: String,
@@ -162,7 +163,7 @@ impl Change {
             return Ok(None);
         }
         edit.keep_administrators()?;
-        // As in etcd, enabling authentication does not count as a change.
+        // As in etcd, every change except enabling authentication increments the auth revision.
         if *self != Change::Enable {
             let next = catalog.auth_revision().saturating_add(1);
             edit.put(Record::AuthRevision.to_key(), encode_number(next));
@@ -237,12 +238,13 @@ impl<'a> Edit<'a> {
             return Err(AccessError::UserExists);
         }
         if !self.is_enabled && self.read(Record::Preparation).is_none() {
-            // The first user would enable authentication, unless the preparation record exists.
+            // Write the preparation record, because otherwise adding the first user would enable
+            // authentication.
             self.needs_no_users = true;
             self.put(Record::Preparation.to_key(), Bytes::new());
         }
-        // A role assignment or token that was created while an earlier user of this name was being
-        // deleted must not pass to the new user.
+        // Delete leftover records, so that the new user inherits no role assignment or token that
+        // was created while an earlier user of this name was being deleted.
         self.delete_records_of_user(user);
         self.put(Record::User(user).to_key(), password.map(|it| it.0.clone()).unwrap_or_default());
         Ok(())
@@ -266,7 +268,8 @@ impl<'a> Edit<'a> {
     fn grant_role(&mut self, user: &str, role: &str) -> Result<(), AccessError> {
         self.read(Record::User(user)).ok_or(AccessError::UserNotFound)?;
         if role == ROOT {
-            // The role `root` can be assigned without being added first.
+            // Define the role `root` here, because a client may assign `root` without adding the
+            // role first.
             self.define_root();
         } else {
             self.require_role(role)?;
@@ -342,8 +345,8 @@ impl<'a> Edit<'a> {
         position
     }
 
-    /// Gives the role `root` all permissions. If a native command has defined a role of this name,
-    /// it keeps its permissions, so that its members do not become administrators.
+    /// Gives the role `root` all permissions. If a native command has already defined a role named
+    /// `root`, that role is left unchanged, so that its members do not become administrators.
     fn define_root(&mut self) {
         if self.read(Record::Role(ROOT)).is_none() && !self.catalog.is_admin_role(ROOT) {
             self.put(admin_grant_key(ROOT), Bytes::new());
@@ -363,8 +366,8 @@ impl<'a> Edit<'a> {
     }
 
     /// Fails if the writes remove a native administrator or the last administrator. Otherwise makes
-    /// the transaction depend on one remaining administrator, so that a concurrent native command
-    /// cannot remove that one.
+    /// the transaction depend on the records of one remaining administrator, so that the
+    /// transaction fails if a concurrent native command removes that administrator.
     fn keep_administrators(&mut self) -> Result<(), AccessError> {
         if !self.is_enabled {
             return Ok(());
@@ -426,7 +429,8 @@ impl<'a> Edit<'a> {
     }
 }
 
-/// Checks the length of a stored name. Escaping has already made it valid in every other respect.
+/// Checks the length of a stored name. Escaping has already made the name valid in every other
+/// respect.
 pub(crate) fn check_length(stored: &str) -> Result<(), AccessError> {
     if is_valid_name(stored) { Ok(()) } else { Err(AccessError::NameTooLong) }
 }

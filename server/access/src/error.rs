@@ -51,7 +51,8 @@ pub enum AccessError {
     /// The change would remove `root` or the last administrator while authentication is enabled.
     #[error("root and the last administrator cannot be removed while authentication is enabled")]
     AdministratorNeeded,
-    /// The change would add or remove a native administrator, or open a cluster that has one.
+    /// The change would add or remove a native administrator, or disable authentication in a
+    /// cluster that has a native administrator.
     #[error("native administrators are managed only with `holdfast user` and `holdfast role`")]
     NativeAdministrator,
 }

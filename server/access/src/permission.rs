@@ -9,7 +9,8 @@ use state::{Grant, KEY_BYTES_MAX, Record, ResourceKind, Verb, Verbs};
 
 use crate::error::AccessError;
 
-/// As a key, the smallest key. As a range end, no upper bound.
+/// A single zero byte. As a key, this is etcd's smallest key. As a range end, it means that the
+/// range has no upper bound.
 const NUL: &[u8] = &[0];
 
 /// The kind of access that a permission allows.
@@ -81,7 +82,8 @@ impl KeyPermission {
     pub(crate) fn to_key(&self, role: &str) -> Result<Vec<u8>, AccessError> {
         self.validate()?;
         let successor = [&self.key, NUL].concat();
-        // Native requests for all keys start at the empty key, which is below etcd's smallest key.
+        // Start the grant at the empty key if the permission starts at etcd's smallest key, because
+        // native requests for all keys start at the empty key.
         let range_start = if self.key == NUL { &[] } else { &self.key[..] };
         let (start, end) = match &self.range_end[..] {
             [] => (&self.key[..], Some(&successor[..])),

@@ -69,11 +69,11 @@ impl AuthStore {
         Import::of(self).problems
     }
 
-    /// Returns the reserved keys and values that store these users and roles, without those that
-    /// [`AuthStore::problems`] lists.
+    /// Returns the reserved keys and values that store these users and roles, omitting the entries
+    /// that [`AuthStore::problems`] lists.
     ///
-    /// The user records come last. Write them in one transaction, because the first of them can
-    /// enable authentication.
+    /// The user records come last. The caller must write all user records in one transaction,
+    /// because writing the first user can enable authentication.
     pub fn to_records(&self) -> Vec<(Bytes, Bytes)> {
         Import::of(self).records.into_iter().map(|(key, value)| (key.into(), value)).collect()
     }
@@ -113,7 +113,8 @@ impl Catalog {
     fn export_roles_of(&self, user: &str) -> Vec<String> {
         let mut roles: BTreeSet<String> = self.roles_of(user).into_iter().flatten().collect();
         let is_admin = roles.iter().any(|it| self.is_admin_role(&Namespace::Roles.to_stored(it)));
-        // In etcd, the name `root` alone grants everything. A native role of that name may not.
+        // Export the role `root` only for administrators. In etcd, the name `root` alone grants all
+        // permissions, but a native role of that name may grant fewer.
         roles.retain(|role| role != ROOT && role != NATIVE_ADMIN_ROLE);
         roles.extend(is_admin.then(|| ROOT.to_owned()));
         roles.into_iter().collect()
@@ -149,7 +150,8 @@ impl Import {
         for (position, permission) in (0..).zip(merge(permissions.iter().cloned())) {
             match permission.to_key(&role) {
                 Ok(key) => drop(self.records.insert(key, encode_number(position))),
-                // Old releases of etcd stored permissions on empty ranges, which allow nothing.
+                // Skip a permission on an empty range, which allows nothing. Old releases of etcd
+                // stored such permissions.
                 Err(AccessError::RangeEmpty) => {}
                 Err(error) => self.problems.push(format!("role {name:?}: {error}")),
             }
@@ -173,7 +175,8 @@ impl Import {
         Ok(())
     }
 
-    /// Returns the stored name of a role. If the role is `root`, also gives it all permissions.
+    /// Returns the stored name of a role. If the role is `root`, also gives the role all
+    /// permissions.
     fn stored_role(&mut self, name: &str) -> Result<String, AccessError> {
         let role = Namespace::Roles.to_stored(name);
         check_length(&role)?;

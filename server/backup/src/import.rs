@@ -19,7 +19,8 @@ use state::{ImportMarker, RESERVED_KEYS, Record as ReservedRecord};
 use crate::format::{KeyRecord, LeaseRecord};
 use crate::{RETRY_TIMEOUT, reserved};
 
-/// A batch is sent when it has this size, or the cluster's value size limit if that is lower.
+/// The size at which the importer sends a batch. If the cluster's size limit for values is lower,
+/// that limit applies instead.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of leases that are granted or revoked concurrently.
 const LEASES_PER_CALL: usize = 256;
@@ -34,11 +35,11 @@ pub struct ImportTarget {
 /// An import that has begun.
 pub struct Importer {
     target: ImportTarget,
-    /// The marker that the cluster stores after the last batch.
+    /// The import marker that the cluster holds after the most recent batch.
     marker: ImportMarker,
     batch: Vec<ImportChange>,
     batch_bytes: usize,
-    /// The lease of each imported key that has one.
+    /// The lease ID of each imported key that is attached to a lease.
     leased: BTreeMap<Bytes, i64>,
 }
 
@@ -59,7 +60,8 @@ impl ImportTarget {
         self.value_bytes_max
     }
 
-    /// Returns whether an import has begun and not finished. It is either running or interrupted.
+    /// Returns whether the cluster holds an unfinished import, which is either still running or was
+    /// interrupted.
     pub async fn has_unfinished_import(&self) -> Result<bool, Failure> {
         Ok(self.client.get(marker_key()).await?.item.is_some())
     }
@@ -81,7 +83,7 @@ impl ImportTarget {
         Importer::start(self, ImportStep::Begin).await
     }
 
-    /// Begins an import that replaces an unfinished one, and deletes all keys and leases.
+    /// Begins an import that replaces an unfinished import, and deletes all keys and leases.
     pub async fn restart(self) -> Result<Importer, Failure> {
         // Take over the marker first, so that the earlier import fails if it is still running.
         let mut importer = Importer::start(self, ImportStep::Restart).await?;
@@ -145,14 +147,15 @@ impl Importer {
         self.leased.values().copied().collect()
     }
 
-    /// Grants `leases` and attaches their keys. A key whose lease is not among them counts as
+    /// Grants `leases` and attaches their keys. A key whose lease is not in `leases` counts as
     /// expired, and is deleted.
     pub async fn grant_leases(&mut self, mut leases: Vec<LeaseRecord>) -> Result<(), Failure> {
         let mut keys: BTreeMap<i64, Vec<Bytes>> = BTreeMap::new();
         for (key, lease) in mem::take(&mut self.leased) {
             keys.entry(lease).or_default().push(key);
         }
-        // Grant the shortest leases last, so that they run for the least time before the end.
+        // Grant the leases with the least remaining time last, so that they lose as little time as
+        // possible before the import finishes.
         leases.sort_by_key(|lease| std::cmp::Reverse(lease.remaining_ms));
         for leases in leases.chunks(LEASES_PER_CALL) {
             let grant = |&LeaseRecord { id, ttl_s, remaining_ms }| BulkRequest::GrantLease {
@@ -183,7 +186,7 @@ impl Importer {
         let closing = vec![Operation::Require(is_ours), Operation::delete(marker_key())];
         let session = self.target.client.session(RETRY_TIMEOUT, "import").await?;
         let revision = reserved::put_all(&session, reserved_keys, closing).await;
-        // If the close fails, the session simply expires.
+        // Ignore a failure to close the session, because the session then expires.
         session.close().await.ok();
         revision.map_err(explain)
     }

@@ -186,7 +186,7 @@ fn read_ahead(mut reader: Reader<File>) -> mpsc::Receiver<Result<Vec<Record>, Ba
 struct Restorer {
     connect: ConnectArgs,
     session: Session,
-    /// Writes the keys that have a lease. It exists only if the backup has leases.
+    /// The importer that writes the keys with a lease. `None` if the backup has no leases.
     importer: Option<Importer>,
     leases: Vec<LeaseRecord>,
     in_flight: JoinSet<Result<PutDone, Failure>>,

@@ -174,7 +174,7 @@ fn push(
 
 async fn list_leases(mut bulk: BulkClient) -> Result<Vec<LeaseStatus>, Failure> {
     match bulk.leases().await {
-        // A cluster has no leases until all its nodes support them.
+        // Report no leases, because a cluster has none until all its nodes support leases.
         Err(error) if needs_upgrade(&error) => Ok(Vec::new()),
         leases => Ok(leases?),
     }

@@ -51,7 +51,8 @@ impl LeaseCache {
         }
     }
 
-    /// Returns, for each of `sessions`, the first lease whose session is not below it.
+    /// Returns, for each session ID in `sessions`, the first lease whose session ID is equal or
+    /// higher.
     async fn look_up(&mut self, sessions: &[u64]) -> Result<Vec<LeaseStatus>, Failure> {
         let request = |session: &u64| BulkRequest::Leases { first_session: *session, limit: 1 };
         let requests: Vec<_> = sessions.iter().map(request).collect();
@@ -61,7 +62,7 @@ impl LeaseCache {
         loop {
             match self.client.call_all(&requests).await {
                 Ok(responses) => return Ok(responses.into_iter().flat_map(leases_of).collect()),
-                // A cluster has no leases until all its nodes support them.
+                // Report no leases, because a cluster has none until all its nodes support leases.
                 Err(error) if needs_upgrade(&error) => return Ok(Vec::new()),
                 Err(error) => {
                     let failure = Failure::from(error);

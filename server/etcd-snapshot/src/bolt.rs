@@ -36,7 +36,8 @@ struct Meta {
     root: u64,
     /// The number of pages in the database.
     pages: u64,
-    /// Of two valid meta pages, the one with the higher transaction ID applies.
+    /// The ID of the bbolt transaction that wrote this meta page. If both meta pages are valid, the
+    /// page with the higher ID applies.
     transaction: u64,
 }
 
@@ -53,7 +54,8 @@ impl Meta {
         out
     }
 
-    /// Returns `None` unless the magic number, the version and the checksum are right.
+    /// Decodes a meta page. Returns `None` if the magic number, the version or the checksum is
+    /// wrong.
     fn decode(bytes: &[u8; META_BYTES]) -> Option<Meta> {
         let (mut fields, checksum) = bytes.split_last_chunk()?;
         if fnv1a(fields) != u64::from_le_bytes(*checksum) {

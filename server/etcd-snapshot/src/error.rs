@@ -19,7 +19,7 @@ pub enum SnapshotError {
     /// The file does not end with a digest.
     #[error("the snapshot has no SHA-256 digest")]
     NoDigest,
-    /// The digest at the end of the file differs from that of the database.
+    /// The digest at the end of the file does not match the digest computed from the database.
     #[error("the snapshot is corrupt: its SHA-256 digest does not match")]
     WrongDigest,
     /// A page of the database is malformed.

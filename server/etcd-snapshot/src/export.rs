@@ -1,8 +1,8 @@
 //! Produces a snapshot file from the keys of a holdfast cluster at one revision, as a stream.
 //!
-//! etcd stores keys in the order of their mod revisions, but a cluster lists them by name, and the
+//! etcd stores keys in the order of their mod revisions, but a cluster lists keys by name, and the
 //! file must state its size first. A first scan therefore measures all keys. Each further scan
-//! reads the keys of the next range of mod revisions, as many as fit a [`Window`], and sorts them.
+//! reads and sorts the keys of the next range of mod revisions, as many as fit a [`Window`].
 //!
 //! The file holds no history, and marks its revision as compacted.
 
@@ -48,7 +48,7 @@ pub struct ScanPage {
     pub revision: u64,
     /// The keys, in ascending order.
     pub items: Vec<RangeItem>,
-    /// Whether more keys may follow the last one.
+    /// Whether more keys may follow the last key of this page.
     pub more: bool,
 }
 

@@ -37,7 +37,7 @@ pub struct Lease {
     /// The granted TTL, in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
-    /// The seconds that the lease had left when this was recorded, or 0 for the whole TTL.
+    /// The seconds that the lease had left when the record was written, or 0 for the whole TTL.
     #[prost(int64, tag = "3")]
     pub remaining_ttl: i64,
 }
@@ -55,7 +55,8 @@ impl RevisionKey {
     /// The encoded size, without the mark of a tombstone.
     pub(crate) const BYTES: usize = 17;
 
-    /// The first change of a revision. etcd also stores its compaction revisions in this form.
+    /// Returns the position of the first change of `revision`. etcd also stores its compaction
+    /// revisions in this form.
     pub(crate) fn first_of(revision: u64) -> RevisionKey {
         RevisionKey { revision, sub_revision: 0, is_tombstone: false }
     }
@@ -93,7 +94,7 @@ pub(crate) fn encode_user(user: &User) -> Bytes {
         Password::None | Password::Native => Bytes::new(),
     };
     let no_password = matches!(user.password, Password::None);
-    // etcd finds a user's roles by binary search.
+    // Sort the roles, because etcd finds a user's roles by binary search.
     let mut roles = user.roles.clone();
     roles.sort();
     let options = Some(etcd_api::UserAddOptions { no_password });
@@ -120,7 +121,7 @@ pub(crate) fn encode_role(role: &Role) -> Bytes {
         etcd_api::Permission { perm_type: perm_type.into(), key, range_end }
     };
     let mut key_permission: Vec<_> = role.permissions.iter().map(encode).collect();
-    // etcd finds a role's permissions by binary search.
+    // Sort the permissions, because etcd finds a role's permissions by binary search.
     key_permission.sort_by(|one, other| one.key.cmp(&other.key));
     etcd_api::Role { name: role.name.clone().into(), key_permission }.encode_to_vec().into()
 }

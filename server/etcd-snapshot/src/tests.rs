@@ -95,7 +95,7 @@ fn corpus_file(name: &str) -> Vec<u8> {
     std::fs::read(support::corpus::dir("etcd_snapshot_decode").join(name)).unwrap()
 }
 
-/// A cluster with one key of each kind of lifetime.
+/// Returns a cluster with one key for each kind of key lifetime.
 fn mixed_cluster() -> FakeCluster {
     let items = vec![
         item("ended lease", "1", 3, Expiry::Session(6)),
@@ -187,7 +187,8 @@ fn truncated_or_modified_snapshot_is_rejected() {
     for bytes in (0..file.len()).step_by(509).chain([file.len() - 32, file.len() - 1]) {
         assert!(read(&file[..bytes]).is_err(), "{bytes}");
     }
-    // The headers of pages and of their first elements are the bytes that steer the reader.
+    // Corrupt only the start of each page, because the page header and the first element headers
+    // determine what the reader does.
     for offset in (0..file.len()).filter(|offset| offset % 4_096 < 96) {
         let mut modified = file.clone();
         modified[offset] ^= 1 << (offset % 8);

@@ -38,15 +38,15 @@ pub(crate) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(member).collect() })
 }
 
-/// Fails while a `CORRUPT` alarm is active. Every call that deletes data checks this.
+/// Fails while a `CORRUPT` alarm is active. Every call that deletes data runs this check.
 pub(crate) fn check_intact(call: &Call) -> Result<(), Status> {
     let alarms = Cluster::of(call.service()).stored_alarms();
     let is_corrupt = alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
     if is_corrupt { Err(errors::CORRUPT) } else { Ok(()) }
 }
 
-/// Fails while any alarm is active. Also raises a `NOSPACE` alarm and fails if `bytes` more would
-/// exceed the quota. Every call that stores data checks this.
+/// Fails while any alarm is active. Also raises a `NOSPACE` alarm and fails if storing `bytes` more
+/// bytes would exceed the quota. Every call that stores data runs this check.
 pub(crate) async fn check_space(call: &Call, bytes: usize) -> Result<(), Status> {
     let cluster = Cluster::of(call.service());
     if !cluster.stored_alarms().is_empty() {
@@ -56,7 +56,7 @@ pub(crate) async fn check_space(call: &Call, bytes: usize) -> Result<(), Status>
     if quota_bytes == 0 || cluster.charged_bytes() + bytes as u64 <= quota_bytes {
         return Ok(());
     }
-    // Boxed, so that this rare path does not enlarge the future of every write.
+    // Box the future, so that this rare path does not enlarge the future of every write.
     Box::pin(exceed_quota(call)).await
 }
 
@@ -69,7 +69,8 @@ pub(crate) fn name_of(kind: AlarmKind) -> &'static str {
 }
 
 async fn exceed_quota(call: &Call) -> Result<(), Status> {
-    // The alarm stops the writes of all clients, so an unauthenticated request must not raise it.
+    // Authenticate the client before raising the alarm, because the alarm stops the writes of all
+    // clients.
     call.require_user().await?;
     Cluster::of(call.service()).raise_no_space().await?;
     let quota_bytes = call.options().quota_bytes;

@@ -36,14 +36,16 @@ pub(crate) async fn disable(
     Ok(AuthDisableResponse { header: apply(&call, Change::Disable).await? })
 }
 
-/// Needs no user, because clients call it to learn whether they must log in.
+/// Serves `Auth.AuthStatus`. The call needs no credentials, because clients use it to learn whether
+/// they must log in.
 pub(crate) async fn status(call: Call, _: AuthStatusRequest) -> Result<AuthStatusResponse, Status> {
     let status = call.retry_auth(|| auth::status(call.service())).await?;
     let (enabled, auth_revision) = (status.is_enabled, status.auth_revision);
     Ok(AuthStatusResponse { header: header(&call), enabled, auth_revision })
 }
 
-/// Ignores the call's token, because clients log in again while they still send the expired one.
+/// Serves `Auth.Authenticate`. Ignores the call's token, because a client that logs in again still
+/// sends its expired token.
 pub(crate) async fn authenticate(
     call: Call,
     AuthenticateRequest { name, password }: AuthenticateRequest,
@@ -189,7 +191,7 @@ async fn hash(call: &Call, password: &str) -> Result<NewPassword, Status> {
 
 /// Decodes the `hashedPassword` field: a bcrypt hash in Base64.
 fn decode_hash(encoded: &str) -> Result<NewPassword, AuthError> {
-    // etcd reports malformed Base64 with this unrelated error.
+    // Report malformed Base64 as `NoPassword`, because etcd returns the same unrelated error.
     let hash = Base64::decode_vec(encoded).map_err(|_| AuthError::NoPassword)?;
     Ok(NewPassword::from_bcrypt(&hash)?)
 }

@@ -1,4 +1,4 @@
-//! One remote procedure call, as its handler sees it.
+//! The context of one remote procedure call, which is passed to the call's handler.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,13 +111,13 @@ impl Call {
             .await
     }
 
-    /// Identifies the client, in one attempt.
+    /// Identifies the client from its token or certificate, without retrying.
     pub(crate) async fn identity(&self) -> Result<Identity, AuthError> {
         let token = self.token.as_ref().map(HeaderValue::as_bytes);
         self.connection.identities.identify(self.service(), token).await
     }
 
-    /// Runs a request to [`service::auth`], and retries it like an operation.
+    /// Runs a request to [`service::auth`], with the same retries as [`Call::execute`].
     pub(crate) async fn retry_auth<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, AuthError>>,
@@ -159,9 +159,11 @@ impl Call {
         }
     }
 
-    /// Waits before the next attempt, or fails if there is none. etcd holds requests during an
-    /// election, and its clients do not retry writes, so a call retries what certainly had no
-    /// effect. The first failure sets `deadline`.
+    /// Waits before the next attempt, or returns the error if the operation must not be retried.
+    /// The first failure sets `deadline`.
+    ///
+    /// etcd holds requests during an election, and etcd's clients do not retry writes. A call
+    /// therefore retries an operation that certainly had no effect.
     async fn await_retry(&self, error: Error, deadline: &mut Option<Instant>) -> Result<(), Error> {
         if !is_transient(&error) || self.lacks_required_leader() {
             return Err(error);
@@ -180,7 +182,8 @@ impl Call {
     }
 }
 
-/// Whether `deadline` lies in the future. The first call sets it.
+/// Returns whether `deadline` lies in the future. An unset `deadline` is first set to
+/// [`RETRY_TIMEOUT`] from now.
 fn has_time(deadline: &mut Option<Instant>) -> bool {
     let now = Instant::now();
     now < *deadline.get_or_insert(now + RETRY_TIMEOUT)

@@ -13,8 +13,9 @@ pub(crate) mod election;
 pub(crate) mod lock;
 mod queue;
 
-/// Converts the error of a KV, Lease or Watch operation. etcd reports these with their usual text,
-/// but with the code `Unknown`. `Unavailable` is kept, because it tells clients to retry.
+/// Converts the error of a KV, Lease or Watch operation that a Lock or Election call has made. etcd
+/// reports such errors with their usual text, but with the code `Unknown`. The code `Unavailable`
+/// is kept, because it tells clients to retry.
 fn indirect(status: Status) -> Status {
     if status.code() == Code::Unavailable {
         return status;

@@ -51,7 +51,8 @@ impl Connection {
         })
     }
 
-    /// Returns the shared handle of `identity`, and opens one if there is none or it was closed.
+    /// Returns the shared handle of `identity`. Opens a new handle if the identity has none, or if
+    /// its handle was closed.
     pub(crate) fn multiplexer(&self, identity: &Identity) -> Multiplexer {
         let mut multiplexers = self.multiplexers.lock();
         let is_usable = |(other, it): &&(Identity, Multiplexer)| {

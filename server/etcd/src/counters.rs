@@ -10,7 +10,7 @@ pub struct CallCounters {
     started: AtomicU64,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
-    /// The completed calls, indexed by status code.
+    /// The number of completed calls, indexed by status code.
     handled: [AtomicU64; Code::ALL.len()],
 }
 

@@ -89,8 +89,8 @@ errors! {
     DEADLINE_EXCEEDED: DeadlineExceeded, "context deadline exceeded";
 }
 
-/// Translates an error of the service. An error whose outcome is unknown never becomes one that
-/// tells the client that the request had no effect.
+/// Translates an error of the service. If the operation's outcome is unknown, the resulting status
+/// never tells the client that the request had no effect.
 impl From<Error> for Status {
     fn from(error: Error) -> Status {
         let had_no_effect = error.certainty == Certainty::NotDone;

@@ -17,14 +17,14 @@ use crate::route::{Handler, Route};
 use crate::routes::ROUTES;
 use crate::status::{Code, Status};
 
-/// Longer inputs add no coverage.
+/// The maximum number of calls per fuzz input. Longer inputs add no coverage.
 const CALLS_MAX: usize = 24;
 /// The simulated milliseconds that pass after each call.
 const STEPS_PER_CALL: usize = 6;
-/// The bit of a call's first byte that sends it through the JSON gateway.
+/// The bit in a call's first byte that selects the JSON gateway instead of protobuf.
 const JSON: u8 = 0x80;
-/// These methods hash a password or write a file on another thread, which is slow and not
-/// deterministic.
+/// The methods that the fuzz target skips. They hash a password or write a file on another thread,
+/// which is slow and not deterministic.
 const SKIPPED: [&str; 4] = ["/Authenticate", "/UserAdd", "/UserChangePassword", "/Snapshot"];
 
 /// Runs the calls in `data` on one connection. Calls that block, such as watches, stay open while

@@ -28,7 +28,7 @@ mod decode;
 mod encode;
 mod split;
 
-/// The prefixes of the gateway's paths. The route table uses the first.
+/// The prefixes of the gateway's paths. The route table uses the first prefix.
 const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 /// A JSON request may be this many times larger than the largest gRPC message, to allow for base64
 /// and field names.
@@ -46,14 +46,15 @@ const FROM_BROWSER: Status = Status::constant(
 /// A successful response.
 pub(crate) enum Json {
     One(Bytes),
-    /// One line per item. The stream yields no errors, because the last line reports them.
+    /// A streamed body with one line per item. The stream yields no errors, because its last line
+    /// reports any failure.
     Lines(Responses<Bytes>),
 }
 
 /// A failed call: its HTTP status and its JSON body.
 pub(crate) type Failure = (StatusCode, String);
 
-/// Returns the part of `path` after the gateway's prefix, if it has one.
+/// Returns the part of `path` after the gateway's prefix, or `None` if `path` has no such prefix.
 pub(crate) fn strip_prefix(path: &str) -> Option<&str> {
     PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
 }
@@ -87,7 +88,7 @@ pub(crate) async fn handle(
         },
     };
     let frames = frames.unwrap_or_else(|status| Box::pin(stream::iter([Err(status)])));
-    // The first message decides the HTTP status, so the response waits for it.
+    // Wait for the first message before responding, because that message decides the HTTP status.
     let mut lines = lines(route, &call, frames, open);
     let first = lines.next().await.transpose();
     let first = first.map_err(|status| (http_status(status.code()), error_line(&status)))?;
@@ -110,8 +111,9 @@ fn route_of<B>(request: &Request<B>) -> Result<&'static Route, Status> {
     if request.method() != Method::POST {
         return Err(METHOD_NOT_ALLOWED);
     }
-    // Browsers let any web page post to any address, including loopback, but always name the page
-    // in this header. Rejecting it prevents cross-site request forgery and DNS rebinding.
+    // Reject requests with an `Origin` header, to prevent cross-site request forgery and DNS
+    // rebinding. Browsers let any web page post to any address, including loopback, but always name
+    // the page's origin in this header.
     if request.headers().contains_key(ORIGIN) { Err(FROM_BROWSER) } else { Ok(route) }
 }
 
@@ -121,7 +123,7 @@ struct Reader {
     call: Call,
     body: Requests<Bytes>,
     splitter: Splitter,
-    /// The memory of the incomplete object in the splitter.
+    /// The memory charge for the incomplete JSON object that the splitter buffers.
     charge: Option<Charge>,
 }
 
@@ -130,7 +132,8 @@ impl Reader {
         Reader { route, call, body, splitter: Splitter::default(), charge: None }
     }
 
-    /// Reads the request of a call that has one. An empty body is an empty request.
+    /// Reads the request of a method that takes exactly one request. An empty body counts as an
+    /// empty request.
     async fn only_message(mut self) -> Result<(Bytes, Option<Charge>), Status> {
         self.call.check_leader()?;
         let message = self.next_message().await?.unwrap_or_default();
@@ -193,7 +196,8 @@ impl Reader {
     }
 }
 
-/// Transcodes a stream of responses. The result ends after the first error.
+/// Transcodes a stream of responses to lines of JSON. The returned stream ends after the first
+/// error.
 fn lines(
     route: &'static Route,
     call: &Call,
@@ -219,7 +223,7 @@ fn lines(
     Box::pin(lines.fuse())
 }
 
-/// Transcodes a response, and puts it between two texts.
+/// Transcodes a response to JSON, and encloses the JSON in the texts `before` and `after`.
 fn to_json(route: &Route, frame: &Frame, (before, after): (&str, &str)) -> Result<Bytes, Status> {
     route.counters.sent(frame.message().len());
     let mut json = before.as_bytes().to_vec();

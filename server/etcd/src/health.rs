@@ -49,8 +49,9 @@ impl Check {
                     cluster.stored_alarms().iter().any(|it| it.kind == AlarmKind::Corrupt);
                 failed_if(is_active, "alarm activated: CORRUPT")
             }
-            // A node that restarts without a quorum cannot finish replaying its log, but another
-            // restart would not help it. So this check only requires that the replica responds.
+            // Require only that the replica responds. A node that restarts without a quorum cannot
+            // finish replaying its log, but failing the liveness check would only cause a useless
+            // restart.
             Check::SerializableRead => cluster.condition().await.map(drop).map_err(text_of),
             Check::LinearizableRead => cluster.try_catch_up().await.map_err(text_of),
             Check::NonLearner => {
@@ -76,8 +77,8 @@ pub(crate) async fn run_checks(cluster: Cluster<'_>, checks: Vec<Check>) -> (boo
     (has_passed, report)
 }
 
-/// Runs the checks of `/health`, and returns the reason if one fails. `excluded` has the names of
-/// alarms to ignore. A serializable check needs no leader.
+/// Runs the checks of `/health`, and returns the reason if a check fails. `excluded` has the names
+/// of alarms to ignore. A serializable check needs no leader.
 pub(crate) async fn check_health(
     (cluster, has_leader): (Cluster<'_>, bool),
     excluded: &[&str],

@@ -76,8 +76,8 @@ pub(crate) async fn handle(
     response.map(|text| Body::Full(text.into()))
 }
 
-/// Answers a request for `path` while the node is not serving yet, for the given reason. The node
-/// counts as live, because a restart would not help it.
+/// Answers a request for `path` while the node is not serving yet because of `reason`. The node
+/// counts as live, because restarting the node would not help.
 pub(crate) fn handle_while_starting(path: &str, reason: &str) -> Response<String> {
     if gateway::strip_prefix(path).is_some() {
         let (status, json) = gateway::failure(&Status::new(Code::Unavailable, reason.to_owned()));

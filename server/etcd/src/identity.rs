@@ -13,11 +13,11 @@ use tls::CertificateDer;
 /// The most tokens for which a connection keeps the identity. A proxy may send the calls of many
 /// users over one connection.
 const TOKENS_MAX: usize = 16;
-/// Longer tokens are not cached. They are never valid, but are ignored while authentication is
-/// disabled.
+/// The maximum length of a cached token. A longer token is never valid, but is ignored instead of
+/// rejected while authentication is disabled.
 const TOKEN_BYTES_MAX: usize = 64;
 
-/// The identities that the calls of one connection have proved.
+/// A cache of the verified identities of one connection's calls.
 pub(crate) struct Identities {
     /// The common name of the client certificate.
     common_name: Option<String>,
@@ -31,20 +31,21 @@ impl Identities {
         Identities { common_name: certificate.and_then(common_name), verified: Mutex::default() }
     }
 
-    /// Identifies the user of a call. `header` is its `token` or `authorization` header.
+    /// Identifies the user of a call. `header` is the call's `token` or `authorization` header.
     pub(crate) async fn identify(
         &self,
         service: &Service,
         header: Option<&[u8]>,
     ) -> Result<Identity, AuthError> {
         let token = header.map(|header| header.strip_prefix(b"Bearer ").unwrap_or(header));
-        // A client library that has no token may still send the header.
+        // Treat an empty token as absent, because a client library without a token may still send
+        // the header.
         let token = token.filter(|token| !token.is_empty());
         if let Some(identity) = self.find(service, token) {
             return Ok(identity);
         }
         let claims = Claims { token, common_name: self.common_name.as_deref() };
-        // Boxed, so that this rare step does not enlarge the future of every call.
+        // Box the future, so that this rare step does not enlarge the future of every call.
         let identity = Box::pin(Identity::verify(service, claims)).await?;
         if token.is_none_or(|token| token.len() <= TOKEN_BYTES_MAX) {
             self.insert(token, identity.clone());

@@ -63,7 +63,7 @@ pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
     Ok(response::txn(&request, result, &|revision| call.header(revision)))
 }
 
-/// Applies the limit on the size of a request that goes through the log, and returns that size.
+/// Checks the encoded size of a write request against the limit, and returns the size in bytes.
 fn check_size(call: &Call, request: &impl Message) -> Result<usize, Status> {
     let bytes = request.encoded_len();
     if bytes > call.options().request_bytes_max {
@@ -82,10 +82,12 @@ async fn execute(call: &Call, op: KvOp) -> Result<KvResult, Status> {
 
 fn status_of(error: Error) -> Status {
     match (error.code, error.certainty) {
-        // The write took effect. Any of etcd's errors would tell the client that it did not.
+        // Use the code `Unknown` for a write that took effect, because each of etcd's errors would
+        // tell the client that the write failed.
         (_, Certainty::Done) => Status::new(Code::Unknown, error.message),
         (ErrorCode::ConditionFailed, _) => errors::KEY_NOT_FOUND,
-        // etcd lacks these limits, so it has no error text that would identify them.
+        // Pass on holdfast's message for a size limit that etcd lacks, because etcd has no error
+        // text for such a limit.
         (ErrorCode::TooLarge, _) => Status::new(Code::InvalidArgument, error.message),
         _ => error.into(),
     }

@@ -18,7 +18,8 @@ use crate::message::{Requests, Responses};
 use crate::status::Status;
 use crate::{alarm, errors};
 
-/// A shorter TTL is raised to this many seconds, as in etcd with its default election timeout.
+/// The minimum TTL of a lease, in seconds. A shorter TTL is raised to this value, as in etcd with
+/// its default election timeout.
 const TTL_S_MIN: i64 = 2;
 
 /// The number of keep-alives that one stream has in flight. A client renews all its leases on one
@@ -30,7 +31,7 @@ pub(crate) async fn grant(
     call: Call,
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Status> {
-    // etcd checks the credentials before the TTL.
+    // Check the credentials before the TTL, as etcd does.
     call.require_user().await?;
     let ttl = request.ttl.max(TTL_S_MIN);
     let ttl_s = ttl.cast_unsigned();
@@ -104,8 +105,8 @@ async fn renew(
     Ok(LeaseKeepAliveResponse { header: call.header(reply.revision), id, ttl: ttl_s.cast_signed() })
 }
 
-/// Executes an operation that is safe to repeat. Repeats it once if its outcome is unknown, so that
-/// the loss of a leader does not end a keep-alive stream.
+/// Executes an operation that is safe to repeat. Repeats the operation once if its outcome is
+/// unknown, so that the loss of a leader does not end a keep-alive stream.
 async fn execute_idempotent(call: &Call, op: LeaseOp) -> Result<LeaseReply, Status> {
     let reply = match call.try_execute(op).await {
         Err(error) if error.certainty == Certainty::Unknown => call.execute(op).await?,

@@ -25,8 +25,8 @@ pub(crate) async fn status(call: Call, _: StatusRequest) -> Result<StatusRespons
     let no_leader = view.leader.is_none().then(|| errors::NO_LEADER.message().to_owned());
     let describe =
         |Alarm { kind, node }: &Alarm| format!("memberID:{node} alarm:{}", alarm::name_of(*kind));
-    // Tools defragment a member whose two sizes differ. holdfast has nothing to defragment, so
-    // both are the size of the data.
+    // Report the data size as both `db_size` and `db_size_in_use`. Tools defragment a member if the
+    // two differ, and holdfast has nothing to defragment.
     let db_size = signed(cluster.data_bytes());
     Ok(StatusResponse {
         header: call.header(view.revision),

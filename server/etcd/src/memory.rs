@@ -16,19 +16,21 @@ use tokio::time::sleep;
 use crate::errors;
 use crate::status::Status;
 
-/// A connection takes no more replies from the service while this many bytes of them are unsent.
+/// The limit on a connection's unsent replies, in bytes. At the limit, the connection takes no more
+/// replies from the service.
 const UNSENT_REPLY_BYTES_MAX: usize = 4 << 20;
 /// The limit on unsent replies while the node's budget is nearly full.
 const UNSENT_REPLY_BYTES_MIN: usize = 64 << 10;
 /// While the node is short of memory, a client that reads nothing for this long is disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What charged memory is used for.
+/// The purpose for which memory is charged to a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Usage {
     /// An open call or its request.
     Request,
-    /// The response of a unary call. These responses pause the connection's other unary calls.
+    /// The response of a unary call. Too many unsent responses pause the connection's other unary
+    /// calls.
     Reply,
     /// Messages of a response stream. Each stream pauses on its own, so that a stream that the
     /// client does not read blocks no other call.
@@ -66,7 +68,8 @@ impl Memory {
         Arc::new(Memory { account, replies_sent: Notify::new() })
     }
 
-    /// Charges memory for a request before it is allocated. Fails if the budget has no room.
+    /// Charges the memory for a request before the memory is allocated. Fails if the budget has no
+    /// room.
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Charge, Status> {
         let mut account = self.account.lock();
         if !account.reservation.has_room(bytes) {
@@ -92,8 +95,8 @@ impl Memory {
         }
     }
 
-    /// Completes when the connection must be closed, because it holds memory that other clients
-    /// need and its client does not read.
+    /// Completes when the connection must be closed: the node is short of memory, and the client
+    /// does not read the output that the connection holds.
     pub(crate) async fn stall(&self) -> io::Error {
         while !self.is_stalled() {
             sleep(STALL_TIMEOUT).await;

@@ -33,7 +33,7 @@ pub(crate) type Requests<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Sen
 /// The messages that a handler sends on a stream. An error ends the call with that status.
 pub(crate) type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// A response that a handler can return: a message, or an [`Encoded`] one.
+/// A response that a handler can return: a protobuf message, or an [`Encoded`] message.
 pub(crate) trait Response: Send + 'static {
     /// The schema of the message.
     fn response_schema() -> &'static Schema;
@@ -46,7 +46,8 @@ pub(crate) trait Response: Send + 'static {
 #[derive(Debug)]
 pub(crate) struct Frame(Bytes);
 
-/// A message of type `T` that is already encoded, so that many streams can share parts of it.
+/// A message of type `T` that is already encoded, so that many streams can share parts of the
+/// encoding.
 #[derive(Debug)]
 pub(crate) struct Encoded<T> {
     pieces: Vec<Bytes>,
@@ -66,6 +67,8 @@ impl<T: Message + Described + 'static> Response for T {
 }
 
 impl<T> Encoded<T> {
+    /// Creates a message from the pieces of its encoding.
+    ///
     /// Requires: the concatenation of `pieces` is the protobuf encoding of a `T`.
     pub(crate) fn new(pieces: Vec<Bytes>) -> Encoded<T> {
         Encoded { pieces, message: PhantomData }
@@ -111,7 +114,8 @@ fn begin_frame(message_bytes: usize) -> Result<BytesMut, Status> {
     Ok(frame)
 }
 
-/// Checks the limits on an encoded request, and reserves the memory that decoding it takes.
+/// Checks the limits on an encoded request, and reserves the memory that is needed to decode the
+/// request.
 pub(crate) fn admit(
     schema: &'static Schema,
     message: &[u8],
@@ -160,8 +164,8 @@ fn count_elements(
     Ok(elements)
 }
 
-/// Removes the first field from `message`. Returns its number, and its payload if it is
-/// length-delimited.
+/// Removes the first field from `message`. Returns the field's number and, for a length-delimited
+/// field, the payload.
 fn next_field<'a>(message: &mut &'a [u8]) -> Result<(u32, &'a [u8]), DecodeError> {
     let (number, wire_type) = decode_key(message)?;
     let mut value = *message;
@@ -175,7 +179,8 @@ fn next_field<'a>(message: &mut &'a [u8]) -> Result<(u32, &'a [u8]), DecodeError
 
 fn malformed(error: &DecodeError) -> Status {
     let text = error.to_string();
-    // Only transactions nest, and etcd counts their depth against the limit on operations.
+    // Report excessive nesting as too many operations. Only transactions nest, and etcd counts
+    // their depth against the limit on operations.
     if text.ends_with("recursion limit reached") {
         return errors::TOO_MANY_OPS;
     }

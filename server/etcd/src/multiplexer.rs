@@ -22,13 +22,15 @@ pub(crate) struct Reply {
     pub(crate) response: Value,
 }
 
-/// Receives the result of an operation, and the charge for its memory while it is in the channel.
+/// The channel that delivers an operation's result to the caller, together with the charge for the
+/// result's memory.
 type ReplySender = oneshot::Sender<Result<(Reply, Charge), Error>>;
 
 /// Submits operations to a shared handle.
 #[derive(Clone, Debug)]
 pub(crate) struct Multiplexer {
-    /// The limit on calls per connection bounds this channel.
+    /// The channel to the task that owns the handle. The limit on calls per connection bounds the
+    /// channel's length.
     operations: mpsc::UnboundedSender<(Op, ReplySender)>,
 }
 
@@ -38,7 +40,7 @@ struct Driver {
     memory: Arc<Memory>,
     /// The operations that wait for capacity in the handle.
     backlog: VecDeque<(Op, ReplySender)>,
-    /// The receivers of the operations in flight, indexed by operation ID.
+    /// The reply channels of the operations in flight, indexed by operation ID.
     inflight: Vec<Option<ReplySender>>,
     free_ids: Vec<usize>,
 }
@@ -112,8 +114,8 @@ impl Driver {
             self.inflight[id] = Some(sender);
             self.handle.submit(id as u64, op).expect("the handle has capacity");
         }
-        // A client that cancels its calls can start new ones, so canceled operations must not
-        // accumulate while the handle is full.
+        // Drop the operations of canceled calls from the backlog. Otherwise a client that cancels
+        // calls and starts new calls could grow the backlog without limit while the handle is full.
         self.backlog.retain(|(_, sender)| !sender.is_closed());
     }
 
@@ -146,7 +148,7 @@ impl Driver {
             let charge = self.memory.charge(Usage::Reply, response.estimated_bytes());
             (Reply { revision, response }, charge)
         });
-        // The send fails if the client has canceled the call.
+        // Ignore a failed send, which means that the client has canceled the call.
         sender.send(result).ok();
         Ok(())
     }

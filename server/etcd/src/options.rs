@@ -29,8 +29,8 @@ pub struct Options {
     pub streams_max: u32,
     /// How long a login token stays valid without being used.
     pub token_ttl: Duration,
-    /// The interval between progress notifications to an idle watch that asks for them. Must not be
-    /// zero.
+    /// The interval between progress notifications to an idle watch that has requested
+    /// notifications. Must not be zero.
     pub watch_progress_interval: Duration,
 }
 

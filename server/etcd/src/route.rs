@@ -108,7 +108,8 @@ impl Route {
         Route { path, gateway_path, request, response, handler, counters: CallCounters::default() }
     }
 
-    /// Counts an encoded request, checks its limits, and reserves the memory that decoding it takes.
+    /// Counts an encoded request in the metrics, checks the limits on the request, and reserves the
+    /// memory that is needed to decode it.
     pub(crate) fn admit(&self, call: &Call, request: &[u8]) -> Result<Option<Charge>, Status> {
         self.counters.received(request.len());
         message::admit(self.request, request, call.options(), call.memory())

@@ -1,7 +1,7 @@
 //! The Snapshot call of the Maintenance service, which streams an etcd snapshot file.
 //!
 //! The file is built from ordinary scans at one revision while it is sent, so it needs no disk
-//! space, and the scans hold the history that they need like those of a backup.
+//! space. Like the scans of a backup, these scans protect their revision from compaction.
 
 use std::time::SystemTime;
 
@@ -19,7 +19,8 @@ use crate::status::{Code, Status};
 /// The memory for sorting keys by revision. A snapshot scans the keys once per this many bytes.
 const WINDOW_BYTES: usize = 32 << 20;
 
-/// The size of the SHA-256 digest that ends the file. etcd does not count it as remaining bytes.
+/// The size of the SHA-256 digest that ends the file. etcd does not include the digest in
+/// `remaining_bytes`.
 const DIGEST_BYTES: u64 = 32;
 
 pub(crate) async fn snapshot(
@@ -53,7 +54,7 @@ impl Transfer {
         let Some(blob) = self.export.next().await? else { return Ok(None) };
         self.remaining_bytes = self.remaining_bytes.saturating_sub(blob.len() as u64);
         let response = SnapshotResponse {
-            // etcd sends no header either.
+            // Omit the response header, as etcd does.
             header: None,
             remaining_bytes: self.remaining_bytes,
             blob,

@@ -1,4 +1,4 @@
-//! Accepts connections on the etcd port, and determines which protocol each one speaks.
+//! Accepts connections on the etcd port, and determines the protocol of each connection.
 //!
 //! The first bytes decide, not ALPN, so that plaintext and TLS connections take the same path.
 
@@ -30,12 +30,13 @@ mod writer;
 
 /// The first bytes of every HTTP/2 connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The time limit for the TLS handshake, and again for the first bytes after it.
+/// The time limit for the TLS handshake. The same limit applies again to the first bytes after the
+/// handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an HTTP/2 connection waits for a starting node before it is closed.
+/// How long an HTTP/2 connection waits for a starting node before the connection is closed.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a rejected client gets to read the reason.
+/// How long a rejected client gets to read the reason for the rejection.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The etcd port of a node. It outlives restarts of the replica.
@@ -44,7 +45,8 @@ pub struct Server {
     metrics: Option<MetricsPage>,
     port: Port,
     phase: Arc<RwLock<Phase>>,
-    /// Each connection that serves requests holds a receiver, so that a shutdown can wait for it.
+    /// Tracks the open connections. Each connection that serves requests holds a receiver, so that
+    /// a shutdown can wait until all receivers are dropped.
     connections: watch::Sender<()>,
 }
 
@@ -82,7 +84,7 @@ impl Server {
 
     async fn serve(self: Arc<Self>, stream: TcpStream, mut slot: ConnectionSlot) -> io::Result<()> {
         service::socket::prepare(&stream)?;
-        // Boxed, so that the handshake's memory is freed when it completes.
+        // Box the future, so that the handshake's memory is freed when the handshake completes.
         let arrival = timeout(HANDSHAKE_TIMEOUT, Box::pin(self.port.accept(stream))).await??;
         let (mut stream, lacks_tls) = match arrival {
             Arrival::Taken(stream) => (stream, false),
@@ -120,8 +122,8 @@ impl Server {
         Box::pin(http2::serve(socket, connect(service))).await
     }
 
-    /// Waits until the node serves clients. A gRPC client sends its calls to other nodes until the
-    /// HTTP/2 handshake completes, which is better than failing them here.
+    /// Waits until the node serves clients. The HTTP/2 handshake is delayed meanwhile, so a gRPC
+    /// client sends its calls to other nodes instead of having them fail on this node.
     async fn started(&self) -> Arc<Service> {
         loop {
             let service = self.phase.read().service();
@@ -143,7 +145,8 @@ async fn detect(stream: &mut Stream, input: &mut BytesMut) -> io::Result<Protoco
             return Ok(Protocol::Http2);
         }
         if !PREFACE.starts_with(input) && input.len() >= 3 {
-            // An HTTP method has at least three capital letters, and so has a native frame.
+            // An HTTP request starts with at least three capital letters. A native frame does too,
+            // so exclude the native magic number.
             let is_http =
                 input[..3].iter().all(u8::is_ascii_uppercase) && !input.starts_with(&frame::MAGIC);
             return Ok(if is_http { Protocol::Http1 } else { Protocol::Other });
@@ -165,7 +168,8 @@ async fn reject(mut stream: Stream, reason: &[u8]) -> io::Result<()> {
     let rejection = async {
         stream.write_all(reason).await?;
         stream.shutdown().await?;
-        // Closing a socket with unread input resets the connection, which can discard the reason.
+        // Read and discard the remaining input. Closing a socket with unread input resets the
+        // connection, and the client could then lose `reason`.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
     };
     timeout(LINGER_TIMEOUT, rejection).await.unwrap_or(Ok(()))

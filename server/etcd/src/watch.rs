@@ -36,8 +36,9 @@ mod watcher;
 
 /// The watch ID of a rejected watch, and of a progress response for all watches.
 const NO_WATCH_ID: i64 = -1;
-/// A stream with more watches than this forgets a compacted watch at once. The memory budget covers
-/// only running watches, and some clients never cancel an ended one.
+/// The number of watches per stream above which a compacted watch is forgotten at once, instead of
+/// being kept until the client cancels it. The memory budget covers only running watches, and some
+/// clients never cancel an ended watch.
 const WATCHERS_WITH_ENDED_MAX: usize = 64;
 /// A stream yields to other tasks after this many steps without a response.
 const YIELD_STEPS: u64 = 16;
@@ -60,15 +61,16 @@ pub(crate) async fn watch(
 /// The state of one gRPC stream.
 struct WatchStream {
     call: Call,
-    /// `None` after the client has closed its side, which does not end its watches.
+    /// The client's requests. `None` after the client has closed its side of the stream; the
+    /// watches continue to run.
     requests: Option<Requests<WatchRequest>>,
-    /// Opened for the first watch, because a client that may not connect must get the error as a
-    /// cancel reason.
+    /// The connection to the service. It is opened only for the first watch, because a client that
+    /// may not connect must get the error as that watch's cancel reason.
     handle: Option<Handle>,
     /// The operation whose reply must arrive before the next request is read.
     pending: Option<Pending>,
-    /// The ID of the last operation. The service identifies a watch by the operation that opened
-    /// it.
+    /// The ID of the last submitted operation. The service identifies a watch by the ID of the
+    /// operation that opened the watch.
     last_op: u64,
     /// The watches by operation ID.
     watchers: BTreeMap<u64, Watcher>,
@@ -76,7 +78,8 @@ struct WatchStream {
     ops: BTreeMap<i64, u64>,
     /// The lowest watch ID that may be assigned automatically.
     next_watch_id: i64,
-    /// Started by the first watch that wants periodic progress notifications.
+    /// The timer for periodic progress notifications. `None` until a watch requests such
+    /// notifications.
     ticker: Option<Interval>,
     /// The total size of the events of incomplete revisions that the watchers hold.
     buffered_bytes: usize,
@@ -114,7 +117,8 @@ impl WatchStream {
             if let Some(response) = self.responses.pop_front() {
                 return Ok(response);
             }
-            // Requests and pages that need no response must not starve other tasks.
+            // Yield regularly, so that requests and pages that need no response do not starve other
+            // tasks.
             steps += 1;
             if steps.is_multiple_of(YIELD_STEPS) {
                 yield_now().await;
@@ -256,8 +260,8 @@ impl WatchStream {
         self.send(&WatchResponse { canceled: true, ..response });
     }
 
-    /// Ends a watch whose next events are compacted. As in etcd, its ID stays in use until the
-    /// client cancels it, and the response header has no revision.
+    /// Ends a watch whose next events are compacted. As in etcd, the watch ID stays in use until
+    /// the client cancels the watch, and the response header has no revision.
     fn compacted(&mut self, op: u64) {
         let Some(watch_id) = self.update_watcher(op, Watcher::end) else { return };
         if self.watchers.len() > WATCHERS_WITH_ENDED_MAX {
@@ -270,7 +274,8 @@ impl WatchStream {
     }
 
     fn deliver(&mut self, op: u64, page: &EventPage) {
-        // A progress response that is being prepared may have an older revision than this page.
+        // Send no progress notification while an operation is pending, because a pending progress
+        // response may have an older revision than this page.
         let may_notify = self.pending.is_none();
         let batch = self.update_watcher(op, |watcher| watcher.receive(page, may_notify));
         let Some(batch) = batch.flatten() else { return };
@@ -298,8 +303,9 @@ impl WatchStream {
         } else if self.watchers.values().all(|watcher| watcher.is_active_at(revision)) {
             vec![NO_WATCH_ID]
         } else {
-            // Clients apply this response to all their watches. It would move a watch that starts
-            // in the future back to `revision`, so etcd does not answer in that case.
+            // Send no response unless every watch is active at `revision`. Clients apply a progress
+            // response to all their watches, and would move a watch that starts in the future back
+            // to `revision`. etcd does not answer in that case either.
             Vec::new()
         };
         for watch_id in watch_ids {
@@ -307,8 +313,8 @@ impl WatchStream {
         }
     }
 
-    /// Runs `update` on a watcher, if it exists, and charges the events that it then holds to the
-    /// node's memory budget.
+    /// Runs `update` on the watcher of operation `op`, if that watcher exists. Then charges the
+    /// watcher's buffered events to the node's memory budget.
     fn update_watcher<R>(&mut self, op: u64, update: impl FnOnce(&mut Watcher) -> R) -> Option<R> {
         let watcher = self.watchers.get_mut(&op)?;
         let before = watcher.buffered_bytes();

@@ -26,7 +26,7 @@ pub(crate) struct EtcdClient {
     channel: Option<Channel>,
     /// The number of failures so far, which selects the endpoint.
     failures: usize,
-    /// How long a call is retried. It is the user's timeout until etcd has responded once.
+    /// How long a call is retried. Until etcd has responded once, this is the user's `--timeout`.
     retry_timeout: Duration,
 }
 

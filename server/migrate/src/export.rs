@@ -101,7 +101,8 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
 
 async fn export(args: &EtcdArgs, target: &mut Target) -> Result<ExportSummary, Failure> {
     let client = args.connect.cluster()?.client;
-    // Without a quorum, fail after the user's `--timeout` instead of the longer one of the scans.
+    // Count the keys first, so that a cluster without a quorum fails the command after the user's
+    // `--timeout` instead of the longer timeout of the scans.
     let keys = client.count(0, KeyRange::all()).await.map_err(explain)?.count;
     let timeout = client.timeout().max(RETRY_TIMEOUT);
     let bulk = args.connect.target()?.bulk_client(timeout);
@@ -142,7 +143,7 @@ impl Source for Cluster {
 
     async fn leases(&mut self) -> Result<Vec<LeaseStatus>, Failure> {
         match self.bulk.leases().await {
-            // A cluster has no leases until all its nodes support them.
+            // Report no leases, because a cluster has none until all its nodes support leases.
             Err(error) if needs_upgrade(&error) => Ok(Vec::new()),
             leases => leases.map_err(explain),
         }

@@ -41,11 +41,12 @@ pub use variables::unknown_variables;
 
 const MIB: u64 = 1 << 20;
 
-/// Space that one log write needs in addition to the largest value. It covers the headers and the
-/// largest key.
+/// Space that one log write needs in addition to the largest value. The space covers the headers
+/// and the largest key.
 const FRAME_SLACK_BYTES: u64 = 64 << 10;
 
-/// Maximum number of nodes in a cluster.
+/// Maximum number of nodes in `--peers` or in a development cluster. Learners that join later do
+/// not count toward this limit.
 pub const NODES_MAX: usize = 9;
 
 /// The I/O backend for the log.

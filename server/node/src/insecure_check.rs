@@ -57,8 +57,8 @@ pub fn check(config: &NodeConfig) -> Verdict {
     }
 }
 
-/// Checks whether the etcd port is reachable from other machines without TLS, or without the client
-/// certificate that the native port requires. No exemption of the other ports applies to it.
+/// Checks whether other machines can reach the etcd port without TLS or without a client
+/// certificate. The exemptions of the other ports do not apply to the etcd port.
 pub fn check_etcd(config: &NodeConfig) -> Verdict {
     let etcd = &config.etcd;
     let Some(address) = etcd.listen.as_ref().filter(|address| !is_local(address)) else {

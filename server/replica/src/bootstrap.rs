@@ -256,7 +256,7 @@ impl MembershipGate {
     }
 
     /// Sets the addresses that an operator has given for members that have moved. This node tries
-    /// them after all other addresses, so a wrong address disconnects no member.
+    /// these addresses after all others, so a wrong address disconnects no member.
     pub fn set_moved(&mut self, moved: BTreeMap<NodeId, String>) {
         self.moved = moved;
     }

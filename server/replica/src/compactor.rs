@@ -125,7 +125,8 @@ impl Compactor {
         }
         let scan = self.pins.oldest(cx.now);
         let state = cx.state.read();
-        // Hidden history is compacted one check later, so that running watches can finish with it.
+        // Use the value from the previous check, so that running watches have one more interval to
+        // read the hidden history before it is compacted.
         let hidden_below = mem::replace(&mut self.hidden_below, state.hidden_below().unwrap_or(0));
         let HistoryLimits { age_ms, changes, value_bytes, keeps_newest } =
             self.limits.unwrap_or_default();

@@ -34,7 +34,7 @@ pub struct Report {
     pub lock_waiters: u64,
     /// The number of live leases.
     pub leases: u64,
-    /// What has happened to leases on this node.
+    /// The counts of lease grants, renewals and ends on this node.
     pub lease_counters: LeaseCounters,
     /// The readiness checks, in the order in which a starting node passes them.
     pub checks: Vec<Check>,

@@ -29,7 +29,8 @@ const PEER_READS_MAX: usize = 16;
 /// values of a range scan are not cached.
 const SCAN_BYTES_MIN: usize = 64 << 10;
 
-/// A client read can join one of this many most recent reads in flight.
+/// The number of most recent disk reads in flight that a new client read may join if it needs the
+/// same values.
 const JOINABLE_READS: usize = 8;
 
 /// Memory limit for the stored values that are prefetched for entries, such as the current value
@@ -42,8 +43,8 @@ const COMPARED_BYTES_MAX: u64 = 32 << 20;
 pub(crate) enum Purpose {
     /// Log entries compare against the value at this location, as in a compare-and-set.
     Compare(Location),
-    /// A client reads the values. The list has further clients that asked for the same values
-    /// while the read was in flight.
+    /// A client reads the values. The second field lists further clients that asked for the same
+    /// values while the read was in flight.
     Fetch(ReplyTo, Vec<ReplyTo>),
     /// An outgoing snapshot includes the values.
     Snapshot(SendId),

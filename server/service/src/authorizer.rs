@@ -219,7 +219,8 @@ impl Authorizer {
             Query::Transaction(record) => self.check_reads(&record.operations),
             Query::Lease(_) => self.check_user(),
             Query::Kv(query) => query.unauthorized().map_or(Ok(()), |op| self.check_kv_reads(op)),
-            // A backup reads all keys, and the change feed watches them.
+            // Allow listing leases with either read or watch permission on all keys, because a
+            // backup reads all keys and the change feed watches all keys.
             Query::LeasePage { .. } => {
                 let all = KeyRange::between(Vec::new(), RESERVED_KEYS);
                 if self.may_watch(&all) { self.check_user() } else { keys(Verb::Read, &all) }
@@ -287,8 +288,7 @@ impl Authorizer {
         })
     }
 
-    /// Checks that the client may read all keys that an operation without writes names, in all
-    /// branches.
+    /// Checks that the client may read all keys that a read-only operation names, in all branches.
     fn check_kv_reads(&self, op: &KvOp) -> Result<(), Error> {
         let check = |keys: &Keys| match keys {
             Keys::One(key) => self.check(&Permission::key(Verb::Read, key)),

@@ -113,8 +113,8 @@ impl Drop for ConnectionGuard {
     }
 }
 
-/// The part of the budget that a front end holds for the buffers of one connection, in addition to
-/// the fixed cost of that connection. It is released on drop.
+/// The part of the memory budget that a front end holds for the buffers of one connection, in
+/// addition to the fixed cost of that connection. Dropping the reservation releases the memory.
 #[derive(Debug)]
 pub struct Reservation {
     share: BudgetShare,

@@ -34,7 +34,8 @@ pub use self::administrator::{AdminError, Administrator, KeysHash};
 pub use self::records::{Attributes, peer_address};
 pub use self::upkeep::Upkeep;
 
-/// How long a request waits for the leader and for its own effect.
+/// How long an administrative request waits for a leader, and for the requested change to take
+/// effect.
 const TIMEOUT: Duration = Duration::from_secs(7);
 /// The pause before a retry, and between two checks of whether a change has taken effect.
 const POLL: Duration = Duration::from_millis(10);
@@ -45,7 +46,8 @@ const POLL: Duration = Duration::from_millis(10);
 pub struct Member {
     /// The node ID.
     pub id: u64,
-    /// The name and URLs. A member that has announced none has at most a peer URL.
+    /// The member's name and URLs. A member that has not announced its attributes has at most a
+    /// peer URL.
     pub attributes: Attributes,
     /// Whether the member is meant to stay a learner. A member that becomes a voter once it has
     /// caught up is not a learner in this sense.
@@ -127,8 +129,8 @@ impl<'a> Cluster<'a> {
         Cluster { service }
     }
 
-    /// Waits until this node has applied everything that was committed before the call.
-    /// Outlasts a leader election.
+    /// Waits until this node has applied everything that was committed before the call. Retries
+    /// during a leader election.
     pub async fn catch_up(self) -> Result<(), Error> {
         retry(|| self.try_catch_up()).await
     }
@@ -162,8 +164,8 @@ impl<'a> Cluster<'a> {
     /// whose removal is committed is omitted.
     pub async fn members(self) -> Result<Vec<Member>, Error> {
         self.check_loaded()?;
-        // A reservation is deleted after its node has joined. Reading the metadata first ensures
-        // that such a node is in at least one of the two sources.
+        // Read the metadata before the membership. A reservation is deleted after its node has
+        // joined, so in this order a joining node appears in at least one of the two.
         let metadata = self.metadata();
         let report = self.report().await?;
         let staying = report.members.iter().filter(|member| member.role != MemberRole::Leaving);
@@ -218,8 +220,9 @@ impl<'a> Cluster<'a> {
         self.service.replica.state.read().data_bytes()
     }
 
-    /// The size that counts against a quota. Hidden history is freed a few seconds after a client
-    /// has compacted it. Until then no history counts, so that the client can write again at once.
+    /// The data size that counts against a quota, in bytes. The history is excluded during the few
+    /// seconds between a client's compaction and the freeing of that history, so that the client
+    /// can write again at once.
     pub fn charged_bytes(self) -> u64 {
         let state = self.service.replica.state.read();
         let is_shrinking =
@@ -258,8 +261,8 @@ impl<'a> Cluster<'a> {
         Member { id, attributes, is_learner, role, connected_for }
     }
 
-    /// Builds the peer URL of a member that has announced none, from its peer address and the
-    /// scheme of this node's own peer URL.
+    /// Builds a peer URL for a member that has not announced a peer URL, from the member's peer
+    /// address and the scheme of this node's own peer URL.
     fn derived_peer_url(self, id: NodeId, metadata: &Metadata) -> Option<String> {
         let gate = self.service.gate.lock();
         let own = records::attributes(metadata, gate.me()).unwrap_or_default();
@@ -289,7 +292,8 @@ impl<'a> Cluster<'a> {
     }
 
     async fn propose(self, command: Bytes, level: u16) -> Result<bool, Error> {
-        // The table is small and bounded, and operators need it most when a disk is full.
+        // Allow metadata changes on a full disk. The metadata table is small and bounded, and
+        // operators need to change it most when a disk is full.
         let (room, if_not_leader) = (SpaceNeed::Frees, IfNotLeader::Relay);
         let answer = self.service.call(|reply_to| {
             Input::Propose(Proposal { reply_to, if_not_leader, command, room, wait: None, level })
@@ -328,7 +332,8 @@ where
     }
 }
 
-/// Returns whether the record of a metadata change existed, or the error for a rejected change.
+/// Returns whether the metadata record existed before the change, or the error if the change was
+/// rejected.
 fn existed(outcome: Outcome) -> Result<bool, Error> {
     if let Outcome::MetadataSet { existed } = outcome {
         return Ok(existed);

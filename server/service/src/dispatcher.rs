@@ -94,8 +94,9 @@ pub struct Dispatcher<S> {
     confirmed: Confirmed,
     /// The memory reserved for values that are being read from disk.
     fetching_bytes: usize,
-    /// The memory of the key-value results that are being built. It counts against the node's
-    /// budget, but not against the connection's limits, so that a large read delays no other call.
+    /// The memory of the key-value results that are being built. This memory counts against the
+    /// node's budget, but not against the connection's limits, so that a large read delays no other
+    /// call.
     building_bytes: usize,
     /// Whether a long read was interrupted so that other tasks can run.
     is_unfinished: bool,

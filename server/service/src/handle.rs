@@ -77,8 +77,8 @@ impl Handle {
         self.dispatcher.touch(session)
     }
 
-    /// Charges `bytes` that the front end buffers for this connection to the node's memory budget,
-    /// in place of the previous amount.
+    /// Charges the `bytes` that the front end buffers for this connection to the node's memory
+    /// budget, replacing the previous charge.
     pub fn set_buffered_bytes(&mut self, bytes: usize) {
         self.dispatcher.account(bytes);
     }

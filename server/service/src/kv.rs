@@ -49,9 +49,9 @@ pub struct Range {
     pub consistency: Consistency,
     /// The sort order of the keys.
     pub order: Order,
-    /// A filter on the items' revisions. It does not affect the count.
+    /// A filter on the items' revisions. The filter does not affect the count.
     pub filter: Filter,
-    /// The maximum number of items; 0 for no limit. It does not affect the count.
+    /// The maximum number of items; 0 for no limit. The limit does not affect the count.
     pub limit: u64,
     /// What the result holds for each key.
     pub content: Content,
@@ -77,9 +77,10 @@ pub enum Content {
 pub struct Put {
     /// The key to set.
     pub key: Bytes,
-    /// The new value, or `None` to keep the current one.
+    /// The new value, or `None` to keep the key's current value.
     pub value: Option<Bytes>,
-    /// The ID of the lease to attach the key to, 0 for no lease, or `None` to keep the current one.
+    /// The ID of the lease to attach the key to, 0 for no lease, or `None` to keep the key's
+    /// current lease.
     pub lease: Option<i64>,
     /// Whether the result holds the item that the put replaced.
     pub returns_previous: bool,
@@ -127,7 +128,7 @@ pub enum Operand {
     Value(Bytes),
     /// The key's version or one of its revisions.
     Number(Property, u64),
-    /// The ID of the key's lease, which is 0 for a key without one.
+    /// The ID of the key's lease, which is 0 for a key without a lease.
     Lease(i64),
 }
 

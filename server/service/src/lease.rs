@@ -53,11 +53,11 @@ pub enum LeaseOp {
 pub struct LeaseReply {
     /// The revision of the result. After a keep-alive, the lease was live at this revision.
     pub revision: u64,
-    /// What the operation did or found.
+    /// The outcome of the operation.
     pub result: LeaseResult,
 }
 
-/// What a [`LeaseOp`] did or found.
+/// The outcome of a [`LeaseOp`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LeaseResult {
     /// The lease was created.
@@ -94,8 +94,8 @@ pub enum LeaseResult {
 pub struct ListedLease {
     /// The lease ID.
     pub id: i64,
-    /// An upper bound on the time until the lease expires: the TTL of a short lease, and the time
-    /// until the stored deadline of a long one.
+    /// An upper bound on the time until the lease expires, in milliseconds: the TTL for a short
+    /// lease, and the time until the stored deadline for a long lease.
     pub remaining_ms: u64,
 }
 
@@ -113,7 +113,8 @@ pub enum LeaseQuery {
 pub(crate) enum Stage {
     /// Catches up with the leader, so that the permission to renew this lease can be checked.
     Authorize { id: i64 },
-    /// Asks the leader for the timer of a lease. `keys` states whether the reply needs its keys.
+    /// Asks the leader for the timer of a lease. `keys` states whether the reply must list the
+    /// lease's keys.
     Timer { request: LeaseTimerRequest, keys: bool },
     /// Proposes a grant or a revocation.
     Command(LeaseCommand),
@@ -165,7 +166,8 @@ impl Stage {
         Stage::Timer { request: LeaseTimerRequest { id, renew: true }, keys: false }
     }
 
-    /// Returns the step that follows the leader's report of a timer. `revision` is this node's.
+    /// Returns the step that follows the leader's report of a timer. `revision` is this node's
+    /// current revision.
     pub(crate) fn after_timer(self, timer: Option<LeaseTimer>, revision: u64) -> Step {
         let Stage::Timer { request, keys } = self else { unreachable!("{self:?} gets no timer") };
         let Some(timer) = timer else {
@@ -180,11 +182,13 @@ impl Stage {
             (false, true) => return Step::Read(LeaseQuery::Keys(timer)),
             (false, false) => LeaseResult::TimeToLive { ttl_s, remaining_ms, keys: Vec::new() },
         };
-        // This node may already have applied the end of the lease.
+        // Reply with a revision no later than the leader's report, because this node may already
+        // have applied the end of the lease.
         Step::Reply(LeaseReply { revision: revision.min(timer.revision), result })
     }
 
-    /// Returns the reply for the outcome of this stage's command. `revision` is this node's.
+    /// Returns the reply for the outcome of this stage's command. `revision` is this node's current
+    /// revision.
     pub(crate) fn after_command(self, outcome: LeaseOutcome, revision: u64) -> LeaseReply {
         let (revision, result) = match (outcome, self) {
             (LeaseOutcome::Granted { id, .. }, _) => (revision, LeaseResult::Granted { id }),

@@ -141,7 +141,8 @@ impl Acceptor {
     }
 }
 
-/// Accepts clients of the native protocol, with a connection limit of their own. Never returns.
+/// Accepts clients of the native protocol, with a connection limit that is not shared with any
+/// other port. Never returns.
 pub async fn accept(
     listeners: Vec<TcpListener>,
     port: Port,

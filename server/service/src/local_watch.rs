@@ -22,7 +22,7 @@ pub struct LocalWatch {
     /// The watched keys.
     pub range: KeyRange,
     /// The first revision whose events are delivered, which may be in the future. 0 stands for the
-    /// revision after this node's current one.
+    /// revision after this node's current revision.
     pub start: u64,
     /// The kinds of events to deliver.
     pub kind: EventKind,
@@ -36,7 +36,7 @@ pub struct LocalWatch {
 pub struct WatchOpened {
     /// This node's revision when the watch was opened.
     pub revision: u64,
-    /// The revision below which the history was hidden at that time, or 0.
+    /// The revision below which the history was hidden when the watch was opened, or 0.
     pub hidden_below: u64,
 }
 

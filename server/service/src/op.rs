@@ -41,14 +41,14 @@ pub enum Op {
     /// Opens a [local watch](crate::local_watch) stream, whose ID is the ID of this operation. The
     /// stream exists only if the operation succeeds.
     LocalWatch(LocalWatch),
-    /// Like [`Op::Progress`], but reports this node's revision, so that it needs no leader.
+    /// Like [`Op::Progress`], but reports this node's revision, and therefore needs no leader.
     LocalProgress,
     /// Hides the history before a revision from local watches and from reads through the etcd API.
-    /// The leader compacts it once no backup or consumer needs it. The reply is
+    /// The leader compacts the hidden history once no backup or consumer needs it. The reply is
     /// [`Response::Compacted`](protocol::Response::Compacted). Requires administrator permissions.
     HideHistory {
-        /// The oldest revision that stays visible. It must exceed that of every earlier such
-        /// operation.
+        /// The oldest revision that stays visible. Must be higher than the revision of every
+        /// earlier `HideHistory` operation.
         revision: u64,
     },
     /// A key-value operation with a complete result. It gets one [`Value::Kv`](crate::Value::Kv) or

@@ -305,7 +305,8 @@ pub(crate) fn plan_lease_command(
     authorizer: &Authorizer,
     bytes: &mut BytesMut,
 ) -> Result<Plan, Error> {
-    // A renewal stores nothing new, and leases must survive a full disk.
+    // Only a grant needs free disk space. Renewals must succeed on a full disk, so that leases do
+    // not expire.
     let is_grant = matches!(command, LeaseCommand::Grant { .. });
     let room = if is_grant { SpaceNeed::Needs } else { SpaceNeed::Frees };
     let out = &mut CommandWriter { authorizer, bytes };

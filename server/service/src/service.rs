@@ -109,7 +109,7 @@ pub struct Service {
     pub(crate) gate: Arc<Mutex<MembershipGate>>,
     pub(crate) inline_slots: InlineSlots,
     pub(crate) authenticator: Authenticator,
-    /// Held while a change to users and roles is planned and committed.
+    /// A lock that is held while a change to users and roles is planned and committed.
     pub(crate) user_changes: tokio::sync::Mutex<()>,
     pub(crate) limits: Limits,
     pub(crate) cluster_id: ClusterId,

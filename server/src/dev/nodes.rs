@@ -127,7 +127,8 @@ impl Node {
             .args(["--io", &plan.io.to_string()])
             .args(exec::parent_flag())
             .env_remove("HOLDFAST_CONFIG")
-            // Remove these addresses, or all nodes would use the same ones.
+            // Remove these addresses from the environment, because all nodes would otherwise use
+            // the same ports.
             .env_remove("HOLDFAST_METRICS_LISTEN")
             .env_remove("HOLDFAST_ETCD_LISTEN")
             .env_remove("HOLDFAST_ETCD_ADVERTISE")

@@ -61,8 +61,8 @@ impl Plan {
         self.etcd_ports.get(&id).copied().map(address)
     }
 
-    /// Assigns each node its etcd port if that port is free. Returns a warning for each other node,
-    /// which runs without the etcd API.
+    /// Assigns each node its etcd port if that port is free. Returns a warning for each node whose
+    /// port is taken; such a node runs without the etcd API.
     pub(super) fn assign_etcd_ports(&mut self) -> Vec<String> {
         let mut warnings = Vec::new();
         for id in self.ids() {

@@ -186,11 +186,11 @@ pub enum Command<B = Bytes> {
         /// may compact up to the current revision plus one, which keeps just the current versions.
         by_leader: bool,
     },
-    /// Hides the history before a revision from etcd clients. Other readers keep it until the leader
-    /// compacts it. Requires [`LEASE_LEVEL`].
+    /// Hides the history before a revision from etcd clients. Other readers can still read that
+    /// history until the leader compacts it. Requires [`LEASE_LEVEL`].
     HideHistory {
-        /// The oldest revision that stays visible. It must exceed that of every earlier such
-        /// command.
+        /// The oldest revision that stays visible. Must be higher than the revision of every
+        /// earlier `HideHistory` command.
         revision: u64,
     },
     /// Raises the revision, fencing token and session ID counters, so that all new values are above
@@ -289,7 +289,8 @@ pub enum Command<B = Bytes> {
         key: MetadataKey,
         /// The change, with a value of at most [`METADATA_BYTES_MAX`] bytes.
         change: MetadataChange<B>,
-        /// Whether a node sent this command on its own behalf, so that it needs no permission.
+        /// Whether a node sent this command on its own behalf, in which case no permission is
+        /// checked.
         by_node: bool,
     },
 }

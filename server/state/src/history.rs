@@ -272,7 +272,8 @@ impl History {
             .unwrap_or_else(|| Item::absent(0, 0))
     }
 
-    /// Removes the tombstone of a key, if it has one. The key's deletion must be compacted next.
+    /// Removes the tombstone of a key, if the key has a tombstone. The caller must then compact the
+    /// change that deleted the key.
     pub(crate) fn forget_tombstone(&mut self, key: &[u8]) {
         self.tombstones.remove(key);
     }

@@ -21,11 +21,11 @@ use crate::command::NUMBER_MAX;
 use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::rbac::RESERVED_KEYS;
 
-/// The maximum version of an imported key. It leaves room for later puts below the limit that
-/// snapshots impose.
+/// The maximum version of an imported key. This limit is below the maximum version in a snapshot,
+/// which leaves room for later puts.
 pub const IMPORT_VERSION_MAX: u64 = 1 << 46;
 
-/// The size of a change before its key.
+/// The size of the fixed header that precedes the key in an encoded change.
 const CHANGE_HEADER_BYTES: usize = 48;
 
 const PUT: u8 = 1;
@@ -62,7 +62,7 @@ impl ImportMarker {
 /// A decoded change of an import command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocatedChange<'a> {
-    /// The change itself.
+    /// The decoded change.
     pub change: ImportChange<&'a [u8]>,
     /// The CRC-32 of the value.
     pub value_checksum: u32,
@@ -94,7 +94,8 @@ impl<'a> Fields<'a> {
         Fields { kind, key, value, numbers }
     }
 
-    /// Returns `None` for an unknown kind, or if a field that the kind does not use is set.
+    /// Converts the fields to a change. Returns `None` for an unknown kind, or if a field that the
+    /// kind does not use is set.
     fn to_change(&self) -> Option<ImportChange<&'a [u8]>> {
         let Fields { kind, key, value, numbers: [first, mod_revision, version] } = *self;
         let change = match kind {
@@ -131,7 +132,8 @@ pub fn import_problem(change: ImportChange<&[u8]>) -> Option<&'static str> {
 
 /// Encodes the changes of an import command.
 ///
-/// Requires: there are at most [`IMPORT_CHANGES_MAX`], and none has an [`import_problem`].
+/// Requires: there are at most [`IMPORT_CHANGES_MAX`] changes, and no change has an
+/// [`import_problem`].
 pub fn encode_import_changes(changes: &[ImportChange]) -> Bytes {
     let mut out = Vec::with_capacity(changes.iter().map(ImportChange::bytes).sum());
     for change in changes {

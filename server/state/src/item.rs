@@ -147,7 +147,7 @@ impl Item {
     }
 
     /// Returns the next version of this item with an unchanged value, written by change number
-    /// `sub_revision` of `revision`. `end` is the new expiry, or `None` to keep the current one.
+    /// `sub_revision` of `revision`. `end` is the new expiry, or `None` to keep the current expiry.
     pub(crate) fn with_same_value(
         &self,
         (revision, sub_revision): (u64, u64),

@@ -28,7 +28,7 @@ use crate::session_key::{key_of, session_of_key};
 /// The maximum TTL of a lease, in seconds.
 pub const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
 
-/// The maximum TTL of a short lease, in seconds. It is part of the format.
+/// The maximum TTL of a short lease, in seconds. This threshold is part of the state format.
 pub const SHORT_LEASE_TTL_S_MAX: u64 = 60;
 
 /// A command that changes a lease. Requires [`LEASE_LEVEL`](crate::LEASE_LEVEL).
@@ -36,12 +36,12 @@ pub const SHORT_LEASE_TTL_S_MAX: u64 = 60;
 pub enum LeaseCommand {
     /// Creates a lease.
     Grant {
-        /// The lease ID, or 0 to let the state machine choose a positive one.
+        /// The lease ID, or 0 to let the state machine choose a positive ID.
         id: i64,
         /// The TTL in seconds, at most [`LEASE_TTL_S_MAX`].
         ttl_s: u64,
-        /// The time until the first deadline of a long lease, if that is less than the TTL. An
-        /// import uses it to continue a lease of another cluster.
+        /// The time until the first deadline of a long lease, in milliseconds; a value above the
+        /// TTL counts as the TTL. An import uses this field to continue a lease of another cluster.
         remaining_ms: u64,
     },
     /// Ends a lease, and deletes its keys in one revision.
@@ -86,9 +86,9 @@ pub enum LeaseOutcome {
         /// The store's revision after the lease's keys were deleted.
         revision: u64,
     },
-    /// A live lease already has the requested ID, and nothing was done.
+    /// A live lease already has the requested ID, so the command changed nothing.
     Exists,
-    /// No live lease matches the command, and nothing was done.
+    /// No live lease matches the command, so the command changed nothing.
     NotFound,
 }
 
@@ -188,8 +188,8 @@ impl Leases {
         self.table.range(&key_of(session), None).map(|(key, lease)| (session_of_key(key), *lease))
     }
 
-    /// Derives a lease ID that no live lease has. The time makes it improbable that a restored
-    /// cluster repeats an ID of its original.
+    /// Derives a lease ID that no live lease has. The ID depends on `now_ms`, so a restored cluster
+    /// is unlikely to repeat an ID that the original cluster issued.
     pub(crate) fn unused_id(&self, session: u64, now_ms: u64) -> i64 {
         let mut hash = ItemHash::new(Domain::LeaseId).words([session, now_ms]);
         loop {
@@ -220,7 +220,8 @@ impl Leases {
     /// Ends a live lease whose keys have been deleted. `revision` is the store's revision now.
     pub(crate) fn end(&mut self, session: u64, revision: u64) {
         let Some(lease) = self.remove(session) else { return };
-        // If no key changed during the lease's lifetime, no version refers to the lease.
+        // Keep the ended lease only if a key changed during its lifetime. Otherwise no version in
+        // the history can refer to the lease.
         if lease.granted_revision < revision {
             self.insert(session, Lease { ended_revision: Some(revision), ..lease });
         }

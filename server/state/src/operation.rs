@@ -3,7 +3,7 @@
 //! specifies the layout.
 //!
 //! The encoding is canonical. Only the node that replies evaluates a read. The log holds a read
-//! only if the transaction must fail when the read would; see [`Operation::CheckRead`].
+//! only if a failure of the read must abort the transaction; see [`Operation::CheckRead`].
 #![deny(clippy::indexing_slicing)]
 
 use bytes::BufMut;
@@ -149,7 +149,7 @@ pub enum Operation<'a> {
     PutWithLease {
         /// The key to set.
         key: &'a [u8],
-        /// The new value, or `None` to keep the current one.
+        /// The new value, or `None` to keep the key's current value.
         value: Option<&'a [u8]>,
         /// The ID of the lease, or 0 for no lease. `None` keeps the key's current expiry.
         lease: Option<i64>,
@@ -163,7 +163,7 @@ pub enum Operation<'a> {
         start: &'a [u8],
         /// The exclusive end of the range; `None` is unbounded.
         end: Option<&'a [u8]>,
-        /// The revision to read at; 0 is the current one.
+        /// The revision to read at; 0 is the current revision.
         revision: u64,
         /// The position of the operation in the client's request.
         number: u32,

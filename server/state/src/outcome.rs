@@ -73,7 +73,7 @@ pub enum Outcome {
         /// The oldest revision that can be read.
         revision: u64,
     },
-    /// An earlier command has hidden at least as much history, and nothing was done.
+    /// An earlier command has hidden at least as much history, so this command changed nothing.
     AlreadyHidden {
         /// The revision below which the history is hidden.
         revision: u64,
@@ -105,7 +105,8 @@ pub enum Outcome {
         /// Whether the record existed before the command.
         existed: bool,
     },
-    /// The maximum number of metadata records is reached, and nothing was done.
+    /// The metadata table has reached its maximum number of records, so the command changed
+    /// nothing.
     MetadataFull,
     /// The session is open.
     SessionOpened {
@@ -126,8 +127,8 @@ pub enum Outcome {
     },
     /// The result of an import command.
     Imported {
-        /// Whether the batch was applied, by this command or by an earlier attempt. If not, the
-        /// batch does not follow the stored import marker, and nothing was done.
+        /// Whether the batch was applied, by this command or by an earlier attempt. If false, the
+        /// batch does not follow the stored import marker, and the command changed nothing.
         is_applied: bool,
     },
     /// The result of a lease command.

@@ -159,7 +159,8 @@ pub(crate) enum Admission {
     Reply(Outcome),
 }
 
-/// The session table. Its methods see only native sessions; `leases` holds the other kind.
+/// The session table. Its methods see only native sessions; the field `leases` holds the sessions
+/// that represent leases.
 ///
 /// Invariants:
 /// - `sum` is the sum of the hashes of all sessions, including their windows.

@@ -333,7 +333,8 @@ impl Edit<'_> {
     }
 
     /// Writes a new version of a key with its current value. A value in the log is not copied: both
-    /// versions refer to its location. `end` is the new expiry, or `None` to keep the current one.
+    /// versions refer to its location. `end` is the new expiry, or `None` to keep the current
+    /// expiry.
     ///
     /// Requires: the key exists.
     pub(crate) fn put_same_value(&mut self, key: &[u8], end: Option<Expiry>) {
@@ -394,7 +395,7 @@ impl Edit<'_> {
         &self.store.keys
     }
 
-    /// Returns the store, whose revision is still the one before this edit.
+    /// Returns the store that is being edited. The store's revision does not include this edit yet.
     pub(crate) fn store(&self) -> &Store {
         self.store
     }

@@ -36,14 +36,14 @@ pub(crate) struct Transaction<'s> {
     pub(crate) source: &'s EntrySource<'s>,
 }
 
-/// The branches that a transaction takes, and how far it has been executed.
+/// The branches that a transaction takes, and how far the transaction has been executed.
 #[derive(Clone, Default)]
 pub(crate) struct TransactionPlan {
     branches: Branches,
     visited: VisitedKeys,
     /// The number of keys in the ranges of all unlimited deletes, before the transaction.
     unlimited_keys: u64,
-    /// The key offset of the operation that was paused. The operations before it are complete.
+    /// The key offset of the operation that was paused. All earlier operations are complete.
     resume_offset: usize,
 }
 
@@ -210,7 +210,7 @@ impl Branches {
 }
 
 impl VisitedKeys {
-    /// Accounts for `keys` more keys before they are visited. Fails if that exceeds the limit.
+    /// Counts `keys` more keys before they are visited. Fails if the total exceeds the limit.
     fn add(&mut self, keys: u64) -> Result<(), AbortReason> {
         if self.0 + keys > TRANSACTION_KEYS_MAX {
             return Err(AbortReason::TooManyKeys);

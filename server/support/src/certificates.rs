@@ -84,7 +84,7 @@ impl Certificate {
 /// Returns the common name (CN) in the subject of a DER certificate, if it has one.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    // With several common names, the last one is the most specific.
+    // Use the last common name, which is the most specific if the subject has several.
     let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
     (!name.is_empty()).then(|| name.to_owned())
 }

@@ -12,7 +12,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 /// The maximum length of a password that bcrypt can hash without truncation, in bytes.
 pub const BCRYPT_PASSWORD_BYTES_MAX: usize = 72;
 
-/// The accepted bcrypt costs. Each step doubles the work, and the highest takes about a second.
+/// The accepted bcrypt cost factors. Each increment doubles the hashing time, and the highest cost
+/// takes about a second.
 pub const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
 
 /// The cost of new bcrypt hashes: etcd's default, and OWASP's recommended minimum.
@@ -25,7 +26,7 @@ pub struct PasswordHash(Scheme);
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Scheme {
     Argon2(Argon2Hash),
-    /// The usual text form of 60 characters, such as `$2a$10$…`.
+    /// A bcrypt hash in its usual text form of 60 characters, such as `$2a$10$…`.
     Bcrypt(String),
 }
 

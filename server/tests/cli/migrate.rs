@@ -36,7 +36,7 @@ fn start_source() -> (Node, &'static str) {
     (with_snapshot_keys(Node::start_with(vec!["--etcd-listen", address].leak())), address)
 }
 
-/// Starts a live import, and waits until it follows the source.
+/// Starts a live import, and waits until the import is following the source's changes.
 fn follow(target: &Node, source: &str) -> Process {
     let mut command = target.client(&["import", "etcd", "--from", source]);
     let mut import = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::piped()));

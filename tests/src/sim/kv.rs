@@ -28,7 +28,7 @@ const PENDING_MAX: usize = 4;
 /// The number of revisions whose keys the checker remembers.
 const REVISIONS_MAX: usize = 64;
 
-/// An operation, and the newest revision that any result had shown when it was submitted.
+/// A submitted operation, and the newest revision that any result had shown before the submission.
 #[derive(Debug)]
 pub struct Submitted {
     op: KvOp,
@@ -147,7 +147,8 @@ impl KvChecker {
         if is_valid { Ok(()) } else { Err(format!("{submitted:?} returned {result:?}")) }
     }
 
-    /// Records the keys at a revision. Returns whether they equal those read there before.
+    /// Records the keys at a revision. Returns whether the keys match any earlier read of the same
+    /// revision.
     fn observe(&mut self, revision: u64, items: &[Item]) -> bool {
         let agrees = self.seen.entry(revision).or_insert_with(|| items.to_vec()) == items;
         if self.seen.len() > REVISIONS_MAX {
@@ -157,7 +158,8 @@ impl KvChecker {
     }
 }
 
-/// Repeats a transaction on the keys that its first read returned.
+/// Replays a transaction on the keys that the transaction's first read returned, to check its
+/// results.
 struct Replay<'a> {
     before: &'a [Item],
     keys: BTreeMap<Bytes, Item>,
@@ -165,7 +167,7 @@ struct Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// Applies `op`, and returns whether `result` is the one that it must have.
+    /// Applies `op`, and returns whether `result` is the expected result.
     fn explains(&mut self, op: &KvOp, result: &KvResult) -> bool {
         match (op, result) {
             (KvOp::Range(_), KvResult::Range { revision, items, .. }) => {

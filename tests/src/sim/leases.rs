@@ -24,7 +24,7 @@ const LEASES: [(i64, u64); 7] = [(-2, 61), (-1, 2), (1, 1), (2, 2), (3, 5), (4, 
 /// The maximum number of unanswered operations of one process.
 const PENDING_MAX: usize = 4;
 
-/// An operation, and the times at which it was submitted.
+/// A lease operation, with the real time and the cluster time of its submission.
 #[derive(Clone, Copy, Debug)]
 pub struct Submitted {
     op: LeaseOp,
@@ -170,7 +170,8 @@ impl LeaseChecker {
 }
 
 impl Submitted {
-    /// Returns until when a lease must live if this operation has granted or renewed it.
+    /// Returns the time until which a lease must live if this operation has granted or renewed the
+    /// lease.
     fn until(self, ttl_s: u64) -> Until {
         if ttl_s > SHORT_LEASE_TTL_S_MAX {
             Until::ClusterMs(self.cluster_ms + ttl_s * 1_000)

@@ -29,7 +29,7 @@ pub struct LocalWatchClient {
     dispatcher: Dispatcher<OutputQueue>,
     random: Random,
     last_id: u64,
-    /// The operation with the ID `last_id`, until it is answered.
+    /// The unanswered operation, if any. Its ID is `last_id`.
     pending: Option<Op>,
     next_us: u64,
     /// The highest revision below which this client has hidden the history.

@@ -96,7 +96,8 @@ async fn run_native(plan: &FanoutPlan) -> Result<FanoutReport, Error> {
     Ok(measure(plan, watchers, put).await?)
 }
 
-/// Spreads the clients over all endpoints, and writes through the first.
+/// Runs the fan-out scenario over etcd's API. Spreads the watching clients over all endpoints, and
+/// writes through the first endpoint.
 async fn run_etcd(plan: &FanoutPlan) -> io::Result<FanoutReport> {
     let (mut watchers, clients) = (JoinSet::new(), plan.clients.min(plan.watchers));
     for (client, endpoint) in (0..clients).zip(plan.endpoints.iter().cycle()) {

@@ -49,7 +49,7 @@ pub struct LeaseRecord {
     pub id: i64,
     /// The granted TTL, in seconds.
     pub ttl_s: u64,
-    /// The time that the lease has left. It is 0 if the lease has ended.
+    /// The time until the lease expires, in milliseconds, or 0 if the lease has ended.
     pub remaining_ms: u64,
 }
 
@@ -61,7 +61,7 @@ impl KeyRecord {
 }
 
 impl Record {
-    /// Returns the key space and the key. A backup's records are in ascending order of both.
+    /// Returns the record's key space and key. The records of a backup are sorted by this pair.
     pub(crate) fn position(&self) -> (u8, Bytes) {
         match self {
             Record::Lease(lease) => (LEASE_SPACE, Bytes::copy_from_slice(&lease.id.to_le_bytes())),

@@ -86,7 +86,8 @@ impl<R: Read + Seek> Database<R> {
             if root != 0 {
                 return Ok(Some(Cursor::new(vec![root], Vec::new())));
             }
-            // A small bucket has no page of its own. Its only leaf follows in the value.
+            // Decode the bucket's only leaf from the value, because bbolt stores a small bucket
+            // inline instead of on a separate page.
             return match decode_node(&value) {
                 Some(Node::Leaf(elements)) => Ok(Some(Cursor::new(Vec::new(), elements))),
                 Some(Node::Branch(_)) | None => Err(malformed()),
@@ -95,7 +96,8 @@ impl<R: Read + Seek> Database<R> {
         Ok(None)
     }
 
-    /// Returns the element at the cursor and advances it. Returns `None` at the end of the bucket.
+    /// Returns the element at the cursor and advances the cursor. Returns `None` at the end of the
+    /// bucket.
     pub(crate) fn next(&mut self, cursor: &mut Cursor) -> Result<Option<Element>, SnapshotError> {
         loop {
             if let Some(element) = cursor.leaf.next() {
@@ -176,7 +178,8 @@ fn read_meta(
     Ok(Meta::decode(&bytes).filter(is_supported))
 }
 
-/// Returns `None` if the node has an unknown type, or an element that lies outside the node.
+/// Decodes a tree node. Returns `None` if the node has an unknown type, or if an element lies
+/// outside the node.
 fn decode_node(node: &Bytes) -> Option<Node> {
     let mut header = node.get(size_of::<u64>()..PAGE_HEADER_BYTES)?;
     let (page_type, count) = (header.get_u16_le(), usize::from(header.get_u16_le()));

@@ -17,8 +17,8 @@ use super::{
 };
 
 const PAGE_BYTES: u32 = 4096;
-/// A leaf is closed once its elements have this size. Large leaves keep the unused rest of their
-/// last page small in proportion. bbolt splits a large leaf when it first modifies it.
+/// The size of the elements at which the writer closes a leaf. Large leaves waste proportionally
+/// less space in their last page. bbolt splits a large leaf on the first modification.
 const LEAF_BYTES: u64 = 64 << 10;
 const CHILDREN_MAX: usize = 64;
 
@@ -52,7 +52,7 @@ impl BucketSize {
     }
 }
 
-/// A node that has been written, as its parent refers to it.
+/// A written tree node, with the information that its parent branch stores about the node.
 struct Child {
     first_key: Bytes,
     page: u64,
@@ -117,7 +117,8 @@ impl Writer {
         }
     }
 
-    /// Makes the elements that were pushed since the previous bucket a bucket with this name.
+    /// Finishes the open bucket under `name`. The bucket holds all elements that were pushed since
+    /// the previous bucket was finished.
     pub(crate) fn finish_bucket(&mut self, name: &'static str) {
         if !self.leaf.is_empty() || self.leaves.is_empty() {
             self.close_leaf();
@@ -130,8 +131,8 @@ impl Writer {
         self.buckets.insert(name, level[0].page);
     }
 
-    /// Writes the next unused page or, after the last of them, the root page. Returns whether the
-    /// database is complete.
+    /// Writes the next unused page or, once all unused pages are written, the root page. Returns
+    /// whether the database is complete.
     pub(crate) fn write_trailing_page(&mut self) -> bool {
         if self.next_page < self.root_page {
             self.output.put_bytes(0, PAGE_BYTES as usize);
@@ -155,8 +156,8 @@ impl Writer {
         self.leaves.push(Child { first_key, page });
     }
 
-    /// Writes the parents of `children`. The children are spread evenly, because bbolt requires at
-    /// least two in each branch.
+    /// Writes the branch nodes above `children`. The children are spread evenly, because bbolt
+    /// requires at least two children in each branch.
     fn write_branches(&mut self, children: &[Child]) -> Vec<Child> {
         let parents = children.len().div_ceil(CHILDREN_MAX);
         let start = |parent: usize| parent * children.len() / parents;

@@ -11,7 +11,8 @@ use crate::schema::{self, Lease, RevisionKey, STORAGE_VERSION, big_endian};
 
 type Bucket = BTreeMap<Bytes, Bytes>;
 
-/// Starts a database with everything but the keys, for which it reserves `keys_size`.
+/// Starts a database and writes all buckets except the key bucket, for which `keys_size` is
+/// reserved.
 pub(super) fn begin(
     revision: u64,
     leases: &[Lease],
@@ -41,7 +42,8 @@ pub(super) fn begin(
     writer
 }
 
-/// Marks `revision` as compacted, so that etcd rejects reads and watches of earlier revisions.
+/// Builds the `meta` bucket, which marks `revision` as compacted, so that etcd rejects reads and
+/// watches of earlier revisions.
 fn meta(revision: u64) -> Bucket {
     let compacted = RevisionKey::first_of(revision).encode();
     Bucket::from([

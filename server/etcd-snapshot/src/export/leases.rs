@@ -14,7 +14,8 @@ use protocol::{Expiry, LeaseStatus, RangeItem};
 
 use crate::schema::Lease;
 
-/// The IDs of leases for keys with an expiry time start above this number.
+/// The base of the lease IDs that the export generates for keys with an expiry time. All generated
+/// IDs are above this number.
 const EXPIRY_LEASE_IDS: i64 = 0x4846 << 48;
 
 pub(super) struct LeaseTable {
@@ -62,7 +63,8 @@ impl LeaseTable {
         })
     }
 
-    /// Returns the live leases, and the other leases of the keys that were converted.
+    /// Returns the leases to export: all live leases, and every other lease that a converted key
+    /// refers to.
     pub(super) fn exported(&self) -> Vec<Lease> {
         self.exported.values().copied().collect()
     }

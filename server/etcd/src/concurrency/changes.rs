@@ -29,8 +29,8 @@ impl Changes {
         Ok(Changes { handle, events: VecDeque::new() })
     }
 
-    /// Waits for the next change. Returns `None` if it has been compacted; the caller must then
-    /// read the keys again.
+    /// Waits for the next change. Returns `None` if the change has been compacted; the caller must
+    /// then read the keys again.
     pub(super) async fn next(&mut self) -> Result<Option<Event>, Status> {
         while self.events.is_empty() {
             #[expect(clippy::wildcard_enum_match_arm, reason = "other outputs carry no events")]

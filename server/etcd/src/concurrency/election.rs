@@ -1,4 +1,5 @@
-//! The Election service. The leader is the owner of the queue, and its key holds its value.
+//! The Election service. The contender at the head of the queue is the leader, and the leader's key
+//! holds the proclaimed value.
 
 use etcd_api::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
@@ -43,7 +44,7 @@ pub(crate) async fn proclaim(
     Ok(ProclaimResponse { header: updated.header })
 }
 
-/// Serves `Election.Resign`. It also succeeds if the caller is no longer the leader.
+/// Serves `Election.Resign`. The call also succeeds if the caller is no longer the leader.
 pub(crate) async fn resign(call: Call, request: ResignRequest) -> Result<ResignResponse, Status> {
     let deleted = ticket(request.leader)?.delete(&call).await.map_err(indirect)?;
     Ok(ResignResponse { header: deleted.header })
@@ -56,7 +57,8 @@ pub(crate) async fn leader(call: Call, request: LeaderRequest) -> Result<LeaderR
     Ok(LeaderResponse { header: Some(header), kv: Some(kv) })
 }
 
-/// Serves `Election.Observe`, which reports each new leader and each value that it proclaims.
+/// Serves `Election.Observe`, which reports each new leader and each value that the leader
+/// proclaims.
 pub(crate) async fn observe(
     call: Call,
     request: LeaderRequest,

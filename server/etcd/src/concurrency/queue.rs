@@ -24,19 +24,21 @@ use crate::call::Call;
 use crate::status::Status;
 use crate::{errors, kv, lease};
 
-/// The TTL of the lease that is granted to a contender without one. Nothing renews that lease.
+/// The TTL, in seconds, of the lease that is granted for a contender that names no lease. The
+/// server does not renew this lease.
 const DEFAULT_TTL_S: i64 = 60;
 
 /// The keys of the contenders for one name.
 #[derive(Clone)]
 pub(super) struct Queue {
     call: Call,
-    /// The name and a slash.
+    /// The common prefix of the contenders' keys: the name of the lock or election, followed by a
+    /// slash.
     prefix: Bytes,
 }
 
-/// A contender's place in a queue. The create revision distinguishes it from a later key with the
-/// same name.
+/// A contender's place in a queue. The create revision distinguishes the contender's key from a
+/// later key with the same name.
 #[derive(Clone, Debug)]
 pub(super) struct Ticket {
     pub(super) key: Bytes,
@@ -78,12 +80,14 @@ impl Queue {
         KeyRange::prefix(self.prefix.clone())
     }
 
-    /// Joins the queue under `lease`, or under a new lease if it is 0, and waits to reach the head.
-    /// A lease that is already queued keeps its place; `value`, if any, replaces its value.
+    /// Joins the queue under `lease`, or under a new lease if `lease` is 0, and waits to reach the
+    /// head. A lease that is already queued keeps its place; `value`, if given, replaces the value
+    /// of its key.
     ///
-    /// Dropping the future leaves the queue.
+    /// Dropping the future removes the contender from the queue.
     pub(super) async fn acquire(self, lease: i64, value: Option<Bytes>) -> Acquired {
-        // The work runs in its own task, which outlives a canceled call to delete the key.
+        // Join and wait in a separate task, so that the contender's key is still deleted if the
+        // client cancels the call.
         let (caller, result) = oneshot::channel();
         tokio::spawn(async move {
             match self.join(lease, value).await {
@@ -132,8 +136,8 @@ impl Queue {
         Ok(Joined { ticket, header: header.unwrap_or_default(), is_new: succeeded, is_first })
     }
 
-    /// Waits until the contender reaches the head, and tells `caller`. Leaves the queue if the wait
-    /// fails or the caller goes away.
+    /// Waits until the contender reaches the head, and sends the result to `caller`. Deletes the
+    /// contender's key if the wait fails or the caller is dropped.
     async fn wait(&self, joined: Joined, mut caller: oneshot::Sender<Acquired>) {
         let Joined { ticket, header, is_new, is_first } = joined;
         let confirmed = if is_first {
@@ -149,7 +153,8 @@ impl Queue {
         }
         let owner = |confirmed| Owner { ticket: ticket.clone(), joined: header, confirmed };
         let undelivered = caller.send(confirmed.map(|it| it.map(owner))).err();
-        // A key that an earlier call created may stand for a lock that the client knows it holds.
+        // If the contender has won but the caller is gone, delete the key only if this call created
+        // it. A key from an earlier call may represent a lock that the client still relies on.
         if is_new && matches!(undelivered, Some(Ok(Some(_)))) {
             self.abandon(&ticket).await;
         }
@@ -200,12 +205,12 @@ impl Queue {
 }
 
 impl Ticket {
-    /// Sets the value of the key, if the contender is still queued.
+    /// Sets the value of the contender's key, if the contender is still queued.
     pub(super) async fn update(&self, call: &Call, value: Bytes) -> Result<TxnResponse, Status> {
         self.if_current(call, self.put(value)).await
     }
 
-    /// Deletes the key, if the contender is still queued.
+    /// Deletes the contender's key, if the contender is still queued.
     pub(super) async fn delete(&self, call: &Call) -> Result<TxnResponse, Status> {
         let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
         self.if_current(call, Request::RequestDeleteRange(delete)).await

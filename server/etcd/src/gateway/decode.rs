@@ -73,7 +73,7 @@ impl Value<'_> {
         E::custom(format!("invalid value for field {}", self.field.name))
     }
 
-    /// The type of a value that is not an array.
+    /// Returns the field's type, for parsing a single value. Fails if an array is expected instead.
     fn kind<E: Error>(&self) -> Result<Kind, E> {
         if self.is_list { Err(self.invalid()) } else { Ok(self.field.kind) }
     }
@@ -150,7 +150,7 @@ impl<'de> Visitor<'de> for Value<'_> {
                 let bytes = decode_base64(text).ok_or_else(|| self.invalid())?;
                 self.put_bytes(&bytes);
             }
-            // An unknown name is ignored, like an unknown field.
+            // Ignore the name of an unknown enum value, as unknown fields are ignored.
             Kind::Enum(names) => {
                 if let Some(number) = names.iter().position(|name| *name == text) {
                     self.put_varint(number as u64);

@@ -9,7 +9,8 @@ use base64ct::{Base64, Encoding};
 use etcd_api::schema::{Field, Kind, Label, Schema};
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-/// One value on the wire. The schemas have no fixed-width types, and responses no packed fields.
+/// One protobuf value on the wire. The schemas have no fixed-width types, and responses have no
+/// packed fields.
 #[derive(Clone, Copy)]
 enum Wire<'a> {
     Varint(u64),

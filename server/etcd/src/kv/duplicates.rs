@@ -27,7 +27,8 @@ pub(super) fn exist_in(branch: &[RequestOp]) -> bool {
 struct Writes<'a> {
     puts: BTreeSet<&'a [u8]>,
     deleted_keys: BTreeSet<&'a [u8]>,
-    /// Disjoint ranges, as the exclusive end of each start.
+    /// The deleted key ranges, which are disjoint. Maps the start of each range to its exclusive
+    /// end.
     deleted_ranges: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
@@ -75,7 +76,7 @@ impl<'a> Writes<'a> {
         (!is_deleted && self.puts.insert(key)).then_some(())
     }
 
-    /// Adds a deleted range, and merges it with the ranges that it overlaps.
+    /// Adds a deleted range, and merges the range with all ranges that overlap it.
     fn delete_range(&mut self, mut start: &'a [u8], mut end: &'a [u8]) {
         if end <= start {
             return;

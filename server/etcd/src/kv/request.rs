@@ -55,7 +55,8 @@ pub(super) fn transaction(request: &TxnRequest) -> Transaction {
         conditions: request.compare.iter().map(condition).collect(),
         then: request.success.iter().map(operation).collect(),
         otherwise: request.failure.iter().map(operation).collect(),
-        // A transaction of only comparisons has not asked for a weaker read.
+        // The transaction is serializable only if it has operations and all of them are
+        // serializable. A transaction with only comparisons stays linearizable.
         consistency: consistency(ops.peek().is_some() && ops.all(is_serializable)),
     }
 }
@@ -89,7 +90,8 @@ fn comparison(compare: &Compare) -> (Relation, Operand) {
         Ok(CompareResult::NotEqual) => Relation::NotEqual,
         Ok(CompareResult::Less) => Relation::Less,
         Ok(CompareResult::Greater) => Relation::Greater,
-        // A value comparison still fails if the key is absent.
+        // An unknown operator is true, except that a value comparison fails for an absent key. So
+        // test only whether the key exists.
         Err(_) if target == Some(CompareTarget::Value) => {
             return (Relation::Greater, Operand::Number(Property::Version, 0));
         }
@@ -115,7 +117,8 @@ fn comparison(compare: &Compare) -> (Relation, Operand) {
     };
     match u64::try_from(number) {
         Ok(number) => (relation, Operand::Number(property, number)),
-        // Every version and revision is greater than a negative number.
+        // The operand is negative, so the result is constant: every version and revision is
+        // greater.
         Err(_) => constant(matches!(relation, Relation::Greater | Relation::NotEqual)),
     }
 }
@@ -128,7 +131,8 @@ fn constant(holds: bool) -> (Relation, Operand) {
 
 fn filter(request: &RangeRequest) -> Filter {
     if request.max_create_revision < 0 || request.max_mod_revision < 0 {
-        // No key passes a negative maximum.
+        // Return a filter that matches no key, because no revision is at or below a negative
+        // maximum.
         return Filter { mod_revision_min: u64::MAX, ..Filter::default() };
     }
     Filter {

@@ -52,7 +52,8 @@ pub(super) fn txn(request: &TxnRequest, result: KvResult, header: Header<'_>) ->
 
 /// Converts the items of a Range, and removes what the request does not ask for.
 pub(super) fn key_values(request: &RangeRequest, items: Vec<Item>) -> Vec<KeyValue> {
-    // etcd answers `keys_only` from its index, which lacks the lease, unless it sorts by value.
+    // Omit the lease for `keys_only` unless the request sorts by value. etcd answers such requests
+    // from its index, which does not store leases.
     let has_lease = !request.keys_only || Sort::of(request).needs_values();
     let convert = |item: Item| KeyValue {
         value: if request.keys_only { Bytes::new() } else { item.value },

@@ -21,6 +21,8 @@ pub(super) struct Sort {
 }
 
 impl Sort {
+    /// Reads the sort options and the limit of `request`.
+    ///
     /// Requires: the request's sort options are valid.
     pub(super) fn of(request: &RangeRequest) -> Sort {
         let filters = [
@@ -70,13 +72,14 @@ impl Sort {
         } else if self.is_custom() || self.has_filters {
             0
         } else {
-            // Given a target but no order, etcd sorts only the first keys, one more than the limit.
+            // Read one key more than the limit. Given a sort target but no order, etcd sorts only
+            // that many keys.
             self.limit + 1
         }
     }
 
     /// Sorts the items that the service has read, and applies the limit. Returns whether the limit
-    /// removed any.
+    /// removed any items.
     pub(super) fn apply(self, items: &mut Vec<Item>) -> bool {
         let ascending: fn(&Item, &Item) -> Ordering = match self.target {
             SortTarget::Key => return false,

@@ -22,7 +22,7 @@ use crate::status::{Code, Status};
 struct Pager {
     call: Call,
     request: RangeRequest,
-    /// The read of the next page.
+    /// The range read that fetches the next page.
     next: Range,
     /// The store's revision and the number of keys, from the first page.
     summary: Option<(u64, u64)>,
@@ -80,7 +80,7 @@ fn split(mut response: RangeResponse) -> Vec<RangeStreamResponse> {
 }
 
 impl Pager {
-    /// Reads the next page. Returns its message, and the pager if another page follows.
+    /// Reads the next page. Returns the page's message, and also the pager if another page follows.
     async fn read_page(mut self) -> Result<(RangeStreamResponse, Option<Pager>), Status> {
         let result = execute(&self.call, KvOp::Range(self.next.clone())).await?;
         let KvResult::Range { revision, items, more, count } = result else {
@@ -109,7 +109,8 @@ impl Pager {
         next.keys = Keys::Range(next.keys.to_range().after(last_key));
         next.limit = next.limit.saturating_sub(read);
         next.is_counted = false;
-        // This node has applied the revision, so later pages need no confirmation by the leader.
+        // Read the later pages without confirmation by the leader, because this node has already
+        // applied their revision.
         next.consistency = Consistency::Stale;
         if next.revision == 0 {
             next.revision = revision;

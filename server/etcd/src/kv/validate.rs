@@ -39,8 +39,8 @@ pub(super) fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), Status> {
     Ok(())
 }
 
-/// Validates each part of a transaction. Its longest list counts against `ops_max`, and each nested
-/// transaction may use the remainder.
+/// Validates each part of a transaction. The longest of the transaction's three lists may have at
+/// most `ops_max` elements, and the unused remainder is the limit for each nested transaction.
 fn operations(request: &TxnRequest, ops_max: usize) -> Result<(), Status> {
     let TxnRequest { compare, success, failure } = request;
     let longest = compare.len().max(success.len()).max(failure.len());

@@ -35,7 +35,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 const DEADLINE_EXCEEDED: Status =
     Status::constant(Code::DeadlineExceeded, "context deadline exceeded");
 
-/// What a handler has returned.
+/// The successful result of a handler: one response or a stream of responses.
 enum Outcome {
     One(Frame),
     Stream(Call, Responses<Frame>),
@@ -72,7 +72,8 @@ pub(super) async fn serve(
         })
         .await
     };
-    // Sending fails only if the client has canceled the call or closed the connection.
+    // Ignore errors from sending, which fails only if the client has canceled the call or closed
+    // the connection.
     match outcome {
         Ok(Outcome::One(frame)) => {
             route.counters.sent(frame.message().len());
@@ -81,7 +82,7 @@ pub(super) async fn serve(
         }
         Ok(Outcome::Stream(call, frames)) => {
             let Ok(stream) = responder.send_response(head(), false) else { return };
-            // Boxed, so that streams do not enlarge the future of a unary call.
+            // Box the future, so that streaming does not enlarge the future of a unary call.
             let sent = Box::pin(send_stream(&call, route, stream, frames, deadline));
             open.finish(sent.await.err().as_ref());
         }
@@ -92,7 +93,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Ends a call that has sent nothing yet.
+/// Ends a call with the error `status`, before any response has been sent.
 pub(super) fn fail(mut responder: SendResponse<Chunk>, status: &Status) {
     let mut head = head();
     head.headers_mut().extend(trailers(Err(status)));
@@ -130,7 +131,8 @@ fn requests(route: &'static Route, call: Call, reader: Reader) -> Requests<Bytes
     let requests = stream::try_unfold((call, reader), move |(call, mut reader)| async move {
         let Some(request) = reader.next_message(&call).await? else { return Ok(None) };
         route.admit(&call, &request)?;
-        // Copy the request, because a watch keeps its keys, which would pin a whole read buffer.
+        // Copy the request, because a watch retains the request's keys, and a slice would keep a
+        // whole read buffer alive.
         Ok(Some((Bytes::copy_from_slice(&request), (call, reader))))
     });
     Box::pin(requests.fuse())

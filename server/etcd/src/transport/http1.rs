@@ -41,7 +41,7 @@ struct ChargedBody {
 }
 
 /// Serves a connection until the client closes it or the replica stops. If the node is not serving
-/// yet, `connection` is the reason, and the connection serves one request.
+/// yet, `connection` is an error with the reason, and only one request is answered.
 pub(super) async fn serve(
     socket: Socket,
     connection: Result<Arc<Connection>, String>,

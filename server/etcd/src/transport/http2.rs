@@ -56,7 +56,8 @@ pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Re
         .max_header_list_size(HEADERS_BYTES_MAX)
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
         .max_concurrent_streams(streams_max)
-        // A well-behaved client may cancel all its calls at once, and may do so repeatedly.
+        // Allow as many pending resets as there can be streams, because a well-behaved client may
+        // cancel all its calls at once, and may do so repeatedly.
         .max_pending_accept_reset_streams(streams_max as usize)
         .max_local_error_reset_streams(None)
         .handshake(socket.clone());
@@ -79,8 +80,9 @@ impl Task {
         if self.poll_h2(cx)?.is_ready() {
             return Poll::Ready(Ok(()));
         }
-        // Tokio's cooperative budget is per task. Once it was spent, every remaining call would be
-        // polled in vain. Streams yield on their own instead.
+        // Poll the calls outside Tokio's cooperative budget, which all calls of this task share.
+        // Once the budget was spent, every remaining call would be polled without making progress.
+        // Streaming calls yield explicitly instead.
         let calls = poll_fn(|cx| {
             while self.calls.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
             Poll::Ready(())
@@ -126,7 +128,7 @@ impl Task {
     }
 }
 
-/// Serves a request that is not a gRPC call. Fails if the client has canceled it.
+/// Serves an HTTP request that is not a gRPC call. Fails if the client has canceled the request.
 async fn serve_http(
     connection: Arc<Connection>,
     request: Request<RecvStream>,
@@ -147,7 +149,8 @@ async fn serve_http(
         Body::Full(bytes) => bytes,
         Body::Stream(parts) => match send_all(&mut stream, parts, &memory).await {
             Ok(()) => bytes::Bytes::new(),
-            // Dropping the unfinished stream resets it.
+            // Return without ending the stream. Dropping an unfinished stream resets it, which
+            // aborts the response.
             Err(_) => return Ok(()),
         },
     };

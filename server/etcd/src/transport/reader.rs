@@ -1,6 +1,7 @@
 //! Splits the body of a gRPC request into messages.
 //!
-//! The length of a message is checked, and its memory reserved, before any of it is buffered.
+//! The reader checks the length of a message and reserves its memory before buffering any part of
+//! the message.
 
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ impl Reader {
         Reader { body, chunk: Bytes::new() }
     }
 
-    /// Reads the request of a method that takes exactly one.
+    /// Reads the request of a method that takes exactly one request.
     pub(super) async fn only_message(&mut self, call: &Call) -> Result<Bytes, Status> {
         let violation =
             |text| Status::new(Code::Internal, format!("cardinality violation: {text}"));
@@ -80,7 +81,7 @@ impl Reader {
             return Ok(self.chunk.split_to(length));
         }
         let _charge = call.memory().reserve(length)?;
-        // Boxed, so that the timer does not enlarge the future of every call.
+        // Box the future, so that the timer does not enlarge the future of every call.
         Box::pin(timeout(MESSAGE_TIMEOUT, self.gather(length)))
             .await
             .map_err(|_| errors::TIMEOUT)?
@@ -110,7 +111,8 @@ impl Reader {
     }
 }
 
-/// Reads the next chunk of a request body, and lets the client send as many bytes again.
+/// Reads the next chunk of a request body, and returns the chunk's size to the flow control window,
+/// so that the client can send more.
 pub(super) async fn next_chunk(body: &mut RecvStream) -> Option<Result<Bytes, Status>> {
     let chunk = body.data().await?.and_then(|chunk| {
         body.flow_control().release_capacity(chunk.len())?;

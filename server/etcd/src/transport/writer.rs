@@ -103,8 +103,8 @@ fn coalesce(first: Bytes, parts: &mut Responses<Bytes>) -> (Bytes, Option<Result
     (joined.into(), end)
 }
 
-/// Yields to other calls, and waits until the client's flow control window covers everything that
-/// was sent and little of it is still buffered.
+/// Yields to other calls, and waits until the client's flow control window covers all output of the
+/// stream and `h2` buffers only a small amount of that output.
 async fn wait_for_client(
     stream: &mut SendStream<Chunk>,
     memory: &Arc<Memory>,
@@ -112,7 +112,8 @@ async fn wait_for_client(
     yield_now().await;
     stream.reserve_capacity(1);
     if stream.capacity() == 0 {
-        // The handler reads no requests while it is paused, so they can fill the stream's window.
+        // Charge a full request window while the stream is paused. The handler reads no requests
+        // meanwhile, so unread requests can fill the window.
         let _unread = memory.charge(Usage::Request, STREAM_WINDOW_BYTES as usize);
         while stream.capacity() == 0 {
             let Some(Ok(_)) = poll_fn(|cx| stream.poll_capacity(cx)).await else {
@@ -120,7 +121,8 @@ async fn wait_for_client(
             };
         }
     }
-    // An idle stream must not keep a part of the connection's window.
+    // Release the reserved capacity, so that an idle stream holds no part of the connection's flow
+    // control window.
     stream.reserve_capacity(0);
     Ok(())
 }

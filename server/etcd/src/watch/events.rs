@@ -16,7 +16,8 @@ use crate::message::Encoded;
 /// The field number of `WatchResponse::events`.
 const EVENTS_FIELD: u32 = 11;
 
-/// Returns the key-value pair of an event. For a delete, it has only the key and the revision.
+/// Returns the key-value pair of an event. For a delete, the pair has only the key and the
+/// revision.
 pub(crate) fn key_value(event: &protocol::Event) -> KeyValue {
     let deleted = || KeyValue {
         key: event.key.clone(),

@@ -14,7 +14,7 @@ use super::events;
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Watcher {
-    /// The watch ID. Until the watch is open, 0 asks for an automatic one.
+    /// The watch ID. Until the watch is open, 0 means that the server assigns the ID.
     pub(super) id: i64,
     /// Whether the client asked for progress notifications.
     pub(super) wants_progress: bool,
@@ -35,7 +35,7 @@ pub(super) struct Watcher {
     buffered_bytes: usize,
 }
 
-/// The content of one response. Without events, it is a progress notification.
+/// The content of one watch response. A batch without events is a progress notification.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) watch_id: i64,
@@ -92,10 +92,10 @@ impl Watcher {
         !self.is_ended && self.start <= revision
     }
 
-    /// Takes the next page, and returns the response that is due.
+    /// Takes the next page, and returns the response that is due, if any.
     ///
     /// The service sends an empty page when compaction approaches the revision from which the
-    /// client would resume. It becomes a progress notification if `may_notify` is true.
+    /// client would resume. An empty page becomes a progress notification if `may_notify` is true.
     pub(super) fn receive(&mut self, page: &EventPage, may_notify: bool) -> Option<Batch> {
         if let Some(last) = page.events().last().filter(|_| !self.is_muted) {
             let encoded = events::encode(page, self.hidden_below);
@@ -121,7 +121,8 @@ impl Watcher {
     }
 
     /// Ends an interval between progress notifications. Returns whether the watch gets a
-    /// notification for `revision`, which it does if it sent no events in the interval.
+    /// notification for `revision`. Only a watch that sent no events in the interval gets a
+    /// notification.
     pub(super) fn end_interval(&mut self, revision: u64) -> bool {
         let was_idle = !std::mem::take(&mut self.has_sent_events);
         let is_due = self.wants_progress && was_idle && self.is_active_at(revision);

@@ -164,7 +164,8 @@ async fn token_expires_unless_it_is_used() {
     let unused = log_in(&client, "app").await;
     for _ in 0..2 {
         cluster.advance(Duration::from_secs(160)).await;
-        // A new connection has no cached identity, whose lifetime is measured in real time.
+        // Use a new connection, because the old connection has cached the identity, and that cache
+        // expires in real time instead of simulated time.
         roles_of(&cluster.client(1).await.with("token", &used), "app").await.unwrap();
     }
     assert_eq!(roles_of(&unused, "app").await, Err(errors::INVALID_AUTH_TOKEN));
@@ -280,7 +281,8 @@ async fn certificate_identifies_only_the_user_in_its_common_name() {
     enable(&cluster).await;
     assert_eq!(is_admin("root").await, Ok(()));
     assert_eq!(is_admin("app").await, Err(AuthError::Denied));
-    // On the native port, a certificate for `admin` has all permissions.
+    // The etcd port grants these names nothing, although a certificate for `admin` has all
+    // permissions on the native port.
     for name in ["admin", "holdfast:admin", "kube-apiserver"] {
         assert_eq!(is_admin(name).await, Err(AuthError::UnknownUser));
     }
@@ -349,7 +351,8 @@ async fn administrator_cannot_reach_the_reserved_keys() {
     add_user(&root, "new").await.unwrap();
     put(&root, "k").await.unwrap();
     assert_eq!(all.message().await.events[0].kv.as_ref().unwrap().key, "k");
-    // A progress response follows all earlier events of its stream.
+    // Request progress to show that no event was sent, because a progress response follows all
+    // earlier events of its stream.
     let progress = RequestUnion::ProgressRequest(etcd_api::WatchProgressRequest::default());
     within.send(WatchRequest { request_union: Some(progress) });
     assert!(within.message().await.events.is_empty());

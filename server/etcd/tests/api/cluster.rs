@@ -16,7 +16,7 @@ async fn start(nodes: u64) -> Cluster {
     Cluster::with_options(nodes, options).await
 }
 
-/// Lists the members, once all that have joined have announced their names.
+/// Waits until `joined` members have announced their names, and returns the member list.
 async fn list(client: &Client, joined: usize) -> MemberListResponse {
     loop {
         let request = MemberListRequest { linearizable: true };

@@ -142,7 +142,8 @@ impl Cluster {
 }
 
 async fn run(simulated: Arc<Mutex<simulated::Cluster>>) {
-    /// Several short steps per millisecond let a request complete without waiting for the timer.
+    /// The number of simulation steps between two sleeps. Several short steps let a request
+    /// complete without waiting for the timer.
     const STEPS: u64 = 8;
     loop {
         for _ in 0..STEPS {

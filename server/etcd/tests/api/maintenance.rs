@@ -70,7 +70,7 @@ async fn hash_of_a_revision_is_the_same_later_and_on_every_node() {
     assert_ne!(hash_kv(&client, 0).await.unwrap().0, hash);
     for node in 1..=3 {
         let client = cluster.client(node).await;
-        // The write brings the node up to date.
+        // Write through this node first, so that the node has applied all earlier revisions.
         let newest = put(&client, "c", 1).await.unwrap();
         assert_eq!(hash_kv(&client, revision).await, Ok((hash, revision)));
         assert_eq!(hash_kv(&client, revision - 1).await, Err(errors::COMPACTED));

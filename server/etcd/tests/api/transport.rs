@@ -161,7 +161,7 @@ async fn concurrent_calls_beyond_the_limits_on_streams_and_operations_all_comple
     for (streams_max, calls) in [(8, 100), (16_384, 4_500)] {
         let cluster = Cluster::with_options(1, Options { streams_max, ..Options::default() }).await;
         let client = cluster.client(1).await;
-        // The first call lets the client learn the limit.
+        // Make one call first, so that the client learns the server's limit on concurrent streams.
         client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
         let mut gets = JoinSet::new();
         for _ in 0..calls {

@@ -58,7 +58,8 @@ impl Watches {
         self.0.message().await
     }
 
-    /// Requests progress, and returns the events before the answer and its revision.
+    /// Requests progress. Returns the events that precede the progress response, and the revision
+    /// of that response.
     async fn drain(&mut self) -> (Vec<Event>, i64) {
         self.request_progress();
         let mut events = Vec::new();
@@ -202,7 +203,7 @@ async fn compact_takes_effect_on_every_node_and_keeps_the_delete_at_its_revision
     for revision in [-1, 0, floor] {
         assert_eq!(compact(&client, revision).await, Err(errors::COMPACTED));
     }
-    // The first round runs before the leader has freed the history, and the second one after.
+    // Check each node twice: before the leader has freed the history, and again afterwards.
     for node in [1, 2, 3, 1, 2, 3] {
         let client = cluster.client(node).await;
         assert_eq!(read_at(&client, created).await, Err(errors::COMPACTED));

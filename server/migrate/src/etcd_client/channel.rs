@@ -29,7 +29,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// unread watch events cannot block the other calls.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 
-/// As a key, the lowest one. As the end of a range, no end.
+/// A single zero byte. As a key, this is the lowest key. As a range end, it means that the range
+/// has no upper bound.
 const ZERO_BYTE: Bytes = Bytes::from_static(b"\0");
 
 #[derive(Clone)]
@@ -108,7 +109,8 @@ impl Channel {
                 .send_data(grpc::encode(&WatchRequest { request_union: Some(create) }), false)?;
             let responses = Responses::begin(response).await?;
             let mut watch = Watch { channel: self, requests, responses };
-            // The first response confirms the creation. Its revision is not a progress report.
+            // Discard the first response, which only confirms the creation. Its revision is not a
+            // progress report.
             watch.next().await?;
             Ok(watch)
         })
@@ -132,7 +134,8 @@ impl Channel {
         let mut request = Request::post(format!("{}/etcdserverpb.{method}", self.origin))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
-            // A member that is cut off from its leader then fails the call instead of stalling it.
+            // Require a leader, so that a member that is cut off from its leader fails the call
+            // instead of stalling.
             .header("hasleader", "true");
         if let Some(token) = &self.token {
             request = request.header("token", token);
@@ -181,7 +184,7 @@ async fn handshake(
         .initial_connection_window_size(2 * STREAM_WINDOW_BYTES)
         .handshake(stream)
         .await?;
-    // The calls on a failed connection report its error.
+    // Run the connection in the background. If the connection fails, its calls report the error.
     tokio::spawn(connection);
     Ok(sender)
 }

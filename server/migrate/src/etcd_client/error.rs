@@ -7,7 +7,8 @@ const PERMISSION_DENIED: u32 = 7;
 const UNAVAILABLE: u32 = 14;
 const UNAUTHENTICATED: u32 = 16;
 
-/// etcd identifies its errors by their texts.
+/// The text of etcd's error for a compacted revision. etcd identifies its errors only by their
+/// texts.
 const COMPACTED: &str = "required revision has been compacted";
 const STALE_TOKEN: [&str; 2] = ["revision of auth store is old", "invalid auth token"];
 const NOT_LOGGED_IN: [&str; 2] = ["user name is empty", "authentication failed"];

@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::error::EtcdError;
 
-/// A message starts with a compression flag and its length.
+/// The size of gRPC's message prefix: a compression flag and the length of the message.
 const PREFIX_BYTES: usize = 5;
 
 /// Encodes a request with its prefix.
@@ -52,8 +52,8 @@ impl Responses {
         }
     }
 
-    /// Returns the only message, after the stream has ended. Dropping the stream earlier would reset
-    /// it, and servers limit the rate of resets.
+    /// Waits for the end of the stream, and returns its only message. Dropping the stream earlier
+    /// would reset the stream, and servers limit the rate of resets.
     pub(super) async fn unary<T: Message + Default>(mut self) -> Result<T, EtcdError> {
         let message = self.next().await?;
         if self.body.data().await.transpose()?.is_some_and(|data| !data.is_empty()) {

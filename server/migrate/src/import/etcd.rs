@@ -122,8 +122,8 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     })
 }
 
-/// Fails unless the cluster is empty, or holds an unfinished import that `may_restart` allows to be
-/// replaced. Returns whether it holds such an import.
+/// Fails unless the cluster is empty, or holds an unfinished import and `may_restart` is set.
+/// Returns whether the cluster holds an unfinished import.
 async fn check_target(target: &mut ImportTarget, may_restart: bool) -> Result<bool, Failure> {
     if target.has_unfinished_import().await? {
         if may_restart {
@@ -144,7 +144,8 @@ async fn check_target(target: &mut ImportTarget, may_restart: bool) -> Result<bo
     Ok(false)
 }
 
-/// Reads the whole source, and lists everything that does not fit. Returns the source's revision.
+/// Reads the whole source, and lists everything that the target cluster cannot store. Returns the
+/// source's revision.
 async fn check_source(
     args: &Args,
     source: &mut Source,
@@ -183,7 +184,8 @@ async fn copy(
     };
     cluster.copy(&mut screen, &mut importer).await?;
 
-    // Until here, a signal ends the process. From now on, the first signal requests the switch.
+    // Until here, a signal ends the process. From now on, the first signal requests the switchover:
+    // the import catches up with etcd and then finishes.
     let is_switching = Cell::new(false);
     let catch = || Signals::catch_all(&[Signal::INT, Signal::USR1]);
     let mut signals = (!args.once).then(catch).transpose()?;

@@ -21,7 +21,7 @@ pub(super) struct SnapshotFile {
     snapshot: Snapshot<File>,
     /// The name of the file in error messages.
     name: String,
-    /// The number of changes in the file, once it has been checked.
+    /// The number of changes in the file. Set by [`SnapshotFile::check`].
     changes: u64,
 }
 

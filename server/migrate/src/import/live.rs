@@ -1,5 +1,6 @@
 //! A running etcd cluster as the source of an import: a paged copy at one revision, and then a
-//! watch from the next revision until the switch. The import never writes to etcd.
+//! watch from the next revision until the operator requests the switchover. The import never writes
+//! to etcd.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -19,7 +20,8 @@ use tokio::time::{Instant, interval};
 use super::screen::Screen;
 use crate::etcd_client::{Channel, EtcdClient, EtcdError, Watch, all_keys};
 
-/// The intended size of a page. etcd limits pages only by key count, so the count adapts.
+/// The intended size of a page, in bytes. etcd limits pages only by key count, so the import adapts
+/// the count to reach this size.
 const PAGE_BYTES: usize = 16 << 20;
 const FIRST_PAGE_KEYS: usize = 64;
 const PAGE_KEYS_MAX: usize = 10_000;
@@ -28,8 +30,8 @@ const PAGE_KEYS_MAX: usize = 10_000;
 const TICK: Duration = Duration::from_millis(200);
 /// How often the lag is logged if stderr is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-/// A watch that is behind and has had no event for this long is asked for its progress. Not every
-/// revision has an event if the source is holdfast's own etcd port.
+/// How long a lagging watch may go without an event before the import requests a progress report.
+/// If the source is holdfast's own etcd port, some revisions have no event.
 const IDLE_MAX: Duration = Duration::from_secs(3);
 
 /// The number of concurrent requests for the TTLs of leases.
@@ -49,12 +51,13 @@ struct Pages {
     bytes: u64,
 }
 
-/// What the follower knows about its lag.
+/// Tracks how far the import lags behind etcd while it follows etcd's changes.
 struct Lag {
     progress: Progress,
     logged_at: Option<Instant>,
     advanced_at: Instant,
-    /// The revision of etcd when the switch was requested. The follower stops there.
+    /// The revision of etcd when the operator requested the switchover. The import stops following
+    /// at this revision.
     last_revision: Option<u64>,
 }
 
@@ -67,7 +70,8 @@ impl LiveCluster {
         self.revision
     }
 
-    /// Reads all keys without copying anything, and returns the revision that it read.
+    /// Reads all keys without copying anything, and returns the revision at which the keys were
+    /// read.
     pub(super) async fn check(&mut self, screen: &mut Screen) -> Result<u64, Failure> {
         let (mut pages, progress) = self.begin_scan("checked").await?;
         while let Some(records) = pages.next(&mut self.client, &progress).await? {
@@ -117,7 +121,8 @@ impl LiveCluster {
                     screen.require_fit()?;
                     importer.flush().await?;
                     let measured = lag.measure(&mut watch, self.revision, is_switching.get()).await;
-                    // Leave a whole interval for events, however long this tick took.
+                    // Restart the timer, so that a whole interval is left for receiving events,
+                    // however long this tick took.
                     ticks.reset();
                     measured
                 }
@@ -159,7 +164,8 @@ impl LiveCluster {
                 "warning: etcd is now at revision {newest}; its changes after revision {revision} \
                  are not imported, except for expired leases"
             ));
-            // Clients may have seen the later revisions, so the cluster must not reuse them.
+            // Advance the target past etcd's later revisions. Clients may have seen those
+            // revisions, so the target must not reuse them.
             importer.advance(newest).await?;
         }
         Ok(leases)
@@ -193,7 +199,8 @@ impl LiveCluster {
             let revision = response.header.map_or(0, |header| header.revision.cast_unsigned());
             self.revision = self.revision.max(revision);
         }
-        // A response holds whole revisions, so the watch can resume after the last one.
+        // Advance the resume position with each event. This is safe because a response holds only
+        // whole revisions.
         for event in response.events {
             let is_delete = event.r#type() == EventType::Delete;
             let record = event.kv.unwrap_or_default();
@@ -204,8 +211,8 @@ impl LiveCluster {
         Ok(())
     }
 
-    /// Reads all live leases. `ids` are asked for in addition to those that etcd lists, because an
-    /// etcd member lists only the leases that it has applied.
+    /// Reads all live leases. Queries the leases in `ids` in addition to the leases that etcd
+    /// lists, because an etcd member lists only the leases that it has applied.
     async fn leases(&mut self, mut ids: BTreeSet<i64>) -> Result<Vec<LeaseRecord>, Failure> {
         ids.extend(self.client.call(Channel::lease_ids).await?);
         let mut leases = Vec::new();
@@ -281,10 +288,11 @@ async fn times_to_live(
     requests.join_all().await.into_iter().collect()
 }
 
-/// Returns `None` for a lease that does not exist.
+/// Converts etcd's report on a lease to a record. Returns `None` if the lease does not exist.
 fn to_lease(response: &LeaseTimeToLiveResponse) -> Option<LeaseRecord> {
     let ttl_s = u64::try_from(response.granted_ttl).ok().filter(|ttl_s| *ttl_s > 0)?;
-    // etcd rounds the remaining time down to whole seconds, but no lease may expire early.
+    // Add one second, because etcd rounds the remaining time down to whole seconds and no lease may
+    // expire early.
     let remaining_s = ttl_s.min(response.ttl.max(0).cast_unsigned() + 1);
     Some(LeaseRecord { id: response.id, ttl_s, remaining_ms: remaining_s.saturating_mul(1_000) })
 }

@@ -1,4 +1,5 @@
-//! Decides which of etcd's changes fit the target cluster, and passes those to the importer.
+//! Decides which of etcd's changes fit the limits of the target cluster, and passes the changes
+//! that fit to the importer.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,8 @@ use state::import_problem;
 /// A message shows at most this many bytes of a key.
 const SHOWN_KEY_BYTES: usize = 200;
 
-/// Tracks the keys whose latest version does not fit. A version that does not fit is no problem
-/// once a later change has replaced or deleted it.
+/// Tracks the keys whose latest version the target cluster cannot store. Such a key stops being a
+/// problem once a later change replaces or deletes it.
 pub(super) struct Screen {
     value_bytes_max: usize,
     /// Whether keys that do not fit are omitted instead of failing the import.

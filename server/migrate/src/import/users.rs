@@ -24,7 +24,8 @@ impl Users {
         let to_record = |(key, value)| KeyRecord { key, value, ..KeyRecord::default() };
         let records: Vec<_> = store.to_records().into_iter().map(to_record).collect();
         let mut problems = store.problems();
-        // All users are written in one transaction.
+        // Check that the user records fit one transaction, because the import writes all users
+        // together.
         let users = records.iter().filter(|record| record.key.starts_with(&Record::users()));
         let bytes: usize = users.map(|record| OPERATION_BYTES + record.bytes()).sum();
         let max = value_bytes_max.saturating_sub(CLOSING_BYTES);

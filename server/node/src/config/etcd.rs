@@ -37,7 +37,7 @@ pub(super) enum ClientCerts {
     Off,
 }
 
-/// The `--etcd-tls-*` settings as they were given.
+/// The `--etcd-tls-*` settings as the operator gave them, before defaults are applied.
 #[derive(Default)]
 pub(super) struct EtcdTlsFiles {
     pub(super) cert: Option<PathBuf>,

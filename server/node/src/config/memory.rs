@@ -7,7 +7,7 @@ use replica::HistoryLimits;
 
 /// The memory of one change in the history, with a key of about 80 bytes.
 const CHANGE_BYTES: u64 = 256;
-/// By default, the history may fill this fraction (1/N) of the memory.
+/// By default, the history may use the available memory divided by this number.
 const HISTORY_DIVISOR: u64 = 8;
 
 /// Returns the memory limit of this process's cgroup in bytes, or `None` if there is no limit.
@@ -22,8 +22,8 @@ pub(super) fn history_limits_for_memory() -> HistoryLimits {
     history_limits_for(machine.into_iter().chain(cgroup_memory_limit()).min().unwrap_or(0))
 }
 
-/// Sizes the history for a node with `memory_bytes`. Replaced values stay on disk; their limit
-/// equals the memory, which allows 2 KiB per change.
+/// Sizes the history for a node with `memory_bytes` of memory. Replaced values stay on disk, and
+/// may total `memory_bytes`, which allows 2 KiB per change.
 fn history_limits_for(memory_bytes: u64) -> HistoryLimits {
     let least = HistoryLimits::default();
     let changes = least.changes.max(memory_bytes / HISTORY_DIVISOR / CHANGE_BYTES);
@@ -39,7 +39,8 @@ fn machine_memory(meminfo: &str) -> Option<u64> {
 /// Returns the lowest memory limit in bytes of this process's cgroup and its ancestors, or `None`
 /// if there is no limit. Supports cgroup v1 and v2.
 fn limit(cgroups: &str, root: &Path) -> Option<u64> {
-    /// cgroup v1 reports a number near `i64::MAX` for no limit.
+    /// A limit of at least this value means no limit, for which cgroup v1 reports a number near
+    /// `i64::MAX`.
     const UNLIMITED: u64 = 1 << 62;
     let of_hierarchy = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
@@ -83,7 +84,8 @@ mod tests {
     fn history_limits_grow_with_memory_and_have_a_minimum() {
         assert_eq!(history_limits_for(0), HistoryLimits::default());
         assert_eq!(history_limits_for(1 << 30), HistoryLimits::default());
-        // Ten minutes of a Kubernetes cluster with 100,000 nodes: 15,300 writes/s and 20 MB/s.
+        // With 20 GiB, the history must hold ten minutes of a Kubernetes cluster with 100,000
+        // nodes: 15,300 writes/s and 20 MB/s.
         let memory = machine_memory("MemTotal:       20971520 kB\nMemFree: 1 kB\n").unwrap();
         let limits = history_limits_for(memory);
         assert!(limits.changes >= 600 * 15_300 && limits.value_bytes >= 600 * 20_000_000);

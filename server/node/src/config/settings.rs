@@ -191,7 +191,8 @@ impl Draft {
         config.value_bytes_max = self.value_bytes_max.unwrap_or(default_value_bytes_max(&config));
         let (changes, value_bytes) = (self.history_changes_max, self.history_bytes_max);
         if let Some(limits) = &mut config.history {
-            // Only etcd clients need a history that grows with the memory.
+            // Scale the default history limits with the memory only if the etcd port is enabled,
+            // because only etcd clients need such a long history.
             let serves_etcd = config.etcd.listen.is_some();
             let default = if serves_etcd { history_limits_for_memory() } else { *limits };
             let quota = Some(config.space_bytes_max).filter(|quota| *quota > 0).unwrap_or(u64::MAX);
@@ -209,8 +210,8 @@ impl Draft {
     }
 }
 
-/// The default limit on values. With the etcd port, it admits every value that an etcd request can
-/// carry, as far as the log file size allows.
+/// Returns the default size limit for values. If the etcd port is enabled, the limit admits every
+/// value that an etcd request can carry, as far as the log file size allows.
 fn default_value_bytes_max(config: &NodeConfig) -> usize {
     if config.etcd.listen.is_none() {
         return config.value_bytes_max;

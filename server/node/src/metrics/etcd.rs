@@ -1,4 +1,4 @@
-//! The metrics that the etcd port serves in addition, under the names that etcd's dashboards and
+//! The additional metrics that the etcd port serves, under the names that etcd's dashboards and
 //! alerts read. A metric of etcd that has no true equivalent in holdfast is left out.
 
 use etcd::{API_VERSION, CLUSTER_VERSION, Code, MethodStats, method_stats};

@@ -19,7 +19,7 @@ pub(crate) fn text(snapshot: Snapshot) -> String {
     Scrape { snapshot, is_for_etcd: false }.into_text()
 }
 
-/// Encodes all metrics of a snapshot, followed by those that only the etcd port serves.
+/// Encodes all metrics of a snapshot, followed by the metrics that only the etcd port serves.
 pub(crate) fn etcd_text(snapshot: Snapshot) -> String {
     Scrape { snapshot, is_for_etcd: true }.into_text()
 }

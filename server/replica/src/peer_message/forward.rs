@@ -36,7 +36,7 @@ pub enum SpaceNeed {
     Frees,
 }
 
-/// A request for the timer that the leader keeps for a lease.
+/// A request to read or renew the expiry timer that the leader keeps for a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseTimerRequest {
     /// The lease ID.

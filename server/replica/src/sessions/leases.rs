@@ -20,11 +20,13 @@ const GRACE_MS: u64 = 3_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Timer {
-    /// The deadline in the state, which the expiry command names.
+    /// The lease's deadline as stored in the replicated state. The expiry command must name this
+    /// deadline.
     deadline_ms: u64,
     /// When the lease expires or, if it is expiring, when the expiry is proposed again.
     due_us: u64,
-    /// Whether the expiry is proposed but not applied. A short lease can then not be renewed.
+    /// Whether the lease's expiry is proposed but not yet applied. A short lease cannot be renewed
+    /// during that time.
     is_expiring: bool,
 }
 
@@ -65,9 +67,9 @@ impl LeaseTimers {
         }
     }
 
-    /// Returns the timer of a lease, after restarting it if the request renews a short lease.
-    /// Returns `None` if the lease does not exist, or if the request renews a short lease that
-    /// is expiring.
+    /// Returns the timer of a lease. If the request renews a short lease, restarts the timer first.
+    /// Returns `None` if the lease does not exist, or if the request renews a short lease that is
+    /// expiring.
     pub(super) fn serve(
         &mut self,
         state: &State,
@@ -77,7 +79,8 @@ impl LeaseTimers {
         let session = state.lease_session(request.id)?;
         let lease = state.lease_of_session(session)?;
         let timer = *self.timers.get(&session)?;
-        // The order in the log decides between the renewal and the expiry of a long lease.
+        // Refuse to renew a short lease whose expiry is proposed. For a long lease, the order of
+        // the renewal and the expiry in the log decides.
         if request.renew && timer.is_expiring && !lease.is_long() {
             return None;
         }

@@ -24,10 +24,10 @@ pub enum AuthError {
     /// The client tried to log in while authentication is disabled.
     #[error("authentication is not enabled")]
     NotEnabled,
-    /// The user does not exist, or has another password.
+    /// The user does not exist, or the password is wrong.
     #[error("wrong user or password")]
     WrongPassword,
-    /// The client sent a password for a user who has none.
+    /// The client sent a password for a user who has no password.
     #[error("the user has no password")]
     NoPassword,
     /// A new password is too long for bcrypt.

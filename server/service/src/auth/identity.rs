@@ -29,7 +29,8 @@ pub struct Claims<'a> {
 /// A front end may reuse an identity for the same claims while [`Identity::is_current`] is true.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Shared, because a front end clones the identity for every call.
+    /// The client's user and credential. They are in an `Arc`, because a front end clones the
+    /// identity for every call.
     caller: Arc<Caller>,
     /// The node's permissions version when the claims were verified.
     permissions_version: u64,
@@ -42,7 +43,8 @@ impl Identity {
     /// client is admitted, and an invalid token is ignored.
     pub async fn verify(service: &Service, claims: Claims<'_>) -> Result<Identity, AuthError> {
         let local = Identity::verify_locally(service, claims);
-        // An ignored token may mean that this node has not yet seen authentication being enabled.
+        // If the token was ignored, catch up with the leader and verify again, because this node
+        // may not yet have seen that authentication was enabled.
         let ignores_token = |it: &Identity| claims.token.is_some() && it.renew_at.is_none();
         if local.as_ref().is_ok_and(|identity| !ignores_token(identity)) {
             return local;
@@ -88,7 +90,8 @@ impl Identity {
         if is_admin { Ok(()) } else { Err(self.deny("perform administrative operations")) }
     }
 
-    /// Returns whether the client has all permissions in `state`. Fails if it is no longer admitted.
+    /// Returns whether the client has all permissions in `state`. Fails if authentication is
+    /// enabled and the client is no longer a valid user.
     pub(super) fn is_admin(&self, state: &State) -> Result<bool, AuthError> {
         let access_control = state.access_control();
         if !access_control.is_enforced() {
@@ -122,7 +125,8 @@ impl Identity {
 
     /// Checks the claims against this node's state, which may lag.
     fn verify_locally(service: &Service, claims: Claims<'_>) -> Result<Identity, AuthError> {
-        // Read the version before the state, so that a change in between outdates the identity.
+        // Read the permissions version before the state, so that a change between the two reads
+        // makes the identity outdated.
         let permissions_version = permissions_version(service);
         let state = service.replica.state.read();
         let token = claims.token.and_then(Token::parse);

@@ -34,7 +34,8 @@ use crate::service::Service;
 
 const LABEL_PREFIX: &str = "etcd token ";
 
-/// A token in use is renewed this many times per TTL, but at least every `RENEWAL_INTERVAL_MAX`.
+/// How many times per TTL a token in use is renewed. The interval between renewals never exceeds
+/// `RENEWAL_INTERVAL_MAX`.
 const RENEWALS_PER_TTL: u32 = 10;
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
@@ -99,8 +100,8 @@ impl fmt::Display for Token {
 }
 
 impl VerifiedLogin {
-    /// Restarts the token's TTL, and returns when the next renewal is due. Nobody awaits the
-    /// answer: the next renewal makes up for a lost one.
+    /// Restarts the token's TTL, and returns when the next renewal is due. Does not wait for the
+    /// result, because the next renewal makes up for a lost renewal.
     pub(super) fn renew(&self, service: &Service) -> Instant {
         let reply_to = ReplyTo::new(service.clients.register().client, 0);
         let (session, if_not_leader) = (self.session, IfNotLeader::Relay);
@@ -109,7 +110,8 @@ impl VerifiedLogin {
     }
 }
 
-/// Rejects the logins that fail with any password.
+/// Fails if no password could log in `user`: authentication is disabled, the name is invalid, or
+/// the user has no password.
 fn check_has_password(state: &State, user: &str) -> Result<(), AuthError> {
     if !state.access_control().is_enforced() {
         Err(AuthError::NotEnabled)
@@ -133,7 +135,7 @@ async fn open_session(
         let state = service.replica.state.read();
         (caller.user_id(&state), label_of(secret, caller.name(), &state))
     };
-    // The password may have been changed while it was being checked.
+    // Check the user again, because the password may have been changed while it was being verified.
     let (label, _) = label.filter(|_| user != 0).ok_or(AuthError::WrongPassword)?;
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let ttl_ms = ttl_ms.clamp(SESSION_TTL_MS_MIN, SESSION_TTL_MS_MAX);
@@ -145,7 +147,7 @@ async fn open_session(
         reply_to,
         if_not_leader: IfNotLeader::Relay,
         command: command.freeze(),
-        // A client must be able to log in on a full disk, or nobody could delete keys.
+        // Allow logins on a full disk, because otherwise no client could log in to delete keys.
         room: SpaceNeed::Frees,
         wait: None,
         level: HISTORY_LEVEL,
@@ -164,7 +166,8 @@ async fn open_session(
 fn label_of(secret: u128, user: &str, state: &State) -> Option<(String, u64)> {
     let record = state.get(&Record::User(user).to_key())?;
     let ValueRef::Inline(password_hash) = record.value else { return None };
-    // Without a password, the key of the MAC would be known to everyone.
+    // Require a valid password hash. The hash is the key of the MAC, so without a hash any client
+    // could compute the MAC.
     PasswordHash::from_bytes(password_hash)?;
     let epoch = state.get(&Record::TokenEpoch.to_key()).map_or(0, |it| it.mod_revision);
     let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, password_hash));

@@ -20,8 +20,8 @@ use crate::authenticator::permissions_changed;
 use crate::op::Order;
 use crate::service::Service;
 
-/// How often a change is planned before the client gets a retryable error. Every failed attempt
-/// means that a change on another node or connection succeeded.
+/// The maximum number of times that a change is planned before the client gets a retryable error.
+/// Every failed attempt means that a change on another node or connection succeeded.
 const ATTEMPTS_MAX: usize = 100;
 
 /// The authentication mode of a cluster.
@@ -92,7 +92,8 @@ impl Users {
     /// Applies a change atomically, and writes an audit line. Requires an administrator.
     pub async fn change(&self, change: &Change) -> Result<(), AuthError> {
         self.identity.require_admin(&self.service).await?;
-        // Concurrent changes would only invalidate each other's plans.
+        // Run this node's changes one at a time, because concurrent changes would invalidate each
+        // other's plans.
         let _serialized = self.service.user_changes.lock().await;
         for _ in 0..ATTEMPTS_MAX {
             let plan = change.plan(&self.read(|_| false).await?);
@@ -110,7 +111,8 @@ impl Users {
         Err(permissions_changed().into())
     }
 
-    /// Copies the current records, if the client is an administrator or `is_own` returns true.
+    /// Copies the current access control records. Fails unless the client is an administrator, or
+    /// `is_own` confirms that the client asks about its own user or role.
     async fn read(&self, is_own: impl FnOnce(&State) -> bool) -> Result<Catalog, AuthError> {
         self.service.catch_up().await?;
         let state = self.service.replica.state.read();
@@ -151,7 +153,8 @@ fn is_conflict(error: &Error) -> bool {
     codes.contains(&error.code) || *error == permissions_changed()
 }
 
-/// Returns the value of a record. All values that matter here are short enough to be in memory.
+/// Returns the value of an access control record. All values that this module reads are short
+/// enough to be stored in memory.
 fn inline_value<'a>(item: &ItemRef<'a>) -> &'a [u8] {
     if let ValueRef::Inline(value) = item.value { value } else { &[] }
 }

@@ -154,9 +154,10 @@ fn queries() -> Vec<(Query, Scope, bool)> {
         Query::Get { .. }, Query::Scan(_), Query::Count(_), Query::History { .. }, Query::Watch(_),
         Query::Transaction(_), Query::Kv(_), Query::Readers, Query::Locks { .. }, Query::Lock { .. }
     ] but not [
-        // The permissions for a lease depend on its keys in the state.
+        // Omitted, because the permissions for a lease depend on the keys that are attached to the
+        // lease.
         Query::Lease(_),
-        // Either of two permissions on all keys allows a page of leases.
+        // Omitted, because either read or watch permission on all keys allows listing leases.
         Query::LeasePage { .. }
     ]);
     queries

@@ -22,7 +22,7 @@ use super::{Alarm, Author, Cluster, Member, POLL, TIMEOUT, retry, timed_out};
 use crate::queries::revision_error;
 use crate::service::{Service, shutting_down};
 
-/// How long a promotion waits for a learner to catch up before it is rejected.
+/// How long a promotion waits for the learner to catch up before the promotion is rejected.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of changes that are hashed before other tasks get to run.
 const HASHED_CHANGES: usize = 4_096;
@@ -86,13 +86,15 @@ pub struct KeysHash {
     pub hidden_below: Option<u64>,
 }
 
-/// A client's permission to administer the cluster, for one request.
+/// Proof that a client may administer the cluster. It is valid for one request.
 pub struct Administrator {
     service: Arc<Service>,
     author: Author,
 }
 
 impl Administrator {
+    /// Creates the administrative interface for a client.
+    ///
     /// Requires: the client with this user ID and credential is an administrator.
     pub(crate) fn new(service: Arc<Service>, user: u64, credential: Credential) -> Administrator {
         Administrator { service, author: Author::Client { user, credential } }
@@ -114,7 +116,8 @@ impl Administrator {
             check_limit(&members, is_learner)?;
             quorum::check_add(&members, is_learner, stable)?;
             let id = self.unused_id(&members)?;
-            // If the record existed, a concurrent request has taken the ID.
+            // If the reservation already exists, a concurrent request has taken the ID, so try
+            // again with another ID.
             if !self.set(MetadataKind::Reservation, id, MetadataChange::Create(&value)).await? {
                 let attributes = Attributes { peer_urls, ..Attributes::default() };
                 return Ok(Member { id, attributes, is_learner, role: None, connected_for: None });
@@ -139,7 +142,8 @@ impl Administrator {
         // Ask the leader even for a reserved node, because the node may have just been admitted.
         self.request(MembersRequest::ChangeViaLeader(MemberChange::Remove { node: id })).await?;
         let removed = self.wait_for(id, TIMEOUT, |member| member.is_none()).await;
-        // A node stops when it is removed, and then cannot list the members any more.
+        // If this node has removed itself, it stops and cannot list the members. Check its last
+        // roster instead.
         let has_left = || {
             let gate = self.service.gate.lock();
             gate.view().is_some_and(|view| view.roster.get(NodeId(id)).is_none())
@@ -183,8 +187,9 @@ impl Administrator {
         if !self.wait_for(id, TIMEOUT, is_promoted).await? {
             return Err(timed_out(Certainty::Unknown).into());
         }
-        // The promotion is committed. The leader grants the vote a moment later, after its own
-        // checks; wait for that, so that the client's next request can rely on the vote.
+        // The promotion is committed, but the leader makes the member a voter only after further
+        // checks. Wait until the member is a voter, so that the client's next request can rely on
+        // its vote.
         let votes =
             |member: Option<&Member>| member.and_then(|it| it.role) == Some(MemberRole::Voter);
         self.wait_for(id, CATCH_UP_TIMEOUT, votes).await?;
@@ -217,8 +222,8 @@ impl Administrator {
         self.cluster().set(self.author, alarm.key(), MetadataChange::Delete).await
     }
 
-    /// Waits until this node has freed the history that is compacted. The log's garbage collection
-    /// reclaims disk space continuously, so there is nothing to start.
+    /// Waits until this node has freed the compacted history. No defragmentation needs to be
+    /// started, because the log's garbage collection reclaims disk space continuously.
     pub async fn finish_compaction(&self) -> Result<(), Error> {
         let deadline = Instant::now() + TIMEOUT;
         while self.service.replica.state.read().untrimmed() > 0 {
@@ -237,8 +242,9 @@ impl Administrator {
         (state.hash(), state.revision())
     }
 
-    /// Hashes all keys at a revision that etcd clients can read; 0 selects the current one. The
-    /// work is proportional to the number of later changes, and runs without the state lock.
+    /// Hashes all keys at a revision that etcd clients can read; 0 selects the current revision.
+    /// The cost is proportional to the number of later changes, which are processed without the
+    /// state lock.
     pub async fn hash_keys(&self, revision: u64) -> Result<KeysHash, Error> {
         let (mut keys, later) = {
             let state = self.service.replica.state.read();
@@ -295,8 +301,8 @@ impl Administrator {
         .await
     }
 
-    /// Waits up to `limit` until this node's view of member `id` satisfies `is_done`, and returns
-    /// whether it did.
+    /// Waits up to `limit` until this node's view of member `id` satisfies `is_done`. Returns false
+    /// on a timeout.
     async fn wait_for(
         &self,
         id: u64,
@@ -305,7 +311,8 @@ impl Administrator {
     ) -> Result<bool, Error> {
         let deadline = Instant::now() + limit;
         loop {
-            // The change was already accepted, so a failure leaves its outcome unknown.
+            // Report a failure here as an unknown outcome, because the leader has already accepted
+            // the change.
             let members = self.cluster().members().await;
             let members =
                 members.map_err(|_| Error { certainty: Certainty::Unknown, ..shutting_down() })?;
@@ -337,7 +344,8 @@ fn find(members: &[Member], id: u64) -> Result<&Member, AdminError> {
     members.iter().find(|member| member.id == id).ok_or(AdminError::UnknownMember)
 }
 
-/// Checks that the URLs are well formed, and that none has the address of one of the `others`.
+/// Checks that the URLs are well formed, and that no URL has the same address as a member in
+/// `others`.
 fn check_peer_urls(urls: &[String], others: &[Member]) -> Result<(), AdminError> {
     let addresses: Option<Vec<&str>> = urls.iter().map(|url| peer_address(url)).collect();
     let addresses = addresses.filter(|all| !all.is_empty()).ok_or(AdminError::InvalidUrls)?;

@@ -1,7 +1,8 @@
 //! Decides whether a membership change would endanger the quorum, by the rules that etcd's tools
 //! expect. The leader applies its own checks in addition.
 //!
-//! A reserved node counts as a voter that is down, because its operator intends it to vote.
+//! A reserved node counts as a voter that is down, because the operator intends the node to become
+//! a voter.
 
 use std::time::Duration;
 
@@ -16,15 +17,16 @@ pub(super) enum Risk {
     NotConnected,
 }
 
-/// Checks that the voters would keep a majority beside one more member that is down. A connection
-/// is stable once it has lasted for `stable`.
+/// Checks that the current voters would still form a majority after adding one member that is down.
+/// Only voters that have been connected for `stable` count as up.
 pub(super) fn check_add(
     members: &[Member],
     is_learner: bool,
     stable: Duration,
 ) -> Result<(), Risk> {
     let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
-    // A single voter could otherwise never get a second one.
+    // Skip the check for a single voter, because the cluster could otherwise never add a second
+    // voter.
     if voters.len() == 1 {
         return Ok(());
     }

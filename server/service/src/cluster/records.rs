@@ -19,8 +19,9 @@ pub struct Attributes {
 /// A metadata value: one number and a list of texts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Record {
-    /// For a member, its incarnation, so that a replacement with the same ID inherits nothing. For
-    /// a reservation, 1 if the node is to stay a learner.
+    /// The meaning depends on the kind of record. For a member, the tag is the incarnation, so that
+    /// a replacement node with the same ID does not inherit the record. For a reservation, the tag
+    /// is 1 if the node is to stay a learner.
     pub(super) tag: u128,
     pub(super) texts: Vec<String>,
 }

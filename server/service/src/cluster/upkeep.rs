@@ -1,8 +1,8 @@
-//! The background task that keeps the cluster metadata in line with the membership.
+//! The background task that keeps the cluster metadata consistent with the membership.
 //!
-//! Each round compares the metadata with the facts and corrects it, so a failed step needs no
-//! handling: the next round repeats it. A cluster without attributes and reservations gets no log
-//! entries from this task.
+//! Each round compares the metadata with the membership and this node's configuration, and corrects
+//! any difference. A failed step therefore needs no handling: the next round repeats the step. A
+//! cluster without attributes and reservations gets no log entries from this task.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,8 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
-    /// Creates the task of a node. A node without `attributes` withdraws any that it has announced.
+    /// Creates the upkeep task of a node. If `attributes` is `None`, the task deletes any
+    /// attributes that the node announced earlier.
     pub fn new(service: Arc<Service>, attributes: Option<Attributes>) -> Upkeep {
         Upkeep { service, attributes }
     }
@@ -52,14 +53,15 @@ impl Upkeep {
         }
     }
 
-    /// Runs one round.
+    /// Runs one round of comparing and correcting the cluster metadata.
     pub async fn round(&self) -> Result<(), Error> {
         let cluster = Cluster::of(&self.service);
         let level = self.service.replica.state.read().level();
         if level < LEASE_LEVEL || cluster.check_loaded().is_err() {
             return Ok(());
         }
-        // Read the metadata first, so that the roster knows every member that has a record.
+        // Read the metadata before the roster, so that the roster includes every member that has a
+        // metadata record.
         let metadata = cluster.metadata();
         let (me, roster) = {
             let gate = self.service.gate.lock();
@@ -89,7 +91,8 @@ impl Upkeep {
         if metadata.get(MetadataKind::Attributes, me.id.0) == wanted.as_deref() {
             return Ok(());
         }
-        // If this node has restarted with another peer URL, that URL is newer than an operator's.
+        // If this node restarted with different peer URLs, delete any URLs that an operator set
+        // with `update_member`, so that they do not override the new configuration.
         let announced = records::attributes(metadata, me);
         if let Some((old, new)) = announced.as_ref().zip(self.attributes.as_ref())
             && old.peer_urls != new.peer_urls

@@ -230,7 +230,8 @@ impl Cursors {
         self.barriers.iter().find(applies).map_or(u64::MAX, |barrier| barrier.mark.revision)
     }
 
-    /// Sets aside a watch that has reached its [`Cursors::delivery_limit`].
+    /// Pauses a watch that has reached its [`Cursors::delivery_limit`], until the barrier is
+    /// passed.
     pub(super) fn pause(&mut self, key: WatchKey) {
         self.paused.push(key);
     }

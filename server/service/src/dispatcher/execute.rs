@@ -144,8 +144,9 @@ impl<S: ReplySink> Dispatcher<S> {
         Ok(())
     }
 
-    /// Takes the command that was just encoded, and adds the client's identity to it. `level` is the
-    /// command's minimum feature level; returns the level that it needs with the identity.
+    /// Takes the command that was just encoded, and adds the client's identity to the command.
+    /// `level` is the command's minimum feature level. Also returns the level that the command
+    /// needs with the identity.
     #[inline]
     fn take_command(&mut self, mut level: u16) -> (Bytes, u16) {
         let user = self.authorizer.user();

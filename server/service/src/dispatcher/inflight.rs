@@ -64,7 +64,7 @@ pub(super) enum Slot {
     Reads(Vec<Read>),
     /// A transaction, with the operations from which its reply is built.
     Transaction { pending: PendingRequest, operations: Arc<[Operation]> },
-    /// A key-value write, with the operation if its result must be built from the history.
+    /// A key-value write. `op` is set if the result must be built from the MVCC history.
     KvWrite { pending: PendingRequest, op: Option<Box<KvOp>> },
     /// A key-value query that waits for values from disk.
     KvFetch { pending: PendingRequest, query: Box<KvQuery>, missing: Box<MissingValues> },

@@ -189,7 +189,8 @@ impl<S: ReplySink> Dispatcher<S> {
         if let Some(revision) = query.take_pin() {
             self.inputs.push(Input::Scan { revision });
         }
-        // A write has already taken effect, so its result may exceed the budget by more than a read.
+        // Allow a larger result for a write than for a read when memory is short, because the write
+        // has already taken effect.
         let bytes_max = if query.is_applied() { UNWRITTEN_BYTES_MAX } else { SMALL_BYTES };
         let lacks_memory = query.bytes() > bytes_max && self.share.is_nearly_full();
         match step.and_then(|step| if lacks_memory { Err(no_memory()) } else { Ok(step) }) {
@@ -227,8 +228,9 @@ impl<S: ReplySink> Dispatcher<S> {
             unreachable!("a fetch returns values")
         };
         match filled {
-            // The query goes before the reads that have not started. Otherwise they would all fetch
-            // their values before the first result reaches the output, whose limit pauses them.
+            // Queue the query ahead of the reads that have not started. Otherwise all of those
+            // reads would fetch their values before the first result reaches the output, whose size
+            // limit pauses further reads.
             Ok(()) => self.confirmed.push_front(Read { pending, query: Query::Kv(query) }),
             Err(error) => {
                 self.building_bytes -= query.bytes();

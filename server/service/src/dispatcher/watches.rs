@@ -126,8 +126,8 @@ impl<S: ReplySink> Dispatcher<S> {
             let message = format!("watch stream {} is already open", pending.id);
             return Err(Error::not_done(ErrorCode::BadRequest, message));
         }
-        // Only their memory limits local watches, because etcd clients put all their watches on one
-        // stream.
+        // Limit local watches by memory instead of by count, because etcd clients put all their
+        // watches on one stream.
         let bytes_max = u64::from(self.service.limits.inflight_bytes_max);
         if self.inflight.waiting_bytes + pending.bytes > bytes_max {
             let message = format!("the watches of one connection are limited to {bytes_max} bytes");

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The connection is closed after this time.
+/// How long a gRPC connection to the native port stays open before the server closes it.
 const LIFETIME: Duration = Duration::from_secs(5);
 
 const FRAME_HEADER_BYTES: usize = 9;
@@ -82,7 +82,7 @@ fn response() -> Vec<u8> {
     for (name, value) in RESPONSE {
         block.put_u8(0);
         for text in [name, value] {
-            // A length below 127 takes one byte.
+            // Write the length as a single byte, which HPACK allows for lengths below 127.
             block.put_i8(text.len().try_into().expect("the text is short"));
             block.put_slice(text.as_bytes());
         }

@@ -177,8 +177,8 @@ impl View<'_> {
         Ok(Collected { events, page, stopped_at: None })
     }
 
-    /// Returns `change` with the key's item at the preceding revision as its previous item. That
-    /// differs only if the same revision has changed the key before.
+    /// Returns `change` with its previous item set to the key's item at the preceding revision. The
+    /// result differs from `change` only if the same revision changed the key earlier.
     fn since_last_revision<'c>(&'c self, change: ChangeRef<'c>) -> ChangeRef<'c> {
         if change.before.is_none_or(|before| before.mod_revision < change.revision) {
             return change;

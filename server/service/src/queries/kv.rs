@@ -29,13 +29,14 @@ mod range;
 /// A key-value operation whose result is being built.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KvQuery {
-    /// The outermost operation, until it starts.
+    /// The outermost operation. `None` once its evaluation has started.
     root: Option<KvOp>,
     /// The transactions that have started and not finished, outermost first.
     frames: Vec<Frame>,
     task: Option<Task>,
-    /// The revision before the operation, and the number of changes that it has made up to the
-    /// current task. The revision of a read is 0 until its first step.
+    /// The position in the history that the current task reads: the revision before the operation,
+    /// and the number of changes that the operation made before this task. For a read-only
+    /// operation, the revision is 0 until the first step.
     position: ChangePosition,
     /// The oldest revision that a read may name.
     oldest: u64,
@@ -44,18 +45,21 @@ pub struct KvQuery {
     branch: u32,
     /// The estimated memory of the items read so far.
     bytes: usize,
-    /// A revision that later steps or requests will read.
+    /// A revision to protect from compaction, because later steps or the client's next page will
+    /// read at that revision.
     pin: Option<u64>,
 }
 
-/// What the state machine recorded about a write.
+/// The revision of an applied write and the branches that it took, as the state machine recorded
+/// them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Applied {
     revision: u64,
     branches: u64,
 }
 
-/// The taken branch of a transaction.
+/// A transaction in progress: the remaining operations of its chosen branch, and the results so
+/// far.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Frame {
     succeeded: bool,
@@ -72,7 +76,7 @@ enum Task {
     Decide(Decision, Transaction),
 }
 
-/// The operation that a read belongs to.
+/// The kind of operation whose result a range read supplies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Purpose {
     Range,
@@ -86,7 +90,8 @@ pub(crate) enum KvStep {
     Done(KvResult),
     /// The query needs another step.
     Unfinished,
-    /// The query needs these values, through [`KvQuery::fill`], and then another step.
+    /// The query needs these values from disk. The caller passes them to [`KvQuery::fill`], and
+    /// then runs another step.
     Lacks(MissingValues),
 }
 
@@ -113,8 +118,8 @@ impl KvQuery {
         })
     }
 
-    /// Returns the operation if it is a read that has not started, and so must be authorized. The
-    /// state machine has authorized the reads of a write.
+    /// Returns the operation if it still needs a permission check, which is the case for a read
+    /// that has not started. For a write, the state machine has already checked the permissions.
     pub(crate) fn unauthorized(&self) -> Option<&KvOp> {
         self.root.as_ref().filter(|_| self.applied.is_none())
     }
@@ -174,7 +179,7 @@ impl KvQuery {
         }
     }
 
-    /// Inserts the values that the last step lacked.
+    /// Inserts the values that the last step had to leave out, after they have been read from disk.
     pub(crate) fn fill(
         &mut self,
         missing: &MissingValues,
@@ -194,7 +199,8 @@ impl KvQuery {
         Ok(())
     }
 
-    /// Returns the error for the client. For a write, it reports that the write has taken effect.
+    /// Converts `error` to the error for the client. For a write, the returned error states that
+    /// the write has taken effect.
     pub(crate) fn explain(&self, error: Error) -> Error {
         match self.applied {
             Some(Applied { revision, .. }) => results_unavailable(revision, &error.message),
@@ -264,7 +270,7 @@ impl KvQuery {
         }
     }
 
-    /// Continues a task. Returns whether it needs the state no longer.
+    /// Continues a task. Returns whether the task has finished reading the state.
     fn advance(
         &mut self,
         task: &mut Task,
@@ -289,7 +295,8 @@ impl KvQuery {
         Ok(is_done)
     }
 
-    /// Ends a task. Returns the result of its operation, unless that is a transaction.
+    /// Ends a task. Returns the result of the task's operation, or `None` if that operation is a
+    /// transaction.
     fn finish(&mut self, task: Task) -> Option<KvResult> {
         let (read, purpose) = match task {
             Task::Read(read, purpose) => (read, purpose),

@@ -29,7 +29,8 @@ pub(crate) enum KvPlan {
         room: SpaceNeed,
         /// The minimum feature level of the command.
         level: u16,
-        /// The operation, unless its result follows from the command's outcome alone.
+        /// The operation, kept for building the result. `None` if the command's outcome alone
+        /// determines the result.
         op: Option<Box<KvOp>>,
     },
 }
@@ -60,7 +61,8 @@ pub(crate) fn plan_kv(
         command
     } else {
         operations = encoder.encode(&op);
-        // A log entry has room for the largest value together with the longest key.
+        // Limit the transaction to the size of the largest value plus the longest key, for which a
+        // log entry always has room.
         let bytes_max = limits.value_bytes_max as usize + KEY_BYTES_MAX;
         check_length("transaction", operations.len(), bytes_max)?;
         CommandRef::Transaction { operations: &operations }
@@ -168,7 +170,8 @@ fn confined_bound(bound: &Bytes) -> Bytes {
     if **bound >= *RESERVED_KEYS {
         Bytes::from_static(RESERVED_KEYS)
     } else if bound.len() > KEY_BYTES_MAX {
-        // No key is longer than this prefix, so none lies between its successor and `bound`.
+        // Replace an overlong bound with the successor of its longest valid prefix. No key is
+        // longer than that prefix, so both bounds select the same keys.
         KeyRange::all().after(&bound[..KEY_BYTES_MAX]).start
     } else {
         bound.clone()
@@ -178,8 +181,8 @@ fn confined_bound(bound: &Bytes) -> Bytes {
 /// Translates a validated operation into a command.
 #[derive(Clone, Copy)]
 struct Encoder {
-    /// Whether the command names the keys of every read, so that each replica checks the permission
-    /// to read them before the writes take effect.
+    /// Whether the command lists the keys of every read, so that each replica checks the read
+    /// permissions before the writes take effect.
     authorizes_reads: bool,
 }
 
@@ -248,7 +251,8 @@ impl Encoder {
         }
     }
 
-    /// Writes the check for a read, unless the read cannot fail.
+    /// Writes an [`Operation::CheckRead`] for a read that could fail, because the read needs a
+    /// permission or names a revision.
     fn write_read(self, keys: &Keys, revision: u64, number: u32, writer: &mut OperationWriter) {
         if self.authorizes_reads || revision != 0 {
             let KeyRange { start, end } = &keys.to_range();

@@ -122,8 +122,8 @@ impl WatchHub {
         self.next_revision.load(Ordering::SeqCst).checked_sub(1)
     }
 
-    /// The cache of event pages. [Local watches](crate::local_watch) have their own, because their
-    /// events differ.
+    /// Returns the cache of event pages. [Local watches](crate::local_watch) have a separate cache,
+    /// because their events differ from those of native watches.
     pub(crate) fn pages(&self, is_local: bool) -> &PageCache {
         if is_local { &self.local_pages } else { &self.pages }
     }

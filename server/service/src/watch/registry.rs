@@ -162,8 +162,8 @@ impl Registry {
     }
 
     /// Wakes watches so that they report progress. A watch is woken if its client would resume from
-    /// below `revision` and it has a newer position to report. `is_local` selects either the
-    /// local watches or all others.
+    /// below `revision` and the watch has a newer position to report. `is_local` selects either the
+    /// local watches or all other watches.
     pub(super) fn wake_below(&mut self, revision: u64, is_local: bool) {
         let coverage = self.coverage;
         self.wake_where(
@@ -176,8 +176,8 @@ impl Registry {
         );
     }
 
-    /// Wakes the watches that must end with `error`. Local watches outlast the node's isolation,
-    /// and end only when it stops.
+    /// Wakes the watches that must end with `error`. Local watches stay open while the node is
+    /// isolated, and end only when the node stops.
     pub(super) fn wake_unavailable(&mut self, error: &Error) {
         let is_stopping = error.code == ErrorCode::ShuttingDown;
         let reason = || WakeReason::Unavailable(Box::new(error.clone()));

@@ -162,8 +162,8 @@ fn bounds_longer_than_any_key_select_the_right_keys() {
     }
 }
 
-/// A put that keeps the value shares its location with the previous version. A single node without
-/// caches can read the old versions only from that location.
+/// A put that keeps the value shares the value's log location with the previous version. The test
+/// uses a single node without caches, which can read the old versions only from that location.
 #[test]
 fn kept_value_stays_readable_at_old_revisions_after_garbage_collection() {
     let (mut cluster, _) = filled(1);
@@ -181,7 +181,8 @@ fn kept_value_stays_readable_at_old_revisions_after_garbage_collection() {
             .location
     };
     let first = location(&cluster);
-    // Leave nothing else in the value's log file that could keep the file in use.
+    // Fill the value's log file with versions of another key and compact them, so that no other
+    // data keeps the file in use.
     let revision = churn(&mut cluster, 13);
     execute(&mut cluster, [Request::Compact { revision }]);
     let keep = Put { key: "00000".into(), value: None, lease: Some(0), returns_previous: false };

@@ -193,8 +193,8 @@ fn nested(leaf: impl Strategy<Value = KvOp> + 'static) -> impl Strategy<Value = 
     })
 }
 
-/// Generates an operation that goes through the log. It may follow so many transactions that the
-/// outcome does not record its branches.
+/// Generates an operation that goes through the log. The operation may be preceded by so many empty
+/// transactions that the command's outcome does not record its branches.
 fn logged() -> impl Strategy<Value = KvOp> {
     let padded =
         (nested(prop_oneof![range(), write()]), prop_oneof![Just(0), 58..66_usize], write());

@@ -67,8 +67,8 @@ impl<'a> DecodedCommand<'a> {
         own.into_iter().chain(self.operations().walk().filter_map(put)).chain(imported)
     }
 
-    /// Returns the encoded changes of an import and their offset in the entry's payload. Any other
-    /// command has no such changes.
+    /// Returns the encoded changes of an import command and their offset in the entry's payload.
+    /// For any other command, the returned changes are empty.
     pub(crate) fn import_changes(&self) -> (&'a [u8], usize) {
         let CommandRef::Import { changes, .. } = self.command else { return (&[], 0) };
         (changes, self.key_offset + ImportMarker::BYTES)

@@ -323,8 +323,9 @@ impl State {
         Outcome::Compacted { revision: oldest.unwrap_or(newest) }
     }
 
-    /// Only earlier commands of the same kind can make this one fail. A client cannot know how far
-    /// the leader has compacted on its own, so that does not count.
+    /// Hides the history below `revision` from etcd clients. Fails if `revision` is in the future,
+    /// or if an earlier command has hidden at least as much. The leader's own compactions never
+    /// cause a failure, because clients cannot know how far those have advanced.
     fn hide_history(&mut self, revision: u64) -> Outcome {
         if let Some(hidden_below) = self.store.hidden_below.filter(|it| revision <= *it) {
             return Outcome::AlreadyHidden { revision: hidden_below };

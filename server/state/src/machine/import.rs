@@ -73,7 +73,8 @@ pub(super) fn apply(
             ImportChange::Advance { revision: at_least } => revision = revision.max(at_least),
         }
     }
-    // The marker is short enough to be stored inline, so its place in the log is never used.
+    // Reuse the batch's log position for the marker. The marker is short enough to be stored
+    // inline, so the position is never read.
     let bytes = &batch.to_bytes();
     let marker =
         NewValue { bytes, checksum: crc32fast::hash(bytes), place: source.place, end: None };

@@ -30,8 +30,8 @@ impl State {
         (self.store.history.as_ref()?.kept_from() < revision).then_some(revision)
     }
 
-    /// Like [`State::compactable_with_pins`], but aims for the revision `upto`. `keep` only bounds
-    /// how much history the readers can hold back.
+    /// Like [`State::compactable_with_pins`], but tries to compact up to the revision `upto`.
+    /// `keep` only bounds how much history the consumers and scans can hold back.
     pub fn compactable_to_with_pins(
         &self,
         upto: u64,

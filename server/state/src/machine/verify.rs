@@ -49,7 +49,7 @@ impl State {
 
     /// Returns the contribution of the keys to the state hash. Subtracting the
     /// [differences](crate::ChangeSlice::hash_differences) of all changes after a revision gives
-    /// the value that it had at that revision.
+    /// the contribution at that revision.
     pub fn hash_keys(&self) -> u128 {
         self.store.keys.sum()
     }

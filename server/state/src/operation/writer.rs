@@ -49,7 +49,8 @@ impl OperationWriter {
         self.out.put_bytes(0, start + header.bytes as usize - self.out.len());
     }
 
-    /// Appends an `if`. Each function writes one of its three lists.
+    /// Appends an `if`. The three closures write its conditions, its `then` branch and its `else`
+    /// branch.
     pub fn write_if(
         &mut self,
         conditions: impl FnOnce(&mut Self),

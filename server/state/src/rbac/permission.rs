@@ -126,7 +126,8 @@ impl<'a> CommandRef<'a> {
             CommandRef::LockRelease { .. }
             | CommandRef::SessionOpen { .. }
             | CommandRef::SessionClose { .. }
-            // The permissions on a lease's keys depend on the state, and are checked separately.
+            // Lease commands need no fixed permission. The permissions on a lease's keys depend on
+            // the state, and are checked separately.
             | CommandRef::Lease(
                 LeaseCommand::Grant { .. }
                 | LeaseCommand::Revoke { .. }

@@ -31,7 +31,8 @@ pub enum Record<'a> {
     /// While this key exists, users can be set up without access control being enforced. It has no
     /// effect once a user has the admin role.
     Preparation,
-    /// Exists while an import is unfinished. It has no effect on access control.
+    /// The import marker, which exists while an import is unfinished. The marker has no effect on
+    /// access control.
     Import,
     /// Defines a user. The key's value is the password hash, or empty if the user has no password.
     User(&'a str),

@@ -69,7 +69,7 @@ pub(crate) enum Kind {
     RevisionMeta = 6,
     /// The name and offset of a change feed consumer.
     Consumer = 7,
-    /// A live lease, or an ended one to which the history may refer.
+    /// A live lease, or an ended lease to which the history may refer.
     Lease = 8,
     /// A record of the cluster metadata.
     Metadata = 12,
@@ -169,7 +169,7 @@ pub(crate) enum HeaderError {
     Magic,
     Version(u32),
     Checksum,
-    /// The version is not the one that is written at the header's feature level.
+    /// The snapshot version does not match the header's feature level.
     Level,
 }
 

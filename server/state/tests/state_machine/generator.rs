@@ -11,7 +11,8 @@ use state::{
     OperationWriter, Origin, State, Wait, encode_command, encode_lock_names, encode_operations,
 };
 
-// The fuzz target includes this file by its path, so the child needs an explicit one.
+// The child module needs an explicit path, because the fuzz target includes this file with a
+// `#[path]` attribute.
 #[path = "generator/import.rs"]
 mod import;
 

@@ -289,7 +289,7 @@ pub(crate) fn forge_header(bytes: &mut [u8], hash: u128) {
         2 => 104,
         3 => 128,
         _ => {
-            // The checkpoint of an empty state is its header.
+            // Measure the header with the checkpoint of an empty state, which contains no records.
             let mut empty = Node::new();
             empty.raise(state::LEASE_LEVEL);
             checkpoint(&empty.state).len() - 8

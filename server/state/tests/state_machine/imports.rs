@@ -154,7 +154,8 @@ fn attached_key_ends_with_its_lease_or_at_once_without_one() {
     assert_eq!(node.state.get(b"a"), None);
 }
 
-/// Garbage collection finds the live values of a log file through `new_items`.
+/// The offsets must be right, because garbage collection finds the live values of a log file
+/// through `new_items`.
 #[test]
 fn imported_values_are_listed_at_their_offsets() {
     let payload = entry(1, &import_commands());

@@ -49,7 +49,8 @@ fn chosen_id_is_positive_and_avoids_live_leases() {
     let (mut first, mut second) = (node(), node());
     run(&mut first, grant(1));
     let id = chosen(&mut first);
-    // The second node would derive the same ID, because the session number and time are equal.
+    // Occupy the ID that the second node would derive. Both nodes derive the same ID, because their
+    // session numbers and times are equal.
     run(&mut second, grant(id));
     let other = chosen(&mut second);
     assert!(id > 0 && other > 0 && other != id);

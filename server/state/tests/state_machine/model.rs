@@ -14,7 +14,8 @@ use state::{
 use crate::budgets::Step;
 use crate::model_locks::{Grants, ModelLocks};
 
-// The fuzz target includes this file by its path, so the child needs an explicit one.
+// The child module needs an explicit path, because the fuzz target includes this file with a
+// `#[path]` attribute.
 #[path = "model/import.rs"]
 mod import;
 

@@ -265,7 +265,7 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         Command::HideHistory { .. },
         // Only the leader issues these commands.
         Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. },
-        // The permissions for a lease depend on its keys, and have their own test.
+        // The permissions for a lease depend on the lease's keys, and a separate test covers them.
         Command::Lease(_),
         // This command needs a higher feature level, and has its own test.
         Command::SetMetadata { .. }

@@ -81,7 +81,8 @@ impl Trial {
         expected
     }
 
-    /// Raises the feature level of the model and both state machines. It may be as high already.
+    /// Raises the feature level of the model and both state machines. The level may already be as
+    /// high as the randomly chosen target.
     fn raise(&mut self) {
         self.model.begin_history();
         let level = if self.clients.random.below(3) == 0 { HISTORY_LEVEL } else { LEASE_LEVEL };
@@ -90,8 +91,8 @@ impl Trial {
         }
     }
 
-    /// Checks that the replica derives the hash that the node's keys had at the oldest revision
-    /// that is both recorded and readable.
+    /// Checks that the replica can derive a past hash of the keys. Uses the oldest readable
+    /// revision for which the node's hash was recorded.
     fn check_past_hash(&mut self) {
         let state = &self.node.state;
         self.key_hashes.insert(state.revision(), state.hash_keys());
@@ -176,7 +177,8 @@ fn assert_same_leases(node: &Node, model: &Model) {
         assert!(state.lease_keys(*session).eq(attached.map(|(key, _)| &key[..])));
     }
     let Some(floor) = model.floor else { return };
-    // The changes of the oldest readable revision may or may not be retained.
+    // Start at the oldest readable revision if its changes are still retained, and at the next
+    // revision otherwise.
     let changes = state.changes_after((floor - 1).into());
     let changes = changes.or_else(|_| state.changes_after(floor.into())).unwrap();
     let versions = changes.flat_map(|change| [change.before, change.after]).flatten();

@@ -10,7 +10,8 @@ impl Node {
         let Some(process) = &mut self.process else { return };
         let Phase::Serving { serving, .. } = &process.phase else { return };
         let Some(pause_us_max) = self.plan.lease_pause_us_max else { return };
-        // A bit flip may change an item before the node detects it.
+        // Skip the workload on a node with an injected bit flip, which may corrupt an item before
+        // the node detects the flip.
         if ctx.oracle.is_flipped(self.id, self.start) {
             return;
         }

@@ -1,5 +1,5 @@
-//! Runs the [lease workload](crate::sim::leases) in a node's process, and changes the cluster
-//! metadata beside it.
+//! Runs the [lease workload](crate::sim::leases) in a node's process, and also makes random changes
+//! to the cluster metadata.
 
 use bytes::BytesMut;
 use protocol::IfNotLeader;
@@ -17,7 +17,8 @@ impl Node {
         let Some(process) = &mut self.process else { return };
         let Phase::Serving { serving, .. } = &process.phase else { return };
         let Some(pause_us_max) = self.plan.lease_pause_us_max else { return };
-        // A bit flip may change the cluster time, from which the guarantees are derived.
+        // Skip the workload on a node with an injected bit flip, which may corrupt the cluster time
+        // from which the guarantees are derived.
         if ctx.oracle.is_flipped(self.id, self.start) {
             return;
         }

@@ -9,7 +9,8 @@ impl Node {
     pub(super) fn run_local_watch_workload(&mut self, ctx: &mut Context) {
         let Some(process) = &mut self.process else { return };
         let Phase::Serving { serving, .. } = &process.phase else { return };
-        // The events of a node with a flipped bit cannot be checked.
+        // Skip the workload on a node with an injected bit flip, because that node's events cannot
+        // be checked.
         if !self.plan.has_local_watch_workload || ctx.oracle.is_flipped(self.id, self.start) {
             return;
         }

@@ -9,7 +9,7 @@ use state::{RevisionError, State};
 
 use crate::queries::{STEP_COST_MAX, ScanEnd, scan_step};
 
-/// About this many changes can be read in the time that one key is looked up in the history.
+/// The approximate number of changes that can be read in the time of one key lookup in the history.
 const CHANGES_PER_KEY: usize = 8;
 
 /// A count in progress.
@@ -17,17 +17,18 @@ const CHANGES_PER_KEY: usize = 8;
 pub(super) struct Counter {
     range: KeyRange,
     at: ChangePosition,
-    /// The count so far. It may be negative while changes remain to be undone.
+    /// The count so far, which may be negative while changes remain to be undone.
     count: i64,
     method: Method,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Method {
-    /// Starts from the count at revision `upto`, and undoes the changes up to that revision. The
-    /// position advances.
+    /// Starts from the key count at revision `upto`, and undoes the changes between the counter's
+    /// position and `upto`. The counter's position advances with each change.
     UndoChanges { upto: u64 },
-    /// Looks up each key. The range shrinks.
+    /// Looks up each key of the range in the history. The counter's range shrinks to the keys that
+    /// remain.
     WalkKeys,
 }
 
@@ -46,7 +47,8 @@ impl Counter {
         }
     }
 
-    /// Continues counting, and adds the work to `cost`. Returns the count once it is complete.
+    /// Continues counting, and adds the cost of the visited keys and changes to `cost`. Returns the
+    /// count once it is complete.
     ///
     /// Requires: the position that the counter was created with is readable.
     pub(super) fn advance(

@@ -1,5 +1,5 @@
-//! Evaluates the conditions of a transaction at one revision, in steps. The result equals the one
-//! that the state machine computes when it applies the transaction after that revision.
+//! Evaluates the conditions of a transaction at one revision, in steps. The result is the same as
+//! if the state machine applied the transaction directly after that revision.
 
 use protocol::Property;
 use state::RevisionError;
@@ -78,7 +78,8 @@ impl Decision {
 }
 
 impl Comparison {
-    /// Compares and discards the items read so far. Returns whether the condition holds for them.
+    /// Compares and discards the items read so far. Returns whether the condition holds for all of
+    /// these items.
     fn compare_items(&mut self) -> bool {
         let items = self.read.items_mut();
         self.has_keys |= !items.is_empty();

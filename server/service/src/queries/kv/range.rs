@@ -8,12 +8,13 @@ use super::count::Counter;
 use crate::kv::{Content, Item, Keys, Range};
 use crate::queries::{Page, ScanEnd, View, scan_step};
 
-/// The work done under one lock of the state.
+/// Accumulates the page, scan cost and estimated memory of the range reads that run during one
+/// acquisition of the state's read lock.
 pub(super) struct Step {
     pub(super) page: Page,
     /// The number of versions, changes and keys visited.
     pub(super) cost: usize,
-    /// The estimated memory of the items added.
+    /// The estimated memory of the items added to the page, in bytes.
     pub(super) bytes: usize,
 }
 
@@ -32,7 +33,7 @@ pub(super) struct RangeRead {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Phase {
     Start,
-    /// Listing the items; the range holds the keys that remain.
+    /// The read is listing the items. The field holds the range of keys that remain to be listed.
     List(KeyRange),
     Count(Box<Counter>),
     Done,

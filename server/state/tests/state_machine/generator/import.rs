@@ -7,8 +7,9 @@ use state::{Command, ImportMarker, Record, encode_import_changes};
 use super::Clients;
 
 impl Clients {
-    /// Generates a batch or, because an import can begin only in an empty store, a put of the
-    /// import marker. The batch numbers are few, so that they often follow the marker.
+    /// Generates an import batch or, because an import can begin only in an empty store, a put of
+    /// the import marker. Sequence numbers come from a small range, so that a batch often follows
+    /// the stored marker.
     pub(super) fn import(&mut self) -> Command {
         let (import, sequence) = (1 + self.random.below(5) / 4, self.random.below(4));
         if self.random.one_in(3) {
