@@ -245,10 +245,6 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         (release("l", 1), vec![]),
         (Command::KeepPlace { reader: bytes("x"), revision: 1 }, vec![(Verb::Tail, KEYS, "x")]),
         (Command::Compact { revision: 1, by_leader: false }, vec![(Verb::Admin, KEYS, "x")]),
-        (
-            crate::imports::batch(1, 1, protocol::ImportStep::Begin, &[]),
-            vec![(Verb::Admin, KEYS, "x")],
-        ),
         (Command::JumpAhead { number: 1 }, vec![(Verb::Admin, KEYS, "x")]),
         (Command::LockRevoke { name: bytes("l"), token: 1 }, vec![(Verb::Admin, KEYS, "x")]),
         (Command::SessionOpen { ttl_ms: 1_000, nonce: 9, label: bytes("") }, vec![]),
@@ -259,10 +255,10 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         Command::CompareAndSet { .. }, Command::Transaction { .. }, Command::Compact { .. },
         Command::JumpAhead { .. }, Command::KeepPlace { .. }, Command::SessionOpen { .. },
         Command::SessionClose { .. }, Command::LockAcquire { .. }, Command::LockRelease { .. },
-        Command::LockRevoke { .. }, Command::Import { .. }
+        Command::LockRevoke { .. }
     ] but not [
-        // This command needs a later feature level, and has its own test below.
-        Command::HideHistory { .. },
+        // These commands need a later feature level, and have their own tests below.
+        Command::HideHistory { .. }, Command::Import { .. },
         // Only the leader issues these commands.
         Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. },
         // The permissions for a lease depend on the lease's keys, and a separate test covers them.
@@ -457,6 +453,13 @@ fn commands_with_credentials_keep_their_bytes() {
 fn hiding_history_requires_an_administrator() {
     let hide = Command::HideHistory { revision: 1 };
     let denial = |verb| hide.to_ref().first_denial(|permission| permission.verb == verb);
+    assert!(denial(Verb::Admin).is_none() && denial(Verb::Write).is_some());
+}
+
+#[test]
+fn import_requires_an_administrator() {
+    let begin = crate::imports::batch(1, 1, protocol::ImportStep::Begin, &[]);
+    let denial = |verb| begin.to_ref().first_denial(|permission| permission.verb == verb);
     assert!(denial(Verb::Admin).is_none() && denial(Verb::Write).is_some());
 }
 
