@@ -17,6 +17,7 @@ mod peers;
 mod pem;
 mod port;
 mod problem;
+mod self_signed;
 mod stream;
 mod verify;
 

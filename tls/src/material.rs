@@ -15,6 +15,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use crate::files::{Bundle, FileError, IdentityFiles, Problem, file_error, private_key};
 use crate::peers::PeerVerifier;
 use crate::problem::describe;
+use crate::self_signed::SelfSignedVerifier;
 use crate::verify::{Chain, Role};
 use crate::{VERSIONS, provider};
 
@@ -56,6 +57,8 @@ pub(crate) struct Sources {
 pub(crate) struct Material {
     identity: Option<Arc<CertifiedKey>>,
     roots: Arc<RootCertStore>,
+    /// The certificates of the CA file.
+    trusted: Vec<CertificateDer<'static>>,
     /// The leaf certificate, followed by the intermediate certificates needed to verify it.
     pub(crate) path: Vec<CertificateDer<'static>>,
     pub(crate) problems: Vec<Problem>,
@@ -80,10 +83,11 @@ impl Sources {
             let key = CertifiedKey::from_der(certificates, private_key(&files.key)?, &provider());
             identity = Some(Arc::new(key.map_err(|error| files.to_file_error(&error))?));
         }
-        let mut roots = RootCertStore::empty();
+        let (mut roots, mut trusted) = (RootCertStore::empty(), Vec::new());
         if let Some(ca) = &self.ca {
             let Bundle { certificates, ignored } = Bundle::read(ca)?;
             problems.extend(ignored);
+            trusted.clone_from(&certificates);
             for (certificate, number) in certificates.into_iter().zip(1..) {
                 let invalid =
                     |error| file_error(ca, format!("certificate {number} {}", describe(&error)));
@@ -97,7 +101,7 @@ impl Sources {
             path = chain.into_path();
         }
         let (client, servers) = Default::default();
-        Ok(Material { identity, roots: Arc::new(roots), path, problems, client, servers })
+        Ok(Material { identity, roots: Arc::new(roots), trusted, path, problems, client, servers })
     }
 }
 
@@ -123,10 +127,15 @@ impl Material {
                 Dialect::Native => (VERSIONS, Vec::new()),
                 Dialect::Http => (rustls::ALL_VERSIONS, vec![b"h2".to_vec(), b"http/1.1".to_vec()]),
             };
+            let mut verifier = self.verifier(auth);
+            if dialect == Dialect::Http {
+                let trusted = self.trusted.clone();
+                verifier = Arc::new(SelfSignedVerifier { clients: verifier, trusted });
+            }
             let mut config = ServerConfig::builder_with_provider(provider())
                 .with_protocol_versions(versions)
                 .expect("the provider supports TLS 1.2 and 1.3")
-                .with_client_cert_verifier(self.verifier(auth))
+                .with_client_cert_verifier(verifier)
                 .with_cert_resolver(self.resolver().expect("a port has a certificate"));
             // Disable session resumption, because a returning client's certificate may have
             // expired.

@@ -356,3 +356,22 @@ async fn only_a_port_for_http_accepts_tls_1_2_and_offers_http_2() {
     let protocol = call_with_tls_1_2(&native.for_http(), &ca.ca()).await.unwrap();
     assert_eq!(protocol.as_deref(), Some(&b"h2"[..]));
 }
+
+#[tokio::test]
+async fn only_a_port_for_http_accepts_its_valid_ca_as_a_client_certificate() {
+    let ours = TestCa::new();
+    let node = ours.sign("localhost", |_| {});
+    let expired = ours.sign("expired", |params| {
+        make_ca(params);
+        params.not_after = date_time_ymd(2000, 1, 1);
+    });
+    let (trusted, untrusted) = (ours.sign("trusted", make_ca), ours.sign("untrusted", make_ca));
+    let presenting = |identity| connector(&ours.ca(), Some(identity));
+    let native = |ca: &IdentityFiles| port(&node, &Callers::Certified(ca.cert.clone()));
+    let http = native(&trusted).for_http();
+    call(&http, Some(&presenting(&trusted))).await.unwrap();
+    call(&http, Some(&presenting(&untrusted))).await.unwrap_err();
+    call(&http, Some(&connector(&ours.ca(), None))).await.unwrap_err();
+    call(&native(&trusted), Some(&presenting(&trusted))).await.unwrap_err();
+    call(&native(&expired).for_http(), Some(&presenting(&expired))).await.unwrap_err();
+}
