@@ -36,7 +36,7 @@ Examples:
 
 /// Export data for another system
 #[derive(Debug, clap::Args)]
-#[command(after_help = AFTER_HELP)]
+#[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
 pub struct Args {
     #[command(subcommand)]
     format: ExportFormat,

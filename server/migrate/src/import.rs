@@ -13,6 +13,10 @@ mod live;
 mod screen;
 mod users;
 
+const LONG_ABOUT: &str = "\
+Copies the keys, leases, users and roles of etcd into an empty cluster, from a snapshot file or from \
+a live cluster. `holdfast import etcd --help` describes the steps.";
+
 const AFTER_HELP: &str = "\
 Examples:
   holdfast import etcd snapshot.db                import a snapshot file
@@ -27,7 +31,7 @@ Exit codes: 4 if an import is running or was interrupted.";
 
 /// Import data from another system
 #[derive(Debug, clap::Args)]
-#[command(after_help = AFTER_HELP)]
+#[command(long_about = LONG_ABOUT, after_help = AFTER_HELP)]
 pub struct Args {
     #[command(subcommand)]
     action: Action,
