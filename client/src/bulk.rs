@@ -6,6 +6,7 @@ use protocol::{BulkRequest, BulkResponse, Certainty, ErrorCode, Hello, LeaseStat
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::core::is_loopback_endpoint;
+use crate::login::ReloadableLogin;
 use crate::{ClientOptions, Connection, Error};
 
 /// The delay before a failed attempt is repeated on the next node.
@@ -61,6 +62,7 @@ impl BulkClient {
     pub async fn call_all(&mut self, requests: &[BulkRequest]) -> Result<Vec<BulkResponse>, Error> {
         let started = Instant::now();
         loop {
+            let was_logged_in = self.connection.is_some();
             let attempt_timeout = ATTEMPT_TIMEOUT.min(self.options.timeout);
             let attempt = timeout(attempt_timeout, self.attempt(requests)).await;
             let error = match attempt {
@@ -71,7 +73,10 @@ impl BulkClient {
                     problem: "the node did not respond".to_owned(),
                 },
             };
-            if !is_transient(&error) || started.elapsed() >= self.options.timeout {
+            // Rotating a secret ends the logins that used it. A new connection uses the new secret.
+            let is_logged_out = was_logged_in && error.code() == ErrorCode::Unauthenticated;
+            let may_retry = is_logged_out || is_transient(&error);
+            if !may_retry || started.elapsed() >= self.options.timeout {
                 return Err(error);
             }
             sleep(RETRY_DELAY).await;
@@ -92,6 +97,7 @@ impl BulkClient {
     async fn connect(&mut self) -> Result<Connection, Error> {
         let index = self.attempts.checked_rem(self.endpoints.len()).ok_or(Error::NoEndpoints)?;
         self.attempts += 1;
+        self.reload_login().await;
         let ClientOptions { name, cluster_id, tls, login, .. } = &self.options;
         let (addr, hello) =
             (&self.endpoints[index], Hello { cluster_id: *cluster_id, ..Hello::new(name.clone()) });
@@ -110,6 +116,16 @@ impl BulkClient {
             self.endpoints.push(leader.addr.clone());
         }
         Ok(connection)
+    }
+
+    /// Rereads the secret from the login file. Keeps the previous secret if the read fails.
+    async fn reload_login(&mut self) {
+        let ClientOptions { login, login_file, .. } = &mut self.options;
+        if let Some((current, file)) = login.clone().zip(login_file.clone())
+            && let Some(reloaded) = (ReloadableLogin { login: current, file }).read().await
+        {
+            *login = Some(reloaded);
+        }
     }
 }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{
-    Client, ClientOptions, Connection, Error, KeyRange, Order, Scan, Wait, Watch, Watcher,
+    BulkClient, Client, ClientOptions, Connection, Error, KeyRange, Login, Order, Scan, Wait,
+    Watch, Watcher,
 };
 use fake::{Fake, Fault, proxy};
 use protocol::{Certainty, ErrorCode, Expect, Hello, Origin, Request, Response};
@@ -470,4 +471,26 @@ async fn watcher_retries_an_error_that_it_did_not_wait_for() {
     let (result, ()) =
         tokio::join!(watcher.next(), async { node.fail_watches(ErrorCode::Internal) });
     assert_eq!(result.unwrap_err().code(), ErrorCode::Internal);
+}
+
+/// Regression: the bulk client kept its first token, so `holdfast tail` exited at the first
+/// ephemeral key after the token was rotated.
+#[tokio::test]
+async fn bulk_client_logs_in_again_with_a_rotated_token() {
+    let name = format!("bulk-token-{}", std::process::id());
+    let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let (valid_token, receiver) = tokio::sync::watch::channel("first");
+    let mut options = ClientOptions::default();
+    options.login = Some(Login::Token("first".to_owned()));
+    options.login_file = Some(file.clone());
+    let mut client = BulkClient::new(&[fake::bulk::start(receiver).await], options);
+    // The first rotation precedes the connection, and the second one ends its login.
+    for token in ["second", "third"] {
+        std::fs::write(&file, token).unwrap();
+        valid_token.send_replace(token);
+        assert_eq!(client.leases().await.unwrap(), []);
+    }
+    std::fs::remove_file(&file).unwrap();
+    valid_token.send_replace("unknown to the client");
+    assert_eq!(client.leases().await.unwrap_err().code(), ErrorCode::Unauthenticated);
 }
