@@ -67,7 +67,7 @@ impl<'a> Authorizer<'a> {
         if command.ephemeral_owners().any(is_foreign) {
             return Some(Denial::Session);
         }
-        let mut leases = decoded.operations().attached_leases();
+        let mut leases = decoded.operations().attached_leases().into_iter();
         leases.find_map(|id| self.lease_denial(access_control, user, id))
     }
 

@@ -1,6 +1,7 @@
 //! The permissions that each command requires. The matches are exhaustive, so a new command does
 //! not compile until it declares its permissions.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use protocol::{Condition, Lifetime};
@@ -161,13 +162,15 @@ impl<'a> CommandRef<'a> {
     }
 }
 
-impl<'a> Operations<'a> {
-    /// Iterates over the IDs of the leases to which the operations of all branches attach keys.
-    pub(crate) fn attached_leases(self) -> impl Iterator<Item = i64> + use<'a> {
-        self.walk().filter_map(|placed| {
+impl Operations<'_> {
+    /// Returns the IDs of the leases to which the operations of all branches attach keys. Each ID
+    /// occurs once, because authorizing a lease visits all its keys.
+    pub(crate) fn attached_leases(self) -> BTreeSet<i64> {
+        let leases = self.walk().filter_map(|placed| {
             let Operation::PutWithLease { lease, .. } = placed.operation else { return None };
             lease.filter(|lease| *lease != 0)
-        })
+        });
+        leases.collect()
     }
 }
 

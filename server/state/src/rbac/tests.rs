@@ -1,6 +1,7 @@
 //! Compares permission checks with a naive model at every range boundary.
 
 use super::*;
+use crate::operation::{Operation, OperationWriter, Operations};
 
 type GrantSpec<'a> = (Verb, ResourceKind, &'a [u8], Option<&'a [u8]>);
 
@@ -207,4 +208,15 @@ fn enforcement_check_agrees_with_the_table() {
         let table = AccessControl::of(keys().map(|key| (key, 7)));
         assert_eq!(AccessControl::is_enforced_by(keys), table.is_enforced(), "{subset:06b}");
     }
+}
+
+/// Regression: the keys of a lease were authorized once per put, so one transaction with many puts
+/// to a large lease stalled every replica.
+#[test]
+fn transaction_authorizes_each_lease_once() {
+    let mut writer = OperationWriter::default();
+    for lease in [Some(7), Some(-1), None, Some(7), Some(0), Some(-1)] {
+        writer.write(&Operation::PutWithLease { key: b"k", value: None, lease, number: 0 });
+    }
+    assert!(Operations::new(&writer.finish(), 0).attached_leases().into_iter().eq([-1, 7]));
 }
