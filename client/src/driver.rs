@@ -41,7 +41,8 @@ const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The channel that receives a call's result.
 pub(crate) type ReplyTo = oneshot::Sender<Result<Response, Error>>;
 
-/// A request to the driver task from a `Client`, a `Session` or another handle.
+/// A request to the driver (the background task that owns the connections) from a `Client`, a
+/// `Session` or another handle.
 pub(crate) enum Command {
     Call {
         request: protocol::Request,

@@ -284,7 +284,8 @@ impl Session {
         }
     }
 
-    /// Tells the driver task to cancel each lock acquisition whose caller has stopped waiting.
+    /// Tells the client's background task to cancel each lock acquisition whose caller has stopped
+    /// waiting.
     fn withdraw_acquires(&self) {
         if let Err(error) = self.inner.client.send(Command::AbandonWaits) {
             tracing::debug!(%error, "cannot cancel a lock acquisition; it ends with its session");

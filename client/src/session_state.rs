@@ -1,4 +1,5 @@
-//! The session state that the driver task publishes to [`Session`](crate::Session) handles.
+//! The session state that the client's background task publishes to [`Session`](crate::Session)
+//! handles.
 
 /// The state of a session, as seen by the client.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -265,7 +265,10 @@ async def count_watches(address: str) -> int:
 
 
 def _limit_version(hello: bytes, limit: int) -> bytes:
-    """Lowers the highest protocol version that a hello offers, which is the second field of its body."""
+    """Lowers the highest protocol version that a client's handshake message offers.
+
+    That version is the second field of the message's body.
+    """
     offset = HEADER.size + 2
     (offered,) = struct.unpack_from("<H", hello, offset)
     return _with_checksum(hello[:offset] + struct.pack("<H", min(offered, limit)) + hello[offset + 2 :])

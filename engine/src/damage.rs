@@ -43,8 +43,8 @@ pub enum Check {
     RecordChecksum,
     /// The entry indices do not follow from the preceding records.
     Indices,
-    /// A number is out of range: an index, term, sequence number, segment number or epoch is
-    /// invalid in the on-disk format, or a value's location is outside the log files.
+    /// A number is out of range: an index, term, sequence number, segment number or epoch (startup
+    /// count) is invalid in the on-disk format, or a value's location is outside the log files.
     Range,
     /// The checksum of a checkpoint body or of a value does not match.
     BodyChecksum,

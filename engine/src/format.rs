@@ -16,9 +16,9 @@ pub const ALIGN_SHIFT: u8 = 12;
 /// The value of the `checksum_kind` header field that denotes CRC-32/IEEE.
 pub const CHECKSUM_CRC32_IEEE: u8 = 1;
 
-/// The largest valid value of an entry index, a frame number, a segment number or an epoch. Larger
-/// values are treated as corruption. The headroom below `u64::MAX` keeps additions from
-/// overflowing.
+/// The largest valid value of an entry index, a frame number, a segment number or an epoch (startup
+/// count). Larger values are treated as corruption. The headroom below `u64::MAX` keeps additions
+/// from overflowing.
 pub const NUMBER_MAX: u64 = u64::MAX / 4;
 
 /// A placeholder for the term of a corrupt entry, used if no intact data records the real term. No

@@ -39,7 +39,8 @@ pub struct Welcome {
 }
 
 impl Hello {
-    /// Creates a hello that offers all of this crate's protocol versions and accepts any cluster.
+    /// Creates a handshake message that offers all of this crate's protocol versions and accepts
+    /// any cluster.
     pub fn new(client: impl Into<String>) -> Hello {
         Hello {
             version_min: PROTOCOL_VERSION_MIN,
@@ -86,7 +87,7 @@ impl Hello {
         put_bytes(out, self.client.as_bytes());
     }
 
-    /// Decodes a hello from the body of a frame of type `kind`.
+    /// Decodes the client's handshake message from the body of a frame of type `kind`.
     pub fn decode(kind: u8, body: Bytes) -> Result<Hello, DecodeError> {
         if kind != kind::HELLO {
             return Err(DecodeError::NotHello { kind });

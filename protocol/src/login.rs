@@ -59,7 +59,7 @@ impl Login {
         });
     }
 
-    /// Decodes the credentials in the body of a hello, if it has any.
+    /// Decodes the credentials in the body of the client's handshake message, if it has any.
     pub fn of_hello(body: Bytes) -> Result<Option<Login>, DecodeError> {
         let mut reader = Reader::new(body);
         Hello::read(&mut reader)?;

@@ -117,7 +117,7 @@ impl Core {
         self.pinned.remove(&ticket);
     }
 
-    /// Fails a call with `error` without queueing it, and returns its ticket.
+    /// Fails a call with `error` without queueing it, and returns the call's ID.
     fn reject(&mut self, error: Error) -> Ticket {
         let ticket = Ticket(self.take_id());
         self.outputs.push_back(Output::Done { ticket, result: Err(error) });

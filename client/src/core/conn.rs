@@ -171,8 +171,8 @@ pub(super) enum SentKind {
 }
 
 impl SentKind {
-    /// Returns the ticket of the call that this request belongs to. Returns `None` if the request
-    /// has no call, or if the call has since been resent.
+    /// Returns the ID of the call that this request belongs to. Returns `None` if the request has
+    /// no call, or if the call has since been resent.
     pub(super) fn current_attempt(self) -> Option<Ticket> {
         match self {
             SentKind::Request(ticket, _) => Some(ticket),
@@ -384,8 +384,8 @@ impl Conn {
         self.version >= StreamRequest::SINCE && self.streams < streams_max
     }
 
-    /// Returns the ticket of the call that receives the events of watch stream `id`. Returns `None`
-    /// if the stream has ended or is being canceled.
+    /// Returns the ID of the call that receives the events of watch stream `id`. Returns `None` if
+    /// the stream has ended or is being canceled.
     pub(super) fn stream_call(&self, id: u64) -> Option<Ticket> {
         self.sent_kind(id).filter(|kind| kind.is_stream())?.current_attempt()
     }

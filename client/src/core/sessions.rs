@@ -14,8 +14,8 @@ const KEEP_ALIVE_RETRY_US: u64 = 200_000;
 impl Core {
     /// Opens a session. Calls can be submitted to it immediately, and are sent once it is open.
     ///
-    /// The result for the ticket is [`Response::SessionOpened`] or an error. After a timeout, an
-    /// unused session may remain on the server until its TTL elapses.
+    /// The result for the returned call ID is [`Response::SessionOpened`] or an error. After a
+    /// timeout, an unused session may remain on the server until its TTL elapses.
     pub fn open_session(
         &mut self,
         now: Micros,

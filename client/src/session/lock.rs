@@ -24,7 +24,8 @@ pub(crate) fn acquire_timeout(wait: Wait, timeout: Duration) -> Option<Duration>
     }
 }
 
-/// Options for acquiring locks. The default is an exclusive lock without a lock delay.
+/// Options for acquiring locks. The default is an exclusive lock without a lock delay (a period for
+/// which the lock stays unavailable after its holder's session expires).
 ///
 /// Other options require protocol version 3.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

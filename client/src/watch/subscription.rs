@@ -1,4 +1,4 @@
-//! The receiving end of a watch. The driver task keeps the watch open.
+//! The receiving end of a watch. The driver (the client's background task) keeps the watch open.
 //!
 //! Events arrive encoded and are decoded here, in the consumer's task. The driver's cost is
 //! therefore per batch and not per event, and buffered events take no more memory than on the wire.
@@ -14,8 +14,8 @@ use crate::driver::Command;
 use crate::{Error, Result};
 
 /// How many bytes of events the consumer reads before it reports the freed buffer space to the
-/// driver task. This must be at most half of the watch's buffer. Otherwise a watch that was paused
-/// by a full buffer might never resume.
+/// client's background task. This must be at most half of the watch's buffer. Otherwise a watch
+/// that was paused by a full buffer might never resume.
 const REPORT_BYTES: usize = WatchSpec::BUFFER_BYTES_DEFAULT / 4;
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
@@ -28,8 +28,8 @@ pub(super) struct Subscription {
     /// An output that was read ahead from `outputs` but did not fit into the previous batch of
     /// events. The next read returns it first.
     held: Option<WatchOutput>,
-    /// The size of the consumed events that have not been reported to the driver task yet, in
-    /// bytes.
+    /// The size of the consumed events that have not been reported to the client's background task
+    /// yet, in bytes.
     unreported_bytes: usize,
     /// Whether the consumer has requested the watch's progress and is still waiting for the result.
     awaits_progress: bool,

@@ -264,7 +264,8 @@ class PutSequential(NamedTuple):
 class Advance(NamedTuple):
     """A transaction operation that advances a fencing register to `token`.
 
-    If the register holds a higher token, the transaction aborts with `TokenPassed`.
+    A fencing register is a key that stores the highest fencing token seen. If the register holds a
+    higher token, the transaction aborts with `TokenPassed`.
     """
 
     register: Text

@@ -102,7 +102,8 @@ class LockNotAcquired(HoldfastError, TimeoutError):
 class TokenPassed(HoldfastError):
     """The fencing register holds a higher token, so the lock has had a later holder.
 
-    The request did not take effect. Stop the work that the lock protects.
+    A fencing register is a key that stores the highest fencing token seen. The request did not take
+    effect. Stop the work that the lock protects.
     """
 
 

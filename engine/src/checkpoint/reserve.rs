@@ -41,7 +41,7 @@ enum State {
     Missing,
     Creating,
     Ready(SpareFile),
-    /// The reserve file `from` is being extended to `bytes`.
+    /// The file `from`, which reserves space for the next checkpoint, is being extended to `bytes`.
     Growing {
         from: SpareFile,
         bytes: u64,
@@ -175,7 +175,8 @@ impl Spare {
         self.poll = if free_bytes.is_some() { next } else { FreeSpacePoll::Never };
     }
 
-    /// Extends the reserve file to the expected size of the next checkpoint plus 25%.
+    /// Extends the file that reserves space for checkpoints to the expected size of the next
+    /// checkpoint plus 25%.
     fn grow(&mut self, from: SpareFile, disk: &mut dyn Disk) {
         let bytes = self.needed_bytes.saturating_add(self.needed_bytes / 4);
         self.state = State::Growing { from, bytes };

@@ -289,8 +289,8 @@ impl Retained {
         self.refresh_infos();
     }
 
-    /// Whether the set of retained checkpoints or of received snapshot parts may have changed since
-    /// the last call.
+    /// Whether the set of retained checkpoints or of stored pieces of an incoming snapshot may have
+    /// changed since the last call.
     pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }

@@ -73,8 +73,9 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Frees the slots (preallocated log files) that are no longer needed. The log needs a slot
-    /// while the slot holds a live entry. The value log needs a slot until every checkpoint
-    /// reflects the values written there. A checkpoint needs the slots that hold its values.
+    /// while the slot holds a live entry. The value log, which stores values outside log entries,
+    /// needs a slot until every checkpoint reflects the values written there. A checkpoint needs
+    /// the slots that hold its values.
     pub(super) fn free_slots(&mut self) {
         let sealed = self.log.take_sealed().into_iter().chain(self.values.take_sealed());
         sealed.for_each(|segment| self.slots.seal(segment));
@@ -129,8 +130,8 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// Returns the log files (slots) that are still needed by the log, the value log or a checkpoint.
-/// Files that are only being read are tracked separately.
+/// Returns the log files (slots) that are still needed by the Raft log, by a checkpoint, or for
+/// values written outside log entries. Files that are only being read are tracked separately.
 pub(super) fn needs(log: &Log, values: &ValueLog, retained: &Retained) -> Needs {
     let writers = log.slots_in_use().chain(values.slots_in_use()).collect();
     Needs { writers, checkpoints: retained.slots() }

@@ -74,9 +74,9 @@ impl<D: Disk> Engine<D> {
     /// Drops the values received so far with a peer's snapshot, and frees their log files
     /// immediately. Values that belong to a durable checkpoint are kept.
     ///
-    /// The file of an aborted snapshot or snapshot part may still be awaiting deletion. In that
-    /// case the values are retained until the deletion is durable, because a power loss could bring
-    /// the file back.
+    /// The file of an aborted snapshot, or a file that recorded its download progress, may still be
+    /// awaiting deletion. In that case the values are retained until the deletion is durable,
+    /// because a power loss could bring the file back.
     pub fn drop_snapshot_values(&mut self) {
         let upto = self.values.newest_id();
         if self.is_receiving() && !mutant::is(Mutant::DroppedBeforeItsFile) {

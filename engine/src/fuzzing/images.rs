@@ -365,8 +365,9 @@ impl Explorer {
         self.world.check_values("the image's values after a power cut during recovery");
     }
 
-    /// Appends to the recovered log, crashes and checks again. With garbage collection, continues
-    /// until the freed log files are reused.
+    /// Appends to the recovered log, simulates a crash, and verifies recovery again. If garbage
+    /// collection is enabled, the appends come from a fixed script that fills log files before and
+    /// after a checkpoint, so that freed files are reused.
     fn continue_run(&mut self) {
         let world = &mut self.world;
         if world.options.clean_below_percent > 0 {

@@ -37,8 +37,8 @@ pub struct Inspection {
     /// The path and failed check of each corrupt checkpoint, and of `META` if one copy is corrupt.
     pub damaged: Vec<(String, Check)>,
     /// The segments that are retained only because they store values of a checkpoint. Segments with
-    /// an invalid header are omitted. Log segments come before value segments, and each group is
-    /// sorted by number.
+    /// an invalid header are omitted. Log segments come before segments that hold only values, and
+    /// each group is sorted by number.
     pub held: Vec<HeldSegment>,
     /// Corruption in log files that are retained only for a checkpoint's values.
     pub rotten: Vec<Damage>,
@@ -49,7 +49,8 @@ pub struct Inspection {
 pub struct HeldSegment {
     /// Whether the segment holds Raft log entries, or values stored outside log entries.
     pub kind: SegmentKind,
-    /// The segment's number. Log segments and value segments are numbered separately.
+    /// The segment's number. Log segments and segments that hold only values are numbered
+    /// separately.
     pub number: u64,
     /// The number of the log file that holds the segment.
     pub slot: u32,
@@ -172,8 +173,8 @@ pub enum Dumped<'a> {
     /// A log file without a valid segment header. The fields are the file's number and the failed
     /// check, which is `None` if the file was never used. Reported before all segments.
     NoSegment(u32, Option<Check>),
-    /// A segment header. The segment's frames are reported next. Log segments come before value
-    /// segments, each sorted by number.
+    /// A segment header. The segment's frames are reported next. Log segments come before segments
+    /// that hold only values, and each group is sorted by number.
     Segment(SegmentView),
     /// The header of a frame (one log write). The frame's records are reported next.
     Frame(FrameView),
@@ -219,7 +220,8 @@ pub struct SegmentView {
     pub slot: u32,
     /// Whether the segment holds Raft log entries, or values stored outside log entries.
     pub kind: SegmentKind,
-    /// The segment's number. Log segments and value segments are numbered separately.
+    /// The segment's number. Log segments and segments that hold only values are numbered
+    /// separately.
     pub number: u64,
     /// Random value that distinguishes this segment's frames from stale frames left by an earlier
     /// use of the file.

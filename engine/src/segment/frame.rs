@@ -70,7 +70,7 @@ pub(crate) struct FrameHeader {
     pub(crate) slot: u32,
     /// The frame's offset in its log file, in 4 KiB blocks.
     pub(crate) block: u32,
-    /// The combined size of the record table and the payloads.
+    /// The combined size of the frame's payloads and of the table that describes them.
     pub(crate) body_bytes: u32,
     pub(crate) table_crc: u32,
     pub(crate) record_count: u16,
@@ -288,8 +288,8 @@ pub(crate) enum RecordKind {
     Values,
 }
 
-/// One row of a record table. Each payload has its own checksum, so a corrupt payload does not
-/// invalidate the others.
+/// One row of a frame's record table, which describes each payload in the frame. Each payload has
+/// its own checksum, so a corrupt payload does not invalidate the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Record {
     pub(crate) kind: RecordKind,

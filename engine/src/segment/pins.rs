@@ -64,8 +64,8 @@ impl RetiredSlots {
         self.ended.push_back((self.pins.end_epoch(), slots));
     }
 
-    /// Removes and returns the retired log files that can now be reused, because all older pins
-    /// have been dropped.
+    /// Removes and returns the log files that awaited reuse and that no reader can still access. A
+    /// reader holds a pin, which protects the files that were in use when the pin was taken.
     pub(crate) fn take_free(&mut self) -> Vec<u32> {
         let mut free = Vec::new();
         while let Some((epoch, _)) = self.ended.front_mut()

@@ -23,7 +23,7 @@ use crate::segment::recent::{RecentFrame, SharedFrames};
 use crate::types::{HardState, Location, Position};
 
 /// Builds the segments and frames for one stream of writes. The Raft log has one such writer, and
-/// so does each producer of value segments.
+/// so does each producer of values that are stored outside log entries.
 pub(crate) struct SegmentWriter {
     log_id: u128,
     tag: LogTag,
@@ -47,8 +47,8 @@ struct OpenSegment {
     header: Option<SegmentHeader>,
 }
 
-/// The log state that a segment header carries over from earlier segments. All zero for value
-/// segments.
+/// The log state that a segment header carries over from earlier segments. All zero for segments
+/// that hold only values.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct CarriedState {
     pub(crate) before: ValidEnd,

@@ -18,15 +18,16 @@ type Head = u32;
 const LINE: usize = 64 / size_of::<Head>();
 const _: () = assert!(FANOUT.is_multiple_of(LINE));
 
-/// The filler for unused positions in a node's array of key heads. The filler is never less than a
-/// key's head.
+/// The filler for unused positions in a node's array of key heads (4-byte key excerpts). The filler
+/// is never less than a key's head.
 const VACANT: Head = Head::MAX;
 
 /// The search array of a tree node. For each key, in order, it holds the key's head: the four bytes
 /// after the node's common prefix.
 #[derive(Clone)]
 pub(super) struct Heads {
-    /// The length of the common key prefix that the heads omit. The keys may share a longer prefix.
+    /// The length of the common key prefix that the heads (4-byte key excerpts) omit. The keys may
+    /// share a longer prefix.
     skip: u16,
     /// Whether every search key that reaches this node is known to start with the node's common
     /// prefix. The separators on both sides of a node (its fences) guarantee that. A node at an
@@ -113,9 +114,9 @@ impl Heads {
         self.lines[line].iter().fold(line * LINE, count)
     }
 
-    /// Loads the array of key heads into the CPU cache; see [`super::prefetch`]. Reads the first
-    /// word of each 64-byte group. Also reads the very last word, because the groups may not be
-    /// aligned with cache lines.
+    /// Loads the array of key heads (4-byte key excerpts) into the CPU cache; see
+    /// [`super::prefetch`]. Reads the first word of each 64-byte group. Also reads the very last
+    /// word, because the groups may not be aligned with cache lines.
     #[inline]
     pub(super) fn touch(&self) -> usize {
         let lines = self.lines.iter().fold(0, |sum, line| sum ^ line[0] as usize);

@@ -68,8 +68,8 @@ struct Lane {
     writer: SegmentWriter,
 }
 
-/// A value segment that cannot be freed yet, because not every retained checkpoint reflects its
-/// values.
+/// A value segment (a log file that holds only values) that cannot be freed yet, because not every
+/// retained checkpoint reflects its values.
 #[derive(Debug)]
 struct RetainedSegment {
     slot: u32,
@@ -83,7 +83,7 @@ struct RetainedSegment {
     retention: Retention,
 }
 
-/// The retention state of a value segment.
+/// The retention state of a value segment (a log file that holds only values).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Retention {
     /// The segment is still being written, or has batches that are neither committed nor dropped.
@@ -112,7 +112,7 @@ pub(crate) struct ValueLog {
     lanes: [Lane; 3],
     /// ID of the newest batch of values that was queued for writing.
     newest_id: u64,
-    /// Number of the newest value segment.
+    /// Number of the newest value segment (a log file that holds only values).
     number: u64,
     /// The batches of the disk write in flight; empty if there is no such write.
     in_flight: Vec<PlacedValues>,
@@ -124,8 +124,9 @@ pub(crate) struct ValueLog {
 }
 
 impl ValueLog {
-    /// Creates the writer of value segments at startup. `number` is the highest existing value
-    /// segment number. `epoch` is the startup count to record in new segment headers.
+    /// Creates the writer of value segments (log files that hold only values) at startup. `number`
+    /// is the highest existing value segment number. `epoch` is the startup count to record in new
+    /// segment headers.
     pub(crate) fn new(
         log_id: u128,
         options: &Options,
@@ -141,8 +142,8 @@ impl ValueLog {
         };
         ValueLog {
             frame_bytes_max: options.batch_limit(),
-            // Use a different random stream than the log, so that value segments and log segments
-            // get different salts.
+            // Use a different random stream than the log, so that the segments of the two writers
+            // get different salts (random values that identify a segment's frames).
             random: Random::new([seed, !stream]),
             lanes: [0; 3].map(lane),
             newest_id: 0,
@@ -174,20 +175,21 @@ impl ValueLog {
         self.frame_bytes
     }
 
-    /// Number of value segments that the writer still keeps from being freed.
+    /// Number of value segments (log files that hold only values) that the writer still keeps from
+    /// being freed.
     pub(crate) fn segments_count(&self) -> usize {
         self.segments.len()
     }
 
-    /// Returns the log files of the value segments that were finished and committed before a given
-    /// checkpoint state was captured. `capture_seq` identifies that state. Further checkpoints
-    /// release these files, even if that state stays the oldest retained one.
+    /// Returns the value-only log files that were finished and committed before a given checkpoint
+    /// state was captured. `capture_seq` identifies that state. Further checkpoints release these
+    /// files, even if that state stays the oldest retained one.
     pub(crate) fn committed_before(&self, capture_seq: u64) -> impl Iterator<Item = u32> {
         let is_committed = move |segment: &&RetainedSegment| matches!(segment.retention, Retention::Committed(at) if at < capture_seq);
         self.segments.iter().filter(is_committed).map(|segment| segment.slot)
     }
 
-    /// The log files of the value segments that this writer keeps from being freed.
+    /// The log files that hold only values and that this writer keeps from being freed.
     pub(crate) fn slots_in_use(&self) -> impl Iterator<Item = u32> {
         self.segments.iter().map(|segment| segment.slot)
     }
@@ -354,8 +356,9 @@ impl ValueLog {
         }
     }
 
-    /// Updates the retention state of the value segments. A finished segment whose batches are all
-    /// committed or dropped is marked, so that `release_segments` can later free it.
+    /// Updates the retention state of the value segments (log files that hold only values). A
+    /// finished segment whose batches are all committed or dropped is marked, so that
+    /// `release_segments` can later free it.
     fn update_retention(&mut self, capture_seq: u64) {
         let open = self.lanes.each_ref().map(|lane| lane.writer.segment().map(|open| open.slot));
         for segment in &mut self.segments {
@@ -370,10 +373,11 @@ impl ValueLog {
         }
     }
 
-    /// Releases the value segments that are no longer needed, and returns whether there were any. A
-    /// segment is released if all its batches were dropped, or if every retained checkpoint
-    /// reflects its values. `oldest` is the `capture_seq` (see [`crate::ValueSlots`]) of the oldest
-    /// retained checkpoint, or `None` if there are fewer than two checkpoints.
+    /// Releases the value segments (log files that hold only values) that are no longer needed, and
+    /// returns whether there were any. A segment is released if all its batches were dropped, or if
+    /// every retained checkpoint reflects its values. `oldest` is the `capture_seq` (see
+    /// [`crate::ValueSlots`]) of the oldest retained checkpoint, or `None` if there are fewer than
+    /// two checkpoints.
     pub(crate) fn release_segments(&mut self, oldest: Option<u64>) -> bool {
         let in_flight = self.in_flight.first().map(|placed| placed.location.slot());
         let before = self.segments.len();

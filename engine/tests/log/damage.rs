@@ -351,8 +351,8 @@ fn flip_segment(intact: &mut IntactLog, at: usize, bytes: Range<u64>) -> (u32, u
 }
 
 /// Counts the bits of segment `at` in which recovery must detect a flip. These are the header,
-/// record table and payloads of each write (frame). Padding does not count, nor do NOTE frames,
-/// which hold no data.
+/// record table (the list of a frame's records) and payloads of each write (frame). Padding does
+/// not count, nor do NOTE frames, which hold no data.
 fn content_bits(intact: &IntactLog, at: usize) -> u32 {
     intact.world.disk.restore(&intact.image);
     let file = intact.world.disk.read_file(&intact.segments[at].path()).unwrap();

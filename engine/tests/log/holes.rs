@@ -279,8 +279,8 @@ fn corruption_in_any_frame_region_marks_only_its_entries_faulty() {
             assert_eq!((range.hole.end, range.hole.last_seq), (frame.offset + frame.bytes, seq));
             assert_eq!(damage.indices, Some((range.first, range.last)));
             assert!(damage.proof.is_some());
-            // If the flipped byte is in the last payload, the frame's record table is intact, so
-            // every term must still be known.
+            // If the flipped byte is in the last payload, the frame's record table, which lists the
+            // terms, is intact, so every term must still be known.
             if byte == frame.used - 1 && !frame.entries.is_empty() && frame.used > 200 {
                 assert!(range.terms.iter().all(|run| run.0 != TERM_UNKNOWN), "{what}");
             }

@@ -111,7 +111,8 @@ fn bit_flip_in_sealed_segment_is_found_in_one_pass() {
         let found = reopened(&mut world, &image, |world| {
             let at = world.engine().location(entry.index);
             let Some(at) = at.filter(|at| sealed(world, at.slot())) else { return };
-            // Alternate between the payload, the record table and the frame header.
+            // Alternate between the payload, the table that describes the frame's records, and the
+            // frame header.
             let offset = match number % 3 {
                 0 => at.offset() + number as u64 % 50_000,
                 1 => at.offset() / 4_096 * 4_096 + 128,

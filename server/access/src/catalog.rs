@@ -34,7 +34,8 @@ pub(crate) struct StoredGrant<'a> {
 }
 
 impl Catalog {
-    /// Builds a catalog from the reserved keys, each with its value and its `mod_revision`.
+    /// Builds a catalog from the reserved keys that store users and roles, each with its value and
+    /// its `mod_revision`.
     pub fn new(items: impl IntoIterator<Item = (Bytes, Bytes, u64)>) -> Catalog {
         let item = |(key, value, mod_revision)| (key, Item { value, mod_revision });
         Catalog { items: items.into_iter().map(item).collect() }
@@ -171,7 +172,8 @@ impl Catalog {
     }
 }
 
-/// Encodes the value of the auth revision or of a grant.
+/// Encodes the value of a grant or of the auth revision, which counts the changes to users and
+/// roles made through the etcd API.
 pub(crate) fn encode_number(number: u64) -> Bytes {
     number.to_string().into()
 }

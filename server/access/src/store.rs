@@ -17,7 +17,7 @@ use crate::permission::{KeyPermission, admin_grant_key, merge};
 pub struct AuthStore {
     /// Whether authentication is enabled.
     pub is_enabled: bool,
-    /// The auth revision.
+    /// etcd's auth revision, which counts the changes to users and roles.
     pub revision: u64,
     /// The users.
     pub users: Vec<User>,

@@ -32,7 +32,7 @@ pub(crate) async fn put_all(
         records.retain(|record| record.key != preparation);
         closing.push(Operation::delete(preparation));
     }
-    // User records sort after all other reserved keys.
+    // User records sort after all other access control records.
     let users = records.partition_point(|record| !record.key.starts_with(&ReservedRecord::users()));
     let (others, users) = records.split_at(users);
     let mut revision = 0;

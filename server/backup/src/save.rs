@@ -109,7 +109,7 @@ async fn save(
     let created_ms = Clock::start().wall_ms();
     let header = Header { cluster: status.cluster_id, revision, token, created_ms };
     // The list includes every lease that a key has at `revision`, as long as that revision is
-    // readable. The scan of the reserved keys below fails if it is not.
+    // readable. The scan of the users and roles below fails if it is not.
     let leases = list_leases(bulk).await?;
     let lease_ids = leases.iter().map(|lease| (lease.session, lease.id)).collect();
 

@@ -30,8 +30,8 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// pipe becomes empty.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long `tail` waits for a stalled consumer after a signal. If the consumer reads nothing from
-/// the stdout pipe for this long, `tail` exits.
+/// How long `tail --as` waits for a stalled consumer after a signal or an error. If the consumer
+/// reads nothing from the stdout pipe for this long, `tail` exits.
 const READER_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// `PIPE_BUF`: a writable pipe accepts this many bytes without blocking.

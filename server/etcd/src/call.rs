@@ -85,7 +85,8 @@ impl Call {
         })
     }
 
-    /// Executes an operation that has exactly one reply, on the connection's shared handle.
+    /// Executes an operation that has exactly one reply, on the service handle that the
+    /// connection's concurrent calls share.
     pub(crate) async fn execute(&self, op: impl Into<Op>) -> Result<Reply, Status> {
         Ok(self.execute_op(op.into()).await?)
     }

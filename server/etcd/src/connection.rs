@@ -13,8 +13,8 @@ use crate::memory::Memory;
 use crate::multiplexer::Multiplexer;
 use crate::options::{MetricsPage, Options};
 
-/// The most identities for which a connection keeps a shared handle. A proxy may send the calls of
-/// many users over one connection.
+/// The most identities for which a connection keeps a service handle, which the concurrent calls of
+/// one identity share. A proxy may send the calls of many users over one connection.
 const IDENTITIES_MAX: usize = 16;
 
 /// One client connection. It belongs to one run of the replica, and closes when that run ends.
@@ -27,7 +27,7 @@ pub(crate) struct Connection {
     /// The cluster ID in etcd's 64-bit form.
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
-    /// The shared handle of each identity, oldest first.
+    /// For each identity, the service handle that its concurrent calls share; oldest first.
     multiplexers: Mutex<VecDeque<(Identity, Multiplexer)>>,
 }
 
@@ -51,8 +51,8 @@ impl Connection {
         })
     }
 
-    /// Returns the shared handle of `identity`. Opens a new handle if the identity has none, or if
-    /// its handle was closed.
+    /// Returns the service handle that the concurrent calls of `identity` share. Opens a new handle
+    /// if the identity has none, or if its handle was closed.
     pub(crate) fn multiplexer(&self, identity: &Identity) -> Multiplexer {
         let mut multiplexers = self.multiplexers.lock();
         let is_usable = |(other, it): &&(Identity, Multiplexer)| {

@@ -26,7 +26,7 @@ pub(crate) struct Reply {
 /// result's memory.
 type ReplySender = oneshot::Sender<Result<(Reply, Charge), Error>>;
 
-/// Submits operations to a shared handle.
+/// Submits operations to a service handle that several concurrent calls share.
 #[derive(Clone, Debug)]
 pub(crate) struct Multiplexer {
     /// The channel to the task that owns the handle. The limit on calls per connection bounds the

@@ -319,7 +319,7 @@ impl MembershipGate {
         self.complete()
     }
 
-    /// Records that this node's membership record is durable. From now on, its hello messages
+    /// Records that this node's membership record is durable. From now on, its handshake messages
     /// announce it as a member.
     pub fn become_member(&mut self, record: &LocalMembership) {
         let (founding, admitted) = (record.founding.clone(), record.admitted);
@@ -352,7 +352,7 @@ impl MembershipGate {
         }
     }
 
-    /// Builds the hello that this node sends to `to`.
+    /// Builds the handshake message that this node sends to `to`.
     pub fn hello(&self, to: NodeId, advertise: &str) -> Hello {
         Hello {
             from: self.local.me,
@@ -364,7 +364,7 @@ impl MembershipGate {
         }
     }
 
-    /// Validates a peer's hello and updates the view of the cluster.
+    /// Validates a peer's handshake message and updates what this node knows about the cluster.
     pub fn handle_hello(&mut self, hello: &Hello) -> Result<HelloOutcome, Refusal> {
         let here = self.local.me.id;
         if hello.to != here {

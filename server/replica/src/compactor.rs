@@ -3,8 +3,8 @@
 //! The leader proposes a command that sets the oldest readable revision. Each node then frees the
 //! older changes in steps, and finishes before its next checkpoint.
 //!
-//! History that etcd clients have hidden is compacted like history that exceeds a limit: paged reads
-//! and change feed consumers can hold it back.
+//! History that etcd clients have hidden is compacted like history that exceeds a limit: paged
+//! reads and change feed consumers can hold it back.
 
 use std::mem;
 
@@ -65,7 +65,8 @@ pub(crate) struct Compactor {
     pins: RevisionPins,
     /// When the leader next checks the retention limits.
     next_check: Micros,
-    /// The revision below which the history was hidden at the leader's last check.
+    /// The revision below which etcd's `Compact` call had hidden the history from etcd clients, as
+    /// of the leader's last check.
     hidden_below: u64,
     /// Whether all compacted changes have been freed.
     is_trimmed: bool,
@@ -126,7 +127,7 @@ impl Compactor {
         let scan = self.pins.oldest(cx.now);
         let state = cx.state.read();
         // Use the value from the previous check, so that running watches have one more interval to
-        // read the hidden history before it is compacted.
+        // read the history that etcd's `Compact` call has hidden, before that history is freed.
         let hidden_below = mem::replace(&mut self.hidden_below, state.hidden_below().unwrap_or(0));
         let HistoryLimits { age_ms, changes, value_bytes, keeps_newest } =
             self.limits.unwrap_or_default();

@@ -88,7 +88,8 @@ pub struct Handshake {
     /// An encoded message to send to the peer. The driver must send it before acting on `result`,
     /// even if `result` is an error.
     pub reply: Option<Parts>,
-    /// The hello to pass to [`LinkManager::establish`], or the reason to close the connection.
+    /// The peer's handshake message to pass to [`LinkManager::establish`], or the reason to close
+    /// the connection.
     pub result: Result<Hello, LinkError>,
 }
 
@@ -279,8 +280,8 @@ impl LinkManager {
             Err(error @ LinkError::Refusal(refusal)) if !refusal.is_fatal_for(peer) => {
                 refusal_frame(error)
             }
-            // Reply with a hello even if the connection will close. The reply tells the dialling
-            // node about the cluster, including whether that node was admitted or removed.
+            // Reply with a handshake message even if the connection will close. The reply tells the
+            // dialling node about the cluster, including whether that node was admitted or removed.
             _ => self.hello(gate, peer),
         };
         Some(Handshake { reply: Some(reply), result })

@@ -94,8 +94,8 @@ pub enum LeaseResult {
 pub struct ListedLease {
     /// The lease ID.
     pub id: i64,
-    /// An upper bound on the time until the lease expires, in milliseconds: the TTL for a short
-    /// lease, and the time until the stored deadline for a long lease.
+    /// An upper bound on the time until the lease expires, in milliseconds: the TTL if that is at
+    /// most 60 s, and otherwise the time until the stored deadline.
     pub remaining_ms: u64,
 }
 
@@ -118,7 +118,8 @@ pub(crate) enum Stage {
     Timer { request: LeaseTimerRequest, keys: bool },
     /// Proposes a grant or a revocation.
     Command(LeaseCommand),
-    /// Proposes the renewal of a long lease.
+    /// Proposes the renewal of a lease with a TTL above 60 s. Only the renewals of such leases are
+    /// logged.
     Renewal(LeaseTimer),
 }
 

@@ -16,7 +16,8 @@ use bytes::Bytes;
 use protocol::{EventKind, KeyRange, Watch};
 use state::RESERVED_KEYS;
 
-/// The parameters of a local watch.
+/// The parameters of a local watch: an etcd-style watch that starts from this node's state, and
+/// stays open while the node has no leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocalWatch {
     /// The watched keys.
@@ -30,13 +31,14 @@ pub struct LocalWatch {
     pub previous: bool,
 }
 
-/// The acknowledgement of a local watch.
+/// The acknowledgement of a local watch: an etcd-style watch that depends only on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct WatchOpened {
     /// This node's revision when the watch was opened.
     pub revision: u64,
-    /// The revision below which the history was hidden when the watch was opened, or 0.
+    /// The revision below which the history was hidden from etcd clients by a `Compact` call when
+    /// the watch was opened, or 0.
     pub hidden_below: u64,
 }
 

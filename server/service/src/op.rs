@@ -38,13 +38,13 @@ pub enum Op {
     Bulk(BulkRequest),
     /// A lease operation, whose result is a [`Value::Lease`](crate::Value::Lease).
     Lease(LeaseOp),
-    /// Opens a [local watch](crate::local_watch) stream, whose ID is the ID of this operation. The
-    /// stream exists only if the operation succeeds.
+    /// Opens an etcd-style watch stream, which [depends only on this node](crate::local_watch). Its
+    /// ID is the ID of this operation. The stream exists only if the operation succeeds.
     LocalWatch(LocalWatch),
     /// Like [`Op::Progress`], but reports this node's revision, and therefore needs no leader.
     LocalProgress,
-    /// Hides the history before a revision from local watches and from reads through the etcd API.
-    /// The leader compacts the hidden history once no backup or consumer needs it. The reply is
+    /// Hides the history before a revision from watches and reads of the etcd API. The leader
+    /// compacts the hidden history once no backup or consumer needs it. The reply is
     /// [`Response::Compacted`](protocol::Response::Compacted). Requires administrator permissions.
     HideHistory {
         /// The oldest revision that stays visible. Must be higher than the revision of every

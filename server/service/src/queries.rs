@@ -189,8 +189,8 @@ impl View<'_> {
         step.unwrap_or_else(|error| QueryStep::Found(Response::Error(revision_error(&error))))
     }
 
-    /// Reads the next page of a watch, which ends at `end` at the latest. `is_local`
-    /// selects the events of a [local watch](crate::local_watch).
+    /// Reads the next page of a watch, which ends at `end` at the latest. `is_local` selects the
+    /// event format of an [etcd-style watch](crate::local_watch).
     pub(crate) fn read_events(&self, watch: &Watch, end: PageEnd, is_local: bool) -> QueryStep {
         let step = if self.state.is_quarantined() {
             Err(Error::not_done(ErrorCode::Unavailable, QUARANTINED))

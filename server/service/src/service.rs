@@ -167,7 +167,7 @@ impl Service {
         Reservation::new(&self.budget)
     }
 
-    /// The oldest revision at which a [local watch](crate::local_watch) can start.
+    /// The oldest revision at which an [etcd-style watch](crate::local_watch) can start.
     pub fn oldest_watch_start(&self) -> u64 {
         self.replica.state.read().oldest_visible_change()
     }

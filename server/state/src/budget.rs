@@ -13,9 +13,9 @@ use crate::keys::DeleteSet;
 use crate::outcome::Applied;
 use crate::store::{Edit, Store};
 
-/// The work allowed in one apply step. It is counted in keys removed or visited by deletes and
-/// transactions, and in lock waiters affected by the end of a session. The other costs of a command
-/// are small.
+/// The work allowed in one step of applying an entry. It is counted in keys removed or visited by
+/// deletes and transactions, and in lock waiters affected by the end of a session. The other costs
+/// of a command are small.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApplyBudget {
     keys_max: u64,
@@ -39,8 +39,8 @@ impl ApplyBudget {
         self.keys >= self.keys_max
     }
 
-    /// Returns true if deleting `keys` keys fits in the full budget of one apply step, ignoring
-    /// what is already spent.
+    /// Returns true if deleting `keys` keys fits in the full budget of one step of applying an
+    /// entry, ignoring what is already spent.
     pub(crate) fn covers(&self, keys: u64) -> bool {
         keys <= self.keys_max
     }
@@ -54,7 +54,7 @@ impl ApplyBudget {
     }
 }
 
-/// Whether an apply step has finished its entry.
+/// Whether an entry is completely applied, or needs another step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Progress {
@@ -73,7 +73,7 @@ pub(crate) struct PartialEntry {
     pub(crate) outcomes: Vec<Applied>,
 }
 
-/// A delete that spans several apply steps and works on a clone of the store.
+/// A delete that is too large to apply at once. It proceeds in steps on a clone of the store.
 #[derive(Clone)]
 pub(crate) struct IncrementalDelete {
     store: Store,

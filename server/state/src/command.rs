@@ -64,7 +64,8 @@ pub enum Wait {
     Queue,
 }
 
-/// The options of a lock acquisition: its mode and its lock delay.
+/// The options of a lock acquisition: its mode and its lock delay, the period for which the lock
+/// stays unavailable after the holder's session expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LockTerms {
     /// The lock mode: exclusive, shared or semaphore.

@@ -184,8 +184,8 @@ impl Item {
             .finish()
     }
 
-    /// Returns whether an inline value matches its length and checksum. The state hash covers only
-    /// the checksum, so it cannot detect a corrupt value.
+    /// Returns whether a small value that is stored in memory (inline) matches its length and
+    /// checksum. The state hash covers only the checksum, so it cannot detect a corrupt value.
     pub(crate) fn is_valid(&self) -> bool {
         match self.value.to_ref() {
             ValueRef::Inline(bytes) => self.may_equal(bytes),

@@ -12,8 +12,8 @@
 //!
 //! Invariants:
 //! - `live` maps the ID of every lease that has not ended to its session number.
-//! - An ended lease stays in `table` and `ended` while the retained history may refer to it, so that
-//!   old versions and changes keep their lease ID.
+//! - An ended lease stays in `table` and `ended` while the retained history may refer to it, so
+//!   that old versions and changes keep their lease ID.
 //! - `sum` is the sum of the hashes of all leases in `table`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,9 @@ use crate::session_key::{key_of, session_of_key};
 /// The maximum TTL of a lease, in seconds.
 pub const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
 
-/// The maximum TTL of a short lease, in seconds. This threshold is part of the state format.
+/// The maximum TTL, in seconds, of a lease whose deadline exists only on the leader. A lease with a
+/// longer TTL stores its deadline in the state, and its renewals are logged. This threshold is part
+/// of the state format.
 pub const SHORT_LEASE_TTL_S_MAX: u64 = 60;
 
 /// A command that changes a lease. Requires [`LEASE_LEVEL`](crate::LEASE_LEVEL).
@@ -40,8 +42,9 @@ pub enum LeaseCommand {
         id: i64,
         /// The TTL in seconds, at most [`LEASE_TTL_S_MAX`].
         ttl_s: u64,
-        /// The time until the first deadline of a long lease, in milliseconds; a value above the
-        /// TTL counts as the TTL. An import uses this field to continue a lease of another cluster.
+        /// The time until the first deadline in milliseconds, for a lease with a TTL above 60 s. A
+        /// value above the TTL counts as the TTL. An import uses this field to continue a lease of
+        /// another cluster.
         remaining_ms: u64,
     },
     /// Ends a lease, and deletes its keys in one revision.
@@ -49,7 +52,8 @@ pub enum LeaseCommand {
         /// The lease ID.
         id: i64,
     },
-    /// Moves the deadline of a long lease to one TTL after the entry's time.
+    /// Moves a lease's stored deadline to one TTL after the entry's time. Only a lease with a TTL
+    /// above 60 s stores a deadline.
     Renew {
         /// The session number of the lease.
         session: u64,
@@ -99,7 +103,8 @@ pub struct Lease {
     pub id: i64,
     /// The granted TTL, in seconds.
     pub ttl_s: u64,
-    /// The deadline of a long lease in cluster time, in milliseconds; 0 for a short lease.
+    /// The lease's deadline in cluster time, in milliseconds. It is 0 if the TTL is at most 60 s,
+    /// because only the leader tracks the deadline of such a lease.
     pub deadline_ms: u64,
     /// The store's revision when the lease was granted.
     pub granted_revision: u64,
@@ -128,8 +133,8 @@ impl Lease {
         self.ttl_s * 1_000
     }
 
-    /// Returns the time that the lease has left at cluster time `now_ms`. For a short lease, whose
-    /// deadline only the leader knows, this is the full TTL.
+    /// Returns the time that the lease has left at cluster time `now_ms`. If the TTL is at most 60
+    /// s, only the leader knows the deadline, and this returns the full TTL.
     pub fn remaining_ms(&self, now_ms: u64) -> u64 {
         if self.is_long() { self.deadline_ms.saturating_sub(now_ms) } else { self.ttl_ms() }
     }
@@ -145,7 +150,8 @@ impl Lease {
         ItemHash::new(Domain::Lease).words(self.to_words(session)).finish()
     }
 
-    /// Sets the deadline of a long lease to `remaining_ms` after `now_ms`, but at most one TTL.
+    /// Sets the stored deadline to `remaining_ms` after `now_ms`, but at most one TTL. Only a lease
+    /// with a TTL above 60 s stores a deadline.
     fn with_deadline(self, now_ms: u64, remaining_ms: u64) -> Lease {
         let deadline_ms = now_ms.saturating_add(remaining_ms.min(self.ttl_ms()));
         if self.is_long() { Lease { deadline_ms, ..self } } else { self }
@@ -207,7 +213,7 @@ impl Leases {
         self.insert(session, lease.with_deadline(now_ms, remaining_ms));
     }
 
-    /// Restarts the TTL of a long lease at `now_ms`.
+    /// Restarts a lease's TTL at `now_ms`, if the lease stores a deadline (its TTL is above 60 s).
     pub(crate) fn renew(&mut self, session: u64, now_ms: u64) -> LeaseOutcome {
         let Some(lease) = self.get(session).filter(Lease::is_long) else {
             return LeaseOutcome::NotFound;

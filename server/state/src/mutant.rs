@@ -121,9 +121,10 @@ pub enum Mutant {
     DenialNotConfirmed,
     /// A watch progress reply is sent before the earlier events of its connection's streams (P49).
     ProgressOvertakesEvents,
-    /// The leader acknowledges the keep-alive of a short lease without restarting its timer.
+    /// The leader acknowledges the keep-alive of a lease with a TTL of at most 60 s, but does not
+    /// restart the lease's timer.
     LeaseRenewalNotCounted,
-    /// The keep-alive of a long lease is acknowledged without being logged.
+    /// The keep-alive of a lease with a TTL above 60 s is acknowledged without being logged.
     LeaseRenewalNotLogged,
 }
 

@@ -168,8 +168,8 @@ pub enum Operation<'a> {
         /// The position of the operation in the client's request.
         number: u32,
     },
-    /// Deletes all keys in a range, however many there are. Unlike [`Operation::Delete`], it may
-    /// span several apply steps.
+    /// Deletes all keys in a range, however many there are. Unlike [`Operation::Delete`], it may be
+    /// applied incrementally, over several event-loop turns.
     DeleteUnlimited {
         /// The inclusive start of the range.
         start: &'a [u8],

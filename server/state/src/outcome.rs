@@ -68,14 +68,14 @@ pub enum Outcome {
         /// The reason for the abort.
         why: AbortReason,
     },
-    /// The history was compacted or hidden.
+    /// The history was compacted, or hidden from etcd clients until the leader compacts it.
     Compacted {
         /// The oldest revision that can be read.
         revision: u64,
     },
     /// An earlier command has hidden at least as much history, so this command changed nothing.
     AlreadyHidden {
-        /// The revision below which the history is hidden.
+        /// The revision below which the history is hidden from etcd clients.
         revision: u64,
     },
     /// The requested revision is in the future, and nothing was done.
@@ -91,7 +91,7 @@ pub enum Outcome {
     },
     /// A command to raise the revision counter was rejected, because the state has keys or locks.
     NotEmpty {
-        /// The number of keys, excluding reserved keys.
+        /// The number of keys, excluding the reserved keys that store users and roles.
         keys: u64,
         /// The number of locks.
         locks: u64,

@@ -55,7 +55,8 @@ pub struct UserPermissions {
     /// The user's name.
     name: Box<str>,
     is_admin: bool,
-    /// The backup permission: read access to everything, including the reserved keys.
+    /// The backup permission: read access to everything, including the reserved keys that store
+    /// users and roles.
     reads_all: bool,
     tails: bool,
     reads: RangeSet,
@@ -66,7 +67,8 @@ pub struct UserPermissions {
 }
 
 impl AccessControl {
-    /// Builds the table from the reserved keys, each with its `create_revision`.
+    /// Builds the table from the reserved keys that store users and roles, each with its
+    /// `create_revision`.
     pub fn of<'a>(keys: impl Iterator<Item = (&'a [u8], u64)>) -> AccessControl {
         let mut rights = AccessControl::default();
         let mut grants: BTreeMap<&str, Vec<Grant<'a>>> = BTreeMap::new();
@@ -144,8 +146,8 @@ impl AccessControl {
         !self.users.is_empty() && !self.is_preparing
     }
 
-    /// Returns true if access control is enforced, given the reserved keys. Equivalent to
-    /// [`AccessControl::is_enforced`], but does not build the table.
+    /// Returns true if access control is enforced, given the reserved keys that store users and
+    /// roles. Equivalent to [`AccessControl::is_enforced`], but does not build the table.
     pub(crate) fn is_enforced_by<'a, I: Iterator<Item = &'a [u8]>>(keys: impl Fn() -> I) -> bool {
         let records = || keys().filter_map(Record::of);
         let is_admin = |record: Record<'_>| {
@@ -181,7 +183,8 @@ impl AccessControl {
         owner == 0 || owner == user || self.permits(user, &Permission::ADMIN)
     }
 
-    /// Returns whether a user has a permission. Only administrators may modify the reserved keys.
+    /// Returns whether a user has a permission. Only administrators may modify the reserved keys
+    /// that store users and roles.
     pub fn permits(&self, user: u64, permission: &Permission<'_>) -> bool {
         if user == ADMINISTRATOR {
             return true;

@@ -228,7 +228,8 @@ impl Restorer {
         }
     }
 
-    /// Takes the next full batch of values, which the caller must write to a value segment.
+    /// Takes the next full batch of values, which the caller must write to disk, outside the Raft
+    /// log.
     pub fn take_batch(&mut self) -> Option<ValueBatch> {
         match &mut self.input_kind {
             InputKind::Checkpoint => None,

@@ -123,7 +123,7 @@ pub enum BitFlip {
     Key,
     /// The `mod_revision` of a key, which then lies far in the future.
     Revision,
-    /// An inline value.
+    /// A small value that is stored in memory (inline).
     Value,
     /// The TTL of a session.
     Session,

@@ -1,8 +1,8 @@
 //! Serializes the state through a point-in-time view, while applying continues.
 //!
 //! The stream has a header with scalars and counts, followed by all consumers, sessions, leases,
-//! locks, keys and retained changes, each kind in order. A view consists of copy-on-write clones, which
-//! cost nothing until the state changes.
+//! locks, keys and retained changes, each kind in order. A view consists of copy-on-write clones,
+//! which cost nothing until the state changes.
 //!
 //! The stream has two forms. A checkpoint stores each large value as a location in this node's log.
 //! A snapshot for a peer embeds every value; [`Expander`] produces it from a checkpoint, and equal
@@ -63,7 +63,8 @@ pub(crate) struct View {
     /// The expected hash sum of the items that have not been written yet. Each written item's hash
     /// is subtracted, so the sum ends at 0 unless an item is corrupt.
     left: u128,
-    /// Whether a streamed inline value did not match its checksum.
+    /// Whether a small value that is stored in memory (inline), and was written to the checkpoint,
+    /// did not match its checksum.
     is_corrupt: bool,
     /// The key at which streaming of the current table resumes.
     next_key: Vec<u8>,
@@ -130,7 +131,7 @@ impl View {
     }
 
     /// Returns whether the keys, sessions and locks written to the checkpoint match the state hash,
-    /// and their inline values match their checksums.
+    /// and the values stored in memory match their checksums.
     pub(crate) fn is_valid(&self) -> bool {
         assert_eq!(self.progress(), ViewProgress::Done, "the view must be completely streamed");
         self.left == 0 && !self.is_corrupt

@@ -26,12 +26,14 @@ pub(crate) struct Store {
     pub(crate) revision: u64,
     pub(crate) keys: Keys,
     pub(crate) history: Option<History>,
-    /// The revision below which clients have hidden the history; see [`Store::visible`].
+    /// The revision below which etcd's `Compact` call has hidden the history from etcd clients; see
+    /// [`Store::visible`].
     pub(crate) hidden_below: Option<u64>,
     access_control: AccessControlCache,
 }
 
-/// The access control table, built on first use and invalidated when a reserved key changes.
+/// The access control table, built on first use and invalidated when one of the reserved keys that
+/// store users and roles changes.
 #[derive(Clone, Default)]
 struct AccessControlCache {
     table: OnceLock<Arc<AccessControl>>,
@@ -92,7 +94,8 @@ impl Store {
         Store { revision: FIRST_REVISION, keys, history: None, hidden_below: None, access_control }
     }
 
-    /// Returns the access control table, and rebuilds it if a reserved key has changed.
+    /// Returns the access control table, and rebuilds it if one of the reserved keys that store
+    /// users and roles has changed.
     pub(crate) fn access_control(&self) -> &Arc<AccessControl> {
         self.access_control.table.get_or_init(|| {
             let reserved = || self.keys.range(RESERVED_KEYS, None);
@@ -110,7 +113,8 @@ impl Store {
         AccessControl::is_enforced_by(|| self.keys.range(RESERVED_KEYS, None).map(|(key, _)| key))
     }
 
-    /// Returns the number of writes to reserved keys since this store was created.
+    /// Returns the number of writes to the reserved keys, which store users and roles, since this
+    /// store was created.
     pub(crate) fn access_control_version(&self) -> u64 {
         self.access_control.changes
     }

@@ -41,7 +41,7 @@ pub(crate) struct Transaction<'s> {
 pub(crate) struct TransactionPlan {
     branches: Branches,
     visited: VisitedKeys,
-    /// The number of keys in the ranges of all unlimited deletes, before the transaction.
+    /// The number of keys in the ranges of all deletes without a key limit, before the transaction.
     unlimited_keys: u64,
     /// The key offset of the operation that was paused. All earlier operations are complete.
     resume_offset: usize,
@@ -71,7 +71,7 @@ struct Execution<'s, 'e> {
     plan: &'s mut TransactionPlan,
     /// The number of the transaction's next `if` operation.
     branch: u32,
-    /// The number of keys that unlimited deletes may still remove in this pass.
+    /// The number of keys that deletes without a key limit may still remove in this pass.
     keys_left: u64,
 }
 
@@ -111,7 +111,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Continues the transaction until it ends or an unlimited delete exhausts `budget`.
+    /// Continues the transaction until it ends or a delete without a key limit exhausts `budget`.
     pub(crate) fn resume(
         self,
         edit: &mut Edit<'_>,
@@ -121,7 +121,7 @@ impl Transaction<'_> {
         self.run(edit, plan, budget.left(), budget)
     }
 
-    /// Runs one pass, in which unlimited deletes remove at most `keys_max` keys.
+    /// Runs one pass, in which deletes without a key limit remove at most `keys_max` keys.
     fn run(
         self,
         edit: &mut Edit<'_>,
@@ -137,7 +137,7 @@ impl Transaction<'_> {
         result
     }
 
-    /// Records in `plan` the branch of every `if` and the size of the unlimited deletes.
+    /// Records in `plan` the branch of every `if` and the size of the deletes without a key limit.
     fn decide(self, store: &Store, plan: &mut TransactionPlan) -> Result<(), AbortReason> {
         for placed in self.operations.walk() {
             if let Operation::If { conditions, .. } = placed.operation {
@@ -175,7 +175,8 @@ impl Transaction<'_> {
 }
 
 impl TransactionPlan {
-    /// Returns whether the unlimited deletes are small enough for one apply step.
+    /// Returns whether the deletes without a key limit are small enough to be applied at once,
+    /// within `budget`.
     pub(crate) fn fits(&self, budget: &ApplyBudget) -> bool {
         budget.covers(self.unlimited_keys)
     }

@@ -34,7 +34,8 @@ impl Digest {
     }
 }
 
-/// An inline value or the location of a value, with its length and checksum.
+/// A small value that is stored in memory, or the log location of a value, with its length and
+/// checksum.
 #[derive(Clone, Debug)]
 pub(crate) enum Stored {
     /// No value: the item is a tombstone, or is being restored and has not received its value yet.

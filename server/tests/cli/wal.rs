@@ -199,8 +199,8 @@ fn value_segments_are_labeled_and_listed_after_log_segments() {
         "{text:?}"
     );
 
-    // Corrupt the first write in the value segment. The second write records the first as durable,
-    // so this is corruption and not a torn tail.
+    // Corrupt the first write in the log file that holds only values. The second write records the
+    // first as durable, so this is corruption and not a torn tail.
     flip_byte(&node.directory().join(format!("seg/{values:08x}.seg")), 4_096 + 200);
     let found = wal(&["verify", "-o", "json"], node.directory()).expect(2, &[]).json();
     assert_eq!(

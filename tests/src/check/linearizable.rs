@@ -251,7 +251,8 @@ fn order(position: Position, operation: &Operation) -> (Position, bool, u64) {
 /// response has no revision.
 ///
 /// The `i`th completed operation spans `4 i + 1 ..= 4 i + 2`. An operation of unknown outcome
-/// starts at `4 i + 3`, where `i` is the last operation that returned before its call.
+/// starts at `4 i + 3`, where `i` is the highest index among the operations that returned before
+/// its call, or at 0 if none had returned.
 fn in_revision_order(steps: &[Step<'_>]) -> Option<Vec<Operation>> {
     let (unknown, known): (Vec<&Step<'_>>, Vec<&Step<'_>>) =
         steps.iter().partition(|step| step.operation.ret == NEVER);

@@ -307,7 +307,8 @@ impl<'a> Search<'a> {
     }
 
     /// Adds `by` to the number of remaining writers of the value that `op` writes. If `op` has
-    /// returned, does the same for the observers of the value that it observes.
+    /// returned, does the same for the number of remaining operations that observe the same value
+    /// as `op`.
     fn count(&mut self, op: u32, by: i32) {
         let Operation { action, ret, .. } = self.operation(op);
         if let Some(value) = action.written_value() {

@@ -144,7 +144,7 @@ pub struct Counters {
     pub kv_results: u64,
     /// Watch events delivered to clients.
     pub watch_events: u64,
-    /// Events delivered to the local watches inside the nodes.
+    /// Events delivered to the etcd-style watches, whose simulated clients run inside the nodes.
     pub local_watch_events: u64,
     /// Number of replies that watchers received to their progress requests.
     pub watch_progress_replies: u64,

@@ -130,7 +130,7 @@ impl Corrupter {
             if frame.is_last {
                 ctx.fault_budget.mark_persistent(node.id());
             }
-            // Target the frame's header, its record table, or the whole frame.
+            // Target the frame's header, the table that describes its records, or the whole frame.
             let bytes = *self.random.pick(&[128, 512, frame.bytes]);
             self.flip(node.disk(), &slot_path(frame.slot), frame.offset, bytes.min(frame.bytes));
         }
@@ -279,7 +279,7 @@ impl Contents {
     }
 
     /// Returns the frames (log writes) that a later frame records as durable, in write order.
-    /// Frames of log segments come after those of value segments.
+    /// Frames of log segments come after those of segments that hold only values.
     fn covered_frames(&self) -> Vec<CoveredFrame> {
         let by_slot = self.watermarks_by_slot();
         let of_log = self.frames.iter().filter(|(_, kind, _)| *kind == SegmentKind::Log);

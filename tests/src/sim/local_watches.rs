@@ -32,7 +32,8 @@ pub struct LocalWatchClient {
     /// The unanswered operation, if any. Its ID is `last_id`.
     pending: Option<Op>,
     next_us: u64,
-    /// The highest revision below which this client has hidden the history.
+    /// The highest revision below which this client has hidden the history from etcd-style watches,
+    /// as etcd's `Compact` call does.
     hidden_below: u64,
     watches: BTreeMap<u64, OpenWatch>,
 }
@@ -42,7 +43,8 @@ struct OpenWatch {
     position: ChangePosition,
     /// The revision of the last delivered event.
     last_event: u64,
-    /// Whether the watch starts in hidden history, and must therefore fail.
+    /// Whether the watch starts in history that is hidden from etcd clients, and must therefore
+    /// fail.
     is_hidden: bool,
 }
 
@@ -127,7 +129,7 @@ impl LocalWatchClient {
         Ok(())
     }
 
-    /// Checks the reply to a request to hide the history below `revision`.
+    /// Checks the reply to a request to hide the history below `revision` from etcd clients.
     fn check_hidden(&mut self, revision: u64, result: Result<(), ErrorCode>) -> Result<(), String> {
         let in_state = self.dispatcher.service().state().read().hidden_below();
         let is_valid = match result {

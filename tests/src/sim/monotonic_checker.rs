@@ -21,7 +21,8 @@ struct Register {
     rejected: Vec<Observation>,
 }
 
-/// All client observations of sequential keys and fencing registers.
+/// All client observations of sequential keys and fencing registers (keys that store the highest
+/// fencing token seen).
 #[derive(Debug, Default)]
 pub struct MonotonicChecker {
     made: Vec<Observation>,
@@ -34,14 +35,14 @@ impl MonotonicChecker {
         self.made.push(Observation { number, call_ns, return_ns });
     }
 
-    /// Records a request to advance the fencing register `register` to `token`. The request may
-    /// never get a response.
+    /// Records a request to advance the fencing register `register`, a key that stores the highest
+    /// token seen, to `token`. The request may never get a response.
     pub fn record_request(&mut self, register: &str, token: u64, call_ns: u64) {
         self.registers.entry(register.to_owned()).or_default().requested.push((token, call_ns));
     }
 
-    /// Records that a fencing register accepted the token `number` (`is_seen`), or rejected it
-    /// because the register held a higher token.
+    /// Records that a fencing register (a key that stores the highest token seen) accepted the
+    /// token `number` (`is_seen`), or rejected it because the register held a higher token.
     pub fn record_result(
         &mut self,
         register: &str,

@@ -191,7 +191,7 @@ impl Oracle {
         }
     }
 
-    /// Advances the oracle's clock.
+    /// Advances the clock of this invariant checker.
     pub fn advance(&mut self, now_us: u64) {
         self.now_us = now_us;
     }

@@ -80,7 +80,7 @@ fn peer_of_6152b35_is_rejected_with_a_reason() {
         cluster.leader().await;
         let mut peer = TcpStream::connect(cluster.peer_endpoint(1)).unwrap();
         peer.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-        // The header of a hello in peer protocol version 4.
+        // The header of a handshake message in peer protocol version 4.
         let hello = [0, 0, 0, 0, 0xe4, 0xfb, 0xc7, 0x5d, 1, 4, 0, 0, 0, 0, 0, 0];
         peer.write_all(&hello).unwrap();
         let mut refusal = Vec::new();

@@ -22,8 +22,8 @@ const FULL_SEARCH_US: u64 = 1_000_000;
 /// triggers garbage collection.
 const FULL_PERCENT: u64 = 100;
 
-/// The engine state that the garbage collector needs: the log files, the writer of value segments,
-/// two progress counters and the disk.
+/// The engine state that the garbage collector needs: the log files, the writer that stores values
+/// outside log entries, two progress counters and the disk.
 pub(crate) struct CleanContext<'a> {
     pub(crate) slots: &'a mut SlotTable,
     pub(crate) values: &'a mut ValueLog,

@@ -9,7 +9,8 @@ pub(super) const RECORD_HEADER_BYTES_MAX: usize = 48;
 
 /// The key space of leases, whose keys are lease IDs.
 const LEASE_SPACE: u8 = 0;
-/// The key space of the native protocol and the etcd API, including the reserved keys.
+/// The key space of the native protocol and the etcd API, including the reserved keys that store
+/// users and roles.
 const KEY_SPACE: u8 = 1;
 
 const KEY_KIND: u8 = 1;

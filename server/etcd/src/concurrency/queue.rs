@@ -5,7 +5,8 @@
 //! Invariants:
 //! - A contender wins only if its key still exists after all older keys are gone. A lease that
 //!   expired during the wait therefore never wins.
-//! - A contender that stops waiting deletes its key. If its node fails, the key ends with its lease.
+//! - A contender that stops waiting deletes its key. If its node fails, the key ends with its
+//!   lease.
 
 use bytes::Bytes;
 use etcd_api::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -24,11 +25,11 @@ use crate::call::Call;
 use crate::status::Status;
 use crate::{errors, kv, lease};
 
-/// The TTL, in seconds, of the lease that is granted for a contender that names no lease. The
-/// server does not renew this lease.
+/// The TTL, in seconds, of the lease that is granted for a lock or campaign request that names no
+/// lease. The server does not renew this lease.
 const DEFAULT_TTL_S: i64 = 60;
 
-/// The keys of the contenders for one name.
+/// The keys of the clients that hold or await one lock or election.
 #[derive(Clone)]
 pub(super) struct Queue {
     call: Call,
@@ -37,8 +38,8 @@ pub(super) struct Queue {
     prefix: Bytes,
 }
 
-/// A contender's place in a queue. The create revision distinguishes the contender's key from a
-/// later key with the same name.
+/// A client's place in the queue of a lock or election. The create revision distinguishes the
+/// client's key from a later key with the same name.
 #[derive(Clone, Debug)]
 pub(super) struct Ticket {
     pub(super) key: Bytes,
@@ -46,13 +47,13 @@ pub(super) struct Ticket {
     pub(super) lease: i64,
 }
 
-/// A contender at the head of its queue.
+/// The client at the head of a queue: the holder of a lock or the leader of an election.
 #[derive(Debug)]
 pub(super) struct Owner {
     pub(super) ticket: Ticket,
     /// The header of the transaction that joined the queue.
     pub(super) joined: ResponseHeader,
-    /// The header of the request that found the contender at the head.
+    /// The header of the request that found this client's key at the head of the queue.
     pub(super) confirmed: ResponseHeader,
 }
 
@@ -64,7 +65,8 @@ struct Joined {
     is_first: bool,
 }
 
-/// The result of a wait: `None` if the contender's key was deleted before it reached the head.
+/// The result of waiting for a lock or for leadership: `None` if the client's key was deleted
+/// before it reached the head of the queue.
 type Acquired = Result<Option<Owner>, Status>;
 
 impl Queue {
@@ -160,8 +162,9 @@ impl Queue {
         }
     }
 
-    /// Waits until all keys older than the ticket are deleted. Returns the header of the read that
-    /// then found the ticket's own key, or `None` if that key is gone.
+    /// Waits until all keys older than the caller's key, which `ticket` identifies, are deleted.
+    /// Returns the header of the read that then found the caller's key, or `None` if that key is
+    /// gone.
     async fn reach_head(&self, ticket: &Ticket) -> Result<Option<ResponseHeader>, Status> {
         let max_create_revision = ticket.create_revision - 1;
         let ahead = RangeRequest { max_create_revision, ..self.first_by(SortOrder::Descend) };
@@ -179,7 +182,7 @@ impl Queue {
         Ok(exists.then(|| own.header.unwrap_or_default()))
     }
 
-    /// Deletes the key of a contender that no longer waits.
+    /// Deletes the key of a client that no longer waits for the lock or for leadership.
     async fn abandon(&self, ticket: &Ticket) {
         if let Err(status) = ticket.delete(&self.call).await {
             let error = status.message();
@@ -205,12 +208,12 @@ impl Queue {
 }
 
 impl Ticket {
-    /// Sets the value of the contender's key, if the contender is still queued.
+    /// Sets the value of a client's key, if that key is still in the queue.
     pub(super) async fn update(&self, call: &Call, value: Bytes) -> Result<TxnResponse, Status> {
         self.if_current(call, self.put(value)).await
     }
 
-    /// Deletes the contender's key, if the contender is still queued.
+    /// Deletes a client's key, if that key is still in the queue.
     pub(super) async fn delete(&self, call: &Call) -> Result<TxnResponse, Status> {
         let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
         self.if_current(call, Request::RequestDeleteRange(delete)).await

@@ -23,8 +23,9 @@ use service::{Credentials, Order};
 
 use crate::harness::{Client, Cluster, Stream};
 
-/// The password of every user, and its bcrypt hash at the lowest cost.
+/// The password of every user in these tests.
 const PASSWORD: &str = "secret";
+/// The bcrypt hash of the test users' password, at the lowest cost so that logins are fast.
 const HASH: &str = "$2a$04$sn/7tQKnNykVlcuocRIB1.OLP/a3ZoFeRZNZXebxU/uYqv6eC5cwu";
 
 /// Makes an Auth call, and discards its response.

@@ -31,7 +31,7 @@ async fn revoke(client: &Client, id: i64) {
         .unwrap();
 }
 
-/// Waits until the name `n` has this many contenders.
+/// Waits until this many clients hold or await the lock or election named `n`.
 async fn await_contenders(client: &Client, count: i64) {
     let request = RangeRequest { key: "n/".into(), range_end: "n0".into(), ..Default::default() };
     let poll = async {

@@ -56,8 +56,8 @@ struct Lag {
     progress: Progress,
     logged_at: Option<Instant>,
     advanced_at: Instant,
-    /// The revision of etcd when the operator requested the switchover. The import stops following
-    /// at this revision.
+    /// The revision of etcd when the operator requested the switchover from etcd to holdfast. The
+    /// import stops following at this revision.
     last_revision: Option<u64>,
 }
 

@@ -37,7 +37,7 @@ pub enum LinkError {
     /// The peer did not use TLS on a port that requires it.
     #[error("the peer connected without TLS, but this node has --tls-cert and requires it")]
     Plaintext,
-    /// The peer's certificate does not match the ID in its hello.
+    /// The peer's certificate does not match the ID in its handshake message.
     #[error("the certificate of node {peer} is not valid for its address {}", hosts.join(" or "))]
     WrongCertificate {
         /// The ID that the peer claims.

@@ -41,8 +41,8 @@ pub enum SpaceNeed {
 pub struct LeaseTimerRequest {
     /// The lease ID.
     pub id: i64,
-    /// Whether to restart the timer of a short lease. The requester renews a long lease with a
-    /// command instead.
+    /// Whether to restart the lease's timer, if its TTL is at most 60 s. The requester renews a
+    /// lease with a longer TTL through a logged command instead.
     pub renew: bool,
 }
 

@@ -205,7 +205,7 @@ fn keep_alive_with_a_body_is_refused() {
     assert!(matches!(decode(&mut wire, 4096), Err(PeerFrameError::Malformed(_))));
 }
 
-/// Regression: node IDs start at 1, and a hello with ID 0 crashed the link's reader.
+/// Regression: node IDs start at 1, and a handshake message with ID 0 crashed the link's reader.
 #[test]
 fn hello_of_node_0_is_refused() {
     let hello = samples().into_iter().find(|message| matches!(message, PeerMessage::Hello(_)));

@@ -14,8 +14,8 @@ use state::{Command, Lease, LeaseCommand, LeaseOutcome, State};
 use super::{RETRY_US, TICK_EXPIRED_MAX, pop_due};
 use crate::peer_message::{LeaseTimer, LeaseTimerRequest};
 
-/// The minimum time that a new leader leaves to a long lease, so that a holder that could not reach
-/// the cluster can still renew it.
+/// The minimum time that a new leader leaves to a lease with a TTL above 60 s, so that a holder
+/// that could not reach the cluster can still renew it.
 const GRACE_MS: u64 = 3_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -25,8 +25,8 @@ struct Timer {
     deadline_ms: u64,
     /// When the lease expires or, if it is expiring, when the expiry is proposed again.
     due_us: u64,
-    /// Whether the lease's expiry is proposed but not yet applied. A short lease cannot be renewed
-    /// during that time.
+    /// Whether the lease's expiry is proposed but not yet applied. A lease with a TTL of at most 60
+    /// s cannot be renewed during that time.
     is_expiring: bool,
 }
 
@@ -67,9 +67,9 @@ impl LeaseTimers {
         }
     }
 
-    /// Returns the timer of a lease. If the request renews a short lease, restarts the timer first.
-    /// Returns `None` if the lease does not exist, or if the request renews a short lease that is
-    /// expiring.
+    /// Returns the timer of a lease, or `None` if the lease does not exist. If the request renews a
+    /// lease with a TTL of at most 60 s, restarts the timer first, or returns `None` if that lease
+    /// is already expiring.
     pub(super) fn serve(
         &mut self,
         state: &State,
@@ -79,8 +79,9 @@ impl LeaseTimers {
         let session = state.lease_session(request.id)?;
         let lease = state.lease_of_session(session)?;
         let timer = *self.timers.get(&session)?;
-        // Refuse to renew a short lease whose expiry is proposed. For a long lease, the order of
-        // the renewal and the expiry in the log decides.
+        // Refuse to renew a lease with a TTL of at most 60 s once its expiry is proposed. With a
+        // longer TTL, renewals are logged, and the order of the renewal and the expiry in the log
+        // decides.
         if request.renew && timer.is_expiring && !lease.is_long() {
             return None;
         }

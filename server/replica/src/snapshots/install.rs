@@ -73,8 +73,8 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Records whether a part file became durable or failed. Part files store the progress of a
-    /// snapshot download, so that it can resume after a restart.
+    /// Records whether a file that stores the progress of the snapshot download became durable or
+    /// failed. Such files let the download resume after a restart.
     pub(crate) fn handle_part(&mut self, is_durable: bool) {
         if let Some(receiver) = &mut self.receiver {
             receiver.part_ended(is_durable);

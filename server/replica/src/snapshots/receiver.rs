@@ -105,8 +105,8 @@ impl Receiver {
         }
     }
 
-    /// Restores a snapshot download that a restart interrupted. The download's progress is read
-    /// from its part files. Blocks on disk I/O.
+    /// Restores a snapshot download that a restart interrupted. Reads the files in which the
+    /// download saved its progress. Blocks on disk I/O.
     pub(crate) fn of_parts<D: Disk>(
         engine: &mut Engine<D>,
         value_bytes_max: usize,
@@ -154,8 +154,8 @@ impl Receiver {
         matches!(self.phase, Phase::Receiving { .. } | Phase::Placing)
     }
 
-    /// Records whether a part file became durable or failed. Part files store the download's
-    /// progress, so that it can resume after a restart.
+    /// Records whether a file that stores the download's progress became durable or failed. Such
+    /// files let the download resume after a restart.
     pub(crate) fn part_ended(&mut self, is_durable: bool) {
         self.resume.ended(is_durable);
     }

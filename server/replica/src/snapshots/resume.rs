@@ -1,48 +1,48 @@
-//! Persists the progress of a snapshot download in part files, so that the download can resume
-//! after a restart.
+//! Persists the progress of a snapshot download, so that the download can resume after a restart.
 //!
-//! Part files hold keys and value locations. The values themselves are written only once, when they
-//! arrive. Part files are only an optimization: if writing one fails, the download continues
-//! without any more of them.
+//! The progress files, which the engine calls parts, hold keys and value locations. The values
+//! themselves are written only once, when they arrive. Progress files are only an optimization: if
+//! writing one fails, the download continues without any more of them.
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position};
 use state::ReceivedPrefix;
 
-/// Part files, which record the progress of a snapshot download, grow so that their number stays
-/// small. Each new file covers at least this fraction (1/N) of the bytes recorded so far. It also
-/// covers at least half the size of a log file.
+/// The files that record the progress of a snapshot download grow so that their number stays small.
+/// Each new file covers at least this fraction (1/N) of the bytes recorded so far. It also covers
+/// at least half the size of a log file.
 const PART_DIVISOR: u64 = 16;
 
 #[derive(Debug)]
 enum Phase {
     Waiting,
-    /// A part file is being written. Holds its bytes, and how many of them the engine has accepted.
+    /// A file that records the progress of the snapshot download is being written. Holds its bytes,
+    /// and how many of them the engine has accepted.
     Writing(Vec<u8>, usize),
-    /// The engine is verifying a part file, which records the progress of the snapshot download.
+    /// The engine is verifying a file that records the progress of the snapshot download.
     Ending,
-    /// Writing a part file (a record of the download's progress) failed, so no more are written.
+    /// Writing a file that records the download's progress failed, so no more are written.
     Off,
 }
 
-/// Records the progress of a snapshot download in part files, so that the download can resume after
-/// a restart.
+/// Records the progress of a snapshot download on disk, so that the download can resume after a
+/// restart.
 #[derive(Debug)]
 pub(super) struct ResumeWriter {
-    /// The snapshot offset up to which the download's progress is saved in part files, for resuming
-    /// after a restart.
+    /// The snapshot offset up to which the download's progress is saved on disk, for resuming after
+    /// a restart.
     persisted: u64,
     phase: Phase,
 }
 
 impl ResumeWriter {
-    /// Creates a writer for the part files that record a download's progress. The existing files
-    /// cover the snapshot up to offset `persisted`.
+    /// Creates a writer for the files that record a download's progress. The existing files cover
+    /// the snapshot up to offset `persisted`.
     pub(super) fn new(persisted: u64) -> ResumeWriter {
         ResumeWriter { persisted, phase: Phase::Waiting }
     }
 
-    /// Persists more of the download's progress. Starts a new part file once enough data has
+    /// Persists more of the download's progress. Starts a new progress file once enough data has
     /// arrived, and writes as many bytes as the engine accepts.
     pub(super) fn advance<D: Disk>(
         &mut self,
@@ -73,8 +73,7 @@ impl ResumeWriter {
         self.phase = if begun.is_ok() { Phase::Writing(bytes, 0) } else { Phase::Off };
     }
 
-    /// Records whether the part file that was being written (a record of the download's progress)
-    /// became durable or failed.
+    /// Records whether the download progress file that was being written became durable or failed.
     pub(super) fn ended(&mut self, is_durable: bool) {
         if matches!(self.phase, Phase::Ending | Phase::Writing(..)) {
             self.phase = if is_durable { Phase::Waiting } else { Phase::Off };
@@ -82,13 +81,12 @@ impl ResumeWriter {
     }
 
     /// Whether the download's progress is still being persisted. Returns `false` once writing a
-    /// part file has failed.
+    /// progress file has failed.
     pub(super) fn is_on(&self) -> bool {
         !matches!(self.phase, Phase::Off)
     }
 
-    /// Whether a part file (a record of the download's progress) is being written, and the engine
-    /// can accept more of it now.
+    /// Whether a download progress file is being written, and the engine can accept more of it now.
     pub(super) fn is_busy<D: Disk>(&self, engine: &Engine<D>) -> bool {
         matches!(self.phase, Phase::Writing(..))
             && engine.checkpoint_room(CheckpointOrigin::Part) > 0

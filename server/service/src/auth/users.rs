@@ -29,7 +29,8 @@ const ATTEMPTS_MAX: usize = 100;
 pub struct AuthStatus {
     /// Whether clients must authenticate.
     pub is_enabled: bool,
-    /// The auth revision; see [`Catalog::auth_revision`].
+    /// The number that etcd reports as its auth revision, which counts changes to users and roles;
+    /// see [`Catalog::auth_revision`].
     pub auth_revision: u64,
 }
 

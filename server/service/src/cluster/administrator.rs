@@ -142,8 +142,8 @@ impl Administrator {
         // Ask the leader even for a reserved node, because the node may have just been admitted.
         self.request(MembersRequest::ChangeViaLeader(MemberChange::Remove { node: id })).await?;
         let removed = self.wait_for(id, TIMEOUT, |member| member.is_none()).await;
-        // If this node has removed itself, it stops and cannot list the members. Check its last
-        // roster instead.
+        // If this node has removed itself, it stops and cannot list the members. Check the last
+        // member list that it knew instead.
         let has_left = || {
             let gate = self.service.gate.lock();
             gate.view().is_some_and(|view| view.roster.get(NodeId(id)).is_none())

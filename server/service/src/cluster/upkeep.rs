@@ -60,8 +60,8 @@ impl Upkeep {
         if level < LEASE_LEVEL || cluster.check_loaded().is_err() {
             return Ok(());
         }
-        // Read the metadata before the roster, so that the roster includes every member that has a
-        // metadata record.
+        // Read the metadata before the member list, so that the list includes every member that has
+        // a metadata record.
         let metadata = cluster.metadata();
         let (me, roster) = {
             let gate = self.service.gate.lock();

@@ -44,7 +44,8 @@ pub(super) struct Cursor {
     pub(super) accepts_progress: bool,
     /// Whether the client has received a page of events for this watch.
     pub(super) is_answered: bool,
-    /// Whether this is a [local watch](crate::local_watch).
+    /// Whether this is an etcd-style watch, which depends only on this node; see
+    /// [`crate::local_watch`].
     pub(super) is_local: bool,
     is_parked: bool,
 }
@@ -131,7 +132,8 @@ pub(super) struct Cursors {
     parked: usize,
     unconfirmed: Vec<WatchKey>,
     ready: VecDeque<WatchKey>,
-    /// Local watches that have reached the oldest barrier, and must not deliver events beyond it.
+    /// The etcd-style (local) watches that have reached the oldest progress barrier, and must not
+    /// deliver events beyond it.
     paused: Vec<WatchKey>,
     /// Watches that have caught up and must now wait for changes. Once the state is unlocked, they
     /// are registered in one batch with the watch hub, the node's table of waiting watches.
@@ -221,8 +223,9 @@ impl Cursors {
         self.ready.pop_front()
     }
 
-    /// Returns the last revision that a watch may deliver now. A local watch stops at the oldest
-    /// barrier, so that the progress reply is not older than an event that precedes it.
+    /// Returns the last revision that a watch may deliver now. An etcd-style (local) watch stops at
+    /// the oldest progress barrier, so that the progress reply is not older than an event that
+    /// precedes it.
     pub(super) fn delivery_limit(&self, key: WatchKey) -> u64 {
         let applies = |barrier: &&Barrier| {
             key < barrier.mark.next_key && self.by_key.get(&key).is_some_and(|it| it.is_local)

@@ -84,7 +84,7 @@ pub(super) enum Slot {
     Fetch { pending: PendingRequest, fetch: Box<Fetch> },
     /// A watch progress request that awaits its read-index confirmation.
     Progress(PendingRequest),
-    /// A local watch that is opened once this node has caught up with the leader.
+    /// An etcd-style watch that is opened once this node has caught up with the leader.
     LocalWatch { pending: PendingRequest, watch: Box<LocalWatch> },
     /// A read-index confirmation that is shared by several watches.
     Watches(Vec<WatchKey>),

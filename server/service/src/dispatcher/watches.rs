@@ -71,8 +71,8 @@ impl<S: ReplySink> Dispatcher<S> {
         }
     }
 
-    /// Starts a local watch. A node that is still replaying its log, or that would deny the watch,
-    /// first catches up with the leader.
+    /// Starts an etcd-style watch, which depends only on this node. A node that is still replaying
+    /// its log, or that would deny the watch, first catches up with the leader.
     pub(super) fn start_local_watch(&mut self, pending: PendingRequest, watch: LocalWatch) {
         let state = self.service.replica.state.read();
         self.authorizer.refresh_from(&state);
@@ -85,7 +85,7 @@ impl<S: ReplySink> Dispatcher<S> {
         self.inputs.push(Input::Read(reply_to));
     }
 
-    /// Acknowledges a local watch and opens its stream, or rejects the watch.
+    /// Acknowledges an etcd-style (local) watch and opens its stream, or rejects the watch.
     pub(super) fn open_local_watch(&mut self, pending: PendingRequest, watch: &LocalWatch) {
         let state = self.service.replica.state.read();
         self.authorizer.refresh_from(&state);
@@ -126,8 +126,8 @@ impl<S: ReplySink> Dispatcher<S> {
             let message = format!("watch stream {} is already open", pending.id);
             return Err(Error::not_done(ErrorCode::BadRequest, message));
         }
-        // Limit local watches by memory instead of by count, because etcd clients put all their
-        // watches on one stream.
+        // Limit etcd-style watches by memory instead of by count, because etcd clients put all
+        // their watches on one stream.
         let bytes_max = u64::from(self.service.limits.inflight_bytes_max);
         if self.inflight.waiting_bytes + pending.bytes > bytes_max {
             let message = format!("the watches of one connection are limited to {bytes_max} bytes");

@@ -29,9 +29,9 @@ const LIFETIME: Duration = Duration::from_secs(30);
 /// The pause after each request of a readiness probe, which limits the rate of its test writes.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns true if the client is a readiness probe. A probe identifies itself in its hello and
-/// connects from this machine. It must also present a verified TLS certificate that was not issued
-/// to a user.
+/// Returns true if the client is a readiness probe. A probe identifies itself in its handshake
+/// message and connects from this machine. It must also present a verified TLS certificate that was
+/// not issued to a user.
 pub(crate) fn is_probe(stream: &Stream, first: &FirstFrame) -> bool {
     let Ok(Frame { header, body }) = first else { return false };
     let is_local = || match (stream.socket().peer_addr(), stream.socket().local_addr()) {

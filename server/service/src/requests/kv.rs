@@ -150,8 +150,8 @@ fn check_length(what: &str, bytes: usize, bytes_max: usize) -> Result<(), Error>
     Err(Error::not_done(ErrorCode::TooLarge, message))
 }
 
-/// Rewrites `keys` so that it selects the same application keys and no reserved key, and so that
-/// its bounds are within the state machine's limits.
+/// Rewrites `keys` so that it selects the same application keys and none of the reserved keys that
+/// store users and roles, and so that its bounds are within the state machine's limits.
 fn confine(keys: &mut Keys) {
     match keys {
         Keys::One(key) if (1..=KEY_BYTES_MAX).contains(&key.len()) && **key < *RESERVED_KEYS => {}

@@ -37,7 +37,8 @@ const PAUSE_US_MAX: u64 = 50_000;
 ///
 /// A second compaction may follow and remove the entire history. A watch survives that only while
 /// it is waiting. A progress report ends a long poll, so the poll would fail if the client were
-/// resending it at that moment. Local watches are never long polls, and report without delay.
+/// resending it at that moment. Watches of the etcd API are never long polls, and report without
+/// delay.
 const REQUESTED_COMPACTION_US: u64 = 500_000;
 /// The maximum number of changes to match against the waiting watches in one pass. It amounts to
 /// about a millisecond of work.
@@ -122,8 +123,8 @@ impl WatchHub {
         self.next_revision.load(Ordering::SeqCst).checked_sub(1)
     }
 
-    /// Returns the cache of event pages. [Local watches](crate::local_watch) have a separate cache,
-    /// because their events differ from those of native watches.
+    /// Returns the cache of event pages. [Watches of the etcd API](crate::local_watch) have a
+    /// separate cache, because their events differ from those of native watches.
     pub(crate) fn pages(&self, is_local: bool) -> &PageCache {
         if is_local { &self.local_pages } else { &self.pages }
     }

@@ -24,7 +24,8 @@ pub(crate) struct Parked {
     pub(crate) key: WatchKey,
     pub(crate) range: KeyRange,
     pub(crate) kind: EventKind,
-    /// Whether this is a [local watch](crate::local_watch).
+    /// Whether this is an etcd-style watch, which depends only on this node; see
+    /// [`crate::local_watch`].
     pub(crate) is_local: bool,
     /// The position from which the client would resume.
     pub(crate) delivered: ChangePosition,
@@ -163,7 +164,7 @@ impl Registry {
 
     /// Wakes watches so that they report progress. A watch is woken if its client would resume from
     /// below `revision` and the watch has a newer position to report. `is_local` selects either the
-    /// local watches or all other watches.
+    /// etcd-style watches or all other watches.
     pub(super) fn wake_below(&mut self, revision: u64, is_local: bool) {
         let coverage = self.coverage;
         self.wake_where(
@@ -176,8 +177,8 @@ impl Registry {
         );
     }
 
-    /// Wakes the watches that must end with `error`. Local watches stay open while the node is
-    /// isolated, and end only when the node stops.
+    /// Wakes the watches that must end with `error`. Watches of the etcd API stay open while the
+    /// node is isolated, and end only when the node stops.
     pub(super) fn wake_unavailable(&mut self, error: &Error) {
         let is_stopping = error.code == ErrorCode::ShuttingDown;
         let reason = || WakeReason::Unavailable(Box::new(error.clone()));

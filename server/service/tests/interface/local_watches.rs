@@ -1,4 +1,5 @@
-//! Local watches and hidden history.
+//! Tests of etcd-style (local) watches, and of history that is hidden from etcd clients before it
+//! is compacted.
 
 use protocol::{ErrorCode, EventKind, KeyRange, Operation, Origin, Request};
 use service::local_watch::LocalWatch;
@@ -7,7 +8,8 @@ use service::{Op, Output, Value};
 
 use crate::client::{Client, catch_up, execute, put};
 
-/// Opens a local watch with previous items, and consumes its acknowledgement.
+/// Opens an etcd-style (local) watch whose events include the previous items, and consumes its
+/// acknowledgement.
 fn open(cluster: &mut Cluster, client: &mut Client, prefix: &'static str, start: u64) {
     let range = KeyRange::prefix(prefix);
     client.submit(Op::LocalWatch(LocalWatch {

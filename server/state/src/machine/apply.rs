@@ -64,8 +64,8 @@ impl State {
     }
 
     /// Returns true if the entry's range deletes, TTL expiries and session ends would delete more
-    /// keys than the budget allows in one apply step. Inside transactions, only the deletes
-    /// without a key limit are counted.
+    /// keys than the budget allows in one step of applying the entry. Inside transactions, only the
+    /// deletes without a key limit are counted.
     pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
         let delete_set = EntryReader::delete_set(payload, self.time_ms, &self.sessions.leases)
             .chain(EntryReader::unlimited_deletes(payload));

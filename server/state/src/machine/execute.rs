@@ -45,8 +45,8 @@ pub(super) struct Hints {
 }
 
 impl State {
-    /// Executes a command. Returns `None` if the apply step's work budget ran out; executing the
-    /// command again resumes it.
+    /// Executes a command. Returns `None` if the work budget for this step of applying the entry
+    /// ran out; executing the command again resumes it.
     pub(super) fn execute(
         &mut self,
         decoded: &DecodedCommand<'_>,

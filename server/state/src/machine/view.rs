@@ -33,7 +33,7 @@ impl State {
 
     /// Returns the log slots (log files) that store the values of the checkpoint being written.
     ///
-    /// Requires: [`State::view_begin`] has opened a view.
+    /// Requires: [`State::view_begin`] has opened a point-in-time view of the state.
     pub fn view_slots(&self) -> &[u32] {
         self.view.as_ref().expect("a view is open").slots()
     }
@@ -41,7 +41,8 @@ impl State {
     /// Appends the next piece of the checkpoint to `out`, at most `bytes_max` bytes. The last piece
     /// may be empty.
     ///
-    /// Requires: [`State::view_begin`] has opened a view, and `bytes_max` is not 0.
+    /// Requires: [`State::view_begin`] has opened a point-in-time view of the state, and
+    /// `bytes_max` is not 0.
     pub fn view_next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> ViewProgress {
         self.view.as_mut().expect("a view is open").next(bytes_max, out)
     }
@@ -49,7 +50,8 @@ impl State {
     /// Returns whether the items written to the checkpoint match the state hash. Memory corruption
     /// must not reach a checkpoint, because the log before a checkpoint is discarded.
     ///
-    /// Requires: a view is open, and [`State::view_next`] has returned all of its bytes.
+    /// Requires: a point-in-time view of the state is open, and [`State::view_next`] has returned
+    /// all of its bytes.
     pub fn view_is_valid(&self) -> bool {
         self.view.as_ref().expect("a view is open").is_valid()
     }

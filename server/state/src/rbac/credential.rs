@@ -29,7 +29,7 @@ impl Credential {
         Credential::hash(key, 0)
     }
 
-    /// The credential that a reserved key defines, if any.
+    /// The credential that an access control record (a reserved key) defines, if any.
     pub(super) fn of_key(key: &[u8], mod_revision: u64) -> Option<Credential> {
         match Record::of(key)? {
             Record::User(user) => Some(Credential::of_password(user, mod_revision)),

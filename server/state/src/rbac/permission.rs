@@ -21,7 +21,7 @@ pub enum Verb {
     Watch,
     /// Store a consumer offset for the change feed.
     Tail,
-    /// Read everything, including the reserved keys.
+    /// Read everything, including the reserved keys that store users and roles.
     Backup,
     /// Perform any action.
     Admin,

@@ -4,8 +4,8 @@
 
 use super::permission::Verb;
 
-/// The start of the reserved key range. Applications are unlikely to use it, because numbers and
-/// hashes have at most 32 bytes.
+/// The start of the reserved key range, which stores users, roles and tokens. Applications are
+/// unlikely to use it, because numbers and hashes have at most 32 bytes.
 pub const RESERVED_KEYS: &[u8] = &[0xff; 33];
 
 /// The maximum length of a user or role name, in bytes.
@@ -25,7 +25,7 @@ const AUTH_REVISION: u8 = b'a';
 const TOKEN_EPOCH: u8 = b'e';
 const TOKEN_HASH_BYTES: usize = 32;
 
-/// A decoded reserved key.
+/// An access control record, decoded from a key in the range that is reserved for such records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Record<'a> {
     /// While this key exists, users can be set up without access control being enforced. It has no
@@ -132,7 +132,7 @@ pub fn is_valid_name(name: &str) -> bool {
 }
 
 impl<'a> Record<'a> {
-    /// Encodes the record as a reserved key.
+    /// Encodes the record as a key in the range that is reserved for access control.
     pub fn to_key(self) -> Vec<u8> {
         let (kind, parts): (u8, [&[u8]; 2]) = match &self {
             Record::Preparation => (PREPARATION, [&[], &[]]),
@@ -161,7 +161,8 @@ impl<'a> Record<'a> {
         key
     }
 
-    /// Decodes a reserved key. Returns `None` if the key is not a valid record.
+    /// Decodes a key in the range that is reserved for access control. Returns `None` if the key is
+    /// not a valid record.
     pub fn of(key: &'a [u8]) -> Option<Record<'a>> {
         let (kind, rest) = key.strip_prefix(RESERVED_KEYS)?.split_first()?;
         let name =

@@ -89,7 +89,7 @@ fn check(rights: &AccessControl, grants: &[GrantSpec<'_>], over: ResourceKind) {
 }
 
 /// Returns true if some grant of `verb` has no upper bound. Only lock grants can be unbounded,
-/// because key grants always end before the reserved keys.
+/// because key grants always end before the reserved keys that store users and roles.
 fn has_no_end(grants: &[GrantSpec<'_>], verb: Verb, over: ResourceKind) -> bool {
     over == ResourceKind::Locks
         && grants.iter().any(|(granted, _, _, end)| *granted == verb && end.is_none())

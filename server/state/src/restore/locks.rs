@@ -84,8 +84,9 @@ fn read_v2_header<'a>(reader: &mut Cursor<'a>) -> Option<Header<'a>> {
     })
 }
 
-/// Reads one lock holder or waiter. Returns, in order: the request's ID, the fencing token or queue
-/// ticket, the lock mode and delay, and the time of the grant or of queueing.
+/// Reads one lock holder or waiter. Returns, in order: the request's ID, the fencing token or the
+/// number that orders the waiter in the queue, the lock mode and delay, and the time of the grant
+/// or of queueing.
 fn read_claim(reader: &mut Cursor<'_>, framing: Framing) -> Option<(Claim, u64, LockTerms, u64)> {
     let claim = Claim { session: reader.u64()?, sequence: reader.u64()? };
     let number = reader.u64()?;

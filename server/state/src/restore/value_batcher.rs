@@ -1,4 +1,5 @@
-//! Batches the large values of a peer's snapshot for writing to this node's value segments.
+//! Batches the large values of a peer's snapshot for writing to this node's disk, outside the Raft
+//! log.
 //!
 //! An item must wait until its value has been written. All later records queue behind it, so
 //! records are added to the state in arrival order.

@@ -138,8 +138,8 @@ fn encode_change(
     if !before.is_absent() && before.mod_revision < kept_from {
         Framing::Prefixed.put(Kind::Previous, out, |out| records::encode_item(key, before, out));
     }
-    // Omit the value only if it is stored in the log and is the key's current value. Repeating an
-    // inline value is cheaper than looking up the key.
+    // Omit the value only if it is stored in the log and is the key's current value. Repeating a
+    // small in-memory value is cheaper than looking up the key.
     let has_value = after.location().is_none() || !is_newest();
     let encode = if has_value { records::encode_item } else { records::encode_newest };
     Framing::Prefixed.put(Kind::Change, out, |out| encode(key, after, out));

@@ -187,8 +187,8 @@ fn a_snapshot_with_history_keeps_its_bytes() {
     check("snapshot_history.bin", &snapshot(&node));
 }
 
-/// Returns the lease commands. Applied after [`every_command`], they leave a live short lease, a
-/// live long lease and an ended lease.
+/// Returns the lease commands. Applied after [`every_command`], they leave an ended lease and two
+/// live ones: one with a TTL of at most 60 s, and one with a longer TTL.
 pub(crate) fn lease_commands() -> Vec<(Origin, Command)> {
     let grant =
         |id, ttl_s, remaining_ms| Command::Lease(LeaseCommand::Grant { id, ttl_s, remaining_ms });

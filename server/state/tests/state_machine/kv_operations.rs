@@ -1,5 +1,5 @@
-//! The transaction operations of feature level 3: leases, kept values, read checks, unlimited
-//! deletes and more than 64 branches.
+//! The transaction operations of feature level 3: leases, kept values, read checks, deletes without
+//! a key limit, and more than 64 branches.
 
 use bytes::Bytes;
 use protocol::{Condition, Expiry, Relation, TRANSACTION_KEYS_MAX};

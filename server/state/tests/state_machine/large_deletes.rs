@@ -1,4 +1,4 @@
-//! Deletes that span several apply steps, and freeing the store that they replace.
+//! Deletes that are applied incrementally, and freeing the store that they replace.
 
 use state::{
     Applied, ApplyBudget, Command, EntrySource, HISTORY_LEVEL, LoadedValues, Origin, Outcome,

@@ -119,8 +119,8 @@ fn transaction_comparing_too_many_values_aborts_without_loading() {
     }
 }
 
-/// Regression test: range values were looked up when an entry was appended, and again for each
-/// apply step of a following delete.
+/// Regression test: range values were looked up when an entry was appended, and again for each step
+/// of a following delete that was applied incrementally.
 #[test]
 fn range_values_are_loaded_only_when_their_transaction_is_next() {
     let mut node = node();

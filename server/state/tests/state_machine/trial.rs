@@ -22,8 +22,8 @@ pub(crate) struct Trial {
     node: Node,
     replica: Node,
     view: Option<Streamed>,
-    /// The random source for the replica's work budgets, which limit how many keys each apply step
-    /// may delete or visit.
+    /// The random source for the replica's work budgets, which limit how many keys each step of
+    /// applying an entry may delete or visit.
     sizes: Random,
     /// The hash of the node's keys after each entry, by revision.
     key_hashes: BTreeMap<u64, u128>,

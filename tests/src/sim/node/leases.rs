@@ -45,7 +45,8 @@ impl Node {
 }
 
 /// Builds a random change to the cluster metadata, whose reply is discarded. The state hash covers
-/// the metadata, so the oracle notices if a restart or a snapshot loses the change.
+/// the metadata, so the simulator's comparison of node states notices if a restart or a snapshot
+/// loses the change.
 fn metadata_change(random: &mut Random) -> Input {
     let key = MetadataKey { kind: *random.pick(&MetadataKind::ALL), node: random.below(3) };
     let value = random.below(1_000).to_le_bytes();

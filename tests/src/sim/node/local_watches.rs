@@ -1,11 +1,11 @@
-//! Runs the [workload of local watches](crate::sim::local_watches) in a node's process.
+//! Runs the [workload of etcd-style watches](crate::sim::local_watches) in a node's process.
 
 use super::{Node, Phase};
 use crate::sim::context::Context;
 use crate::sim::local_watches::LocalWatchClient;
 
 impl Node {
-    /// Checks the output of this process's local watches, and submits the next operation.
+    /// Checks the output of this process's etcd-style watches, and submits the next operation.
     pub(super) fn run_local_watch_workload(&mut self, ctx: &mut Context) {
         let Some(process) = &mut self.process else { return };
         let Phase::Serving { serving, .. } = &process.phase else { return };

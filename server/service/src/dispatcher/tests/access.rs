@@ -153,9 +153,9 @@ fn watch_is_denied_only_after_the_node_has_caught_up() {
     assert_eq!(error_code(&mut connection), ErrorCode::PermissionDenied);
 }
 
-/// Regression test: the reserved keys were excluded from a watch stream's range only when the
-/// stream was opened. A stream opened before the first user was created could therefore show
-/// password hashes.
+/// Regression test: the reserved keys, which store users and roles, were excluded from a watch
+/// stream's range only when the stream was opened. A stream opened before the first user was
+/// created could therefore show password hashes.
 #[test]
 fn stream_that_was_opened_before_the_first_user_does_not_show_users() {
     let mut connection = connection_with(&[], Caller::Nobody);
