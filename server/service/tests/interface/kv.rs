@@ -47,11 +47,11 @@ fn filled(count: u64) -> (Cluster, u64) {
 
 #[test]
 fn large_read_shows_one_revision_and_delays_no_other_call() {
-    let (mut cluster, revision) = filled(5_000);
+    let (mut cluster, revision) = filled(20_000);
     let mut client = Client::of(&cluster, 1);
     let large = client.submit(KvOp::Range(Range::new(all())));
     client.dispatcher.process();
-    execute(&mut cluster, [delete("04999".into()), put("04998", 1), put("x", 1)]);
+    execute(&mut cluster, [delete("19999".into()), put("19998", 1), put("x", 1)]);
     assert!(client.dispatcher.poll().is_none());
     assert!(cluster.budget(1).held_bytes() > 100_000, "the partial result is accounted for");
     cluster.run_until(|_| {
@@ -63,7 +63,7 @@ fn large_read_shows_one_revision_and_delays_no_other_call() {
     let (id, found) = result(client.next(&mut cluster));
     assert!(matches!(found, Ok(KvResult::Range { revision: at, .. }) if at == revision));
     let (items, count) = items_and_count(found);
-    assert_eq!((id, items.len(), count), (large, 5_000, 5_000));
+    assert_eq!((id, items.len(), count), (large, 20_000, 20_000));
     assert!(items.iter().all(|item| item.value == [7; 100][..]));
     client.dispatcher.account(0);
     assert_eq!(cluster.budget(1).held_bytes(), 0);
