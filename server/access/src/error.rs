@@ -40,7 +40,11 @@ pub enum AccessError {
     #[error("the key range of the permission is too long")]
     RangeTooLong,
     /// The password hash is malformed or too expensive to verify.
-    #[error("the password hash is not a bcrypt hash with a cost in {BCRYPT_COSTS:?}")]
+    #[error(
+        "the password hash is not a bcrypt hash with a cost from {} to {}",
+        BCRYPT_COSTS.start(),
+        BCRYPT_COSTS.end()
+    )]
     HashInvalid,
     /// Enabling authentication needs the user `root`.
     #[error("the user root does not exist")]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use state::{ADMIN_ROLE, Record};
 use support::password::PasswordHash;
+use support::text::visible;
 
 use crate::catalog::{Catalog, encode_number};
 use crate::change::{NewPassword, check_length};
@@ -133,12 +134,12 @@ impl Import {
         }
         for role in &store.roles {
             if let Err(error) = import.add_role(role) {
-                import.problems.push(format!("role {:?}: {error}", role.name));
+                import.problems.push(format!("role \"{}\": {error}", visible(&role.name)));
             }
         }
         for user in &store.users {
             if let Err(error) = import.add_user(user) {
-                import.problems.push(format!("user {:?}: {error}", user.name));
+                import.problems.push(format!("user \"{}\": {error}", visible(&user.name)));
             }
         }
         import
@@ -153,7 +154,7 @@ impl Import {
                 // Skip a permission on an empty range, which allows nothing. Old releases of etcd
                 // stored such permissions.
                 Err(AccessError::RangeEmpty) => {}
-                Err(error) => self.problems.push(format!("role {name:?}: {error}")),
+                Err(error) => self.problems.push(format!("role \"{}\": {error}", visible(name))),
             }
         }
         Ok(())

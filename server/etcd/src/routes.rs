@@ -119,7 +119,7 @@ fn unknown(path: &str) -> Status {
             format!("unknown method {method} for service {service}")
         }
         Some((service, _)) => format!("unknown service {service}"),
-        None => format!("malformed method name: {path:?}"),
+        None => format!("malformed method name: \"{path}\""),
     };
     Status::new(Code::Unimplemented, text)
 }

@@ -78,11 +78,18 @@ impl Status {
     }
 }
 
+/// Formats the code as Go's gRPC library does, which is also its label in etcd's metrics.
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Code::Ok { f.write_str("OK") } else { fmt::Debug::fmt(self, f) }
+    }
+}
+
 /// Formats the status as Go's gRPC library does. etcd embeds this form in some responses, such as
 /// the reason why a watch was canceled.
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "rpc error: code = {:?} desc = {}", self.code, self.message)
+        write!(f, "rpc error: code = {} desc = {}", self.code, self.message)
     }
 }
 

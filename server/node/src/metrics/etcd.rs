@@ -265,9 +265,8 @@ fn handled_calls(_: &Snapshot) -> Vec<Sample> {
     let sample = |stats: MethodStats, code| {
         let MethodStats { method, service, shape, counters, .. } = stats;
         let count = counters.handled(code);
-        let name = if code == Code::Ok { "OK".to_owned() } else { format!("{code:?}") };
         let is_shown = code == Code::Ok || count > 0;
-        is_shown.then(|| Sample::labelled([&name, &method, &service, &shape], count))
+        is_shown.then(|| Sample::labelled([&code, &method, &service, &shape], count))
     };
     method_stats().flat_map(|stats| Code::ALL.map(|code| sample(stats, code))).flatten().collect()
 }

@@ -15,6 +15,7 @@ const RESERVED: [&str; 6] = ["timestamp", "level", "target", "message", "span", 
 /// The uses of `Debug` formatting that are allowed in log lines and errors, by file and expression.
 const DEBUG_ALLOWED: &[(&str, &str)] = &[
     // These messages describe a reply of the wrong type, which only a bug in the server causes.
+    ("client/src/bulk.rs", "{other:?}"),
     ("client/src/client.rs", "{response:?}"),
     ("client/src/core/sessions.rs", "{other:?}"),
     ("client/src/core/watches.rs", "{response:?}"),
