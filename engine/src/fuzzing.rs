@@ -3,7 +3,8 @@
 //!
 //! - [`log_recover`] fuzzes corrupt slots or a script of writes and crashes, [`checkpoint_decode`]
 //!   fuzzes corrupt checkpoints, and [`store_ops`] checks all engine operations against a model.
-//! - [`crash_images`] tries the outcomes of a power loss at every crash point of a scenario.
+//! - [`crash_images`] tries the outcomes of a power loss at successive crash points of a
+//!   scenario, up to a limit on the number of disk states.
 //! - [`World`] runs an engine on a simulated disk. Its oracle checks that recovery finds every
 //!   acknowledged write and only written data, in order and without gaps. A small model state
 //!   supplies values for checkpoints and garbage collection.

@@ -109,7 +109,8 @@ pub(crate) struct Retained {
     removals: VecDeque<Removal>,
     /// The deletion step in flight.
     removing: Option<Removal>,
-    /// Deletion steps that failed on a full file system. They are retried at `retry_at_us`.
+    /// Deletion steps to retry at `retry_at_us`: unlinks that failed on a full file system, and the
+    /// directory sync that must follow them.
     failed: VecDeque<Removal>,
     retry_at_us: u64,
     has_changed: bool,

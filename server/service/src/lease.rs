@@ -188,8 +188,8 @@ impl Stage {
         Step::Reply(LeaseReply { revision: revision.min(timer.revision), result })
     }
 
-    /// Returns the reply for the outcome of this stage's command. `revision` is this node's current
-    /// revision.
+    /// Builds the client's reply from the outcome of an applied lease grant, revocation or renewal.
+    /// `revision` is this node's current revision.
     pub(crate) fn after_command(self, outcome: LeaseOutcome, revision: u64) -> LeaseReply {
         let (revision, result) = match (outcome, self) {
             (LeaseOutcome::Granted { id, .. }, _) => (revision, LeaseResult::Granted { id }),

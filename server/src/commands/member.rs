@@ -68,8 +68,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// 500 ms.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Delay before a leadership transfer is requested again. By then the leader has aborted an
-/// unfinished transfer.
+/// Delay before a leadership transfer is requested again. The leader aborts an unfinished transfer
+/// after one election timeout, which by default is shorter than this delay.
 const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Total time allowed for a leadership transfer, including retries.
