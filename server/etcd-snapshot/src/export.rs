@@ -61,6 +61,8 @@ pub struct ExportOptions {
     pub window_bytes: usize,
     /// Whether the file includes users and roles.
     pub with_users: bool,
+    /// The version of etcd's storage schema that the file declares, such as `3.7.0`.
+    pub storage_version: &'static str,
 }
 
 /// What an exported file contains.
@@ -138,7 +140,13 @@ impl<S: Source> Export<S> {
         }
 
         let exported_leases = leases.exported();
-        let writer = buckets::begin(revision, &exported_leases, &auth_store, keys_size);
+        let writer = buckets::begin(
+            revision,
+            options.storage_version,
+            &exported_leases,
+            &auth_store,
+            keys_size,
+        );
         summary.leases = exported_leases.len() as u64;
         summary.file_bytes = writer.total_bytes() + DIGEST_BYTES as u64;
         Ok(Export {

@@ -19,4 +19,4 @@ pub use self::export::{Export, ExportOptions, ExportSummary, ScanPage, Source};
 #[cfg(any(test, feature = "simulated"))]
 pub use self::fuzzing::etcd_snapshot_decode;
 pub use self::read::{Change, Changes, Snapshot};
-pub use self::schema::{Lease, STORAGE_VERSION};
+pub use self::schema::{Lease, STORAGE_VERSION_MIN};

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use etcd_api::permission::Type;
 use prost::Message;
 
-/// The version of etcd's storage schema that exported files declare. etcd 3.6 and 3.7 open them.
-pub const STORAGE_VERSION: &str = "3.6.0";
+/// The oldest storage version that an exported file can declare. etcd 3.6 and 3.7 have the same
+/// schema, but etcd refuses a file that declares a later version than its own.
+pub const STORAGE_VERSION_MIN: &str = "3.6.0";
 
 pub(crate) const DIGEST_BYTES: usize = 32;
 

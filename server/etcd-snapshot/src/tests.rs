@@ -54,7 +54,12 @@ fn item(
 }
 
 async fn export(cluster: FakeCluster, window_bytes: usize) -> (Vec<u8>, ExportSummary) {
-    let options = ExportOptions { now_ms: NOW_MS, window_bytes, with_users: true };
+    let options = ExportOptions {
+        now_ms: NOW_MS,
+        window_bytes,
+        with_users: true,
+        storage_version: crate::STORAGE_VERSION_MIN,
+    };
     let Ok(mut export) = Export::begin(cluster, options).await;
     let mut file = Vec::new();
     while let Ok(Some(piece)) = export.next().await {

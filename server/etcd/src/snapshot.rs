@@ -6,12 +6,13 @@
 use std::time::SystemTime;
 
 use etcd_api::{SnapshotRequest, SnapshotResponse};
-use etcd_snapshot::{Export, ExportOptions, STORAGE_VERSION, ScanPage, Source};
+use etcd_snapshot::{Export, ExportOptions, ScanPage, Source};
 use futures_util::stream;
 use protocol::{BulkRequest, BulkResponse, LeaseStatus, Request, Response, Scan};
 use service::Value;
 
 use crate::call::Call;
+use crate::maintenance::CLUSTER_VERSION;
 use crate::memory::Charge;
 use crate::message::Responses;
 use crate::status::{Code, Status};
@@ -29,7 +30,12 @@ pub(crate) async fn snapshot(
 ) -> Result<Responses<SnapshotResponse>, Status> {
     call.require_admin().await?;
     let memory = call.memory().reserve(WINDOW_BYTES)?;
-    let options = ExportOptions { now_ms: now_ms(), window_bytes: WINDOW_BYTES, with_users: true };
+    let options = ExportOptions {
+        now_ms: now_ms(),
+        window_bytes: WINDOW_BYTES,
+        with_users: true,
+        storage_version: CLUSTER_VERSION,
+    };
     let export = Export::begin(Node(call), options).await?;
     let summary = export.summary();
     if !summary.users_without_password.is_empty() {
@@ -58,7 +64,7 @@ impl Transfer {
             header: None,
             remaining_bytes: self.remaining_bytes,
             blob,
-            version: STORAGE_VERSION.to_owned(),
+            version: CLUSTER_VERSION.to_owned(),
         };
         Ok(Some((response, self)))
     }

@@ -11,7 +11,7 @@ use ctl::connect::{ConnectArgs, block_on, needs_upgrade, unexpected};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
 use ctl::signals::{Signals, exit_of};
-use etcd_snapshot::{Export, ExportOptions, ExportSummary, ScanPage, Source};
+use etcd_snapshot::{Export, ExportOptions, ExportSummary, STORAGE_VERSION_MIN, ScanPage, Source};
 use protocol::{ErrorCode, LeaseStatus, Request, Response};
 use serde_json::json;
 use support::clock::Clock;
@@ -111,6 +111,7 @@ async fn export(args: &EtcdArgs, target: &mut Target) -> Result<ExportSummary, F
         now_ms: Clock::start().wall_ms(),
         window_bytes: WINDOW_BYTES,
         with_users: !args.without_users,
+        storage_version: STORAGE_VERSION_MIN,
     };
     let progress = Progress::new("exporting", None);
     progress.show_text(&format!("{keys} keys"));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::bolt::writer::{BucketSize, Writer};
-use crate::schema::{self, Lease, RevisionKey, STORAGE_VERSION, big_endian};
+use crate::schema::{self, Lease, RevisionKey, big_endian};
 
 type Bucket = BTreeMap<Bytes, Bytes>;
 
@@ -15,6 +15,7 @@ type Bucket = BTreeMap<Bytes, Bytes>;
 /// reserved.
 pub(super) fn begin(
     revision: u64,
+    storage_version: &'static str,
     leases: &[Lease],
     auth_store: &AuthStore,
     keys_size: BucketSize,
@@ -24,7 +25,7 @@ pub(super) fn begin(
     let users = auth_store.users.iter().map(|it| (it.name.clone().into(), schema::encode_user(it)));
     let roles = auth_store.roles.iter().map(|it| (it.name.clone().into(), schema::encode_role(it)));
     let mut buckets: Vec<(&'static str, Bucket)> = vec![
-        (schema::META, meta(revision)),
+        (schema::META, meta(revision, storage_version)),
         (schema::LEASES, leases.iter().map(lease).collect()),
         (schema::AUTH, auth(auth_store)),
         (schema::USERS, users.collect()),
@@ -44,12 +45,12 @@ pub(super) fn begin(
 
 /// Builds the `meta` bucket, which marks `revision` as compacted, so that etcd rejects reads and
 /// watches of earlier revisions.
-fn meta(revision: u64) -> Bucket {
+fn meta(revision: u64, storage_version: &'static str) -> Bucket {
     let compacted = RevisionKey::first_of(revision).encode();
     Bucket::from([
         (schema::FINISHED_COMPACTION.into(), compacted.clone()),
         (schema::SCHEDULED_COMPACTION.into(), compacted),
-        (schema::STORAGE_VERSION_KEY.into(), STORAGE_VERSION.into()),
+        (schema::STORAGE_VERSION_KEY.into(), storage_version.into()),
     ])
 }
 

@@ -28,6 +28,7 @@ async fn snapshot_from_a_follower_holds_one_revision_with_its_leases() {
 
     let mut stream = client.server_stream("Maintenance/Snapshot", SnapshotRequest {}).await;
     let first: SnapshotResponse = stream.message().await;
+    assert_eq!(first.version, "3.7.0");
     put(&client, "later", 1, 0).await;
     let mut file = first.blob.to_vec();
     while let Some(response) = stream.next().await.unwrap() {
