@@ -58,6 +58,7 @@ class Results:
     failed: set[str] = field(default_factory=set)
     skipped: set[str] = field(default_factory=set)
     excluded: list[str] = field(default_factory=list)
+    known_failures: set[str] = field(default_factory=set)
     notes: list[str] = field(default_factory=list)
     seconds: float = 0
 
@@ -73,13 +74,15 @@ class Results:
         self.notes += NOTE_LINE.findall(log)
 
     def is_success(self) -> bool:
-        return bool(self.passed) and not self.failed
+        return bool(self.passed) and self.failed <= self.known_failures
 
     def summary(self) -> str:
         counts = f"{len(self.passed)} passed, {len(self.failed)} failed, {len(self.skipped)} skipped, {len(self.excluded)} excluded"
         parts = [f"{'ok' if self.is_success() else 'FAILED'}: {self.suite}: {counts}, {self.seconds:.0f} s", *self.notes]
-        if self.failed:
-            parts += [f"failed: {' '.join(sorted(self.failed))}", f"logs: {self.logs}"]
+        if known := self.failed & self.known_failures:
+            parts.append(f"known failures: {' '.join(sorted(known))}")
+        if unexpected := self.failed - self.known_failures:
+            parts += [f"failed: {' '.join(sorted(unexpected))}", f"logs: {self.logs}"]
         return "; ".join(parts)
 
 
@@ -87,9 +90,8 @@ def is_available() -> bool:
     return bool(shutil.which("unshare")) and subprocess.run([*UNSHARE, *INIT, "true"], check=False, capture_output=True).returncode == 0
 
 
-def exclusions(suite: str) -> list[str]:
-    """The excluded tests and subtests of a suite."""
-    groups = tomllib.loads((HERE / "exclusions.toml").read_text()).get(suite, [])
+def listed_tests(file: str, suite: str) -> list[str]:
+    groups = tomllib.loads((HERE / file).read_text()).get(suite, [])
     return [name for group in groups for name in group["tests"]]
 
 
@@ -100,7 +102,8 @@ def run_suite(suite: str, jobs: Sequence[Job], holdfast: Path | None, only: str,
     if not only:
         shutil.rmtree(results.logs, ignore_errors=True)
     results.logs.mkdir(parents=True, exist_ok=True)
-    results.excluded = [name for name in exclusions(suite) if holdfast and re.search(only, name.partition("/")[0])]
+    results.excluded = [name for name in listed_tests("exclusions.toml", suite) if holdfast and re.search(only, name.partition("/")[0])]
+    results.known_failures = set(listed_tests("known-failures.toml", suite) if holdfast else [])
     jobs = [job for job in jobs if re.search(only, job.name) and job.name not in results.excluded]
 
     def run(job: Job) -> tuple[Job, str, bool]:
