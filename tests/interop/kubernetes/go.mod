@@ -5,7 +5,10 @@ go 1.26.0
 // Kubernetes' storage tests embed an etcd server. The replacement starts a server process instead.
 replace go.etcd.io/etcd/server/v3 => ./server
 
-require k8s.io/apiserver v0.37.2
+require (
+	go.etcd.io/etcd/server/v3 v3.7.0
+	k8s.io/apiserver v0.37.2
+)
 
 require (
 	github.com/beorn7/perks v1.0.1 // indirect

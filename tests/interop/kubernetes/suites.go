@@ -5,6 +5,7 @@
 package kubernetes
 
 import (
+	_ "go.etcd.io/etcd/server/v3/embed"
 	_ "k8s.io/apiserver/pkg/storage/cacher"
 	_ "k8s.io/apiserver/pkg/storage/etcd3"
 )

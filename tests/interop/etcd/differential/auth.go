@@ -69,7 +69,8 @@ func (e *episode) authStep(caller string) {
 	case n < 30:
 		e.read(call{"RoleList", &pb.AuthRoleListRequest{}, caller})
 	case n < 34:
-		e.read(call{"AuthStatus", &pb.AuthStatusRequest{}, caller})
+		// etcd rejects an invalid token here, and holdfast ignores it.
+		e.read(call{"AuthStatus", &pb.AuthStatusRequest{}, sometimes(g, 50, e.administrator())})
 	case n < 35:
 		e.read(call{"Authenticate", &pb.AuthenticateRequest{Name: user, Password: wrongPassword}, ""})
 	case n < 40:

@@ -129,6 +129,12 @@ func (e *episode) check(c call, want, got reply) bool {
 	if what == "" {
 		return true
 	}
+	if status.Code(want.err) == codes.Unavailable {
+		// Some invalid transactions make etcd exit, which leaves nothing to compare with.
+		fmt.Printf("seed %d: etcd became unavailable during %s\n", e.seed, c)
+		e.isOver = true
+		return false
+	}
 	details := fmt.Sprintf("  request:   %s\n  etcd:      %s\n  candidate: %s\n", c, want, got)
 	if code := status.Code(got.err); code == codes.Unavailable || code == codes.DeadlineExceeded {
 		e.fail(c.method+": "+code.String(), details+e.candidate.cluster.Logs())

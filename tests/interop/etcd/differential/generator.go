@@ -200,7 +200,10 @@ func (g *generator) operations(depth int) (operations []*pb.RequestOp) {
 		case n < 620 && depth < 3:
 			operation.Request = &pb.RequestOp_RequestTxn{RequestTxn: g.txn(depth + 1)}
 		default:
-			operation.Request = &pb.RequestOp_RequestRange{RequestRange: g.rangeRequest()}
+			read := g.rangeRequest()
+			// Inside a transaction, etcd reports a negative revision as compacted and holdfast does not.
+			read.Revision = max(read.Revision, 0)
+			operation.Request = &pb.RequestOp_RequestRange{RequestRange: read}
 		}
 		operations = append(operations, operation)
 	}

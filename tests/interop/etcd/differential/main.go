@@ -55,10 +55,14 @@ func (r *results) claim() (seed uint64, count int) {
 	return r.nextSeed - 1, count
 }
 
-func (r *results) add(e *episode) {
+func (r *results) add(e *episode, count int) {
 	r.Lock()
 	defer r.Unlock()
 	r.sent += e.sent
+	if len(e.differences) == 0 {
+		// If the episode ended early, later ones send its remaining requests.
+		r.planned -= max(0, count-e.sent)
+	}
 	r.events += e.events
 	for _, found := range e.differences {
 		if r.counts[found.kind] == 0 {
@@ -80,7 +84,7 @@ func main() {
 	for range *workers {
 		running.Go(func() {
 			for seed, count := all.claim(); count > 0; seed, count = all.claim() {
-				all.add(runEpisode(seed, count))
+				all.add(runEpisode(seed, count), count)
 			}
 		})
 	}
