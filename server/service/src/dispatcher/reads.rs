@@ -228,9 +228,14 @@ impl<S: ReplySink> Dispatcher<S> {
             unreachable!("a fetch returns values")
         };
         match filled {
-            // Queue the query ahead of the reads that have not started. Otherwise all of those
-            // reads would fetch their values before the first result reaches the output, whose size
-            // limit pauses further reads.
+            // A long range lets the waiting reads run between its steps, because its next fetch may
+            // fill the output limit again.
+            Ok(()) if query.has_more_items() && self.out.sequencer.is_none() => {
+                self.confirmed.push(Read { pending, query: Query::Kv(query) });
+            }
+            // Queue a complete range ahead of the reads that have not started. Otherwise all of
+            // those reads would fetch their values before the first result reaches the output,
+            // whose size limit pauses further reads.
             Ok(()) => self.confirmed.push_front(Read { pending, query: Query::Kv(query) }),
             Err(error) => {
                 self.building_bytes -= query.bytes();

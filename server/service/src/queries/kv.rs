@@ -34,6 +34,8 @@ pub struct KvQuery {
     /// The transactions that have started and not finished, outermost first.
     frames: Vec<Frame>,
     task: Option<Task>,
+    /// Whether `task` has read all its items, and only waits for their values from disk.
+    is_task_read: bool,
     /// The position in the history that the current task reads: the revision before the operation,
     /// and the number of changes that the operation made before this task. For a read-only
     /// operation, the revision is 0 until the first step.
@@ -164,7 +166,7 @@ impl KvQuery {
                 Some(mut task) => {
                     let is_done = self.advance(&mut task, view, &mut step)?;
                     if !is_done || step.page.lacks_values() {
-                        self.task = Some(task);
+                        (self.task, self.is_task_read) = (Some(task), is_done);
                         let missing = step.page.into_missing(view.reader);
                         return Ok(missing.map_or(KvStep::Unfinished, KvStep::Lacks));
                     }
@@ -177,6 +179,11 @@ impl KvQuery {
                 (None, _) => {}
             }
         }
+    }
+
+    /// Returns whether the current range has further items to read after the last step.
+    pub(crate) fn has_more_items(&self) -> bool {
+        !self.is_task_read
     }
 
     /// Inserts the values that the last step had to leave out, after they have been read from disk.
