@@ -15,8 +15,8 @@ mod fuzzing;
 mod generator;
 #[path = "../../server/state/tests/state_machine/harness.rs"]
 mod harness;
-#[path = "../../server/state/tests/state_machine/metadata.rs"]
-mod metadata;
+#[path = "../../server/state/tests/state_machine/metadata_model.rs"]
+mod metadata_model;
 #[path = "../../server/state/tests/state_machine/model.rs"]
 mod model;
 #[path = "../../server/state/tests/state_machine/model_locks.rs"]

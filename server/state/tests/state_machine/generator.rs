@@ -238,7 +238,7 @@ impl Clients {
                 start: self.key(),
                 end: (!self.random.one_in(4)).then(|| self.key()),
             },
-            18 if self.has_leases => crate::metadata::random_command(random),
+            18 if self.has_leases => crate::metadata_model::random_command(random),
             18..23 => Command::CompareAndSet {
                 key: self.key(),
                 expect: self.expect(),

@@ -18,6 +18,7 @@ mod large_deletes;
 mod leases;
 mod locks;
 mod metadata;
+mod metadata_model;
 mod model;
 mod model_locks;
 mod model_test;

@@ -1,6 +1,4 @@
-//! The cluster metadata table, and its part of the reference model and the generator.
-
-use std::collections::BTreeMap;
+//! The cluster metadata table.
 
 use bytes::Bytes;
 use state::{
@@ -8,34 +6,7 @@ use state::{
     Outcome,
 };
 
-use crate::generator::Random;
 use crate::harness::*;
-
-pub(crate) fn apply_to_model(
-    table: &mut BTreeMap<MetadataKey, Bytes>,
-    key: MetadataKey,
-    change: &MetadataChange<Bytes>,
-) -> Outcome {
-    let existed = table.contains_key(&key);
-    match change {
-        MetadataChange::Put(value) => drop(table.insert(key, value.clone())),
-        MetadataChange::Create(value) => drop(table.entry(key).or_insert(value.clone())),
-        MetadataChange::Delete => drop(table.remove(&key)),
-    }
-    Outcome::MetadataSet { existed }
-}
-
-pub(crate) fn random_command(random: &mut Random) -> Command {
-    let kind = MetadataKind::ALL[random.below_usize(MetadataKind::ALL.len())];
-    let value = Bytes::from("v".repeat(random.below_usize(4)));
-    let change = match random.below(3) {
-        0 => MetadataChange::Put(value),
-        1 => MetadataChange::Create(value),
-        _ => MetadataChange::Delete,
-    };
-    let key = MetadataKey { kind, node: random.below(2) };
-    Command::SetMetadata { key, change, by_node: random.below(2) == 0 }
-}
 
 fn raise_alarm(node: u64) -> (Origin, Command) {
     let key = MetadataKey { kind: MetadataKind::NoSpaceAlarm, node };

@@ -225,7 +225,7 @@ impl Model {
                 return Outcome::PlaceKept;
             }
             Command::SetMetadata { key, change, .. } => {
-                return crate::metadata::apply_to_model(&mut self.metadata, *key, change);
+                return crate::metadata_model::apply_to_model(&mut self.metadata, *key, change);
             }
             Command::SessionOpen { ttl_ms, nonce, .. } => return self.open(*ttl_ms, *nonce),
             Command::Lease(command) => return Outcome::Lease(self.execute_lease(*command)),
