@@ -40,6 +40,7 @@ TIMEOUT_S = 120
 DEFAULT_PORT = 7400
 # `dev` uses ports up to this far above its base port.
 PORT_SPAN = 50
+ETCD_PORT_OFFSET = 30
 TUTORIALS = ["README.md", "docs/getting-started.md"]
 GUIDES = ["server/README.md", "docs/concepts.md", *sorted(f"docs/guide/{page.name}" for page in Path(ROOT, "docs/guide").glob("*.md"))]
 BENCHMARK_PAGES = ["docs/benchmarks.md", "docs/benchmarking.md"]
@@ -182,6 +183,8 @@ class Cluster:
     def __init__(self, nodes: int, stack: ExitStack) -> None:
         base = free_base_port()
         self.addresses = {f"127.0.0.1:{DEFAULT_PORT + node}": f"127.0.0.1:{base + node}" for node in range(nodes)}
+        offsets = range(ETCD_PORT_OFFSET, ETCD_PORT_OFFSET + nodes)
+        self.etcd_addresses = {f"127.0.0.1:{DEFAULT_PORT + offset}": f"127.0.0.1:{base + offset}" for offset in offsets}
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("HOLDFAST_")}
         command = f"holdfast dev --nodes {nodes} --base-port {base} 2>&1"
         self.dev = stack.enter_context(background(command, {**self.environment, "HOLDFAST_SLOT_BYTES": "8MiB"}))
@@ -192,7 +195,7 @@ class Cluster:
         self.environment["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), f"{ROOT}/clients/python"]))
 
     def localize(self, text: str) -> str:
-        for default, actual in self.addresses.items():
+        for default, actual in (self.addresses | self.etcd_addresses).items():
             text = text.replace(default, actual)
         return text
 
