@@ -183,7 +183,7 @@ impl Call {
     }
 }
 
-/// Returns whether `deadline` lies in the future. An unset `deadline` is first set to
+/// Returns whether `deadline` is in the future. An unset `deadline` is first set to
 /// [`RETRY_TIMEOUT`] from now.
 fn has_time(deadline: &mut Option<Instant>) -> bool {
     let now = Instant::now();

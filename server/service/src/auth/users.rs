@@ -2,7 +2,7 @@
 //!
 //! Reads are linearizable. A change is planned on a copy of the access control records, and
 //! submitted as an ordinary transaction of the client, so the state machine authorizes it again. If
-//! a concurrent change invalidates the plan, the change is planned anew.
+//! a concurrent change invalidates the plan, the change is planned again.
 
 use std::sync::Arc;
 
