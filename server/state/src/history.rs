@@ -43,7 +43,7 @@ pub(crate) type Tombstones = Tree<Item>;
 
 /// The resolution of revision timestamps. Consecutive revisions by the same user within this
 /// interval share one timestamp.
-const TIME_STEP_MS: u64 = 100;
+pub const REVISION_TIME_STEP_MS: u64 = 100;
 
 /// The time of a revision and the user who caused it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -279,7 +279,7 @@ impl History {
     }
 
     /// Records the time and user of a revision, unless the latest record has the same user and a
-    /// time within [`TIME_STEP_MS`].
+    /// time within [`REVISION_TIME_STEP_MS`].
     pub(crate) fn record_meta(&mut self, run: MetaRun) {
         // The first retained revision always gets its own time and user record. Otherwise the
         // records would differ between nodes that have freed different numbers of compacted
@@ -287,7 +287,7 @@ impl History {
         let is_first = run.revision <= self.kept_from;
         let RevisionMeta { ms, user } = run.meta;
         let is_other = |MetaRun { meta: last, .. }: &MetaRun| {
-            last.user != user || ms.saturating_sub(last.ms) >= TIME_STEP_MS
+            last.user != user || ms.saturating_sub(last.ms) >= REVISION_TIME_STEP_MS
         };
         if is_first || self.meta_runs.back().is_none_or(is_other) {
             self.meta_runs.push_back(run);

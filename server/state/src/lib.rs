@@ -68,7 +68,7 @@ pub use entry::{
     EntryBuilder, EntryError, EntryReader, NewItem, encode_command, encode_command_ref,
     encode_raise, open_command, set_principal, strip_credential, time_of,
 };
-pub use history::{HistoryExtent, Retention, RevisionMeta};
+pub use history::{HistoryExtent, REVISION_TIME_STEP_MS, Retention, RevisionMeta};
 pub use import::{
     IMPORT_VERSION_MAX, ImportMarker, LocatedChange, encode_import_changes, import_changes,
     import_problem,

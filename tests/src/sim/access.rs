@@ -13,14 +13,13 @@ use client::core::{Call, Micros};
 use protocol::{
     Condition, ErrorCode, KeyRange, Lifetime, Login, Operation, Origin, Request, Response,
 };
-use state::{ADMIN_ROLE, Grant, Record, ResourceKind, Verb, Verbs};
+use state::{ADMIN_ROLE, Grant, REVISION_TIME_STEP_MS, Record, ResourceKind, Verb, Verbs};
 use support::password::token_hash;
 
 use super::client::Client;
 use super::context::Context;
 use super::profile::Plan;
 use super::random::Random;
-use super::watch_checker::WatchChecker;
 
 /// Number of clients in the credential rotation workload: one administrator, and tenants that write
 /// with the rotated credentials.
@@ -213,12 +212,13 @@ fn step(number: u64) -> Vec<Operation> {
 }
 
 /// Checks that no write used a revoked credential and that no token expired early. The check covers
-/// all applied changes, including writes whose responses were lost.
-pub fn check(watch_checker: &WatchChecker) -> Result<(), String> {
+/// all applied changes, including writes whose responses were lost. Each change is given as its
+/// revision, the revision's timestamp in milliseconds, and its key.
+pub fn check<'a>(changes: impl Iterator<Item = (u64, u64, &'a [u8])>) -> Result<(), String> {
     // Track the current credentials: their number, the revision that created them, and the token's
     // expiry time (`None` once the token has expired).
     let (mut generation, mut began, mut token_deadline_ms) = (0, 0, None);
-    for (revision, time_ms, key) in watch_checker.keys() {
+    for (revision, time_ms, key) in changes {
         let text = String::from_utf8_lossy(key);
         if let Some(step) = text.strip_prefix("access/").and_then(|it| it.parse::<u64>().ok()) {
             if step.is_multiple_of(2) {
@@ -226,7 +226,9 @@ pub fn check(watch_checker: &WatchChecker) -> Result<(), String> {
                 token_deadline_ms = Some(time_ms + TOKEN_TTL_MS);
             }
         } else if revision > began && key == token_key(&token(generation)) {
-            if token_deadline_ms.take().is_some_and(|deadline_ms| time_ms < deadline_ms) {
+            // A revision may share the timestamp of a slightly earlier one.
+            let latest_ms = time_ms + REVISION_TIME_STEP_MS - 1;
+            if token_deadline_ms.take().is_some_and(|deadline_ms| latest_ms < deadline_ms) {
                 return Err(format!("{} expired early, at revision {revision}", token(generation)));
             }
         } else if let Some((_, used)) =
@@ -239,4 +241,22 @@ pub fn check(watch_checker: &WatchChecker) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: an expiry shared the timestamp of the preceding revision, and was reported as
+    /// early.
+    #[test]
+    fn expiry_is_early_only_beyond_the_resolution_of_timestamps() {
+        let (step, token) = (step_key(0), token_key(&token(0)));
+        let is_accepted = |early_ms: u64| {
+            let changes = [(2, 0, step.as_bytes()), (3, TOKEN_TTL_MS - early_ms, &token[..])];
+            check(changes.into_iter()).is_ok()
+        };
+        assert!(is_accepted(REVISION_TIME_STEP_MS - 1));
+        assert!(!is_accepted(REVISION_TIME_STEP_MS));
+    }
 }

@@ -145,4 +145,10 @@ pub(crate) const ALL: &[Regression] = &[
                 corrupt log; the checker missed the put because it records no changes from such a \
                 node",
     },
+    Regression {
+        seed: 910_008,
+        profile: "access",
+        story: "a token's expiry shared the timestamp of the preceding revision, and the checker \
+                reported it as early; tested in tests/src/sim/access.rs",
+    },
 ];
