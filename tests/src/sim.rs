@@ -12,6 +12,7 @@
 //! - [`ledger`]: the workload and the model of the `state` profile;
 //! - [`watch_checker`]: checks watch events against the applied changes;
 //! - [`access`]: the credential rotation workload of the `access` profile;
+//! - [`import`]: the workload and the checker of the `import` profile;
 //! - [`cluster_time`]: checks that TTLs, tokens and lock delays do not expire early;
 //! - [`network`], [`nemesis`], [`corruption`], [`profile`]: faults and their rates;
 //! - [`script`]: fuzzer input in place of a seed, for the fuzz target `cluster`;
@@ -34,6 +35,7 @@ pub mod corruption;
 pub mod coverage;
 pub mod disk_reader;
 pub mod fault_budget;
+pub mod import;
 pub mod kv;
 pub mod leases;
 pub mod ledger;

@@ -102,6 +102,12 @@ fn revoked_credentials_write_nothing_and_acknowledged_grants_hold() {
 }
 
 #[test]
+fn imports_keep_whole_batches_with_their_revisions_under_faults() {
+    let summary = run_seeds(Profile::Import);
+    assert!(summary.number("import batches") > 20 * SEEDS, "{summary}");
+}
+
+#[test]
 fn trace_is_determined_by_the_seed() {
     let trace = |seed| run_seed(Profile::Chaos, seed).trace_hash;
     let once: Vec<u128> = (100..104).map(trace).collect();

@@ -11,6 +11,7 @@ use replica::peer_message::PeerMessage;
 
 use super::cluster_time::ClusterTime;
 use super::fault_budget::FaultBudget;
+use super::import::ImportChecker;
 use super::kv::KvChecker;
 use super::leases::LeaseChecker;
 use super::links::LinkEvent;
@@ -142,6 +143,8 @@ pub struct Counters {
     pub lease_results: u64,
     /// Operations of the [key-value workload](super::kv) that returned a result.
     pub kv_results: u64,
+    /// Acknowledged import batches, including repeated ones.
+    pub import_batches: u64,
     /// Watch events delivered to clients.
     pub watch_events: u64,
     /// Events delivered to the etcd-style watches, whose simulated clients run inside the nodes.
@@ -227,6 +230,8 @@ pub struct Context {
     pub lease_checker: LeaseChecker,
     /// Checks the results of the key-value workload against each other.
     pub kv_checker: KvChecker,
+    /// Checks the reads of the import workload.
+    pub import_checker: ImportChecker,
     /// Checks that the timestamps of log entries never run ahead of the clocks.
     pub cluster_time: ClusterTime,
     /// Checks watch events against the applied changes.
@@ -255,8 +260,9 @@ impl Context {
             ttl_checker: TtlChecker::default(),
             lease_checker: LeaseChecker::default(),
             kv_checker: KvChecker::default(),
+            import_checker: ImportChecker::default(),
             cluster_time: ClusterTime::new(plan.drift_ppm),
-            watch_checker: WatchChecker::default(),
+            watch_checker: WatchChecker::new(plan.has_import),
             fault_budget: FaultBudget::new(guarantee, voters),
             trace,
             counters: Counters::default(),

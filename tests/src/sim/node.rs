@@ -32,6 +32,7 @@ use state::State;
 use self::memory::Bounds;
 use super::connections::Connections;
 use super::context::{Context, Event};
+use super::import::ImportClient;
 use super::kv::KvClient;
 use super::leases::LeaseClient;
 use super::links::{HandshakeEvent, LinkEvent, Links, host_of, order_of};
@@ -43,6 +44,7 @@ use super::power::{Fuse, Power};
 use super::profile::Plan;
 use super::random::Random;
 
+mod import;
 mod kv;
 mod leases;
 mod local_watches;
@@ -165,6 +167,7 @@ struct Process {
     connections: Connections,
     lease_client: Option<LeaseClient>,
     kv_client: Option<KvClient>,
+    import_client: Option<ImportClient>,
     phase: Phase,
     local_watch_client: Option<LocalWatchClient>,
     inbox: Vec<Input>,
@@ -476,6 +479,7 @@ impl Node {
             connections: Connections::new(host, self.plan.has_users),
             lease_client: None,
             kv_client: None,
+            import_client: None,
             phase: Phase::Founding {
                 engine: Box::new(opened.engine),
                 recovered: Box::new(opened.recovered),
@@ -813,6 +817,7 @@ impl Node {
         self.observe(ctx);
         self.run_lease_workload(ctx);
         self.run_kv_workload(ctx);
+        self.run_import_workload(ctx);
         self.check_memory(ctx);
         self.run_local_watch_workload(ctx);
         self.close_links(ctx)?;

@@ -50,6 +50,8 @@ pub enum Profile {
     /// The faults of `Chaos`, in a cluster with [users](super::access) whose credentials are
     /// repeatedly revoked.
     Access,
+    /// The faults of `Chaos`, during an [import](super::import) that lasts for the whole run.
+    Import,
 }
 
 /// A fault that the simulator can inject.
@@ -239,7 +241,7 @@ const DISK_FAULTS: &[(Fault, u32)] = &[
 
 impl Profile {
     /// All profiles, by name.
-    pub const ALL: [(&'static str, Profile); 12] = [
+    pub const ALL: [(&'static str, Profile); 13] = [
         ("calm", Profile::Calm),
         ("slow", Profile::Slow),
         ("crash", Profile::Crash),
@@ -252,6 +254,7 @@ impl Profile {
         ("mixed", Profile::Mixed),
         ("state", Profile::State),
         ("access", Profile::Access),
+        ("import", Profile::Import),
     ];
 
     /// Looks up a profile by name.
@@ -276,9 +279,12 @@ impl Profile {
                     .map(|(corruption, weight)| (Fault::Corruption(corruption), weight));
                 [&corruption, CRASH_FAULTS, PARTITION_FAULTS].concat()
             }
-            Profile::Churn | Profile::Chaos | Profile::Mixed | Profile::State | Profile::Access => {
-                [CRASH_FAULTS, PARTITION_FAULTS, DISK_FAULTS].concat()
-            }
+            Profile::Churn
+            | Profile::Chaos
+            | Profile::Mixed
+            | Profile::State
+            | Profile::Access
+            | Profile::Import => [CRASH_FAULTS, PARTITION_FAULTS, DISK_FAULTS].concat(),
         }
     }
 
@@ -491,6 +497,8 @@ pub struct Plan {
     pub pinned_ppm: u32,
     /// Whether the cluster authenticates clients and runs the credential rotation workload.
     pub has_users: bool,
+    /// Whether the nodes run the [import workload](super::import).
+    pub has_import: bool,
 }
 
 impl Plan {
@@ -501,6 +509,9 @@ impl Plan {
         }
         if profile == Profile::Access {
             return Plan { has_users: true, ..Plan::new(Profile::Chaos, seed) };
+        }
+        if profile == Profile::Import {
+            return Plan::new(Profile::Chaos, seed).with_import();
         }
         let mut random = Random::new(seed ^ 0x0070_6c61_6e00);
         let profile = profile.resolve(&mut random);
@@ -545,6 +556,7 @@ impl Plan {
             pinned_ppm: pinned_ppm(profile, &mut random),
             lease_pause_us_max: seed.is_multiple_of(3).then_some(400_000),
             has_users: false,
+            has_import: false,
             has_local_watch_workload: seed % 3 == 1,
             profile,
         }
@@ -558,6 +570,13 @@ impl Plan {
         self.ops.push((OpKind::Ledger, others));
         self.faults.retain(|(fault, _)| *fault != Fault::Corruption(Corruption::Memory));
         self
+    }
+
+    /// Adds the [import](super::import) workload, and removes the workloads that need an unbroken
+    /// history, because every import batch compacts it.
+    fn with_import(mut self) -> Plan {
+        self.ops.retain(|(kind, _)| *kind != OpKind::OldGet);
+        Plan { has_import: true, watchers: 0, has_local_watch_workload: false, ..self }
     }
 
     /// Whether leaders serve reads under a lease.
@@ -619,7 +638,8 @@ fn crash_in_start_ppm(profile: Profile, random: &mut Random) -> u32 {
         | Profile::Partition
         | Profile::Mixed
         | Profile::State
-        | Profile::Access => 0,
+        | Profile::Access
+        | Profile::Import => 0,
     }
 }
 

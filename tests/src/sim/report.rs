@@ -184,6 +184,7 @@ impl Summary {
             ("appends rejected", counters.appends_rejected),
             ("lease operations", counters.lease_results),
             ("key-value operations", counters.kv_results),
+            ("import batches", counters.import_batches),
             ("sessions", counters.sessions),
             ("sessions lost or closed", counters.sessions_lost),
             ("watch events delivered", counters.watch_events),

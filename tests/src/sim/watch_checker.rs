@@ -5,6 +5,7 @@
 //! applied index.
 
 use std::fmt;
+use std::ops::Range;
 
 use bytes::Bytes;
 use protocol::{ChangePosition, Event, Item, Watch};
@@ -106,9 +107,19 @@ pub struct WatchChecker {
     untrusted_revision: u64,
     /// Responses whose check is deferred because they include revisions not recorded yet.
     early: Vec<WatchResponse>,
+    /// Whether changes may be compacted before they are recorded, as an import batch does.
+    allows_gaps: bool,
+    /// The revisions that were compacted before they were recorded.
+    gaps: Vec<Range<u64>>,
 }
 
 impl WatchChecker {
+    /// Creates a checker. With `allows_gaps`, the run must have no watches and no historical reads,
+    /// because they cannot be checked against an incomplete record.
+    pub fn new(allows_gaps: bool) -> WatchChecker {
+        WatchChecker { allows_gaps, ..WatchChecker::default() }
+    }
+
     /// Records the new changes in a node's state and checks the responses that were waiting for
     /// them.
     pub fn record(&mut self, state: &State) -> Result<(), String> {
@@ -117,12 +128,19 @@ impl WatchChecker {
         }
         let first = match state.changes_after(self.newest.into()).err() {
             None => self.newest + 1,
-            Some(RevisionError::Compacted { oldest, .. }) if self.changes.is_empty() => oldest,
+            Some(RevisionError::Compacted { oldest, .. })
+                if self.changes.is_empty() || self.allows_gaps =>
+            {
+                oldest
+            }
             Some(RevisionError::NoHistory) => return Ok(()),
             Some(error) => {
                 return Err(format!("the checker missed part of the change history: {error}"));
             }
         };
+        if first > self.newest + 1 {
+            self.gaps.push(self.newest + 1..first);
+        }
         let mut at = ChangePosition::default();
         for change in state.changes_after((first - 1).into()).map_err(|error| error.to_string())? {
             let before = change.revision - 1;
@@ -236,6 +254,7 @@ impl WatchChecker {
         let mut own = self.changes.iter().skip(first);
         let is_known = self.changes.first().is_some_and(|(_, first)| first.revision <= revision);
         !is_known
+            || self.gaps.iter().any(|gap| gap.contains(&revision))
             || self.is_untrusted(revision)
             || own.any(|(_, change)| {
                 change.revision == revision
