@@ -3,6 +3,10 @@
 
 #![deny(clippy::indexing_slicing)]
 
+use std::sync::LazyLock;
+
+use crc32fast::Hasher;
+
 /// Writes consecutive fields into a header.
 pub(crate) struct Writer<'a> {
     rest: &'a mut [u8],
@@ -92,6 +96,11 @@ impl<'a> Reader<'a> {
 }
 
 /// Computes the CRC-32/IEEE checksum of `bytes`.
-pub(crate) fn crc(bytes: &[u8]) -> u32 {
-    crc32fast::hash(bytes)
+#[inline]
+pub fn crc(bytes: &[u8]) -> u32 {
+    // Cloning a hasher is cheaper than creating one, which detects the CPU's features each time.
+    static EMPTY: LazyLock<Hasher> = LazyLock::new(Hasher::new);
+    let mut hasher = EMPTY.clone();
+    hasher.update(bytes);
+    hasher.finalize()
 }

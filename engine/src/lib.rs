@@ -126,6 +126,7 @@ pub mod tree;
 mod types;
 mod values;
 
+pub use codec::crc;
 pub use damage::{Check, Corruption, Damage, FaultyRange, Hole, HoleFate, Proof, TornTail};
 pub use disk::lock::{DirLock, InspectLock, LockWait};
 pub use engine::Engine;

@@ -18,6 +18,8 @@
 
 #![deny(clippy::indexing_slicing)]
 
+use std::sync::LazyLock;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The first three bytes of every frame.
@@ -38,6 +40,10 @@ const CHECKED_OFFSET: usize = 8;
 const FLAGS_OFFSET: usize = 13;
 const START: [u8; CHECKSUM_OFFSET] = [MAGIC[0], MAGIC[1], MAGIC[2], FRAME_VERSION];
 const START_CHECKSUM: u32 = crc32_of_start();
+/// A hasher that has consumed [`START`]. Cloning it is cheaper than creating a hasher, which detects
+/// the CPU's features each time.
+static START_HASHER: LazyLock<crc32fast::Hasher> =
+    LazyLock::new(|| crc32fast::Hasher::new_with_initial(START_CHECKSUM));
 
 const _: () = assert!(CHECKED_OFFSET == CHECKSUM_OFFSET + size_of::<u32>());
 const _: () = assert!(HEADER_BYTES == CHECKED_OFFSET + 4 + 1 + 1 + 2 + 8);
@@ -208,7 +214,7 @@ impl SkippedFrame {
         let Some((stated, header)) = read_header(buf, body_bytes_max)? else {
             return Ok(None);
         };
-        let mut hasher = crc32fast::Hasher::new_with_initial(START_CHECKSUM);
+        let mut hasher = START_HASHER.clone();
         let bytes = buf.split_to(HEADER_BYTES);
         hasher.update(bytes.get(CHECKED_OFFSET..).unwrap_or_default());
         let left = usize::try_from(header.body_bytes).unwrap_or(usize::MAX);
@@ -315,7 +321,7 @@ fn put_at(frame: &mut [u8], offset: usize, value: u32) {
 
 /// Computes a frame's checksum. `checked` is all of the frame after the checksum field.
 fn checksum(checked: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new_with_initial(START_CHECKSUM);
+    let mut hasher = START_HASHER.clone();
     hasher.update(checked);
     hasher.finalize()
 }

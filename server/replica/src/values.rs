@@ -105,7 +105,7 @@ struct Compared {
 
 /// Whether `value` has the length and checksum of the requested value.
 pub(crate) fn is_wanted(wanted: &ValueRequest, value: &[u8]) -> bool {
-    wanted.value_bytes as usize == value.len() && wanted.checksum == crc32fast::hash(value)
+    wanted.value_bytes as usize == value.len() && wanted.checksum == engine::crc(value)
 }
 
 /// Tracks the disk reads of values that are in flight. Also holds the loaded values that unapplied

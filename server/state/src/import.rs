@@ -141,7 +141,7 @@ pub fn encode_import_changes(changes: &[ImportChange]) -> Bytes {
         out.put_u32_le(kind.into());
         out.put_u32_le(length_u32(key.len()));
         out.put_u32_le(length_u32(value.len()));
-        out.put_u32_le(crc32fast::hash(value));
+        out.put_u32_le(engine::crc(value));
         for number in numbers.into_iter().chain([0]) {
             out.put_u64_le(number);
         }
@@ -167,7 +167,7 @@ pub(crate) fn are_valid(encoded: &[u8]) -> bool {
         }
         let is_valid = read_change(encoded.len(), &mut reader).is_some_and(|located| {
             import_problem(located.change).is_none()
-                && crc32fast::hash(Fields::of(located.change).value) == located.value_checksum
+                && engine::crc(Fields::of(located.change).value) == located.value_checksum
         });
         if !is_valid {
             return false;

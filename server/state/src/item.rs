@@ -226,7 +226,7 @@ impl Item {
     /// then compare the bytes to be sure that they are equal.
     pub(crate) fn may_equal(&self, expected: &[u8]) -> bool {
         self.value.bytes() as usize == expected.len()
-            && self.value.checksum() == crc32fast::hash(expected)
+            && self.value.checksum() == engine::crc(expected)
     }
 }
 

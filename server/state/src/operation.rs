@@ -534,7 +534,7 @@ impl Header {
             variant,
             key_bytes: u16::try_from(key.len()).unwrap_or(u16::MAX),
             value_bytes: length_u32(value.len()),
-            value_checksum: crc32fast::hash(value),
+            value_checksum: engine::crc(value),
             arguments,
         }
     }

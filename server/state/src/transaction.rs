@@ -461,7 +461,7 @@ impl Execution<'_, '_> {
 
     fn set_number(&mut self, placed: &LocatedOperation<'_>, key: &[u8], number: i64) {
         let text = number.to_string();
-        let (value, checksum) = (text.as_bytes(), crc32fast::hash(text.as_bytes()));
+        let (value, checksum) = (text.as_bytes(), engine::crc(text.as_bytes()));
         let value = self.transaction.source.new_value(placed.key_offset, value, checksum);
         self.edit.put(key, Hint::NONE, NewValue { end: None, ..value });
     }

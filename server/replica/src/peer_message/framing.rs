@@ -214,7 +214,7 @@ fn decode_frame(
         return Ok(None);
     }
     let frame = take(buf, HEADER_BYTES + bytes);
-    if crc32fast::hash(&frame[8..]) != crc {
+    if engine::crc(&frame[8..]) != crc {
         return Err(PeerFrameError::Checksum);
     }
     let theirs = if version != version_of(kind) {

@@ -149,7 +149,7 @@ fn truncated_bodies_with_valid_checksums_are_rejected() {
             let mut cut = wire.clone();
             cut.truncate(HEADER_BYTES + bytes);
             cut[..4].copy_from_slice(&length_u32(bytes).to_le_bytes());
-            let crc = crc32fast::hash(&cut[8..]);
+            let crc = engine::crc(&cut[8..]);
             cut[4..8].copy_from_slice(&crc.to_le_bytes());
             let decoded = decode(&mut cut, BODY_BYTES_MAX);
             // Some messages end with a byte string that has no length prefix. They are still valid
@@ -200,7 +200,7 @@ fn small_message_does_not_retain_the_receive_buffer() {
 fn keep_alive_with_a_body_is_refused() {
     let mut wire = joined(&PeerMessage::SnapshotGone { send: SendId(6) });
     wire[8] = FrameKind::KeepAlive as u8;
-    let crc = crc32fast::hash(&wire[8..]);
+    let crc = engine::crc(&wire[8..]);
     wire[4..8].copy_from_slice(&crc.to_le_bytes());
     assert!(matches!(decode(&mut wire, 4096), Err(PeerFrameError::Malformed(_))));
 }
@@ -227,7 +227,7 @@ fn oversized_frame_is_rejected_before_its_body_arrives() {
 fn with(wire: &BytesMut, at: usize, byte: u8) -> BytesMut {
     let mut wire = wire.clone();
     wire[at] = byte;
-    let crc = crc32fast::hash(&wire[8..]);
+    let crc = engine::crc(&wire[8..]);
     wire[4..8].copy_from_slice(&crc.to_le_bytes());
     wire
 }

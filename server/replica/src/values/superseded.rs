@@ -46,7 +46,7 @@ impl SupersededValues {
             self.values.pop_front();
         }
         let &ValueRequest { location, ref key, value_bytes, checksum } = wanted;
-        let key_checksum = crc32fast::hash(key);
+        let key_checksum = engine::crc(key);
         self.values.push_back(Superseded {
             index,
             revision,
@@ -60,7 +60,7 @@ impl SupersededValues {
     /// Looks up the recorded location of the value that `revision` wrote to `key`. Returns a
     /// request to read the value, or `None` if no location is recorded.
     pub(crate) fn find(&self, key: &[u8], revision: u64) -> Option<ValueRequest> {
-        let key_checksum = crc32fast::hash(key);
+        let key_checksum = engine::crc(key);
         let matches =
             |value: &&Superseded| (value.revision, value.key_checksum) == (revision, key_checksum);
         let &Superseded { location, value_bytes, checksum, .. } =

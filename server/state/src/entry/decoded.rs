@@ -173,7 +173,7 @@ pub(super) fn decode_command<'a>(
 }
 
 fn verify_value(position: u32, value: &[u8], stated: u32) -> Result<(), EntryError> {
-    match crc32fast::hash(value) {
+    match engine::crc(value) {
         found if found == stated => Ok(()),
         found => Err(EntryError::Checksum { position, stated, found }),
     }

@@ -90,7 +90,7 @@ pub fn encode_command_ref(origin: Origin, command: &CommandRef<'_>, out: &mut By
     out.put_u8(parts.variant);
     out.put_u16_le(u16::try_from(parts.key.len()).expect("a validated key is at most 4 KiB"));
     out.put_u32_le(length_u32(parts.value.len()));
-    out.put_u32_le(crc32fast::hash(parts.value));
+    out.put_u32_le(engine::crc(parts.value));
     out.put_u64_le(origin.session);
     out.put_u64_le(origin.sequence);
     out.put_u64_le(origin.lowest_unanswered);

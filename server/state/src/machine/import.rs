@@ -76,8 +76,7 @@ pub(super) fn apply(
     // Reuse the batch's log position for the marker. The marker is short enough to be stored
     // inline, so the position is never read.
     let bytes = &batch.to_bytes();
-    let marker =
-        NewValue { bytes, checksum: crc32fast::hash(bytes), place: source.place, end: None };
+    let marker = NewValue { bytes, checksum: engine::crc(bytes), place: source.place, end: None };
     store.overwrite(&Record::Import.to_key(), Some(Item::set(None, (revision, 0), marker)));
     store.skip_to(revision);
     count

@@ -67,7 +67,7 @@ impl OperationWriter {
             variant: 0,
             key_bytes: 0,
             value_bytes: 0,
-            value_checksum: crc32fast::hash(&[]),
+            value_checksum: engine::crc(&[]),
             arguments,
         };
         let (_, mut own) = self.out.split_at_mut(start);

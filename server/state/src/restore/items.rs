@@ -171,7 +171,7 @@ pub(super) fn decode_item(
     let rest = reader.take(reader.remaining()).unwrap_or_default();
     match form {
         VALUE_EMBEDDED if rest.len() == value_bytes => {
-            if crc32fast::hash(rest) != checksum {
+            if engine::crc(rest) != checksum {
                 return Err("its value does not match its checksum");
             }
             if value_bytes > INLINE_BYTES_MAX && values == Values::Located {

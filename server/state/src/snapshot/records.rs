@@ -201,7 +201,7 @@ impl Header {
             let hidden_below = self.hidden_below.map_or(0, |revision| revision + 1);
             put_words::<V4_WORDS>([leases, hidden_below, metadata], out);
         }
-        put_lengths([crc32fast::hash(&out[start..]), 0], out);
+        put_lengths([engine::crc(&out[start..]), 0], out);
         assert_eq!(out.len() - start, self.bytes());
     }
 
@@ -218,7 +218,7 @@ impl Header {
             return Err(HeaderError::Version(version));
         }
         let Some(header) = read_header(&mut reader, version) else { return Ok(None) };
-        let checked = bytes.get(..header_bytes(version) - HEADER_END_BYTES).map(crc32fast::hash);
+        let checked = bytes.get(..header_bytes(version) - HEADER_END_BYTES).map(engine::crc);
         let Some((checksum, end)) = reader.u32().zip(reader.u32()) else { return Ok(None) };
         if checked != Some(checksum) || end != 0 {
             return Err(HeaderError::Checksum);
