@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use bytes::Bytes;
-use client::{BulkClient, Client, Condition, KeyRange, Operation};
+use client::{BulkClient, Client, Condition, KeyRange, Operation, Pages, Scan};
+use ctl::access::ReservedKeys;
 use ctl::connect::ConnectArgs;
 use ctl::outcome::{Exit, Failure};
 use protocol::{
@@ -63,12 +64,22 @@ impl ImportTarget {
     /// Returns whether the cluster holds an unfinished import, which is either still running or was
     /// interrupted.
     pub async fn has_unfinished_import(&self) -> Result<bool, Failure> {
-        Ok(self.client.get(marker_key()).await?.item.is_some())
+        has_import_marker(&self.client).await
     }
 
     /// Counts the keys, except those that store users and roles.
     pub async fn count_keys(&self) -> Result<u64, Failure> {
         Ok(self.client.count(0, application_keys()).await?.count)
+    }
+
+    /// Lists the keys, except those that store users and roles, without their values.
+    pub fn list_keys(&self) -> Pages {
+        self.client.pages(Scan { keys_only: true, ..Scan::new(application_keys()) })
+    }
+
+    /// Reads the keys that store the cluster's users and roles.
+    pub async fn reserved_keys(&self) -> Result<ReservedKeys, Failure> {
+        ReservedKeys::read(&self.client).await
     }
 
     /// Lists the leases that have not ended.
@@ -142,6 +153,11 @@ impl Importer {
         if self.batch.is_empty() { Ok(()) } else { self.send(ImportStep::Continue).await }
     }
 
+    /// Returns whether an imported key has a lease.
+    pub fn has_lease(&self, key: &[u8]) -> bool {
+        self.leased.contains_key(key)
+    }
+
     /// Returns the IDs of the leases that imported keys refer to.
     pub fn lease_ids(&self) -> BTreeSet<i64> {
         self.leased.values().copied().collect()
@@ -210,6 +226,10 @@ impl Importer {
         let sent = self.target.bulk.call_all(&[BulkRequest::Import(batch)]).await;
         sent.map(drop).map_err(explain)
     }
+}
+
+pub(crate) async fn has_import_marker(client: &Client) -> Result<bool, Failure> {
+    Ok(client.get(marker_key()).await?.item.is_some())
 }
 
 fn marker_key() -> Bytes {

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::format::{BackupError, Header, KeyRecord, LeaseRecord, Reader, Record, Totals};
-use crate::import::{ImportTarget, Importer};
+use crate::import::{ImportTarget, Importer, has_import_marker};
 use crate::progress::Progress;
 use crate::{FileArgs, RETRY_TIMEOUT, Source, format_key_count, reserved};
 
@@ -186,7 +186,7 @@ fn read_ahead(mut reader: Reader<File>) -> mpsc::Receiver<Result<Vec<Record>, Ba
 struct Restorer {
     connect: ConnectArgs,
     session: Session,
-    /// The importer that writes the keys with a lease. `None` if the backup has no leases.
+    /// The importer that writes the keys with a lease. `None` if no import is needed.
     importer: Option<Importer>,
     leases: Vec<LeaseRecord>,
     in_flight: JoinSet<Result<PutDone, Failure>>,
@@ -223,11 +223,18 @@ impl Restorer {
     ) -> Result<Restorer, Failure> {
         let client = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
         let session = client.session(RETRY_TIMEOUT, "backup restore").await?;
+        // Take over the import of an interrupted restore, so that its marker and its leases are
+        // removed even if this backup has no leases.
+        let importer = if has_import_marker(&client).await? {
+            Some(ImportTarget::connect(connect).await?.restart().await?)
+        } else {
+            None
+        };
         let (in_flight, done) = (JoinSet::new(), Totals::default());
         Ok(Restorer {
             connect: connect.clone(),
             session,
-            importer: None,
+            importer,
             leases: Vec::new(),
             in_flight,
             bytes: 0,
@@ -243,10 +250,7 @@ impl Restorer {
     /// the first lease begins the import.
     async fn add_lease(&mut self, lease: LeaseRecord) -> Result<(), Failure> {
         if self.importer.is_none() {
-            let target = ImportTarget::connect(&self.connect).await?;
-            let is_repeated = target.has_unfinished_import().await?;
-            let importer = if is_repeated { target.restart().await } else { target.begin().await };
-            self.importer = Some(importer?);
+            self.importer = Some(ImportTarget::connect(&self.connect).await?.begin().await?);
         }
         self.leases.push(lease);
         Ok(())

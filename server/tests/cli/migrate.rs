@@ -95,6 +95,66 @@ fn live_import_follows_the_source_until_the_switch() {
     target.run(&["get", "city"]).expect(3, &[]);
 }
 
+/// Regression: the import compared only the numbers of keys, so it missed an overwritten key.
+#[test]
+fn write_to_the_target_during_a_live_import_fails_the_switch() {
+    let ((_source, address), target) = (start_source(), Node::start());
+    let mut import = follow(&target, address);
+    target.run(&["put", "city", "Ulm"]).expect(0, &[]);
+    import.signal(Signal::USR1);
+    assert_eq!(import.wait().code(), Some(1));
+    let stderr = import.read_stderr();
+    assert!(stderr.contains("key `city` differs from revision"), "{stderr}");
+    target.run(&["import", "status"]).expect(4, &[]);
+}
+
+/// Regression: the switch succeeded while a client was still writing to etcd, and lost its writes.
+#[test]
+fn switch_waits_until_the_clients_of_the_source_have_stopped() {
+    let ((source, address), target) = (start_source(), Node::start());
+    let mut import = follow(&target, address);
+    // Pause the target, so that the next write falls into the final checks.
+    target.process.signal(Signal::STOP);
+    import.signal(Signal::USR1);
+    let mut lines = BufReader::new(import.0.stderr.as_mut().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("comparing the keys")));
+    source.run(&["put", "late", "x"]).expect(0, &[]);
+    target.process.signal(Signal::CONT);
+    assert!(lines.any(|line| line.unwrap().contains("clients still write to etcd")));
+    assert!(import.wait().success(), "{}", import.read_stderr());
+    assert_eq!(describe(&target, "late"), describe(&source, "late"));
+}
+
+/// Regression: an imported user replaced the password of an existing user of the same name, and
+/// inherited that user's roles.
+#[test]
+fn users_whose_names_exist_in_the_target_are_not_imported() {
+    let (target, dir) = (Node::start(), tempfile::tempdir().unwrap());
+    let password = path(&dir, "password");
+    std::fs::write(&password, "native secret\n").unwrap();
+    let add = ["user", "add", "app", "--role", "admin", "--new-password-file", &password];
+    target.run(&add).expect(0, &[]);
+    let login = ["--user", "app", "--password-file", &password];
+    let import = [&["import", "etcd", SNAPSHOT][..], &login].concat();
+    target.run(&import).expect(1, &["already has a user named `app`", "--without-users"]);
+    target.run(&[&import[..], &["--without-users"]].concat()).expect(0, &[]);
+}
+
+/// Regression: a restore of a backup without leases left the marker of an interrupted import.
+#[test]
+fn restore_clears_an_interrupted_import() {
+    let ((_source, address), target) = (start_source(), Node::start());
+    let (empty, dir) = (Node::start(), tempfile::tempdir().unwrap());
+    let backup = path(&dir, "backup");
+    empty.run(&["backup", "save", &backup]).expect(0, &[]);
+    let mut import = follow(&target, address);
+    import.signal(Signal::KILL);
+    import.wait();
+    target.run(&["del", "--all"]).expect(0, &[]);
+    target.run(&["backup", "restore", &backup]).expect(0, &[]);
+    target.run(&["import", "status"]).expect(0, &[]);
+}
+
 #[test]
 fn interrupted_import_is_recognized_and_repeated_only_on_request() {
     let ((source, address), target) = (start_source(), Node::start());

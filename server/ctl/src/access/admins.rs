@@ -77,7 +77,8 @@ impl ReservedKeys {
         AccessControl::of(self.0.iter().map(|key| (&key[..], 0)))
     }
 
-    fn records(&self) -> impl Iterator<Item = Record<'_>> {
+    /// Iterates over the records, in key order.
+    pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
         self.0.iter().filter_map(|key| Record::of(key))
     }
 

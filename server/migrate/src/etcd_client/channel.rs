@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use etcd_api::watch_request::RequestUnion;
 use etcd_api::{
-    AuthenticateResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchProgressRequest,
-    WatchRequest, WatchResponse,
+    AuthStatusRequest, AuthStatusResponse, AuthenticateResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
+    RangeResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
@@ -83,6 +83,12 @@ impl Channel {
         let header = self.range(request).await?.header;
         let header = header.ok_or_else(|| EtcdError::Malformed("it has no header".to_owned()))?;
         Ok(header.revision.cast_unsigned())
+    }
+
+    pub(crate) async fn is_auth_enabled(self) -> Result<bool, EtcdError> {
+        let response: AuthStatusResponse =
+            self.unary("Auth/AuthStatus", &AuthStatusRequest {}).await?;
+        Ok(response.enabled)
     }
 
     pub(crate) async fn lease_ids(self) -> Result<Vec<i64>, EtcdError> {

@@ -26,7 +26,8 @@ revisions are not copied. Anything that does not fit is listed before anything i
 
 With --from, the command copies the cluster at one revision, and then follows its changes and \
 shows the lag. To switch, stop the clients of etcd, then press Ctrl-C or send SIGUSR1. The command \
-copies the last changes, starts the leases and exits. Start the clients on holdfast after that.
+copies the last changes, compares all keys, starts the leases and exits. It keeps following \
+while clients still write to etcd. Start the clients on holdfast after that.
 
 A snapshot file includes users and roles. A live cluster does not reveal password hashes, so pass \
 a snapshot with --users-from.
@@ -111,7 +112,8 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     block_on(async {
         let mut target = ImportTarget::connect(&args.connect).await?;
         let is_restart = check_target(&mut target, args.restart).await?;
-        let users = Users::new(auth_store.unwrap_or_default(), target.value_bytes_max());
+        let existing = target.reserved_keys().await?;
+        let users = Users::new(auth_store.unwrap_or_default(), &existing, target.value_bytes_max());
         let revision = check_source(args, &mut source, &target, &users).await?;
         if args.dry_run {
             return report_dry_run(revision, args.output.format);
@@ -162,7 +164,11 @@ async fn check_source(
     }
     screen.require_fit()?;
     users.require_fit()?;
-    if args.etcd.has_user() && args.users_from.is_none() && !args.without_users {
+    if let Source::Live(cluster) = source
+        && args.users_from.is_none()
+        && !args.without_users
+        && (args.etcd.has_user() || cluster.reports_authentication().await)
+    {
         notice("warning: the users and roles of etcd are not imported; see --users-from");
     }
     Ok(revision)
@@ -196,10 +202,11 @@ async fn copy(
         signals.next().await
     };
     let switch = async {
-        if !args.once {
-            cluster.follow(&mut screen, &mut importer, &is_switching).await?;
-        }
-        let leases = cluster.finish(&screen, &mut importer).await?;
+        let leases = if args.once {
+            cluster.finish_once(&screen, &mut importer).await?
+        } else {
+            cluster.follow_and_finish(&mut screen, &mut importer, &is_switching).await?
+        };
         finish(importer, cluster.revision(), leases, &screen, users).await
     };
     tokio::select! {

@@ -3,19 +3,20 @@
 //! to etcd.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
 
 use backup::{Importer, LeaseRecord, Progress};
 use bytes::Bytes;
+use ctl::connect::escaped;
 use ctl::outcome::Failure;
 use ctl::output::notice;
 use etcd_api::event::EventType;
 use etcd_api::{KeyValue, LeaseTimeToLiveResponse, RangeRequest, WatchResponse};
 use etcd_snapshot::Change;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval};
+use tokio::time::{Instant, interval, sleep};
 
 use super::screen::Screen;
 use crate::etcd_client::{Channel, EtcdClient, EtcdError, Watch, all_keys};
@@ -34,6 +35,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// If the source is holdfast's own etcd port, some revisions have no event.
 const IDLE_MAX: Duration = Duration::from_secs(3);
 
+/// If clients still write to etcd at the switchover, they must then stay quiet for this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
+
 /// The number of concurrent requests for the TTLs of leases.
 const LEASES_PER_CALL: usize = 64;
 
@@ -41,6 +45,9 @@ pub(super) struct LiveCluster {
     client: EtcdClient,
     /// The revision of etcd up to which all changes were passed to the importer.
     revision: u64,
+    /// The number of followed changes that a client of etcd must have made: all except the deletes
+    /// of keys with a lease, which may have expired.
+    client_changes: u64,
 }
 
 /// The position of a paged scan of all keys at one revision.
@@ -63,11 +70,16 @@ struct Lag {
 
 impl LiveCluster {
     pub(super) fn new(client: EtcdClient) -> LiveCluster {
-        LiveCluster { client, revision: 0 }
+        LiveCluster { client, revision: 0, client_changes: 0 }
     }
 
     pub(super) fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Returns whether etcd reports that authentication is enabled. etcd 3.4 cannot report it.
+    pub(super) async fn reports_authentication(&mut self) -> bool {
+        self.client.call(Channel::is_auth_enabled).await.unwrap_or(false)
     }
 
     /// Reads all keys without copying anything, and returns the revision at which the keys were
@@ -98,19 +110,63 @@ impl LiveCluster {
         importer.flush().await
     }
 
-    /// Imports the changes after the copy. Once `is_switching` is set, catches up with etcd and
-    /// returns.
-    pub(super) async fn follow(
+    /// Imports the changes after the copy until `is_switching` is set and the clients of etcd have
+    /// stopped writing. Verifies the keys, and returns the leases with their remaining TTLs.
+    pub(super) async fn follow_and_finish(
         &mut self,
         screen: &mut Screen,
         importer: &mut Importer,
         is_switching: &Cell<bool>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<LeaseRecord>, Failure> {
         notice(&format!(
             "copied revision {} and following etcd; to switch, stop its clients, then press Ctrl-C \
              or send SIGUSR1",
             self.revision
         ));
+        self.follow(screen, importer, is_switching).await?;
+        self.verify(screen, importer).await?;
+        let mut client_changes = self.client_changes;
+        loop {
+            let leases = self.leases(importer.lease_ids()).await?;
+            self.follow(screen, importer, is_switching).await?;
+            if self.client_changes == client_changes {
+                return Ok(leases);
+            }
+            client_changes = self.client_changes;
+            notice("clients still write to etcd; the switch continues when they have stopped");
+            sleep(QUIET_PERIOD).await;
+        }
+    }
+
+    /// Verifies the keys of a copy without later changes, and returns the leases with their
+    /// remaining TTLs.
+    pub(super) async fn finish_once(
+        &mut self,
+        screen: &Screen,
+        importer: &mut Importer,
+    ) -> Result<Vec<LeaseRecord>, Failure> {
+        self.verify(screen, importer).await?;
+        let leases = self.leases(importer.lease_ids()).await?;
+        let (revision, newest) = (self.revision, self.client.call(Channel::revision).await?);
+        if newest > revision {
+            notice(&format!(
+                "warning: etcd is now at revision {newest}; its changes after revision {revision} \
+                 are not imported, except for expired leases"
+            ));
+            // Advance the target past etcd's later revisions. Clients may have seen those
+            // revisions, so the target must not reuse them.
+            importer.advance(newest).await?;
+        }
+        Ok(leases)
+    }
+
+    /// Imports etcd's changes. Once `is_switching` is set, catches up with etcd and returns.
+    async fn follow(
+        &mut self,
+        screen: &mut Screen,
+        importer: &mut Importer,
+        is_switching: &Cell<bool>,
+    ) -> Result<(), Failure> {
         let mut lag = Lag::new();
         let mut ticks = interval(TICK);
         let mut watch = self.watch().await?;
@@ -128,8 +184,8 @@ impl LiveCluster {
                 }
                 response = watch.next() => match response {
                     Ok(response) => {
-                        lag.advanced_at = Instant::now();
                         self.import_events(response, screen, importer).await?;
+                        lag.advanced_at = Instant::now();
                         Ok(())
                     }
                     Err(error) => Err(error),
@@ -143,45 +199,56 @@ impl LiveCluster {
         importer.flush().await
     }
 
-    /// Verifies the number of imported keys, and returns the leases with their remaining TTLs.
-    pub(super) async fn finish(
-        &mut self,
-        screen: &Screen,
-        importer: &mut Importer,
-    ) -> Result<Vec<LeaseRecord>, Failure> {
-        let (revision, expected) = (self.revision, self.count_keys().await?);
-        let found = importer.target().count_keys().await? + screen.rejected_keys() as u64;
-        if found != expected {
-            return Err(Failure::failed(format!(
-                "etcd has {expected} keys at revision {revision}, but the import has {found}"
-            ))
-            .hint("no client may write to the cluster during an import"));
+    /// Checks that the target has the same keys as etcd, with the same mod revisions. This detects
+    /// a missed change, and a client that writes to the target.
+    async fn verify(&mut self, screen: &Screen, importer: &Importer) -> Result<(), Failure> {
+        notice(&format!("comparing the keys with revision {} of etcd", self.revision));
+        let request = RangeRequest { keys_only: true, ..all_keys(self.revision) };
+        let (mut pages, progress) = self.scan("verified", request).await?;
+        let (mut target, mut found) = (importer.target().list_keys(), VecDeque::new());
+        let mut next_found = async || -> Result<_, Failure> {
+            while found.is_empty()
+                && let Some(page) = target.next().await?
+            {
+                found.extend(page.items.into_iter().map(|it| (it.key, it.item.mod_revision)));
+            }
+            Ok(found.pop_front())
+        };
+        while let Some(records) = pages.next(&mut self.client, &progress).await? {
+            for record in records.into_iter().filter(|record| !screen.is_rejected(&record.key)) {
+                let expected = (record.key, record.mod_revision.cast_unsigned());
+                match next_found().await? {
+                    Some(found) if found == expected => {}
+                    Some((key, _)) => return Err(self.mismatch(&key.min(expected.0))),
+                    None => return Err(self.mismatch(&expected.0)),
+                }
+            }
         }
-        let leases = self.leases(importer.lease_ids()).await?;
-        let newest = self.client.call(Channel::revision).await?;
-        if newest > revision {
-            notice(&format!(
-                "warning: etcd is now at revision {newest}; its changes after revision {revision} \
-                 are not imported, except for expired leases"
-            ));
-            // Advance the target past etcd's later revisions. Clients may have seen those
-            // revisions, so the target must not reuse them.
-            importer.advance(newest).await?;
-        }
-        Ok(leases)
+        next_found().await?.map_or(Ok(()), |(key, _)| Err(self.mismatch(&key)))
+    }
+
+    fn mismatch(&self, key: &[u8]) -> Failure {
+        let (key, revision) = (escaped(key), self.revision);
+        Failure::failed(format!("key `{key}` differs from revision {revision} of etcd"))
+            .hint("no client may write to the cluster during an import")
     }
 
     /// Starts a scan at the current revision, which becomes the revision of the import.
     async fn begin_scan(&mut self, verb: &'static str) -> Result<(Pages, Progress), Failure> {
         self.revision = self.client.call(Channel::revision).await?;
-        let progress = Progress::new(verb, Some(self.count_keys().await?));
-        let first = RangeRequest { limit: to_i64(FIRST_PAGE_KEYS), ..all_keys(self.revision) };
-        Ok((Pages { next: Some(first), keys: 0, bytes: 0 }, progress))
+        self.scan(verb, all_keys(self.revision)).await
     }
 
-    async fn count_keys(&mut self) -> Result<u64, Failure> {
-        let request = RangeRequest { count_only: true, ..all_keys(self.revision) };
-        Ok(self.client.call(|channel| channel.range(request.clone())).await?.count.cast_unsigned())
+    async fn scan(
+        &mut self,
+        verb: &'static str,
+        request: RangeRequest,
+    ) -> Result<(Pages, Progress), Failure> {
+        let count = RangeRequest { count_only: true, ..request.clone() };
+        let keys = self.client.call(|channel| channel.range(count.clone())).await?.count;
+        let first = RangeRequest { limit: to_i64(FIRST_PAGE_KEYS), ..request };
+        let progress = Progress::new(verb, Some(keys.cast_unsigned()));
+        Ok((Pages { next: Some(first), keys: 0, bytes: 0 }, progress))
     }
 
     async fn watch(&mut self) -> Result<Watch, Failure> {
@@ -205,6 +272,7 @@ impl LiveCluster {
             let is_delete = event.r#type() == EventType::Delete;
             let record = event.kv.unwrap_or_default();
             self.revision = self.revision.max(record.mod_revision.cast_unsigned());
+            self.client_changes += u64::from(!(is_delete && importer.has_lease(&record.key)));
             let change = if is_delete { Change::Delete(record.key) } else { Change::Put(record) };
             screen.import(change, importer).await?;
         }

@@ -59,6 +59,10 @@ impl Screen {
         }
     }
 
+    pub(super) fn is_rejected(&self, key: &[u8]) -> bool {
+        self.rejected.contains_key(key)
+    }
+
     pub(super) fn rejected_keys(&self) -> usize {
         self.rejected.len()
     }

@@ -1,7 +1,10 @@
 //! Converts etcd's users and roles to reserved keys, and checks that they fit.
 
+use std::collections::BTreeSet;
+
 use access::AuthStore;
 use backup::KeyRecord;
+use ctl::access::ReservedKeys;
 use ctl::outcome::Failure;
 use state::Record;
 
@@ -19,11 +22,13 @@ pub(super) struct Users {
 }
 
 impl Users {
-    /// Converts `store` for a cluster with this size limit for values and transactions.
-    pub(super) fn new(store: AuthStore, value_bytes_max: usize) -> Users {
+    /// Converts `store` for a cluster that has the `existing` users and roles, and this size limit
+    /// for values and transactions.
+    pub(super) fn new(store: AuthStore, existing: &ReservedKeys, value_bytes_max: usize) -> Users {
         let to_record = |(key, value)| KeyRecord { key, value, ..KeyRecord::default() };
         let records: Vec<_> = store.to_records().into_iter().map(to_record).collect();
         let mut problems = store.problems();
+        problems.extend(collisions(&records, existing));
         // Check that the user records fit one transaction, because the import writes all users
         // together.
         let users = records.iter().filter(|record| record.key.starts_with(&Record::users()));
@@ -44,7 +49,7 @@ impl Users {
             return Ok(());
         }
         Err(Failure::failed("the users and roles do not fit")
-            .hint("change them in etcd and save a new snapshot, or pass --without-users"))
+            .hint("change them in this cluster or in etcd, or pass --without-users"))
     }
 
     pub(super) fn records(&self) -> &[KeyRecord] {
@@ -59,4 +64,30 @@ impl Users {
     pub(super) fn counts(&self) -> (usize, usize) {
         (self.store.users.len(), self.store.roles.len())
     }
+}
+
+/// Lists the imported users and roles whose names the cluster already uses. Merging them would give
+/// one user the permissions of another.
+fn collisions(imported: &[KeyRecord], existing: &ReservedKeys) -> BTreeSet<String> {
+    let keys: BTreeSet<&[u8]> = imported.iter().map(|record| &record.key[..]).collect();
+    let is_imported = |record: Record<'_>| keys.contains(&record.to_key()[..]);
+    let names = existing.records().map(|record| match record {
+        Record::User(user) => [Some(user), None],
+        // An interrupted import may have written this record.
+        _ if is_imported(record) => [None, None],
+        Record::Member { user, role } => [Some(user), Some(role)],
+        Record::Token { user, .. } => [Some(user), None],
+        Record::Role(role) | Record::Grant { role, .. } => [None, Some(role)],
+        Record::Preparation | Record::Import | Record::AuthRevision | Record::TokenEpoch => {
+            [None, None]
+        }
+    });
+    let mut found = BTreeSet::new();
+    for [user, role] in names {
+        let user = user.filter(|name| is_imported(Record::User(name))).map(|name| ("user", name));
+        let role = role.filter(|name| is_imported(Record::Role(name))).map(|name| ("role", name));
+        let describe = |(kind, name)| format!("this cluster already has a {kind} named `{name}`");
+        found.extend(user.into_iter().chain(role).map(describe));
+    }
+    found
 }
