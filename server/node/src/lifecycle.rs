@@ -38,6 +38,7 @@ use crate::config::NodeConfig;
 use crate::descriptors;
 use crate::metrics;
 use crate::notify::{self, Stage};
+use crate::peer::PeerTraffic;
 use crate::ports::Ports;
 use crate::shutdown::Stop;
 
@@ -70,7 +71,9 @@ fn run_on(
     let credentials = ports.credentials.iter().chain(ports.etcd.credentials()).cloned().collect();
     runtime.spawn(certificates::monitor(credentials, certificate_expiry.clone(), clock));
     runtime.spawn(admission::adjust_limits(Arc::clone(&budget), Arc::clone(&counters), clock));
+    let peer_traffic = PeerTraffic::default();
     let node = metrics::Node {
+        peer_traffic: peer_traffic.clone(),
         counters: Arc::clone(&counters),
         budget: Arc::clone(&budget),
         connections_max,
@@ -112,7 +115,8 @@ fn run_on(
         notify::report(Stage::Stopping, "stopping; a leader transfers leadership first");
         requested
     });
-    let client_side = ClientSide { runtime: runtime.handle().clone(), budget, counters };
+    let client_side =
+        ClientSide { runtime: runtime.handle().clone(), budget, counters, peer_traffic };
     let mut reloads = StateReloads::default();
     loop {
         let peers =

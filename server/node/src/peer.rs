@@ -8,6 +8,7 @@ mod queue;
 mod resolver;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod transport;
 
 use std::convert::Infallible;
@@ -37,6 +38,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use self::outages::Outages;
 pub use self::queue::{PeerQueue, PeerQueues, Replaced};
 use self::resolver::Resolver;
+pub use self::traffic::PeerTraffic;
+pub(crate) use self::traffic::Traffic;
 use self::transport::Epoch;
 use crate::ports::{Dialler, Ports, host_of};
 
@@ -84,6 +87,7 @@ pub struct Links {
     pub events: mpsc::UnboundedSender<PeerEvent>,
     port: Port,
     dialler: Dialler,
+    traffic: PeerTraffic,
     resolver: Resolver,
     /// The state of the peer link protocol. If both locks are needed, lock this mutex before
     /// `founder`. Traffic on an established link never takes this lock.
@@ -102,6 +106,7 @@ impl Links {
         ports: &Ports,
         inbox: Arc<Inbox>,
         events: mpsc::UnboundedSender<PeerEvent>,
+        traffic: PeerTraffic,
     ) -> Arc<Links> {
         let epoch = Epoch::start();
         let manager = LinkManager::new(LinkOptions::default(), advertise.clone(), epoch.now());
@@ -113,6 +118,7 @@ impl Links {
             events,
             port: ports.peers.clone(),
             dialler: ports.dialler.clone(),
+            traffic,
             resolver: Resolver::system(),
             manager: Mutex::new(manager),
             epoch,
@@ -322,13 +328,21 @@ impl Links {
             tracing::info!(%peer, "peer reachable again after {} s", lasted.as_secs());
         }
         let queue = self.queues.to(peer);
+        let traffic = self.traffic.with(peer);
         let Err(reason) = match stream {
             Stream::Plain(mut stream) => {
-                self.exchange(stream.split(), connection, (&queue, link), keep_alive).await
+                self.exchange(stream.split(), connection, (&queue, link), keep_alive, &traffic)
+                    .await
             }
             Stream::Tls(stream) => {
-                self.exchange(tokio::io::split(stream), connection, (&queue, link), keep_alive)
-                    .await
+                self.exchange(
+                    tokio::io::split(stream),
+                    connection,
+                    (&queue, link),
+                    keep_alive,
+                    &traffic,
+                )
+                .await
             }
         };
         queue.close(link);
@@ -343,10 +357,12 @@ impl Links {
         connection: &mut Connection,
         (queue, link): (&PeerQueue, Link),
         keep_alive: KeepAlive,
+        Traffic { sent, received }: &Traffic,
     ) -> Result<Infallible, LinkError> {
+        let epoch = self.epoch;
         tokio::select! {
-            ended = transport::receive(reader, connection, &self.inbox, self.epoch) => ended,
-            ended = transport::send(writer, (queue, link), keep_alive, self.epoch) => ended,
+            ended = transport::receive(reader, connection, &self.inbox, epoch, received) => ended,
+            ended = transport::send(writer, (queue, link), keep_alive, epoch, sent) => ended,
         }
     }
 

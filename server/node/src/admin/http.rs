@@ -143,6 +143,7 @@ mod tests {
     use super::*;
     use crate::config::NodeConfig;
     use crate::metrics::Node;
+    use crate::peer::PeerTraffic;
 
     /// Sends `request` to a node that is still opening its log, and returns the response.
     async fn send_request(kind: AdminPort, request: &str) -> (io::Result<()>, String) {
@@ -151,6 +152,7 @@ mod tests {
         let node = Node {
             counters: Arc::new(ClientCounters::default()),
             budget: Arc::new(Budget::new(1 << 20)),
+            peer_traffic: PeerTraffic::default(),
             connections_max: 7,
             data: config.data.clone(),
             space_bytes_max: 0,

@@ -38,7 +38,7 @@ use super::{event_loop, force_new_cluster};
 use crate::config::NodeConfig;
 use crate::notify::{self, Stage};
 use crate::outbox::NetworkOutbox;
-use crate::peer::{Links, PeerEvent};
+use crate::peer::{Links, PeerEvent, PeerTraffic};
 use crate::ports::Ports;
 
 /// Holds the storage engine of a stopped replica and the lock on the data directory. The engine is
@@ -60,6 +60,7 @@ pub(super) struct ClientSide {
     pub(super) runtime: Handle,
     pub(super) budget: Arc<Budget>,
     pub(super) counters: Arc<ClientCounters>,
+    pub(super) peer_traffic: PeerTraffic,
 }
 
 /// Everything that the replica thread needs to start.
@@ -142,6 +143,7 @@ impl Startup {
             &self.ports,
             Arc::clone(&self.inbox),
             self.events.clone(),
+            self.client_side.peer_traffic.clone(),
         );
         if !self.stop_requested.load(Ordering::Relaxed) {
             // Start one accept task per peer listener. Each task also starts the tasks that dial
@@ -166,7 +168,7 @@ impl Startup {
         if force_new_cluster::is_interrupted(&record, me, LogIndex(recovered.0.last.index)) {
             return Err(NodeError::CutOff { path: self.config.data.clone() });
         }
-        let ClientSide { runtime, budget, counters } = self.client_side;
+        let ClientSide { runtime, budget, counters, .. } = self.client_side;
         let outbox = NetworkOutbox::new(Arc::clone(&self.clients), links);
         let options = replica_options(&self.config, &record, self.entry_bytes_max)?;
         let mut replica = Replica::new(options, engine, recovered, &record, outbox)?;

@@ -15,7 +15,7 @@ const ETCD_SECTION: &str = "
 ## Metrics on the etcd port
 
 `/metrics` on `--etcd-listen` serves the metrics above, and the following ones for etcd's dashboards and alert rules.
-It has no backend commit latency, failed proposals, peer traffic, peer round-trip time or call latency, because holdfast does not measure them.
+It has no backend commit latency, failed peer messages, peer round-trip time or call latency, because holdfast does not measure them.
 
 ";
 

@@ -7,6 +7,7 @@ use replica::Report;
 
 use super::Snapshot;
 use super::list::{Kind, Metric, Sample, Value, from_report, from_stat, one, samples, seconds};
+use crate::peer::Traffic;
 
 /// The metrics of the etcd port, in export order.
 pub(crate) const ETCD_METRICS: &[Metric] = &[
@@ -83,6 +84,13 @@ pub(crate) const ETCD_METRICS: &[Metric] = &[
         read: |snapshot| {
             from_report(snapshot, |it| it.status.last_index.saturating_sub(it.status.commit_index))
         },
+    },
+    Metric {
+        name: "etcd_server_proposals_failed_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "Calls of Put, DeleteRange, Txn, LeaseGrant and LeaseRevoke that failed with `Unavailable`, as they do without a quorum",
+        read: |_| one(failed_proposals()),
     },
     Metric {
         name: "etcd_server_quota_backend_bytes",
@@ -176,6 +184,20 @@ pub(crate) const ETCD_METRICS: &[Metric] = &[
         read: active_peers,
     },
     Metric {
+        name: "etcd_network_peer_received_bytes_total",
+        kind: Kind::Counter,
+        labels: &["From"],
+        help: "Bytes received from the peer",
+        read: |snapshot| peer_bytes(snapshot, |traffic| traffic.received.get()),
+    },
+    Metric {
+        name: "etcd_network_peer_sent_bytes_total",
+        kind: Kind::Counter,
+        labels: &["To"],
+        help: "Bytes sent to the peer",
+        read: |snapshot| peer_bytes(snapshot, |traffic| traffic.sent.get()),
+    },
+    Metric {
         name: "etcd_network_client_grpc_received_bytes_total",
         kind: Kind::Counter,
         labels: &[],
@@ -259,6 +281,18 @@ fn active_peers(snapshot: &Snapshot) -> Vec<Sample> {
     samples(&report.status.peers, |peer| {
         Sample::labelled([&local, &hex(peer.node)], u64::from(peer.connected))
     })
+}
+
+fn peer_bytes(snapshot: &Snapshot, bytes: fn(&Traffic) -> u64) -> Vec<Sample> {
+    samples(snapshot.node.peer_traffic.all(), |(peer, traffic)| {
+        Sample::labelled([&hex(peer.0)], bytes(&traffic))
+    })
+}
+
+fn failed_proposals() -> u64 {
+    let writes = ["Put", "DeleteRange", "Txn", "LeaseGrant", "LeaseRevoke"];
+    let writes = method_stats().filter(|stats| writes.contains(&stats.method));
+    writes.map(|stats| stats.counters.handled(Code::Unavailable)).sum()
 }
 
 fn handled_calls(_: &Snapshot) -> Vec<Sample> {

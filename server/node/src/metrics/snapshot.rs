@@ -10,11 +10,14 @@ use service::counters::ClientCounters;
 use support::certificates::EarliestExpiry;
 use support::process::Process;
 
+use crate::peer::PeerTraffic;
+
 /// The metric sources that live as long as the process.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) counters: Arc<ClientCounters>,
     pub(crate) budget: Arc<Budget>,
+    pub(crate) peer_traffic: PeerTraffic,
     /// Maximum number of concurrent client connections.
     pub(crate) connections_max: usize,
     /// The data directory.

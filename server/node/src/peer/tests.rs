@@ -33,7 +33,14 @@ fn links(id: u64, address: &str) -> Arc<Links> {
     let initial = InitialMembership::new(vec![member(1), member(2)]).unwrap();
     let gate = MembershipGate::new(local, Some(&LocalMembership::initial(initial)));
     let (gate, (events, _)) = (Arc::new(Mutex::new(gate)), mpsc::unbounded_channel());
-    Links::new(gate, String::new(), &Ports::default(), Arc::default(), events)
+    Links::new(
+        gate,
+        String::new(),
+        &Ports::default(),
+        Arc::default(),
+        events,
+        super::PeerTraffic::default(),
+    )
 }
 
 /// Waits for the replica's next inputs.

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::queue::{PeerQueue, Replaced};
+use super::traffic::ByteCounter;
 
 /// If a host name has several addresses, each connection attempt starts this long after the
 /// previous one. A dead address then delays the connection only briefly.
@@ -68,15 +69,17 @@ pub(super) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream>
     Err(last)
 }
 
-/// Reads more bytes into the connection's buffer, unless its deadline passes first.
+/// Reads more bytes into the connection's buffer, unless its deadline passes first. Returns the
+/// number of bytes.
 pub(super) async fn read(
     reader: &mut (impl AsyncRead + Unpin),
     connection: &mut Connection,
     epoch: Epoch,
-) -> Result<(), LinkError> {
+) -> Result<usize, LinkError> {
     let deadline = epoch.instant(connection.deadline());
     let read = timeout_at(deadline, reader.read_buf(connection.buffer())).await;
-    if read.map_err(|_| LinkError::Silent)?? == 0 { Err(LinkError::Closed) } else { Ok(()) }
+    let bytes = read.map_err(|_| LinkError::Silent)??;
+    if bytes == 0 { Err(LinkError::Closed) } else { Ok(bytes) }
 }
 
 /// Reads messages from a peer link and delivers them to the replica, until the link fails. The
@@ -86,13 +89,14 @@ pub(super) async fn receive(
     connection: &mut Connection,
     inbox: &Inbox,
     epoch: Epoch,
+    received: &ByteCounter,
 ) -> Result<Infallible, LinkError> {
     let mut inputs = Vec::new();
     loop {
         connection.receive(epoch.now(), &mut inputs)?;
         inbox.push_all(&mut inputs);
         connection.buffer().reserve(READ_BYTES);
-        read(&mut reader, connection, epoch).await?;
+        received.add(read(&mut reader, connection, epoch).await?);
     }
 }
 
@@ -103,6 +107,7 @@ pub(super) async fn send(
     (queue, link): (&PeerQueue, Link),
     mut keep_alive: KeepAlive,
     epoch: Epoch,
+    sent: &ByteCounter,
 ) -> Result<Infallible, LinkError> {
     let mut parts = Parts::new();
     loop {
@@ -122,6 +127,7 @@ pub(super) async fn send(
             let Some(frame) = keep_alive.poll(epoch.now()) else { continue };
             parts = frame;
         }
+        sent.add(parts.iter().map(Bytes::len).sum());
         write_parts(&mut writer, &mut parts).await?;
         keep_alive.record_send(epoch.now());
     }
