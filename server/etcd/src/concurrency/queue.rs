@@ -5,8 +5,9 @@
 //! Invariants:
 //! - A contender wins only if its key still exists after all older keys are gone. A lease that
 //!   expired during the wait therefore never wins.
-//! - A contender that stops waiting deletes its key. If its node fails, the key ends with its
-//!   lease.
+//! - A contender that stops waiting deletes its key, but only while an older key exists. All calls
+//!   under one lease share a key, so a key at the head may be a lock that another call has granted.
+//!   A key that is not deleted ends with its lease.
 
 use bytes::Bytes;
 use etcd_api::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -61,7 +62,6 @@ pub(super) struct Owner {
 struct Joined {
     ticket: Ticket,
     header: ResponseHeader,
-    is_new: bool,
     is_first: bool,
 }
 
@@ -86,7 +86,7 @@ impl Queue {
     /// head. A lease that is already queued keeps its place; `value`, if given, replaces the value
     /// of its key.
     ///
-    /// Dropping the future removes the contender from the queue.
+    /// Dropping the future removes the contender from the queue, unless it has reached the head.
     pub(super) async fn acquire(self, lease: i64, value: Option<Bytes>) -> Acquired {
         // Join and wait in a separate task, so that the contender's key is still deleted if the
         // client cancels the call.
@@ -123,8 +123,7 @@ impl Queue {
             success: operations([put, own.clone(), head.clone()]),
             failure: operations([own, head]),
         };
-        let TxnResponse { header, succeeded, responses } =
-            kv::txn(self.call.clone(), request).await?;
+        let TxnResponse { header, responses, .. } = kv::txn(self.call.clone(), request).await?;
         let mut found = responses.into_iter().filter_map(|op| {
             let Some(Response::ResponseRange(mut range)) = op.response else { return None };
             range.kvs.pop()
@@ -135,13 +134,13 @@ impl Queue {
         if let Some(value) = value.filter(|value| *value != own.value) {
             is_first &= ticket.update(&self.call, value).await?.succeeded;
         }
-        Ok(Joined { ticket, header: header.unwrap_or_default(), is_new: succeeded, is_first })
+        Ok(Joined { ticket, header: header.unwrap_or_default(), is_first })
     }
 
-    /// Waits until the contender reaches the head, and sends the result to `caller`. Deletes the
+    /// Waits until the contender reaches the head, and sends the result to `caller`. Abandons the
     /// contender's key if the wait fails or the caller is dropped.
     async fn wait(&self, joined: Joined, mut caller: oneshot::Sender<Acquired>) {
-        let Joined { ticket, header, is_new, is_first } = joined;
+        let Joined { ticket, header, is_first } = joined;
         let confirmed = if is_first {
             Ok(Some(header.clone()))
         } else {
@@ -153,13 +152,9 @@ impl Queue {
         if confirmed.is_err() {
             self.abandon(&ticket).await;
         }
-        let owner = |confirmed| Owner { ticket: ticket.clone(), joined: header, confirmed };
-        let undelivered = caller.send(confirmed.map(|it| it.map(owner))).err();
-        // If the contender has won but the caller is gone, delete the key only if this call created
-        // it. A key from an earlier call may represent a lock that the client still relies on.
-        if is_new && matches!(undelivered, Some(Ok(Some(_)))) {
-            self.abandon(&ticket).await;
-        }
+        let owner = |confirmed| Owner { ticket, joined: header, confirmed };
+        // Ignore a failed send, which means that the client has canceled the call.
+        caller.send(confirmed.map(|it| it.map(owner))).ok();
     }
 
     /// Waits until all keys older than the caller's key, which `ticket` identifies, are deleted.
@@ -182,9 +177,20 @@ impl Queue {
         Ok(exists.then(|| own.header.unwrap_or_default()))
     }
 
-    /// Deletes the key of a client that no longer waits for the lock or for leadership.
+    /// Deletes the key of a client that no longer waits for the lock or for leadership, unless that
+    /// key has reached the head of the queue.
     async fn abandon(&self, ticket: &Ticket) {
-        if let Err(status) = ticket.delete(&self.call).await {
+        let RangeRequest { key, range_end, .. } = self.first_by(SortOrder::Ascend);
+        let none_is_older = Compare {
+            result: CompareResult::Greater as i32,
+            target: CompareTarget::Create as i32,
+            key,
+            range_end,
+            target_union: Some(TargetUnion::CreateRevision(ticket.create_revision - 1)),
+        };
+        let failure = operations([Request::RequestTxn(ticket.if_current(ticket.deletion()))]);
+        let request = TxnRequest { compare: vec![none_is_older], success: Vec::new(), failure };
+        if let Err(status) = kv::txn(self.call.clone(), request).await {
             let error = status.message();
             tracing::warn!(
                 error,
@@ -210,18 +216,22 @@ impl Queue {
 impl Ticket {
     /// Sets the value of a client's key, if that key is still in the queue.
     pub(super) async fn update(&self, call: &Call, value: Bytes) -> Result<TxnResponse, Status> {
-        self.if_current(call, self.put(value)).await
+        kv::txn(call.clone(), self.if_current(self.put(value))).await
     }
 
     /// Deletes a client's key, if that key is still in the queue.
     pub(super) async fn delete(&self, call: &Call) -> Result<TxnResponse, Status> {
-        let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
-        self.if_current(call, Request::RequestDeleteRange(delete)).await
+        kv::txn(call.clone(), self.if_current(self.deletion())).await
     }
 
-    async fn if_current(&self, call: &Call, request: Request) -> Result<TxnResponse, Status> {
+    fn if_current(&self, request: Request) -> TxnRequest {
         let (compare, success) = (vec![self.is_current()], operations([request]));
-        kv::txn(call.clone(), TxnRequest { compare, success, failure: Vec::new() }).await
+        TxnRequest { compare, success, failure: Vec::new() }
+    }
+
+    fn deletion(&self) -> Request {
+        let key = self.key.clone();
+        Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() })
     }
 
     fn is_current(&self) -> Compare {

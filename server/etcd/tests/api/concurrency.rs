@@ -10,6 +10,7 @@ use etcd_api::{
     ProclaimRequest, ProclaimResponse, RangeRequest, RangeResponse, ResignRequest, ResignResponse,
     UnlockRequest, UnlockResponse,
 };
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{Client, Cluster, Stream};
@@ -107,6 +108,26 @@ async fn canceled_waiter_leaves_the_queue_and_its_successor_keeps_waiting() {
     await_contenders(&client, 2).await;
     let released = unlock(&client, held).await;
     assert_eq!(last.message().await.header.unwrap().revision, released);
+}
+
+/// Regression: the cleanup of a canceled call deleted the key that a retry under the same lease had
+/// just been granted, so that two clients held the lock.
+#[tokio::test]
+async fn canceled_call_does_not_release_the_lock_of_its_retry() {
+    let cluster = Cluster::start(3).await;
+    let client = with_leases(&cluster, cluster.leader()).await;
+    for yields in 0..20 {
+        let canceled = lock(&client, 1).await;
+        for _ in 0..yields {
+            yield_now().await;
+        }
+        drop(canceled);
+        let held = lock(&client, 1).await.message().await.key;
+        cluster.advance(Duration::from_millis(200)).await;
+        let own = RangeRequest { key: held.clone(), ..Default::default() };
+        assert_eq!(client.call::<RangeResponse>("KV/Range", own).await.unwrap().count, 1);
+        unlock(&client, held).await;
+    }
 }
 
 #[tokio::test]
