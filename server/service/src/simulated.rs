@@ -13,6 +13,7 @@ use replica::membership::MemberTable;
 use replica::peer_message::PeerMessage;
 use replica::simulated::{Node, charter, member};
 use replica::{Answer, Input, Notice, Outbox, ReplyTo};
+use tokio::runtime::Handle;
 
 use crate::budget::Budget;
 use crate::clients::{Clients, Closing};
@@ -41,6 +42,7 @@ pub struct Cluster {
 /// An outbox that delivers to clients, and collects peer messages.
 struct Network {
     clients: ClientOutbox,
+    gate: Arc<Mutex<MembershipGate>>,
     messages: Vec<(NodeId, PeerMessage)>,
 }
 
@@ -201,18 +203,19 @@ impl Cluster {
 
 fn start_node(id: u64, count: u64, limits: Limits) -> (Node<Network>, Arc<Service>) {
     let clients = Arc::new(Clients::default());
-    let network =
-        Network { clients: ClientOutbox::new(Arc::clone(&clients)), messages: Vec::new() };
-    let (node, membership) = (Node::start_as(id, count, network), charter(count));
     let (me, address, listed) = (member(id), String::new(), BTreeMap::new());
-    let gate =
-        MembershipGate::new(LocalNode { me, address, listed, joins: false }, Some(&membership));
+    let (local, membership) = (LocalNode { me, address, listed, joins: false }, charter(count));
+    let gate = Arc::new(Mutex::new(MembershipGate::new(local, Some(&membership))));
+    let outbox = ClientOutbox::new(Arc::clone(&clients));
+    let network = Network { clients: outbox, gate: Arc::clone(&gate), messages: Vec::new() };
+    let node = Node::start_as(id, count, network);
     let options = ServiceOptions {
         inbox: Arc::default(),
         clients,
         budget: Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)),
-        gate: Arc::new(Mutex::new(gate)),
-        inline_slots: InlineSlots::default(),
+        gate,
+        // In an async test, the test's runtime stands in for the replica's thread.
+        inline_slots: Handle::try_current().map(InlineSlots::on).unwrap_or_default(),
         limits,
         cluster_id: membership.founding.cluster_id(),
         node: id,
@@ -236,7 +239,9 @@ impl Outbox for Network {
         self.clients.leader(leader);
     }
 
-    fn members(&mut self, _: LogIndex, _: &MemberTable, _: MemberTable) {}
+    fn members(&mut self, index: LogIndex, committed: &MemberTable, latest: MemberTable) {
+        self.gate.lock().members(index, committed, latest);
+    }
 
     fn notify(&mut self, notice: Notice) {
         self.clients.notify(notice);

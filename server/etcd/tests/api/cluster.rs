@@ -1,5 +1,6 @@
 //! The Cluster service.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcd::{Options, Status, errors};
@@ -8,6 +9,9 @@ use etcd_api::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse, StatusRequest, StatusResponse,
 };
+use protocol::{MemberChange, Request};
+use service::cluster::Upkeep;
+use service::{Credentials, Order};
 
 use crate::harness::{Client, Cluster};
 
@@ -111,6 +115,27 @@ async fn follower_removes_a_member_through_the_leader() {
     let client = cluster.client(follower).await;
     assert_eq!(remove(&client, 6 - leader - follower).await, Ok(remaining));
     assert_eq!(list(&cluster.client(leader).await, 2).await.members.len(), 2);
+}
+
+/// Regression: only `MemberRemove` retired an ID, so a native removal left it free for `MemberAdd`.
+#[tokio::test]
+async fn id_of_a_natively_removed_member_is_not_reused() {
+    let cluster = start(3).await;
+    list(&cluster.client(cluster.leader()).await, 3).await;
+    let connect = async || {
+        let leader = cluster.leader();
+        let service = Arc::clone(cluster.simulated().service(leader));
+        (service.connect(Credentials::default(), Order::Any).await.unwrap(), service)
+    };
+    if cluster.leader() == 3 {
+        connect().await.0.call(Request::Transfer { node: Some(1) }).await.unwrap();
+        cluster.advance(Duration::from_secs(1)).await;
+    }
+    let ((mut native, service), client) = (connect().await, cluster.client(cluster.leader()).await);
+    native.call(Request::ChangeMembers(MemberChange::Remove { node: 3 })).await.unwrap();
+    cluster.advance(Duration::from_secs(1)).await;
+    Upkeep::new(service, None).round().await.unwrap();
+    assert_eq!(add(&client, "http://node-4:7410", true).await, Ok(4));
 }
 
 #[tokio::test]

@@ -73,7 +73,8 @@ impl Upkeep {
         }
         if self.service.clients.is_led_by(me.id.0) {
             self.delete_obsolete(&metadata, &roster).await?;
-            self.admit_reserved(&metadata, &roster).await?;
+            // Read the metadata again, because a reservation may have been canceled meanwhile.
+            self.admit_reserved(&cluster.metadata(), &roster).await?;
         }
         Ok(())
     }
@@ -118,6 +119,10 @@ impl Upkeep {
                 MetadataKind::NoSpaceAlarm | MetadataKind::CorruptAlarm => false,
             };
             if is_obsolete {
+                if kind == MetadataKind::Attributes {
+                    // Retire the ID, which a removal through the native protocol has not done.
+                    self.set(MetadataKind::Retired, node, MetadataChange::Put(&[])).await?;
+                }
                 self.set(kind, node, MetadataChange::Delete).await?;
             }
         }
