@@ -85,8 +85,7 @@ impl Call {
         })
     }
 
-    /// Executes an operation that has exactly one reply, on the service handle that the
-    /// connection's concurrent calls share.
+    /// Executes an operation that has exactly one reply.
     pub(crate) async fn execute(&self, op: impl Into<Op>) -> Result<Reply, Status> {
         Ok(self.execute_op(op.into()).await?)
     }
@@ -96,7 +95,7 @@ impl Call {
         self.execute_op(op.into()).await
     }
 
-    /// Opens a separate handle with the call's identity, for watch streams and keep-alives.
+    /// Opens a separate handle with the call's identity, for watch streams.
     pub(crate) async fn open(&self) -> Result<Handle, Status> {
         Ok(self.user().await?.connect(self.service(), Order::Any))
     }
@@ -136,8 +135,7 @@ impl Call {
     async fn execute_op(&self, op: Op) -> Result<Reply, Error> {
         let mut deadline = None;
         loop {
-            let multiplexer = self.connection.multiplexer(&self.user().await?);
-            let error = match multiplexer.execute(op.clone()).await {
+            let error = match self.connection.execute(self.user().await?, op.clone()).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };

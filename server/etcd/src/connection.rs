@@ -4,18 +4,20 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use protocol::Error;
 use service::auth::Identity;
-use service::{Order, Service};
+use service::{Op, Order, Service};
 use tls::CertificateDer;
 
 use crate::identity::Identities;
 use crate::memory::Memory;
-use crate::multiplexer::Multiplexer;
+use crate::multiplexer::{Lane, Multiplexer, Reply};
 use crate::options::{MetricsPage, Options};
+use crate::sequential::Sequential;
 
-/// The most identities for which a connection keeps a service handle, which the concurrent calls of
-/// one identity share. A proxy may send the calls of many users over one connection.
-const IDENTITIES_MAX: usize = 16;
+/// The most multiplexers that a connection keeps. A proxy may send the calls of many users over one
+/// connection.
+const MULTIPLEXERS_MAX: usize = 16;
 
 /// One client connection. It belongs to one run of the replica, and closes when that run ends.
 pub(crate) struct Connection {
@@ -27,8 +29,9 @@ pub(crate) struct Connection {
     /// The cluster ID in etcd's 64-bit form.
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
-    /// For each identity, the service handle that its concurrent calls share; oldest first.
-    multiplexers: Mutex<VecDeque<(Identity, Multiplexer)>>,
+    pub(crate) sequential: Sequential,
+    /// For each identity and lane, the service handle that concurrent calls share; oldest first.
+    multiplexers: Mutex<VecDeque<(Identity, Lane, Multiplexer)>>,
 }
 
 impl Connection {
@@ -47,27 +50,37 @@ impl Connection {
             identities: Identities::new(certificate),
             cluster_id: short_cluster_id(view.cluster_id),
             member_id: view.node,
+            sequential: Sequential::default(),
             multiplexers: Mutex::default(),
         })
     }
 
-    /// Returns the service handle that the concurrent calls of `identity` share. Opens a new handle
-    /// if the identity has none, or if its handle was closed.
-    pub(crate) fn multiplexer(&self, identity: &Identity) -> Multiplexer {
+    /// Executes an operation that has exactly one reply.
+    pub(crate) async fn execute(&self, identity: Identity, op: Op) -> Result<Reply, Error> {
+        match self.sequential.begin(&op) {
+            // Box the future, so that it does not enlarge the futures of concurrent calls.
+            Some(turn) => Box::pin(turn.execute(&self.service, identity, op)).await,
+            None => self.multiplexer(&identity, Lane::of(&op)).execute(op).await,
+        }
+    }
+
+    /// Returns the service handle that the concurrent calls of `identity` share for `lane`. Opens a
+    /// new handle if there is none, or if the handle was closed.
+    fn multiplexer(&self, identity: &Identity, lane: Lane) -> Multiplexer {
         let mut multiplexers = self.multiplexers.lock();
-        let is_usable = |(other, it): &&(Identity, Multiplexer)| {
-            other.is_same_caller(identity) && !it.is_closed()
+        let is_usable = |(other, other_lane, it): &&(Identity, Lane, Multiplexer)| {
+            *other_lane == lane && other.is_same_caller(identity) && !it.is_closed()
         };
-        if let Some((_, multiplexer)) = multiplexers.iter().find(is_usable) {
+        if let Some((_, _, multiplexer)) = multiplexers.iter().find(is_usable) {
             return multiplexer.clone();
         }
         let handle = identity.connect(&self.service, Order::Any);
-        let multiplexer = Multiplexer::spawn(handle, Arc::clone(&self.memory));
-        multiplexers.retain(|(_, it)| !it.is_closed());
-        if multiplexers.len() == IDENTITIES_MAX {
+        let multiplexer = Multiplexer::spawn(handle, lane, Arc::clone(&self.memory));
+        multiplexers.retain(|(_, _, it)| !it.is_closed());
+        if multiplexers.len() == MULTIPLEXERS_MAX {
             multiplexers.pop_front();
         }
-        multiplexers.push_back((identity.clone(), multiplexer.clone()));
+        multiplexers.push_back((identity.clone(), lane, multiplexer.clone()));
         multiplexer
     }
 }

@@ -33,8 +33,6 @@ errors! {
     LEASE_NOT_FOUND: NotFound, "requested lease not found";
     LEASE_EXIST: FailedPrecondition, "lease already exists";
     LEASE_TTL_TOO_LARGE: OutOfRange, "too large lease TTL";
-    WATCH_CANCELED: Canceled, "watch canceled";
-    MEMBER_EXIST: FailedPrecondition, "member ID already exist";
     PEER_URL_EXIST: FailedPrecondition, "Peer URLs already exists";
     MEMBER_NOT_ENOUGH_STARTED: FailedPrecondition,
         "re-configuration failed due to not enough started members";
@@ -44,7 +42,6 @@ errors! {
     LEARNER_NOT_READY: FailedPrecondition,
         "can only promote a learner member which is in sync with leader";
     TOO_MANY_LEARNERS: FailedPrecondition, "too many learner members in cluster";
-    CLUSTER_ID_MISMATCH: FailedPrecondition, "cluster ID mismatch";
     REQUEST_TOO_LARGE: InvalidArgument, "request is too large";
     TOO_MANY_REQUESTS: ResourceExhausted, "too many requests";
     ROOT_USER_NOT_EXIST: FailedPrecondition, "root user does not exist";
@@ -63,30 +60,20 @@ errors! {
     AUTH_NOT_ENABLED: FailedPrecondition, "authentication is not enabled";
     INVALID_AUTH_TOKEN: Unauthenticated, "invalid auth token";
     INVALID_AUTH_MGMT: InvalidArgument, "invalid auth management";
-    AUTH_OLD_REVISION: InvalidArgument, "revision of auth store is old";
     NO_LEADER: Unavailable, "no leader";
     NOT_LEADER: FailedPrecondition, "not leader";
     LEADER_CHANGED: Unavailable, "leader changed";
-    NOT_CAPABLE: FailedPrecondition, "not capable";
     STOPPED: Unavailable, "server stopped";
     TIMEOUT: Unavailable, "request timed out";
     TIMEOUT_DUE_TO_LEADER_FAIL: Unavailable,
         "request timed out, possibly due to previous leader failure";
-    TIMEOUT_DUE_TO_CONNECTION_LOST: Unavailable,
-        "request timed out, possibly due to connection lost";
-    TIMEOUT_WAIT_APPLIED_INDEX: Unavailable,
-        "request timed out, waiting for the applied index took too long";
     UNHEALTHY: Unavailable, "unhealthy cluster";
     CORRUPT: DataLoss, "corrupt cluster";
-    NOT_SUPPORTED_FOR_LEARNER: FailedPrecondition, "rpc not supported for learner";
     BAD_LEADER_TRANSFEREE: FailedPrecondition, "bad leader transferee";
     WRONG_DOWNGRADE_VERSION_FORMAT: InvalidArgument, "wrong downgrade target version format";
     INVALID_DOWNGRADE_TARGET_VERSION: InvalidArgument, "invalid downgrade target version";
-    CLUSTER_VERSION_UNAVAILABLE: FailedPrecondition, "cluster version not found during downgrade";
-    DOWNGRADE_IN_PROCESS: FailedPrecondition, "cluster has a downgrade job in progress";
     NO_INFLIGHT_DOWNGRADE: FailedPrecondition, "no inflight downgrade job";
     CANCELED: Canceled, "request canceled";
-    DEADLINE_EXCEEDED: DeadlineExceeded, "context deadline exceeded";
 }
 
 /// Translates an error of the service. If the operation's outcome is unknown, the resulting status

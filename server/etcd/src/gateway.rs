@@ -5,7 +5,6 @@
 //! message, `{"result":...}`, and ends with `{"error":...}` if the call fails.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -19,7 +18,7 @@ use crate::connection::Connection;
 use crate::counters::OpenCall;
 use crate::errors;
 use crate::memory::Charge;
-use crate::message::{Frame, Requests, Responses};
+use crate::message::{Frame, MESSAGE_TIMEOUT, Requests, Responses};
 use crate::route::{Handler, Route, interruption};
 use crate::routes::ROUTES;
 use crate::status::{Code, Status};
@@ -33,8 +32,6 @@ const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 /// A JSON request may be this many times larger than the largest gRPC message, to allow for base64
 /// and field names.
 const JSON_EXPANSION: usize = 2;
-/// How long a client may take to send the rest of a request whose memory is reserved.
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NOT_FOUND: Status = Status::constant(Code::NotFound, "Not Found");
 const METHOD_NOT_ALLOWED: Status = Status::constant(Code::Unimplemented, "Method Not Allowed");

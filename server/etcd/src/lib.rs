@@ -33,6 +33,7 @@ mod multiplexer;
 mod options;
 mod route;
 mod routes;
+mod sequential;
 mod snapshot;
 mod status;
 mod transport;

@@ -21,6 +21,9 @@ use crate::status::Status;
 const UNSENT_REPLY_BYTES_MAX: usize = 4 << 20;
 /// The limit on unsent replies while the node's budget is nearly full.
 const UNSENT_REPLY_BYTES_MIN: usize = 64 << 10;
+/// One reply counts at most this many bytes toward the limit on unsent replies, so that one large
+/// list does not pause the other calls of its connection.
+const COUNTED_REPLY_BYTES_MAX: usize = 1 << 20;
 /// While the node is short of memory, a client that reads nothing for this long is disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -50,7 +53,9 @@ struct Account {
     reservation: Reservation,
     /// The charged bytes, indexed by [`Usage`].
     bytes: [usize; 3],
-    /// Whether any output was released since the last call of [`Memory::is_stalled`].
+    /// The part of the unsent replies that counts toward their limit.
+    counted_reply_bytes: usize,
+    /// Whether any output was written since the last call of [`Memory::is_stalled`].
     has_progressed: bool,
 }
 
@@ -64,8 +69,14 @@ pub(crate) struct Charge {
 
 impl Memory {
     pub(crate) fn new(reservation: Reservation) -> Arc<Memory> {
-        let account = Mutex::new(Account { reservation, bytes: [0; 3], has_progressed: false });
-        Arc::new(Memory { account, replies_sent: Notify::new() })
+        let account =
+            Account { reservation, bytes: [0; 3], counted_reply_bytes: 0, has_progressed: false };
+        Arc::new(Memory { account: Mutex::new(account), replies_sent: Notify::new() })
+    }
+
+    /// Returns the total of all charges.
+    pub(crate) fn bytes(&self) -> usize {
+        self.account.lock().bytes.iter().sum()
     }
 
     /// Charges the memory for a request before the memory is allocated. Fails if the budget has no
@@ -115,24 +126,40 @@ impl Memory {
 
     fn has_room_for_reply(&self) -> bool {
         let account = self.account.lock();
-        let unsent = account.bytes[Usage::Reply as usize];
+        let unsent = account.counted_reply_bytes;
         unsent < UNSENT_REPLY_BYTES_MIN
             || (unsent < UNSENT_REPLY_BYTES_MAX && !account.reservation.is_nearly_full())
     }
 }
 
+impl Usage {
+    /// Returns the part of a charge that counts toward the limit on unsent replies.
+    fn counted_reply_bytes(self, bytes: usize) -> usize {
+        if self == Usage::Reply { bytes.min(COUNTED_REPLY_BYTES_MAX) } else { 0 }
+    }
+}
+
 impl Account {
     fn add(&mut self, usage: Usage, bytes: usize) {
+        self.counted_reply_bytes += usage.counted_reply_bytes(bytes);
         self.bytes[usage as usize] += bytes;
         self.reservation.hold(self.bytes.iter().sum());
+    }
+}
+
+impl Charge {
+    /// Records that a part of the charged output was written, so the client is not stalled.
+    pub(crate) fn record_progress(&self) {
+        self.memory.account.lock().has_progressed = true;
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
         let mut account = self.memory.account.lock();
-        let before = account.bytes[self.usage as usize];
-        account.bytes[self.usage as usize] = before - self.bytes;
+        let before = account.counted_reply_bytes;
+        account.counted_reply_bytes -= self.usage.counted_reply_bytes(self.bytes);
+        account.bytes[self.usage as usize] -= self.bytes;
         account.has_progressed |= self.usage != Usage::Request;
         let total = account.bytes.iter().sum();
         account.reservation.hold(total);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use protocol::{Error, ErrorCode};
+use service::lease::LeaseOp;
 use service::{Handle, Op, Output, Value};
 use tokio::sync::{mpsc, oneshot};
 
@@ -20,6 +21,16 @@ pub(crate) struct Reply {
     /// A revision that this node has applied, and that includes everything that the reply shows.
     pub(crate) revision: u64,
     pub(crate) response: Value,
+}
+
+/// The kind of operations that a multiplexer carries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Lane {
+    /// Lease keep-alives. They never wait for the client to read other replies, because that could
+    /// let its leases expire.
+    KeepAlive,
+    /// All other operations. They pause while the connection has too many unsent replies.
+    General,
 }
 
 /// The channel that delivers an operation's result to the caller, together with the charge for the
@@ -37,6 +48,7 @@ pub(crate) struct Multiplexer {
 /// The task that owns the handle.
 struct Driver {
     handle: Handle,
+    lane: Lane,
     memory: Arc<Memory>,
     /// The operations that wait for capacity in the handle.
     backlog: VecDeque<(Op, ReplySender)>,
@@ -45,12 +57,37 @@ struct Driver {
     free_ids: Vec<usize>,
 }
 
+impl Reply {
+    /// Splits the output of a handle without streams into an operation's ID and result. Fails if
+    /// the handle is closed.
+    pub(crate) fn from_output(output: Output) -> Result<(u64, Result<Reply, Error>), Error> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "streams use handles of their own")]
+        let (id, revision, result) = match output {
+            Output::Reply { id, revision, result } => (id, revision, result.map(Value::Response)),
+            Output::Value { id, revision, value } => (id, revision, Ok(value)),
+            Output::Closed(error) => return Err(error),
+            other => unreachable!("the handle has no streams, but produced {other:?}"),
+        };
+        Ok((id, result.map(|response| Reply { revision, response })))
+    }
+}
+
+impl Lane {
+    pub(crate) fn of(op: &Op) -> Lane {
+        if matches!(op, Op::Lease(LeaseOp::KeepAlive { .. })) {
+            Lane::KeepAlive
+        } else {
+            Lane::General
+        }
+    }
+}
+
 impl Multiplexer {
     /// Starts the task that drives `handle`.
-    pub(crate) fn spawn(handle: Handle, memory: Arc<Memory>) -> Multiplexer {
+    pub(crate) fn spawn(handle: Handle, lane: Lane, memory: Arc<Memory>) -> Multiplexer {
         let (operations, receiver) = mpsc::unbounded_channel();
         let (backlog, inflight, free_ids) = Default::default();
-        tokio::spawn(Driver { handle, memory, backlog, inflight, free_ids }.run(receiver));
+        tokio::spawn(Driver { handle, lane, memory, backlog, inflight, free_ids }.run(receiver));
         Multiplexer { operations }
     }
 
@@ -112,7 +149,7 @@ impl Driver {
                 self.inflight.len() - 1
             });
             self.inflight[id] = Some(sender);
-            self.handle.submit(id as u64, op).expect("the handle has capacity");
+            self.handle.submit_accepted(id as u64, op);
         }
         // Drop the operations of canceled calls from the backlog. Otherwise a client that cancels
         // calls and starts new calls could grow the backlog without limit while the handle is full.
@@ -120,7 +157,9 @@ impl Driver {
     }
 
     async fn next_output(&mut self) -> Output {
-        self.memory.room_for_reply().await;
+        if self.lane == Lane::General {
+            self.memory.room_for_reply().await;
+        }
         self.handle.next().await
     }
 
@@ -134,19 +173,13 @@ impl Driver {
     }
 
     fn deliver(&mut self, output: Output) -> Result<(), Error> {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "streams use handles of their own")]
-        let (id, revision, result) = match output {
-            Output::Reply { id, revision, result } => (id, revision, result.map(Value::Response)),
-            Output::Value { id, revision, value } => (id, revision, Ok(value)),
-            Output::Closed(error) => return Err(error),
-            other => unreachable!("a shared handle has no streams, but produced {other:?}"),
-        };
+        let (id, result) = Reply::from_output(output)?;
         let id = usize::try_from(id).expect("the ID is an index");
         let sender = self.inflight[id].take().expect("an operation has one reply");
         self.free_ids.push(id);
-        let result = result.map(|response| {
-            let charge = self.memory.charge(Usage::Reply, response.estimated_bytes());
-            (Reply { revision, response }, charge)
+        let result = result.map(|reply| {
+            let charge = self.memory.charge(Usage::Reply, reply.response.estimated_bytes());
+            (reply, charge)
         });
         // Ignore a failed send, which means that the client has canceled the call.
         sender.send(result).ok();

@@ -329,7 +329,7 @@ impl WatchStream {
     fn submit(&mut self, op: Op) {
         self.last_op += 1;
         let handle = self.handle.as_mut().expect("the first watch has opened the connection");
-        handle.submit(self.last_op, op).expect("requests are read only while there is capacity");
+        handle.submit_accepted(self.last_op, op);
     }
 
     fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {

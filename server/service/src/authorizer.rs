@@ -139,10 +139,16 @@ impl Authorizer {
         }
     }
 
+    /// Returns whether the client is authenticated, or access control is disabled.
+    #[inline]
+    pub(crate) fn is_logged_in(&self) -> bool {
+        self.is_open() || self.user != 0
+    }
+
     /// Checks that the client is authenticated, if access control is enabled.
     #[inline]
     pub(crate) fn check_user(&self) -> Result<(), Error> {
-        if self.is_open() || self.user != 0 { Ok(()) } else { Err(self.not_logged_in()) }
+        if self.is_logged_in() { Ok(()) } else { Err(self.not_logged_in()) }
     }
 
     #[cold]

@@ -24,6 +24,7 @@ use crate::authenticator::Caller;
 use crate::authorizer::Authorizer;
 use crate::budget::{BudgetShare, SMALL_BYTES, Work};
 use crate::clients::{ClientRegistration, Closing};
+use crate::inline_slots::Load;
 use crate::op::{Busy, Envelope, Op, Order};
 use crate::output::{Output, OutputQueue};
 use crate::queue::{ClientQueue, Messages};
@@ -105,20 +106,6 @@ pub struct Dispatcher<S> {
     /// The sessions with a keep-alive in flight. The value is true if the client has requested
     /// another keep-alive in the meantime.
     touched: BTreeMap<u64, bool>,
-}
-
-/// The load that a connection currently puts on its node.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Load {
-    /// Whether a request of this connection waits for the replica.
-    pub(crate) waits: bool,
-    /// The size in bytes of the connection's unanswered requests and unread replies.
-    pub(crate) bytes: usize,
-    /// Whether the connection has a backlog: several pending requests, or a read that needs more
-    /// steps.
-    pub(crate) has_more: bool,
-    /// The requests in flight on all connections.
-    pub(crate) requests: u64,
 }
 
 impl Service {
@@ -219,10 +206,16 @@ impl<S: ReplySink> Dispatcher<S> {
         if !self.has_capacity() {
             return Err(Busy);
         }
-        let op = op.into();
+        self.submit_accepted(id, op.into());
+        Ok(())
+    }
+
+    /// Submits an operation that the front end accepted from its client while the connection had
+    /// capacity. The capacity may have run out since then, for example because a watch has begun to
+    /// read values from disk. The connection then exceeds its limits by this one operation.
+    pub fn submit_accepted(&mut self, id: u64, op: Op) {
         let (bytes, if_not_leader) = (op.estimated_bytes(), IfNotLeader::Relay);
         self.submit_in(Envelope { id, bytes, if_not_leader }, op);
-        Ok(())
     }
 
     /// Submits an operation with its ID, size and forwarding policy given in `envelope`.

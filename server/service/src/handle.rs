@@ -72,6 +72,11 @@ impl Handle {
         self.dispatcher.submit(id, op)
     }
 
+    /// Submits an operation without checking the capacity; see [`Dispatcher::submit_accepted`].
+    pub fn submit_accepted(&mut self, id: u64, op: Op) {
+        self.dispatcher.submit_accepted(id, op);
+    }
+
     /// Keeps a session alive; see [`Dispatcher::touch`].
     pub fn touch(&mut self, session: u64) -> Result<(), Busy> {
         self.dispatcher.touch(session)

@@ -1,5 +1,5 @@
-//! A small pool of permits, called inline slots. A native-protocol connection that holds one may
-//! run on the replica's thread.
+//! A small pool of permits, called inline slots. A connection that holds one may run on the
+//! replica's thread.
 //!
 //! For a client that sends one small request at a time, thread wake-ups dominate the latency.
 //! Running the connection on the replica's thread avoids those wake-ups.
@@ -8,6 +8,11 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::{JoinError, JoinSet};
+
+pub use self::placement::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
+
+mod placement;
 
 /// The maximum number of connections that may run on the replica's thread. If the node has more
 /// requests in flight than this, all connections run on the I/O threads.
@@ -24,7 +29,12 @@ impl InlineSlots {
         InlineSlots(Some((runtime, Arc::new(Semaphore::new(INLINE_SLOTS.into())))))
     }
 
-    pub(crate) fn take(&self) -> Option<InlineSlot> {
+    /// Returns the number of connections that run on the replica's thread.
+    pub fn in_use(&self) -> usize {
+        self.0.as_ref().map_or(0, |(_, free)| usize::from(INLINE_SLOTS) - free.available_permits())
+    }
+
+    fn take(&self) -> Option<InlineSlot> {
         let (runtime, free) = self.0.as_ref()?;
         let permit = Arc::clone(free).try_acquire_owned().ok()?;
         Some(InlineSlot { runtime: runtime.clone(), _permit: permit })
@@ -33,7 +43,21 @@ impl InlineSlots {
 
 /// One connection's permit to run on the replica's thread, released on drop.
 #[derive(Debug)]
-pub(crate) struct InlineSlot {
-    pub(crate) runtime: Handle,
+pub struct InlineSlot {
+    runtime: Handle,
     _permit: OwnedSemaphorePermit,
+}
+
+impl InlineSlot {
+    /// Runs `future` on the replica's thread. Fails if that thread ends first.
+    pub async fn run<T: Send + 'static>(
+        self,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, JoinError> {
+        // Spawn through a `JoinSet`, which aborts the spawned task if the calling task is aborted,
+        // as happens when the connection is evicted.
+        let mut inline = JoinSet::new();
+        inline.spawn_on(future, &self.runtime);
+        inline.join_next().await.expect("the task was just spawned")
+    }
 }

@@ -223,6 +223,19 @@ impl KvOp {
         self.any(|op| matches!(op, KvOp::Put(_)))
     }
 
+    /// Returns the number of keys that the operation names, or `None` if it names a range.
+    pub fn key_count(&self) -> Option<usize> {
+        let count = |keys: &Keys| matches!(keys, Keys::One(_)).then_some(1);
+        match self {
+            KvOp::Range(Range { keys, .. }) | KvOp::Delete(Delete { keys, .. }) => count(keys),
+            KvOp::Put(_) => Some(1),
+            KvOp::Transaction(transaction) => {
+                let conditions = transaction.conditions.iter().map(|it| count(&it.keys));
+                conditions.chain(self.nested().map(KvOp::key_count)).sum()
+            }
+        }
+    }
+
     /// The native frame type, by which metrics and logs classify the operation.
     pub(crate) fn kind(&self) -> u8 {
         match self {

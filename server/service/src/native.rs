@@ -25,7 +25,6 @@ mod frames;
 #[cfg(feature = "simulated")]
 pub mod fuzzing;
 mod handshake;
-mod inline;
 mod intake;
 mod probe;
 mod task;

@@ -167,6 +167,16 @@ impl Service {
         Reservation::new(&self.budget)
     }
 
+    /// The permits that let lightly loaded connections run on the replica's thread.
+    pub fn inline_slots(&self) -> &InlineSlots {
+        &self.inline_slots
+    }
+
+    /// The number of unanswered requests of all clients.
+    pub fn requests(&self) -> u64 {
+        self.budget.requests()
+    }
+
     /// The oldest revision at which an [etcd-style watch](crate::local_watch) can start.
     pub fn oldest_watch_start(&self) -> u64 {
         self.replica.state.read().oldest_visible_change()

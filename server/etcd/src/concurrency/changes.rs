@@ -25,7 +25,7 @@ impl Changes {
     ) -> Result<Changes, Status> {
         let mut handle = call.open().await?;
         let watch = LocalWatch { range, start: revision.unsigned_abs() + 1, kind, previous: false };
-        handle.submit(1, Op::LocalWatch(watch)).expect("a new connection has capacity");
+        handle.submit_accepted(1, Op::LocalWatch(watch));
         Ok(Changes { handle, events: VecDeque::new() })
     }
 

@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use service::clients::closed;
 use tokio::time::timeout;
 
-use super::socket::Socket;
+use super::socket::{DRAIN_TIMEOUT, Socket};
 use super::writer::Chunk;
 use crate::connection::Connection;
 use crate::errors;
@@ -31,8 +31,6 @@ use crate::status::Status;
 const BUFFER_BYTES_MAX: usize = 32 << 10;
 /// How long a connection may be idle between requests, or take to send a request's headers.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
-/// How long the request in flight gets to complete when the connection must close.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A response body whose chunks are charged to the connection's memory account.
 struct ChargedBody {

@@ -1,14 +1,14 @@
 //! Serves an HTTP/2 connection.
 //!
 //! One task runs the connection and all its calls. Each wakeup reads all requests that have
-//! arrived, advances the calls, and sends all their output in one write.
+//! arrived, advances the calls, and sends all their output in one write. While the client makes one
+//! small call at a time, the task may run on the replica's thread.
 
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, FuturesUnordered};
@@ -17,12 +17,14 @@ use h2::RecvStream;
 use h2::server::{Builder, SendResponse};
 use http::{Method, Request, Response};
 use service::clients::closed;
+use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
+use tokio::runtime::Handle;
 use tokio::task::coop::unconstrained;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::grpc;
 use super::reader::{STREAM_WINDOW_BYTES, next_chunk};
-use super::socket::{Batching, Socket};
+use super::socket::{Batching, DRAIN_TIMEOUT, Socket};
 use super::writer::{Chunk, send_all};
 use crate::connection::Connection;
 use crate::http::Body;
@@ -37,14 +39,13 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 const SEND_BUFFER_BYTES_MAX: usize = 128 << 10;
 /// The estimated memory of an open call with a small request.
 const CALL_BYTES: usize = 4 << 10;
-/// How long the calls in flight get to complete after the replica has stopped.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Task {
     connection: Arc<Connection>,
     h2: h2::server::Connection<Batching, Chunk>,
     socket: Batching,
     calls: FuturesUnordered<BoxFuture<'static, ()>>,
+    placement: Placement,
 }
 
 /// Serves a connection until the client closes it or the replica stops.
@@ -63,23 +64,78 @@ pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Re
         .handshake(socket.clone());
     let h2 = handshake.await.map_err(io::Error::other)?;
     let (mut closing, memory) = (connection.service.closing(), Arc::clone(&connection.memory));
-    let mut task = Task { connection, h2, socket, calls: FuturesUnordered::new() };
-    tokio::select! {
-        biased;
-        result = poll_fn(|cx| task.poll(cx)) => return result,
-        error = memory.stall() => return Err(error),
-        _ = closed(&mut closing) => {}
+    let (mut closed, mut stall) = (pin!(closed(&mut closing)), pin!(memory.stall()));
+    let (calls, placement) = (FuturesUnordered::new(), Placement::ClientThread { waits: 0 });
+    let mut task = Box::new(Task { connection, h2, socket, calls, placement });
+    loop {
+        let next = tokio::select! {
+            biased;
+            _ = &mut closed => break,
+            next = poll_fn(|cx| task.poll_until_move(cx)) => next?,
+            error = &mut stall => return Err(error),
+        };
+        let Move::Inline(slot) = next else { return Ok(()) };
+        let Some(back) = slot.run(task.run_inline(Handle::current())).await?? else {
+            return Ok(());
+        };
+        task = back;
+        task.settle(Placement::ClientThread { waits: 0 });
     }
     // GOAWAY makes the client send new calls to another node, or reconnect to the new replica.
     task.h2.graceful_shutdown();
-    timeout(DRAIN_TIMEOUT, poll_fn(|cx| task.poll(cx))).await?
+    timeout(DRAIN_TIMEOUT, poll_fn(|cx| task.poll_calls(cx))).await?
 }
 
 impl Task {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Serves the connection on the replica's thread. Returns the connection if it must move back
+    /// to a client thread, or `None` if it has closed.
+    async fn run_inline(mut self: Box<Self>, clients: Handle) -> io::Result<Option<Box<Task>>> {
+        self.settle(Placement::Inline);
+        let mut closing = self.connection.service.closing();
+        let served = poll_fn(|cx| {
+            // Create the calls' timers and tasks on the clients' runtime, because they may outlive
+            // the replica's runtime.
+            let _guard = clients.enter();
+            self.poll_until_move(cx)
+        });
+        let next = tokio::select! {
+            biased;
+            next = served => next?,
+            () = sleep(INLINE_TERM) => Move::ToClientThread,
+            _ = closed(&mut closing) => Move::ToClientThread,
+        };
+        Ok(matches!(next, Move::ToClientThread).then_some(self))
+    }
+
+    /// Records that the connection has moved to the current thread.
+    fn settle(&mut self, placement: Placement) {
+        self.placement = placement;
+        self.socket.adopt();
+    }
+
+    /// Serves the connection until it closes or must move to another thread.
+    fn poll_until_move(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Move>> {
         if self.poll_h2(cx)?.is_ready() {
-            return Poll::Ready(Ok(()));
+            return Poll::Ready(Ok(Move::End));
         }
+        let is_light = self.calls.len() <= 1 && self.connection.memory.bytes() <= LIGHT_BYTES_MAX;
+        if !is_light && self.placement == Placement::Inline {
+            return Poll::Ready(Ok(Move::ToClientThread));
+        }
+        self.connection.sequential.permit(is_light);
+        if self.poll_calls(cx)?.is_ready() {
+            return Poll::Ready(Ok(Move::End));
+        }
+        let Connection { service, memory, sequential, .. } = &*self.connection;
+        let waits = sequential.is_running();
+        let has_more = self.calls.len() > usize::from(waits);
+        let load = Load { waits, bytes: memory.bytes(), has_more, requests: service.requests() };
+        let next = self.placement.review(load, service.inline_slots());
+        next.map_or(Poll::Pending, |next| Poll::Ready(Ok(next)))
+    }
+
+    /// Advances the calls and sends their output. Returns `Ready` once the connection has closed.
+    fn poll_calls(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // Poll the calls outside Tokio's cooperative budget, which all calls of this task share.
         // Once the budget was spent, every remaining call would be polled without making progress.
         // Streaming calls yield explicitly instead.

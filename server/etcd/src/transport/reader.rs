@@ -1,23 +1,22 @@
 //! Splits the body of a gRPC request into messages.
 //!
-//! The reader checks the length of a message and reserves its memory before buffering any part of
-//! the message.
-
-use std::time::Duration;
+//! The reader checks the length of a message before it buffers any part of the message. It reserves
+//! memory as the bytes arrive, so that a length prefix alone takes nothing from the budget.
 
 use bytes::{Buf, Bytes};
+use futures_util::FutureExt;
 use h2::RecvStream;
 use tokio::time::timeout;
 
 use crate::call::Call;
 use crate::errors;
-use crate::message::PREFIX_BYTES;
+use crate::message::{MESSAGE_TIMEOUT, PREFIX_BYTES};
 use crate::status::{Code, Status};
 
 /// The flow control window of a request stream, which bounds the input that `h2` buffers for it.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-/// How long a client may take to send the rest of a message whose memory is reserved.
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The buffer of an incomplete message is at most this many times as large as the received part.
+const GROWTH_FACTOR: usize = 4;
 
 const TRUNCATED: Status = Status::constant(Code::Internal, "unexpected EOF");
 
@@ -37,6 +36,9 @@ impl Reader {
     pub(super) async fn only_message(&mut self, call: &Call) -> Result<Bytes, Status> {
         let violation =
             |text| Status::new(Code::Internal, format!("cardinality violation: {text}"));
+        if self.fill().now_or_never().transpose()?.is_none() {
+            within_timeout(self.fill()).await?;
+        }
         let Some(message) = self.next_message(call).await? else {
             return Err(violation("received no request message from non-client-streaming RPC"));
         };
@@ -44,7 +46,7 @@ impl Reader {
             return Ok(message);
         }
         let _charge = call.memory().reserve(message.len())?;
-        if Box::pin(timeout(MESSAGE_TIMEOUT, self.fill())).await.map_err(|_| errors::TIMEOUT)?? {
+        if within_timeout(self.fill()).await? {
             return Err(violation(
                 "received multiple request messages for non-client-streaming RPC",
             ));
@@ -80,20 +82,21 @@ impl Reader {
         if length <= self.chunk.len() {
             return Ok(self.chunk.split_to(length));
         }
-        let _charge = call.memory().reserve(length)?;
-        // Box the future, so that the timer does not enlarge the future of every call.
-        Box::pin(timeout(MESSAGE_TIMEOUT, self.gather(length)))
-            .await
-            .map_err(|_| errors::TIMEOUT)?
+        within_timeout(self.gather(length, call)).await
     }
 
-    async fn gather(&mut self, length: usize) -> Result<Bytes, Status> {
-        let mut bytes = Vec::with_capacity(length);
+    async fn gather(&mut self, length: usize, call: &Call) -> Result<Bytes, Status> {
+        let (mut bytes, mut charges) = (Vec::new(), Vec::new());
         while bytes.len() < length {
             if !self.fill().await? {
                 return Err(TRUNCATED);
             }
             let part = self.chunk.len().min(length - bytes.len());
+            if bytes.len() + part > bytes.capacity() {
+                let capacity = length.min(GROWTH_FACTOR * (bytes.len() + part));
+                charges.push(call.memory().reserve(capacity - bytes.capacity())?);
+                bytes.reserve_exact(capacity - bytes.len());
+            }
             bytes.extend_from_slice(&self.chunk.split_to(part));
         }
         Ok(bytes.into())
@@ -109,6 +112,12 @@ impl Reader {
         }
         Ok(true)
     }
+}
+
+/// Limits a read to [`MESSAGE_TIMEOUT`].
+async fn within_timeout<T>(read: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    // Box the future, so that the timer does not enlarge the future of every call.
+    Box::pin(timeout(MESSAGE_TIMEOUT, read)).await.map_err(|_| errors::TIMEOUT)?
 }
 
 /// Reads the next chunk of a request body, and returns the chunk's size to the flow control window,

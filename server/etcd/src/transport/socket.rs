@@ -5,12 +5,15 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+/// How long the requests in flight get to complete when a connection must close.
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A batch is written to the socket once it has this size.
 const BATCH_BYTES: usize = 64 << 10;
 /// The largest write buffer that an idle connection keeps.
@@ -78,6 +81,13 @@ impl AsyncWrite for Socket {
 impl Batching {
     pub(super) fn new(socket: Socket) -> Batching {
         Batching(Arc::new(Mutex::new(Batch { socket, output: Vec::new(), written: 0 })))
+    }
+
+    /// Registers the socket with the current runtime.
+    pub(super) fn adopt(&self) {
+        if let Err(error) = self.0.lock().socket.stream.move_here() {
+            tracing::debug!(%error, "cannot move the client socket to another thread");
+        }
     }
 
     /// Sends all buffered output.

@@ -27,12 +27,12 @@ const BURST_BYTES: usize = 32 << 10;
 #[derive(Debug)]
 pub(super) struct Chunk {
     bytes: Bytes,
-    _charge: Charge,
+    charge: Charge,
 }
 
 impl Chunk {
     pub(super) fn new(bytes: Bytes, usage: Usage, memory: &Arc<Memory>) -> Chunk {
-        Chunk { _charge: memory.charge(usage, CHUNK_OVERHEAD_BYTES + bytes.len()), bytes }
+        Chunk { charge: memory.charge(usage, CHUNK_OVERHEAD_BYTES + bytes.len()), bytes }
     }
 }
 
@@ -47,6 +47,9 @@ impl Buf for Chunk {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
+        if !self.bytes.is_empty() {
+            self.charge.record_progress();
+        }
     }
 }
 

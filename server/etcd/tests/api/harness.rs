@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use percent_encoding::percent_decode;
 use prost::Message;
 use protocol::Limits;
+use service::budget::Reservation;
 use service::cluster::{Attributes, Upkeep};
 use service::listener::{Acceptor, Phase};
 use service::simulated::{self, STEP_US};
@@ -99,6 +100,15 @@ impl Cluster {
             self.simulated().step_by(10_000);
             yield_now().await;
         }
+    }
+
+    /// Takes so much of a node's memory budget that only `bytes` remain for large requests and
+    /// replies, until the result is dropped.
+    pub(crate) fn leave_free(&self, node: u64, bytes: usize) -> Reservation {
+        let bytes_max = usize::try_from(self.simulated().budget(node).bytes_max()).unwrap();
+        let mut reservation = self.simulated().service(node).reservation();
+        reservation.hold(bytes_max / 8 * 7 - bytes);
+        reservation
     }
 
     pub(crate) fn address(&self, node: u64) -> SocketAddr {
@@ -228,12 +238,21 @@ impl<R: Message + Default> Stream<R> {
         self.next().await.unwrap().expect("the stream has another response")
     }
 
-    async fn read(&mut self) -> Result<Option<R>, Status> {
-        let broken = |error: h2::Error| Status::new(Code::Unavailable, error.to_string());
+    /// Waits for the response headers, without reading a message.
+    pub(crate) async fn begin(&mut self) {
+        timeout(HANG_TIMEOUT, self.read_head()).await.expect("the node responds").unwrap();
+    }
+
+    async fn read_head(&mut self) -> Result<(), Status> {
         if let Some(head) = &mut self.head {
             let (head, body) = head.await.map_err(broken)?.into_parts();
             (self.head, self.body) = (None, Some((head.headers, body)));
         }
+        Ok(())
+    }
+
+    async fn read(&mut self) -> Result<Option<R>, Status> {
+        self.read_head().await?;
         let (headers, body) = self.body.as_mut().unwrap();
         if headers.contains_key("grpc-status") {
             return status(headers).map(|()| None);
@@ -259,6 +278,11 @@ pub(crate) fn frame(message: &[u8]) -> Bytes {
     frame.put_u32(message.len().try_into().unwrap());
     frame.put_slice(message);
     frame.freeze()
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+fn broken(error: h2::Error) -> Status {
+    Status::new(Code::Unavailable, error.to_string())
 }
 
 fn status(headers: &HeaderMap) -> Result<(), Status> {

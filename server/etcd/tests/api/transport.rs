@@ -7,9 +7,11 @@ use etcd::{Code, Options, Status, errors};
 use etcd_api::request_op::Request;
 use etcd_api::watch_request::RequestUnion;
 use etcd_api::{
-    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest,
+    RangeResponse, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use prost::Message;
 use protocol::{ErrorCode, Hello, Response};
 use tokio::task::JoinSet;
@@ -172,22 +174,104 @@ async fn concurrent_calls_beyond_the_limits_on_streams_and_operations_all_comple
     }
 }
 
+/// Starts a Put whose message has 2 MiB, and sends only `bytes` of it.
+async fn incomplete_put(client: &Client, bytes: usize) -> Stream<()> {
+    let mut stream = client.stream::<()>("KV/Put").await;
+    stream.send_raw(frame(&vec![0; 2 << 20]).slice(..5 + bytes));
+    stream
+}
+
 #[tokio::test]
 async fn incomplete_requests_cannot_exceed_the_memory_budget() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client(1).await;
-    let mut incomplete = Vec::new();
-    for _ in 0..300 {
-        let mut stream = client.stream::<()>("KV/Put").await;
-        // The prefix of a message of 2 MiB.
-        stream.send_raw("\0\0\x20\0\0".into());
-        incomplete.push(stream);
+    let others = cluster.leave_free(1, 4 << 20);
+    let mut incomplete = FuturesUnordered::new();
+    for _ in 0..5 {
+        let mut stream = incomplete_put(&client, 1 << 20).await;
+        incomplete.push(async move { stream.next().await });
     }
-    assert_eq!(incomplete.last_mut().unwrap().next().await, Err(errors::TOO_MANY_REQUESTS));
+    assert_eq!(incomplete.next().await, Some(Err(errors::TOO_MANY_REQUESTS)));
     assert!(held_bytes(&cluster) <= cluster.simulated().budget(1).bytes_max());
     client.call::<()>("KV/Put", put("small", 1)).await.unwrap();
-    drop(incomplete);
+    drop((incomplete, others));
     until(&cluster, || held_bytes(&cluster) < 1 << 20).await;
+}
+
+/// Regression: a length prefix reserved the memory of the whole message, so a few kilobytes of
+/// input exhausted the budget of all clients.
+#[tokio::test]
+async fn length_prefix_alone_reserves_no_memory() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let mut incomplete = Vec::new();
+    for _ in 0..20 {
+        incomplete.push(incomplete_put(&client, 0).await);
+    }
+    client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+    assert!(held_bytes(&cluster) < 1 << 20, "{}", held_bytes(&cluster));
+}
+
+/// Regression: one large reply that was still being sent paused all other calls of its connection.
+#[tokio::test]
+async fn one_large_unread_reply_blocks_no_other_call() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    for number in 0..40 {
+        client.call::<()>("KV/Put", put(&format!("key/{number}"), 128 << 10)).await.unwrap();
+    }
+    let all = RangeRequest { range_end: "l".into(), ..get("k") };
+    let mut unread = client.server_stream::<RangeResponse>("KV/Range", all).await;
+    unread.begin().await;
+    client.call::<()>("KV/Range", get("other")).await.unwrap();
+    assert_eq!(unread.message().await.count, 40);
+}
+
+/// Regression: keep-alives waited behind unread replies, so the connection's leases expired.
+#[tokio::test]
+async fn unread_replies_do_not_delay_keep_alives() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    client.call::<()>("Lease/LeaseGrant", LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
+    client.call::<()>("KV/Put", put("key", 128 << 10)).await.unwrap();
+    let mut unread = Vec::new();
+    for _ in 0..100 {
+        unread.push(client.server_stream::<()>("KV/Range", get("key")).await);
+    }
+    until(&cluster, || held_bytes(&cluster) > 6 << 20).await;
+    let mut renewals: Stream<LeaseKeepAliveResponse> = client.stream("Lease/LeaseKeepAlive").await;
+    renewals.send(LeaseKeepAliveRequest { id: 7 });
+    assert_eq!(renewals.message().await.ttl, 60);
+}
+
+#[tokio::test]
+async fn sequential_client_moves_to_the_replica_thread_and_a_stream_moves_it_back() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let inline = || cluster.simulated().service(1).inline_slots().in_use();
+    let mut puts = 0;
+    while inline() == 0 {
+        assert!(puts < 1_000, "the connection never moved");
+        client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+        puts += 1;
+    }
+    let mut stream = watch(&client, "key").await;
+    client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+    assert_eq!(stream.message().await.events[0].kv.as_ref().unwrap().version, puts + 1);
+    assert_eq!(inline(), 0);
+}
+
+#[tokio::test]
+async fn late_reply_of_a_canceled_call_does_not_reach_the_next_call() {
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client(cluster.leader()).await;
+    for round in 0..20 {
+        let canceled = client.server_stream::<()>("KV/Put", put("other", 1)).await;
+        cluster.advance(Duration::from_millis(round % 2)).await;
+        drop(canceled);
+        let found: RangeResponse = client.call("KV/Range", get("key")).await.unwrap();
+        assert_eq!(found.count, 0);
+    }
 }
 
 #[tokio::test]

@@ -348,3 +348,29 @@ async fn stream_that_requires_a_leader_ends_on_an_isolated_node() {
     cluster.simulated().isolate(node);
     assert_eq!(watches.0.next().await, Err(errors::NO_LEADER));
 }
+
+/// Regression: a disk read for one watch took the stream's capacity after the next create request
+/// had been accepted, and the node panicked.
+#[tokio::test]
+async fn watches_can_be_created_while_another_reads_from_disk_under_memory_pressure() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    for (key, bytes) in [("small", 15_000), ("large", 60_000)].repeat(30) {
+        let put =
+            PutRequest { key: key.into(), value: vec![7; bytes].into(), ..Default::default() };
+        client.call::<PutResponse>("KV/Put", put).await.unwrap();
+    }
+    let _others = cluster.leave_free(1, 0);
+    let mut watches = Watches::open(&client).await;
+    let replays = ["small", "large"].map(|it| WatchCreateRequest { start_revision: 1, ..key(it) });
+    for request in replays.into_iter().chain(vec![key("idle"); 200]) {
+        watches.send(RequestUnion::CreateRequest(request));
+    }
+    let (mut created, mut events) = (0, 0);
+    while created < 202 || events < 60 {
+        let response = watches.next().await;
+        assert!(!response.canceled, "{response:?}");
+        created += usize::from(response.created);
+        events += response.events.len();
+    }
+}

@@ -48,9 +48,7 @@ impl<S: ReplySink> Dispatcher<S> {
             Op::Bulk(request) => self.start_bulk(pending, if_not_leader, &request),
             Op::Lease(op) => self.start_lease(pending, op),
             Op::Progress => {
-                self.authorizer.refresh(&self.service);
-                if let Err(error) = self.authorizer.check_user() {
-                    self.is_logged_out = true;
+                if let Err(error) = self.admit(None) {
                     return self.fail(pending, error);
                 }
                 let reply_to = self.register(Slot::Progress(pending));
@@ -72,8 +70,7 @@ impl<S: ReplySink> Dispatcher<S> {
         if let Err(error) = self.admit(sheddable_work(&request)) {
             return self.fail(pending, error);
         }
-        let valid =
-            request.validate(&self.service.limits).and_then(|()| self.authorizer.check_user());
+        let valid = request.validate(&self.service.limits);
         match valid.and_then(|()| plan(request, &self.authorizer, &mut self.commands)) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
@@ -81,17 +78,17 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     fn hide_history(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, revision: u64) {
-        self.authorizer.refresh(&self.service);
-        self.authorizer.refresh_leader(&self.service);
-        match plan_hide_history(revision, &self.authorizer, &mut self.commands) {
+        let admitted = self.admit(None);
+        match admitted
+            .and_then(|()| plan_hide_history(revision, &self.authorizer, &mut self.commands))
+        {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
         }
     }
 
     fn start_kv(&mut self, pending: PendingRequest, if_not_leader: IfNotLeader, op: KvOp) {
-        let admitted =
-            self.admit(sheddable_kv_work(&op)).and_then(|()| self.authorizer.check_user());
+        let admitted = self.admit(sheddable_kv_work(&op));
         match admitted
             .and_then(|()| plan_kv(op, &self.service.limits, &self.authorizer, &mut self.commands))
         {
@@ -119,22 +116,23 @@ impl<S: ReplySink> Dispatcher<S> {
         let is_read = matches!(request, BulkRequest::Leases { .. });
         let admitted = self.admit(Some(if is_read { Work::Read } else { Work::Write }));
         let (limits, authorizer) = (&self.service.limits, &self.authorizer);
-        let admitted = admitted.and_then(|()| authorizer.check_user());
         match admitted.and_then(|()| plan_bulk(request, limits, authorizer, &mut self.commands)) {
             Ok(plan) => self.execute(pending, if_not_leader, plan),
             Err(error) => self.reject(pending, error),
         }
     }
 
-    /// Fails if the node is stopping, or has no capacity for `work`. Otherwise prepares the
-    /// authorizer to check the operation.
-    #[inline]
-    fn admit(&mut self, work: Option<Work>) -> Result<(), Error> {
+    /// Fails if the node is stopping, the client is not logged in, or the node has no capacity for
+    /// `work`. Otherwise prepares the authorizer to check the operation.
+    #[expect(clippy::inline_always, reason = "the call costs 2 % of the instructions of a get")]
+    #[inline(always)]
+    pub(super) fn admit(&mut self, work: Option<Work>) -> Result<(), Error> {
         if self.closing != Closing::No {
             return Err(shutting_down());
         }
         self.authorizer.refresh(&self.service);
-        self.is_logged_out = self.authorizer.check_user().is_err();
+        self.is_logged_out = !self.authorizer.is_logged_in();
+        self.authorizer.check_user()?;
         if work.is_some_and(|work| self.is_overloaded(work)) {
             return Err(overloaded());
         }
@@ -148,7 +146,7 @@ impl<S: ReplySink> Dispatcher<S> {
     /// `level` is the command's minimum feature level. Also returns the level that the command
     /// needs with the identity.
     #[inline]
-    fn take_command(&mut self, mut level: u16) -> (Bytes, u16) {
+    pub(super) fn take_command(&mut self, mut level: u16) -> (Bytes, u16) {
         let user = self.authorizer.user();
         if user != 0 {
             set_principal(user, self.authorizer.credential(), &mut self.commands);
@@ -234,7 +232,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 }
 
-pub(super) fn overloaded() -> Error {
+fn overloaded() -> Error {
     let message = "node is overloaded; retry later";
     Error::not_done(ErrorCode::TooManyRequests, message).with_retry_after_ms(RETRY_AFTER_MS)
 }

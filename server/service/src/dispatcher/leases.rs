@@ -3,10 +3,9 @@
 use protocol::{Error, IfNotLeader};
 use replica::{Answer, Input, Proposal};
 use state::mutant::{self, Mutant};
-use state::{LeaseCommand, LeaseOutcome, Outcome, Verb, set_principal};
+use state::{LeaseCommand, LeaseOutcome, Outcome, Verb};
 
 use super::Dispatcher;
-use super::execute::overloaded;
 use super::inflight::{PendingRequest, Read, Slot};
 use crate::budget::Work;
 use crate::clients::Closing;
@@ -19,22 +18,14 @@ use crate::value::Value;
 
 impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn start_lease(&mut self, pending: PendingRequest, op: LeaseOp) {
-        if self.closing != Closing::No {
-            return self.fail(pending, shutting_down());
-        }
-        self.authorizer.refresh(&self.service);
-        if let Err(error) = self.authorizer.check_user() {
-            self.is_logged_out = true;
-            return self.fail(pending, error);
-        }
         // Keep-alives and revocations are exempt from load shedding, like those of sessions.
         let work = match op {
             LeaseOp::Grant { .. } => Some(Work::Write),
             LeaseOp::TimeToLive { .. } | LeaseOp::List => Some(Work::Read),
             LeaseOp::Revoke { .. } | LeaseOp::KeepAlive { .. } => None,
         };
-        if work.is_some_and(|work| self.is_overloaded(work)) {
-            return self.fail(pending, overloaded());
+        if let Err(error) = self.admit(work) {
+            return self.fail(pending, error);
         }
         self.take_lease_step(pending, op.first_step(self.authorizer.is_open()));
     }
@@ -98,14 +89,11 @@ impl<S: ReplySink> Dispatcher<S> {
             Ok(plan) => unreachable!("a command is planned as a write, not as {plan:?}"),
             Err(error) => return self.fail(pending, error),
         };
-        let user = self.authorizer.user();
-        if user != 0 {
-            set_principal(user, self.authorizer.credential(), &mut self.commands);
-        }
+        let (command, level) = self.take_command(level);
         let proposal = Proposal {
             reply_to: self.register(Slot::Lease { pending, stage }),
             if_not_leader: IfNotLeader::Relay,
-            command: self.commands.split().freeze(),
+            command,
             room,
             wait: None,
             level,

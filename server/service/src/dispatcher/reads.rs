@@ -193,7 +193,8 @@ impl<S: ReplySink> Dispatcher<S> {
         // has already taken effect.
         let bytes_max = if query.is_applied() { UNWRITTEN_BYTES_MAX } else { SMALL_BYTES };
         let lacks_memory = query.bytes() > bytes_max && self.share.is_nearly_full();
-        match step.and_then(|step| if lacks_memory { Err(no_memory()) } else { Ok(step) }) {
+        let shortage = || self.no_memory_for(query.bytes());
+        match step.and_then(|step| if lacks_memory { Err(shortage()) } else { Ok(step) }) {
             Ok(KvStep::Done(result)) => self.reply_value(pending, Value::Kv(result)),
             Ok(KvStep::Unfinished) => {
                 self.building_bytes += query.bytes();
@@ -209,6 +210,22 @@ impl<S: ReplySink> Dispatcher<S> {
             }
             Err(error) => self.fail(pending, query.explain(error)),
         }
+    }
+
+    /// Returns the error for a result that has grown to `bytes` while memory is short. A result that
+    /// has itself taken half of the budget gets no retry delay, because a retry would exhaust the
+    /// budget again.
+    #[cold]
+    fn no_memory_for(&self, bytes: usize) -> Error {
+        let bytes_max = self.service.budget.bytes_max();
+        if (bytes as u64) < bytes_max / 2 {
+            return no_memory();
+        }
+        let message = format!(
+            "the result needs more than {bytes} bytes, and --client-bytes-max is {bytes_max}; read \
+             the range in pages"
+        );
+        Error::not_done(ErrorCode::TooManyRequests, message)
     }
 
     /// Hands the values from disk to a key-value query, and queues its next step.

@@ -13,13 +13,13 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::connection::{Connection, Transfer};
 use super::handshake::{LINGER_TIMEOUT, shut_down};
-use super::inline::{INLINE_TERM, Move, Placement};
 use crate::clients::{Closing, closed};
+use crate::inline_slots::{INLINE_TERM, Move, Placement};
 use crate::service::shutting_down;
 
 /// Interval between checks for a stalled client. The checks run only while the node is waiting for
@@ -41,13 +41,7 @@ impl Task {
     /// the replica's thread.
     pub(super) async fn run(mut self: Box<Self>) -> io::Result<()> {
         while let Move::Inline(slot) = self.serve(Placement::ClientThread { waits: 0 }).await? {
-            // Spawn through a `JoinSet`, which aborts the spawned task if this task is aborted, as
-            // happens when the connection is evicted.
-            let mut inline = JoinSet::new();
-            inline.spawn_on(self.run_inline(), &slot.runtime);
-            let Some(back) = inline.join_next().await.expect("the task was just spawned")?? else {
-                break;
-            };
+            let Some(back) = slot.run(self.run_inline()).await?? else { break };
             self = back;
             self.adopt_socket();
         }

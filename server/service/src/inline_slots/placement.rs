@@ -1,39 +1,57 @@
 //! Decides when a connection moves to the replica's thread, where it runs
-//! [inline](crate::inline_slots), and when it moves back.
+//! [inline](super), and when it moves back.
 //!
 //! A connection that gets busier moves back before it processes the new requests, so an inline
 //! connection delays the replica by one small request at most.
 
 use std::time::Duration;
 
-use crate::dispatcher::Load;
-use crate::inline_slots::{INLINE_SLOTS, InlineSlot, InlineSlots};
+use super::{INLINE_SLOTS, InlineSlot, InlineSlots};
 
 /// A connection that holds more bytes of requests and replies than this is too busy to run on the
 /// replica's thread.
-const LIGHT_BYTES_MAX: usize = 16 << 10;
+pub const LIGHT_BYTES_MAX: usize = 16 << 10;
 /// A connection moves to the replica's thread only after it has waited for the replica this many
 /// times in a row. The move costs several system calls, so it must be likely to pay off.
 const WAITS_MIN: u32 = 32;
 /// A connection leaves the replica's thread after this time, so that an idle client does not keep
 /// one of the few permits to run there.
-pub(super) const INLINE_TERM: Duration = Duration::from_secs(1);
+pub const INLINE_TERM: Duration = Duration::from_secs(1);
+
+/// The load that a connection currently puts on its node.
+#[derive(Clone, Copy, Debug)]
+pub struct Load {
+    /// Whether a request of this connection waits for the replica.
+    pub waits: bool,
+    /// The size in bytes of the connection's unanswered requests and unread replies.
+    pub bytes: usize,
+    /// Whether the connection has a backlog: several pending requests, or a read that needs more
+    /// steps.
+    pub has_more: bool,
+    /// The requests in flight on all connections.
+    pub requests: u64,
+}
 
 /// The thread that serves a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Placement {
-    /// One of the I/O threads that serve clients. `waits` counts the connection's consecutive waits
-    /// for the replica under light load.
-    ClientThread { waits: u32 },
+pub enum Placement {
+    /// One of the I/O threads that serve clients.
+    ClientThread {
+        /// The number of the connection's consecutive waits for the replica under light load.
+        waits: u32,
+    },
     /// The replica's thread.
     Inline,
 }
 
 /// Why a thread stops serving a connection.
 #[derive(Debug)]
-pub(super) enum Move {
+pub enum Move {
+    /// The connection has closed.
     End,
+    /// The connection moves to the replica's thread.
     Inline(InlineSlot),
+    /// The connection leaves the replica's thread.
     ToClientThread,
 }
 
@@ -41,7 +59,8 @@ impl Placement {
     /// Decides whether a connection must change threads. A lightly loaded connection moves to the
     /// replica's thread, and moves back when its load grows. Returns `None` if the connection
     /// stays.
-    pub(super) fn review(&mut self, load: Load, slots: &InlineSlots) -> Option<Move> {
+    #[inline]
+    pub fn review(&mut self, load: Load, slots: &InlineSlots) -> Option<Move> {
         let is_light =
             load.bytes <= LIGHT_BYTES_MAX && !load.has_more && load.requests <= INLINE_SLOTS.into();
         let Placement::ClientThread { waits } = self else {
