@@ -24,6 +24,8 @@ type episode struct {
 
 	sent, events int
 	differences  []difference
+	// known lists the documented differences that have occurred.
+	known []string
 	// isOver is set when the servers' states may differ, so that later replies mean nothing.
 	isOver bool
 }
@@ -133,6 +135,10 @@ func (e *episode) check(c call, want, got reply) bool {
 		// Some invalid transactions make etcd exit, which leaves nothing to compare with.
 		fmt.Printf("seed %d: etcd became unavailable during %s\n", e.seed, c)
 		e.isOver = true
+		return false
+	}
+	if known := knownDifference(c, want, got); known != "" {
+		e.known = append(e.known, known)
 		return false
 	}
 	details := fmt.Sprintf("  request:   %s\n  etcd:      %s\n  candidate: %s\n", c, want, got)

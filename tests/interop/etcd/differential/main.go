@@ -40,7 +40,7 @@ type results struct {
 	nextSeed uint64
 	// planned counts the requests of finished and running episodes, sent those of finished ones.
 	planned, sent, events int
-	counts                map[string]int
+	counts, known         map[string]int
 }
 
 func (r *results) claim() (seed uint64, count int) {
@@ -64,6 +64,9 @@ func (r *results) add(e *episode, count int) {
 		r.planned -= max(0, count-e.sent)
 	}
 	r.events += e.events
+	for _, kind := range e.known {
+		r.known[kind]++
+	}
 	for _, found := range e.differences {
 		if r.counts[found.kind] == 0 {
 			fmt.Printf("difference: %s\n%s\n", found.kind, found.report)
@@ -79,7 +82,7 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
-	all := &results{nextSeed: *firstSeed, counts: map[string]int{}}
+	all := &results{nextSeed: *firstSeed, counts: map[string]int{}, known: map[string]int{}}
 	var running sync.WaitGroup
 	for range *workers {
 		running.Go(func() {
@@ -90,10 +93,16 @@ func main() {
 	}
 	running.Wait()
 
+	known := 0
+	for _, kind := range slices.Sorted(maps.Keys(all.known)) {
+		fmt.Printf("%d times, as documented: %s\n", all.known[kind], kind)
+		known += all.known[kind]
+	}
 	for _, kind := range slices.Sorted(maps.Keys(all.counts)) {
 		fmt.Printf("%d times: %s\n", all.counts[kind], kind)
 	}
-	fmt.Printf("result: %d requests, %d watch events, %d kinds of difference\n", all.sent, all.events, len(all.counts))
+	fmt.Printf("result: %d requests, %d watch events, %d documented differences, %d other kinds of difference\n",
+		all.sent, all.events, known, len(all.counts))
 	if len(all.counts) > 0 {
 		os.Exit(1)
 	}
