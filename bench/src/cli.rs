@@ -17,6 +17,7 @@ pub use self::watch::WatchOptions;
 use crate::error::{Error, usage};
 use crate::harness::compare::CompareOptions;
 use crate::harness::cost::CostOptions;
+use crate::harness::kubernetes::{self, KubernetesOptions};
 use crate::harness::scale::ScaleOptions;
 use crate::harness::tail::TailOptions;
 
@@ -52,6 +53,11 @@ pub enum Command {
     Scale(ScaleOptions),
     /// Start holdfast and measure tail latency during background work and failures
     Tail(TailOptions),
+    /// Find the largest simulated Kubernetes cluster that holdfast and etcd support
+    ///
+    /// Exits with 1 if a store returned a wrong result.
+    #[command(after_help = kubernetes::HELP)]
+    Kubernetes(KubernetesOptions),
     /// Measure the effect of many watchers on a put load, and check event delivery
     ///
     /// Exits with 0 if every active watcher received every event exactly once and in order,

@@ -1,4 +1,5 @@
-//! Starts temporary clusters and runs experiments on them: `compare`, `cost`, `scale` and `tail`.
+//! Starts temporary clusters and runs experiments on them: `compare`, `cost`, `kubernetes`, `scale`
+//! and `tail`.
 //!
 //! The servers and their files are removed when the load generator exits.
 
@@ -21,6 +22,7 @@ use crate::targets::{self, Connected, Target};
 pub mod compare;
 pub mod cost;
 pub mod holdfast;
+pub mod kubernetes;
 pub mod machine;
 pub mod rivals;
 pub mod sandbox;
@@ -82,6 +84,23 @@ pub struct Harness {
 }
 
 impl Harness {
+    /// Creates the options of a command that generates its own load, and needs only new servers.
+    fn for_own_load(dir: PathBuf, serve_flag: Vec<String>) -> Harness {
+        Harness {
+            dir,
+            serve_flag,
+            tls: false,
+            value_bytes: 256,
+            keys: 1,
+            seconds: 1.0,
+            warmup: 0.0,
+            age: 0.0,
+            settle: 1.0,
+            threads: 1,
+            json: false,
+        }
+    }
+
     /// Validates the options. Call this before starting any server.
     pub fn check(&self) -> Result<(), Error> {
         seconds_to_ns("--settle", self.settle, false)?;

@@ -13,6 +13,7 @@ use bench::cli::{
 use bench::error::Error;
 use bench::harness::compare::{self, CompareOptions};
 use bench::harness::cost::{self, CostOptions};
+use bench::harness::kubernetes::{self, KubernetesOptions};
 use bench::harness::scale::{self, ScaleOptions};
 use bench::harness::tail::{self, TailOptions};
 use bench::load::checker::{CheckResult, check_history};
@@ -36,6 +37,7 @@ fn main() -> ExitCode {
         Command::Cost(options) => cost_and_report(&options),
         Command::Scale(options) => scale_and_report(&options),
         Command::Tail(options) => tail_and_report(&options),
+        Command::Kubernetes(options) => kubernetes_and_report(&options),
         Command::Watch(options) => watch_and_report(options),
         Command::Strain(options) => strain_and_report(options),
         Command::Steady(options) => steady_and_report(options),
@@ -104,6 +106,12 @@ fn scale_and_report(options: &ScaleOptions) -> Result<ExitCode, Error> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn kubernetes_and_report(options: &KubernetesOptions) -> Result<ExitCode, Error> {
+    let report = kubernetes::run(options)?;
+    print_report(&report, options.json)?;
+    Ok(if report.has_errors() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 fn watch_and_report(options: WatchOptions) -> Result<ExitCode, Error> {

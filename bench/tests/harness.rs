@@ -180,3 +180,17 @@ fn costs_curves_and_tails_are_measured() {
         workdir.report("tail --rounds 1 --percent 50 --work put:2x8@400 --value-bytes 4096");
     assert_all_worked(&tails["rows"], 7);
 }
+
+/// The latency objectives depend on the machine, so this test checks only the results.
+#[test]
+fn kubernetes_load_reaches_the_watch_caches_and_matches_the_lists() {
+    let (workdir, node) = (Workdir::new(), Path::new(BENCH).with_file_name("holdfast-node"));
+    let words = "kubernetes --systems holdfast --nodes-simulated 300 --seconds 3 --period 1 --json";
+    let output = workdir.command(words).arg("--holdfast").arg(node).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    workdir.assert_cleaned_up();
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let run = &report["systems"][0]["runs"][0];
+    assert_eq!(run["errors"], serde_json::json!([]));
+    assert!(run["events"].as_u64() > Some(0) && run["lists"].as_u64() > Some(0), "{run}");
+}

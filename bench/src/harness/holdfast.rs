@@ -31,6 +31,8 @@ struct Launcher {
     clients: Vec<SocketAddrV4>,
     peers: Vec<SocketAddrV4>,
     metrics: Vec<SocketAddrV4>,
+    /// The addresses of the etcd API; empty if the nodes do not serve it.
+    etcd: Vec<SocketAddrV4>,
 }
 
 impl Holdfast {
@@ -42,6 +44,28 @@ impl Holdfast {
         nodes: usize,
         flags: &[&str],
     ) -> Result<Holdfast, Error> {
+        Holdfast::launch(harness, program, nodes, flags, Vec::new())
+    }
+
+    /// Like [`Holdfast::start`], with the etcd API on every node. Returns the nodes and the
+    /// addresses of that API.
+    pub fn start_with_etcd_api(
+        harness: &Harness,
+        program: Option<&Path>,
+        nodes: usize,
+    ) -> Result<(Servers, Vec<String>), Error> {
+        let Holdfast { servers, launcher } =
+            Holdfast::launch(harness, program, nodes, &[], free_addresses(nodes)?)?;
+        Ok((servers, launcher.etcd.iter().map(ToString::to_string).collect()))
+    }
+
+    fn launch(
+        harness: &Harness,
+        program: Option<&Path>,
+        nodes: usize,
+        flags: &[&str],
+        etcd: Vec<SocketAddrV4>,
+    ) -> Result<Holdfast, Error> {
         let program = program.map_or_else(default_program, |path| Ok(path.to_owned()))?;
         let mut sandbox = Sandbox::create(&harness.dir, &program.display().to_string())?;
         let version = sandbox.first_line(Command::new(&program).arg("--version"))?;
@@ -52,6 +76,7 @@ impl Holdfast {
             clients: free_addresses(nodes)?,
             peers: free_addresses(nodes)?,
             metrics: free_addresses(nodes)?,
+            etcd,
         };
         (0..nodes).try_for_each(|node| launcher.start(&mut sandbox, node, flags))?;
         let plan = harness.plan(
@@ -106,6 +131,7 @@ impl Launcher {
             format!("--metrics-listen={}", self.metrics[node]),
             format!("--peers={}", peers.join(",")),
         ]);
+        command.args(self.etcd.get(node).map(|addr| format!("--etcd-listen={addr}")));
         if self.harness.tls {
             command.arg("--tls-ca").arg(sandbox.dir().join("ca.crt"));
             command.arg("--tls-cert").arg(sandbox.dir().join(format!("{}.crt", own_host())));

@@ -15,6 +15,7 @@ use crate::targets::Target;
 
 /// Raises etcd's storage quota, because a long comparison would exceed the default of 2 GiB.
 const ETCD_FLAGS: [&str; 1] = ["--quota-backend-bytes=8589934592"];
+const ZOOKEEPER_JAR: &str = "/usr/share/java/zookeeper.jar";
 const ZOOKEEPER_HEAP: &str = "-Xmx2g";
 /// ZooKeeper's configuration. `snapCount` is raised because ZooKeeper's guide advises fewer
 /// snapshots when they share a device with the log. `globalOutstandingLimit` is raised because its
@@ -29,6 +30,7 @@ const ZOOKEEPER_SETTINGS: [&str; 8] = [
     "globalOutstandingLimit=1000000",
     "admin.enableServer=false",
 ];
+const REDIS: &str = "redis-server";
 const REDIS_FLAGS: [&str; 6] = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
 
 /// A system that holdfast is compared with.
@@ -61,15 +63,20 @@ pub struct Programs {
     etcd: PathBuf,
 
     /// ZooKeeper's jar, or a directory with all its jars; run with `java`
-    #[arg(long, value_name = "PATH", default_value = "/usr/share/java/zookeeper.jar")]
+    #[arg(long, value_name = "PATH", default_value = ZOOKEEPER_JAR)]
     zookeeper: PathBuf,
 
     /// The Redis server binary
-    #[arg(long, value_name = "PATH", default_value = "redis-server")]
+    #[arg(long, value_name = "PATH", default_value = REDIS)]
     redis: PathBuf,
 }
 
 impl Programs {
+    /// Uses the etcd binary `etcd`, and the defaults for the other systems.
+    pub fn with_etcd(etcd: PathBuf) -> Programs {
+        Programs { etcd, zookeeper: ZOOKEEPER_JAR.into(), redis: REDIS.into() }
+    }
+
     /// Checks that the programs needed to start `rival` are installed. Returns a message that names
     /// the missing program, or `None` if nothing is missing.
     pub fn missing(&self, rival: Rival) -> Option<String> {

@@ -3,6 +3,7 @@
 pub mod bad_clients;
 pub mod dataset;
 pub mod fanout;
+pub mod kubernetes;
 pub mod sessions;
 pub mod steady;
 pub mod watchers;

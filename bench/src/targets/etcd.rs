@@ -19,11 +19,13 @@ use tokio::task::JoinSet;
 use super::grpc::Channel;
 use super::{Connected, Link, get_response, item};
 
+pub(crate) mod kubernetes;
 pub(crate) mod watch;
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";

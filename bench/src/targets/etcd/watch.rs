@@ -7,11 +7,9 @@ use etcd_api::watch_request::RequestUnion;
 use etcd_api::{PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchResponse};
 use protocol::KeyRange;
 
-use super::PUT;
+use super::{PUT, WATCH};
 use crate::targets::grpc::{Channel, Streaming};
 use crate::targets::malformed;
-
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Equal watches that share one connection and one gRPC stream, as in etcd's Go client.
 pub(crate) struct Watches {
