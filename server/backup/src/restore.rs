@@ -270,7 +270,8 @@ impl Restorer {
     async fn put(&mut self, record: KeyRecord) -> Result<(), Failure> {
         if record.lease != 0 {
             self.done.add_key(&record);
-            let importer = self.importer.as_mut().ok_or_else(|| {
+            let importer = self.importer.as_mut().filter(|_| !self.leases.is_empty());
+            let importer = importer.ok_or_else(|| {
                 let key = escaped(&record.key);
                 Failure::failed(format!("key `{key}` has a lease, but the backup has no leases"))
             })?;

@@ -120,7 +120,6 @@ fn switch_waits_until_the_clients_of_the_source_have_stopped() {
     assert!(lines.any(|line| line.unwrap().contains("comparing the keys")));
     source.run(&["put", "late", "x"]).expect(0, &[]);
     target.process.signal(Signal::CONT);
-    assert!(lines.any(|line| line.unwrap().contains("clients still write to etcd")));
     assert!(import.wait().success(), "{}", import.read_stderr());
     assert_eq!(describe(&target, "late"), describe(&source, "late"));
 }

@@ -85,7 +85,7 @@ impl Channel {
         Ok(header.revision.cast_unsigned())
     }
 
-    pub(crate) async fn is_auth_enabled(self) -> Result<bool, EtcdError> {
+    pub(crate) async fn auth_enabled(self) -> Result<bool, EtcdError> {
         let response: AuthStatusResponse =
             self.unary("Auth/AuthStatus", &AuthStatusRequest {}).await?;
         Ok(response.enabled)

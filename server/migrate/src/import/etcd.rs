@@ -26,8 +26,8 @@ revisions are not copied. Anything that does not fit is listed before anything i
 
 With --from, the command copies the cluster at one revision, and then follows its changes and \
 shows the lag. To switch, stop the clients of etcd, then press Ctrl-C or send SIGUSR1. The command \
-copies the last changes, compares all keys, starts the leases and exits. It keeps following \
-while clients still write to etcd. Start the clients on holdfast after that.
+follows until etcd has had no writes for 3 s, compares all keys, starts the leases and exits. \
+Start the clients on holdfast after that.
 
 A snapshot file includes users and roles. A live cluster does not reveal password hashes, so pass \
 a snapshot with --users-from.

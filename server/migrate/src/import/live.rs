@@ -16,7 +16,7 @@ use etcd_api::event::EventType;
 use etcd_api::{KeyValue, LeaseTimeToLiveResponse, RangeRequest, WatchResponse};
 use etcd_snapshot::Change;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, sleep};
+use tokio::time::{Instant, interval, sleep_until};
 
 use super::screen::Screen;
 use crate::etcd_client::{Channel, EtcdClient, EtcdError, Watch, all_keys};
@@ -35,7 +35,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// If the source is holdfast's own etcd port, some revisions have no event.
 const IDLE_MAX: Duration = Duration::from_secs(3);
 
-/// If clients still write to etcd at the switchover, they must then stay quiet for this long.
+/// The switchover waits until no client has written to etcd for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 /// The number of concurrent requests for the TTLs of leases.
@@ -45,9 +45,9 @@ pub(super) struct LiveCluster {
     client: EtcdClient,
     /// The revision of etcd up to which all changes were passed to the importer.
     revision: u64,
-    /// The number of followed changes that a client of etcd must have made: all except the deletes
-    /// of keys with a lease, which may have expired.
-    client_changes: u64,
+    /// When the import last saw a client write to etcd. The delete of a key with a lease does not
+    /// count, because the lease may have expired.
+    written_at: Instant,
 }
 
 /// The position of a paged scan of all keys at one revision.
@@ -70,7 +70,7 @@ struct Lag {
 
 impl LiveCluster {
     pub(super) fn new(client: EtcdClient) -> LiveCluster {
-        LiveCluster { client, revision: 0, client_changes: 0 }
+        LiveCluster { client, revision: 0, written_at: Instant::now() }
     }
 
     pub(super) fn revision(&self) -> u64 {
@@ -79,7 +79,7 @@ impl LiveCluster {
 
     /// Returns whether etcd reports that authentication is enabled. etcd 3.4 cannot report it.
     pub(super) async fn reports_authentication(&mut self) -> bool {
-        self.client.call(Channel::is_auth_enabled).await.unwrap_or(false)
+        self.client.call(Channel::auth_enabled).await.unwrap_or(false)
     }
 
     /// Reads all keys without copying anything, and returns the revision at which the keys were
@@ -123,18 +123,22 @@ impl LiveCluster {
              or send SIGUSR1",
             self.revision
         ));
+        self.written_at = Instant::now();
         self.follow(screen, importer, is_switching).await?;
-        self.verify(screen, importer).await?;
-        let mut client_changes = self.client_changes;
         loop {
+            let written_at = self.written_at;
+            if written_at.elapsed() < QUIET_PERIOD {
+                notice(&format!("waiting until etcd has had no writes for {QUIET_PERIOD:?}"));
+                sleep_until(written_at + QUIET_PERIOD).await;
+                self.follow(screen, importer, is_switching).await?;
+                continue;
+            }
+            self.verify(screen, importer).await?;
             let leases = self.leases(importer.lease_ids()).await?;
             self.follow(screen, importer, is_switching).await?;
-            if self.client_changes == client_changes {
+            if self.written_at == written_at {
                 return Ok(leases);
             }
-            client_changes = self.client_changes;
-            notice("clients still write to etcd; the switch continues when they have stopped");
-            sleep(QUIET_PERIOD).await;
         }
     }
 
@@ -272,7 +276,9 @@ impl LiveCluster {
             let is_delete = event.r#type() == EventType::Delete;
             let record = event.kv.unwrap_or_default();
             self.revision = self.revision.max(record.mod_revision.cast_unsigned());
-            self.client_changes += u64::from(!(is_delete && importer.has_lease(&record.key)));
+            if !(is_delete && importer.has_lease(&record.key)) {
+                self.written_at = Instant::now();
+            }
             let change = if is_delete { Change::Delete(record.key) } else { Change::Put(record) };
             screen.import(change, importer).await?;
         }
