@@ -43,6 +43,12 @@ impl Sequential {
         self.0.lock().is_permitted = is_permitted;
     }
 
+    /// Forbids this path and releases its handle, for which a stopping node waits.
+    pub(crate) fn close(&self) {
+        let mut inner = self.0.lock();
+        (inner.is_permitted, inner.idle) = (false, None);
+    }
+
     /// Returns whether an operation is in flight on this path.
     pub(crate) fn is_running(&self) -> bool {
         self.0.lock().is_running
@@ -86,6 +92,6 @@ impl Turn<'_> {
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         let mut inner = self.sequential.0.lock();
-        (inner.is_running, inner.idle) = (false, self.idle.take());
+        (inner.is_running, inner.idle) = (false, self.idle.take().filter(|_| inner.is_permitted));
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use protocol::{Error, ErrorCode, frame};
 use service::Service;
@@ -73,8 +74,15 @@ impl Server {
     }
 
     /// Accepts clients on `listeners`, within the connection limit of `acceptor`. Never returns.
-    pub async fn accept(self: Arc<Self>, listeners: Vec<TcpListener>, acceptor: Arc<Acceptor>) {
-        acceptor.run(listeners, move |stream, slot| Arc::clone(&self).serve(stream, slot)).await;
+    pub fn accept(
+        self: Arc<Self>,
+        listeners: Vec<TcpListener>,
+        acceptor: Arc<Acceptor>,
+    ) -> BoxFuture<'static, ()> {
+        // Box the future, so that the transport is compiled in this crate, in parallel with the
+        // caller's crate. The body of an `async fn` would be compiled in the caller's crate.
+        let serve = move |stream, slot| Arc::clone(&self).serve(stream, slot);
+        Box::pin(async move { acceptor.run(listeners, serve).await })
     }
 
     /// Waits until all connections have sent their last responses, after the replica has stopped.

@@ -15,8 +15,8 @@ use etcd_api::range_request::{SortOrder, SortTarget};
 use etcd_api::request_op::Request;
 use etcd_api::response_op::Response;
 use etcd_api::{
-    Compare, DeleteRangeRequest, KeyValue, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
-    ResponseHeader, TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, KeyValue, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    RangeRequest, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use protocol::{EventKind, KeyRange};
 use tokio::sync::oneshot;
@@ -92,9 +92,22 @@ impl Queue {
         // client cancels the call.
         let (caller, result) = oneshot::channel();
         tokio::spawn(async move {
-            match self.join(lease, value).await {
+            let has_own_lease = lease == 0;
+            let lease = match self.lease_or_grant(lease).await {
+                Ok(lease) => lease,
+                Err(status) => return drop(caller.send(Err(status))),
+            };
+            let is_delivered = match self.join(lease, value).await {
                 Ok(joined) => self.wait(joined, caller).await,
-                Err(status) => drop(caller.send(Err(status))),
+                Err(status) => {
+                    caller.send(Err(status)).ok();
+                    false
+                }
+            };
+            if has_own_lease && !is_delivered {
+                // No other call shares this lease, and the client does not know it. If the
+                // revocation fails, the lease expires.
+                lease::revoke(self.call, LeaseRevokeRequest { id: lease }).await.ok();
             }
         });
         result.await.map_err(|_| errors::STOPPED)?
@@ -106,11 +119,15 @@ impl Queue {
         Ok((found.kvs.pop(), found.header.unwrap_or_default()))
     }
 
-    async fn join(&self, mut lease: i64, value: Option<Bytes>) -> Result<Joined, Status> {
-        if lease == 0 {
-            let request = LeaseGrantRequest { ttl: DEFAULT_TTL_S, id: 0 };
-            lease = lease::grant(self.call.clone(), request).await?.id;
+    async fn lease_or_grant(&self, lease: i64) -> Result<i64, Status> {
+        if lease != 0 {
+            return Ok(lease);
         }
+        let request = LeaseGrantRequest { ttl: DEFAULT_TTL_S, id: 0 };
+        Ok(lease::grant(self.call.clone(), request).await?.id)
+    }
+
+    async fn join(&self, lease: i64, value: Option<Bytes>) -> Result<Joined, Status> {
         let sign = if lease < 0 { "-" } else { "" };
         let suffix = format!("{sign}{:x}", lease.unsigned_abs());
         let key = Bytes::from([&self.prefix, suffix.as_bytes()].concat());
@@ -138,23 +155,24 @@ impl Queue {
     }
 
     /// Waits until the contender reaches the head, and sends the result to `caller`. Abandons the
-    /// contender's key if the wait fails or the caller is dropped.
-    async fn wait(&self, joined: Joined, mut caller: oneshot::Sender<Acquired>) {
+    /// contender's key if the wait fails or the caller is dropped. Returns whether the contender
+    /// has won and the caller has received that result.
+    async fn wait(&self, joined: Joined, mut caller: oneshot::Sender<Acquired>) -> bool {
         let Joined { ticket, header, is_first } = joined;
         let confirmed = if is_first {
             Ok(Some(header.clone()))
         } else {
             tokio::select! {
                 confirmed = self.reach_head(&ticket) => confirmed,
-                () = caller.closed() => return self.abandon(&ticket).await,
+                () = caller.closed() => Err(errors::CANCELED),
             }
         };
         if confirmed.is_err() {
             self.abandon(&ticket).await;
         }
         let owner = |confirmed| Owner { ticket, joined: header, confirmed };
-        // Ignore a failed send, which means that the client has canceled the call.
-        caller.send(confirmed.map(|it| it.map(owner))).ok();
+        let has_won = matches!(confirmed, Ok(Some(_)));
+        caller.send(confirmed.map(|it| it.map(owner))).is_ok() && has_won
     }
 
     /// Waits until all keys older than the caller's key, which `ticket` identifies, are deleted.

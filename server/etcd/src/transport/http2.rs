@@ -46,6 +46,9 @@ struct Task {
     socket: Batching,
     calls: FuturesUnordered<BoxFuture<'static, ()>>,
     placement: Placement,
+    /// Whether the newest call belongs to the KV service. No other call starts on the replica's
+    /// thread.
+    is_kv_call: bool,
 }
 
 /// Serves a connection until the client closes it or the replica stops.
@@ -66,7 +69,7 @@ pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Re
     let (mut closing, memory) = (connection.service.closing(), Arc::clone(&connection.memory));
     let (mut closed, mut stall) = (pin!(closed(&mut closing)), pin!(memory.stall()));
     let (calls, placement) = (FuturesUnordered::new(), Placement::ClientThread { waits: 0 });
-    let mut task = Box::new(Task { connection, h2, socket, calls, placement });
+    let mut task = Box::new(Task { connection, h2, socket, calls, placement, is_kv_call: false });
     loop {
         let next = tokio::select! {
             biased;
@@ -81,6 +84,7 @@ pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Re
         task = back;
         task.settle(Placement::ClientThread { waits: 0 });
     }
+    task.connection.sequential.close();
     // GOAWAY makes the client send new calls to another node, or reconnect to the new replica.
     task.h2.graceful_shutdown();
     timeout(DRAIN_TIMEOUT, poll_fn(|cx| task.poll_calls(cx))).await?
@@ -119,7 +123,7 @@ impl Task {
             return Poll::Ready(Ok(Move::End));
         }
         let is_light = self.calls.len() <= 1 && self.connection.memory.bytes() <= LIGHT_BYTES_MAX;
-        if !is_light && self.placement == Placement::Inline {
+        if self.placement == Placement::Inline && !(is_light && self.is_kv_call) {
             return Poll::Ready(Ok(Move::ToClientThread));
         }
         self.connection.sequential.permit(is_light);
@@ -169,6 +173,7 @@ impl Task {
 
     fn start(&mut self, request: Request<RecvStream>, mut responder: SendResponse<Chunk>) {
         let (connection, is_grpc) = (Arc::clone(&self.connection), grpc::is_call(&request));
+        self.is_kv_call = request.uri().path().starts_with("/etcdserverpb.KV/");
         match connection.memory.reserve(CALL_BYTES) {
             Ok(charge) if is_grpc => self.calls.push(Box::pin(async move {
                 grpc::serve(&connection, request, responder).await;

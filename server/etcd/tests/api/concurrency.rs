@@ -6,9 +6,9 @@ use bytes::Bytes;
 use etcd::{Code, Status};
 use etcd_api::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest,
-    LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, LockRequest, LockResponse,
-    ProclaimRequest, ProclaimResponse, RangeRequest, RangeResponse, ResignRequest, ResignResponse,
-    UnlockRequest, UnlockResponse,
+    LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LockRequest,
+    LockResponse, ProclaimRequest, ProclaimResponse, RangeRequest, RangeResponse, ResignRequest,
+    ResignResponse, UnlockRequest, UnlockResponse,
 };
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
@@ -128,6 +128,29 @@ async fn canceled_call_does_not_release_the_lock_of_its_retry() {
         assert_eq!(client.call::<RangeResponse>("KV/Range", own).await.unwrap().count, 1);
         unlock(&client, held).await;
     }
+}
+
+#[tokio::test]
+async fn canceled_lock_without_a_lease_revokes_the_lease_that_it_was_granted() {
+    let cluster = Cluster::start(3).await;
+    let (node, follower) = (cluster.leader(), cluster.follower());
+    let client = cluster.client(node).await;
+    let held = lock(&client, 0).await.message().await.key;
+    let canceled = lock(&cluster.client(follower).await, 0).await;
+    await_contenders(&client, 2).await;
+    drop(canceled);
+    await_contenders(&client, 1).await;
+    unlock(&client, held).await;
+    let leases = async || {
+        let listed = client.call::<LeaseLeasesResponse>("Lease/LeaseLeases", ()).await;
+        listed.unwrap().leases.len()
+    };
+    for _ in 0..1_000 {
+        if leases().await == 1 {
+            return;
+        }
+    }
+    panic!("the lease of the canceled call was not revoked");
 }
 
 #[tokio::test]

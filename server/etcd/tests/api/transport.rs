@@ -244,21 +244,39 @@ async fn unread_replies_do_not_delay_keep_alives() {
     assert_eq!(renewals.message().await.ttl, 60);
 }
 
+fn inline_connections(cluster: &Cluster) -> usize {
+    cluster.simulated().service(1).inline_slots().in_use()
+}
+
+/// Puts a key until the connection has moved to the replica's thread. Returns the key's version.
+async fn put_until_inline(cluster: &Cluster, client: &Client) -> i64 {
+    for version in 1..1_000 {
+        client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+        if inline_connections(cluster) == 1 {
+            return version;
+        }
+    }
+    panic!("the connection never moved");
+}
+
 #[tokio::test]
 async fn sequential_client_moves_to_the_replica_thread_and_a_stream_moves_it_back() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client(1).await;
-    let inline = || cluster.simulated().service(1).inline_slots().in_use();
-    let mut puts = 0;
-    while inline() == 0 {
-        assert!(puts < 1_000, "the connection never moved");
-        client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
-        puts += 1;
-    }
+    let version = put_until_inline(&cluster, &client).await;
     let mut stream = watch(&client, "key").await;
     client.call::<()>("KV/Put", put("key", 1)).await.unwrap();
-    assert_eq!(stream.message().await.events[0].kv.as_ref().unwrap().version, puts + 1);
-    assert_eq!(inline(), 0);
+    assert_eq!(stream.message().await.events[0].kv.as_ref().unwrap().version, version + 1);
+    assert_eq!(inline_connections(&cluster), 0);
+}
+
+#[tokio::test]
+async fn stopping_node_closes_a_connection_on_the_replica_thread() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    put_until_inline(&cluster, &client).await;
+    cluster.simulated().stop(1);
+    until(&cluster, || inline_connections(&cluster) == 0 && held_bytes(&cluster) == 0).await;
 }
 
 #[tokio::test]
