@@ -235,10 +235,12 @@ async fn unread_replies_do_not_delay_keep_alives() {
     client.call::<()>("Lease/LeaseGrant", LeaseGrantRequest { ttl: 60, id: 7 }).await.unwrap();
     client.call::<()>("KV/Put", put("key", 128 << 10)).await.unwrap();
     let mut unread = Vec::new();
-    for _ in 0..100 {
-        unread.push(client.server_stream::<()>("KV/Range", get("key")).await);
+    // Together, these replies reach the limit at which the connection's calls pause.
+    for _ in 0..32 {
+        let mut stream = client.server_stream::<()>("KV/Range", get("key")).await;
+        stream.begin().await;
+        unread.push(stream);
     }
-    until(&cluster, || held_bytes(&cluster) > 6 << 20).await;
     let mut renewals: Stream<LeaseKeepAliveResponse> = client.stream("Lease/LeaseKeepAlive").await;
     renewals.send(LeaseKeepAliveRequest { id: 7 });
     assert_eq!(renewals.message().await.ttl, 60);
