@@ -7,7 +7,8 @@
 //!   expired during the wait therefore never wins.
 //! - A contender that stops waiting deletes its key, but only while an older key exists. All calls
 //!   under one lease share a key, so a key at the head may be a lock that another call has granted.
-//!   A key that is not deleted ends with its lease.
+//!   A waiter that takes over an existing key rewrites it, which protects the key from the earlier
+//!   call's cleanup. A key that is not deleted ends with its lease.
 
 use bytes::Bytes;
 use etcd_api::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -63,6 +64,8 @@ struct Joined {
     ticket: Ticket,
     header: ResponseHeader,
     is_first: bool,
+    /// The key's mod revision, which changes if a later call takes the key over.
+    mod_revision: i64,
 }
 
 /// The result of waiting for a lock or for leadership: `None` if the client's key was deleted
@@ -128,6 +131,16 @@ impl Queue {
     }
 
     async fn join(&self, lease: i64, value: Option<Bytes>) -> Result<Joined, Status> {
+        loop {
+            if let Some(joined) = self.try_join(lease, value.clone()).await? {
+                return Ok(joined);
+            }
+        }
+    }
+
+    /// Creates or takes over the key of `lease`. Returns `None` if an existing key was deleted
+    /// before this call could take it over.
+    async fn try_join(&self, lease: i64, value: Option<Bytes>) -> Result<Option<Joined>, Status> {
         let sign = if lease < 0 { "-" } else { "" };
         let suffix = format!("{sign}{:x}", lease.unsigned_abs());
         let key = Bytes::from([&self.prefix, suffix.as_bytes()].concat());
@@ -140,25 +153,32 @@ impl Queue {
             success: operations([put, own.clone(), head.clone()]),
             failure: operations([own, head]),
         };
-        let TxnResponse { header, responses, .. } = kv::txn(self.call.clone(), request).await?;
+        let TxnResponse { header, succeeded: is_new, responses } =
+            kv::txn(self.call.clone(), request).await?;
         let mut found = responses.into_iter().filter_map(|op| {
             let Some(Response::ResponseRange(mut range)) = op.response else { return None };
             range.kvs.pop()
         });
         let (own, head) = found.next().zip(found.next()).ok_or(errors::KEY_NOT_FOUND)?;
         ticket.create_revision = own.create_revision;
-        let mut is_first = head.create_revision == own.create_revision;
-        if let Some(value) = value.filter(|value| *value != own.value) {
-            is_first &= ticket.update(&self.call, value).await?.succeeded;
+        let (is_first, mut mod_revision) =
+            (head.create_revision == own.create_revision, own.mod_revision);
+        let value = value.unwrap_or_else(|| own.value.clone());
+        if value != own.value || !(is_new || is_first) {
+            let updated = ticket.update(&self.call, value).await?;
+            if !updated.succeeded {
+                return Ok(None);
+            }
+            mod_revision = updated.header.unwrap_or_default().revision;
         }
-        Ok(Joined { ticket, header: header.unwrap_or_default(), is_first })
+        Ok(Some(Joined { ticket, header: header.unwrap_or_default(), is_first, mod_revision }))
     }
 
     /// Waits until the contender reaches the head, and sends the result to `caller`. Abandons the
     /// contender's key if the wait fails or the caller is dropped. Returns whether the contender
     /// has won and the caller has received that result.
     async fn wait(&self, joined: Joined, mut caller: oneshot::Sender<Acquired>) -> bool {
-        let Joined { ticket, header, is_first } = joined;
+        let Joined { ticket, header, is_first, mod_revision } = joined;
         let confirmed = if is_first {
             Ok(Some(header.clone()))
         } else {
@@ -168,7 +188,7 @@ impl Queue {
             }
         };
         if confirmed.is_err() {
-            self.abandon(&ticket).await;
+            self.abandon(&ticket, mod_revision).await;
         }
         let owner = |confirmed| Owner { ticket, joined: header, confirmed };
         let has_won = matches!(confirmed, Ok(Some(_)));
@@ -196,8 +216,8 @@ impl Queue {
     }
 
     /// Deletes the key of a client that no longer waits for the lock or for leadership, unless that
-    /// key has reached the head of the queue.
-    async fn abandon(&self, ticket: &Ticket) {
+    /// key has reached the head of the queue or has changed since `mod_revision`.
+    async fn abandon(&self, ticket: &Ticket, mod_revision: i64) {
         let RangeRequest { key, range_end, .. } = self.first_by(SortOrder::Ascend);
         let none_is_older = Compare {
             result: CompareResult::Greater as i32,
@@ -206,7 +226,14 @@ impl Queue {
             range_end,
             target_union: Some(TargetUnion::CreateRevision(ticket.create_revision - 1)),
         };
-        let failure = operations([Request::RequestTxn(ticket.if_current(ticket.deletion()))]);
+        let is_unchanged = Compare {
+            target: CompareTarget::Mod as i32,
+            target_union: Some(TargetUnion::ModRevision(mod_revision)),
+            ..ticket.is_current()
+        };
+        let delete =
+            TxnRequest { compare: vec![is_unchanged], ..ticket.if_current(ticket.deletion()) };
+        let failure = operations([Request::RequestTxn(delete)]);
         let request = TxnRequest { compare: vec![none_is_older], success: Vec::new(), failure };
         if let Err(status) = kv::txn(self.call.clone(), request).await {
             let error = status.message();

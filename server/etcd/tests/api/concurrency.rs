@@ -153,6 +153,28 @@ async fn canceled_lock_without_a_lease_revokes_the_lease_that_it_was_granted() {
     panic!("the lease of the canceled call was not revoked");
 }
 
+/// Regression: the cleanup of a canceled waiter deleted the key that its retry had taken over, so
+/// the retry failed although its lease was alive.
+#[tokio::test]
+async fn canceled_waiter_does_not_evict_its_retry() {
+    let cluster = Cluster::start(1).await;
+    let client = with_leases(&cluster, 1).await;
+    let held = lock(&client, 1).await.message().await.key;
+    let canceled = lock(&client, 2).await;
+    await_contenders(&client, 2).await;
+    let mut retry = lock(&client, 2).await;
+    let own = RangeRequest { key: "n/2".into(), ..Default::default() };
+    let version = async || {
+        client.call::<RangeResponse>("KV/Range", own.clone()).await.unwrap().kvs[0].version
+    };
+    let taken_over = async { while version().await == 1 {} };
+    timeout(Duration::from_mins(1), taken_over).await.expect("the retry rewrites the key");
+    drop(canceled);
+    cluster.advance(Duration::from_millis(500)).await;
+    unlock(&client, held).await;
+    assert_eq!(retry.message().await.key, "n/2");
+}
+
 #[tokio::test]
 async fn waiter_whose_lease_has_ended_does_not_win() {
     let cluster = Cluster::start(1).await;
