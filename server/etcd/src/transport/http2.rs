@@ -49,6 +49,8 @@ struct Task {
     /// Whether the newest call belongs to the KV service. No other call starts on the replica's
     /// thread.
     is_kv_call: bool,
+    /// Whether the replica has stopped, so that only the calls in flight complete.
+    is_draining: bool,
 }
 
 /// Serves a connection until the client closes it or the replica stops.
@@ -69,7 +71,15 @@ pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Re
     let (mut closing, memory) = (connection.service.closing(), Arc::clone(&connection.memory));
     let (mut closed, mut stall) = (pin!(closed(&mut closing)), pin!(memory.stall()));
     let (calls, placement) = (FuturesUnordered::new(), Placement::ClientThread { waits: 0 });
-    let mut task = Box::new(Task { connection, h2, socket, calls, placement, is_kv_call: false });
+    let mut task = Box::new(Task {
+        connection,
+        h2,
+        socket,
+        calls,
+        placement,
+        is_kv_call: false,
+        is_draining: false,
+    });
     loop {
         let next = tokio::select! {
             biased;
@@ -87,6 +97,7 @@ pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Re
     task.connection.sequential.close();
     // GOAWAY makes the client send new calls to another node, or reconnect to the new replica.
     task.h2.graceful_shutdown();
+    task.is_draining = true;
     timeout(DRAIN_TIMEOUT, poll_fn(|cx| task.poll_calls(cx))).await?
 }
 
@@ -172,6 +183,11 @@ impl Task {
     }
 
     fn start(&mut self, request: Request<RecvStream>, mut responder: SendResponse<Chunk>) {
+        if self.is_draining {
+            // Refuse the stream, which makes gRPC repeat the call on another connection. An error
+            // status would end the watches of a Go client whose new login it answers.
+            return responder.send_reset(h2::Reason::REFUSED_STREAM);
+        }
         let (connection, is_grpc) = (Arc::clone(&self.connection), grpc::is_call(&request));
         self.is_kv_call = request.uri().path().starts_with("/etcdserverpb.KV/");
         match connection.memory.reserve(CALL_BYTES) {

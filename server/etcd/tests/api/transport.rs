@@ -398,3 +398,19 @@ async fn stopping_node_ends_its_streams_and_closes_its_connections() {
     drop(stream);
     until(&cluster, || held_bytes(&cluster) == 0).await;
 }
+
+/// Regression: a login that crossed the GOAWAY of a stopping node got `server stopped`, which ends
+/// all watches of a Go client.
+#[tokio::test]
+async fn call_that_crosses_the_goaway_is_refused_and_not_failed() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let _open = watch(&client, "key").await;
+    // Nothing here yields, so the call is sent before the client can read the GOAWAY.
+    cluster.simulated().stop(1);
+    for _ in 0..1_000 {
+        cluster.simulated().step();
+    }
+    let status = client.call::<()>("KV/Range", get("key")).await.unwrap_err();
+    assert!(status.message().contains("refused stream"), "{status}");
+}
