@@ -89,7 +89,7 @@ pub(crate) const ETCD_METRICS: &[Metric] = &[
         name: "etcd_server_proposals_failed_total",
         kind: Kind::Counter,
         labels: &[],
-        help: "Calls of Put, DeleteRange, Txn, LeaseGrant and LeaseRevoke that failed with `Unavailable`, as they do without a quorum",
+        help: "Calls of Put, DeleteRange, Txn, LeaseGrant and LeaseRevoke that timed out, were canceled or failed with `Unavailable`, as they do without a quorum",
         read: |_| one(failed_proposals()),
     },
     Metric {
@@ -292,7 +292,8 @@ fn peer_bytes(snapshot: &Snapshot, bytes: fn(&Traffic) -> u64) -> Vec<Sample> {
 fn failed_proposals() -> u64 {
     let writes = ["Put", "DeleteRange", "Txn", "LeaseGrant", "LeaseRevoke"];
     let writes = method_stats().filter(|stats| writes.contains(&stats.method));
-    writes.map(|stats| stats.counters.handled(Code::Unavailable)).sum()
+    let failures = [Code::Unavailable, Code::DeadlineExceeded, Code::Canceled];
+    writes.flat_map(|stats| failures.map(|code| stats.counters.handled(code))).sum()
 }
 
 fn handled_calls(_: &Snapshot) -> Vec<Sample> {
