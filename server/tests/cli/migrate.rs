@@ -154,6 +154,16 @@ fn restore_clears_an_interrupted_import() {
     target.run(&["import", "status"]).expect(0, &[]);
 }
 
+/// Regression: users from an outdated snapshot were imported, with permissions that etcd had
+/// revoked since.
+#[test]
+fn users_from_a_snapshot_must_match_the_live_source() {
+    let ((_source, address), target) = (start_source(), Node::start());
+    let import = ["import", "etcd", "--from", address, "--once", "--users-from", SNAPSHOT];
+    target.run(&import).expect(1, &["users or roles differ", "save a new snapshot"]);
+    assert_eq!(target.run(&["range"]).text(), "");
+}
+
 #[test]
 fn interrupted_import_is_recognized_and_repeated_only_on_request() {
     let ((source, address), target) = (start_source(), Node::start());

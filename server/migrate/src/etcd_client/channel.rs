@@ -85,10 +85,8 @@ impl Channel {
         Ok(header.revision.cast_unsigned())
     }
 
-    pub(crate) async fn auth_enabled(self) -> Result<bool, EtcdError> {
-        let response: AuthStatusResponse =
-            self.unary("Auth/AuthStatus", &AuthStatusRequest {}).await?;
-        Ok(response.enabled)
+    pub(crate) async fn auth_status(self) -> Result<AuthStatusResponse, EtcdError> {
+        self.unary("Auth/AuthStatus", &AuthStatusRequest {}).await
     }
 
     pub(crate) async fn lease_ids(self) -> Result<Vec<i64>, EtcdError> {

@@ -164,12 +164,14 @@ async fn check_source(
     }
     screen.require_fit()?;
     users.require_fit()?;
-    if let Source::Live(cluster) = source
-        && args.users_from.is_none()
-        && !args.without_users
-        && (args.etcd.has_user() || cluster.reports_authentication().await)
-    {
-        notice("warning: the users and roles of etcd are not imported; see --users-from");
+    if let Source::Live(cluster) = source {
+        if args.users_from.is_some() {
+            cluster.check_users(users.auth_revision()).await?;
+        } else if !args.without_users
+            && (args.etcd.has_user() || cluster.reports_authentication().await)
+        {
+            notice("warning: the users and roles of etcd are not imported; see --users-from");
+        }
     }
     Ok(revision)
 }
@@ -207,6 +209,9 @@ async fn copy(
         } else {
             cluster.follow_and_finish(&mut screen, &mut importer, &is_switching).await?
         };
+        if args.users_from.is_some() {
+            cluster.check_users(users.auth_revision()).await?;
+        }
         finish(importer, cluster.revision(), leases, &screen, users).await
     };
     tokio::select! {

@@ -79,7 +79,24 @@ impl LiveCluster {
 
     /// Returns whether etcd reports that authentication is enabled. etcd 3.4 cannot report it.
     pub(super) async fn reports_authentication(&mut self) -> bool {
-        self.client.call(Channel::auth_enabled).await.unwrap_or(false)
+        self.client.call(Channel::auth_status).await.is_ok_and(|status| status.enabled)
+    }
+
+    /// Fails if etcd's users or roles have changed since a snapshot at `auth_revision`. Importing
+    /// that snapshot could restore a revoked permission.
+    pub(super) async fn check_users(&mut self, auth_revision: u64) -> Result<(), Failure> {
+        match self.client.call(Channel::auth_status).await {
+            Ok(status) if status.auth_revision.max(1) == auth_revision.max(1) => Ok(()),
+            Ok(_) => {
+                Err(Failure::failed("etcd's users or roles differ from those in the snapshot")
+                    .hint("save a new snapshot for --users-from"))
+            }
+            Err(failure) => {
+                let reason = failure.message;
+                notice(&format!("warning: cannot check that the users are current: {reason}"));
+                Ok(())
+            }
+        }
     }
 
     /// Reads all keys without copying anything, and returns the revision at which the keys were

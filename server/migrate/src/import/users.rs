@@ -56,6 +56,11 @@ impl Users {
         &self.records
     }
 
+    /// Returns etcd's count of the changes to these users and roles.
+    pub(super) fn auth_revision(&self) -> u64 {
+        self.store.revision
+    }
+
     pub(super) fn enables_authentication(&self) -> bool {
         self.store.is_enabled
     }
