@@ -95,8 +95,13 @@ impl Call {
         self.execute_op(op.into()).await
     }
 
-    /// Opens a separate handle with the call's identity, for watch streams.
+    /// Opens a separate handle with the call's identity, for watch streams. In a new cluster, first
+    /// waits for the history to begin.
     pub(crate) async fn open(&self) -> Result<Handle, Status> {
+        let mut deadline = None;
+        while !self.service().has_history() && has_time(&mut deadline) {
+            sleep(RETRY_INTERVAL).await;
+        }
         Ok(self.user().await?.connect(self.service(), Order::Any))
     }
 

@@ -177,6 +177,12 @@ impl Service {
         self.budget.requests()
     }
 
+    /// Whether this node keeps the history that watches need. A new cluster starts to keep it just
+    /// after its first election.
+    pub fn has_history(&self) -> bool {
+        self.replica.state.read().retained().is_some()
+    }
+
     /// The oldest revision at which an [etcd-style watch](crate::local_watch) can start.
     pub fn oldest_watch_start(&self) -> u64 {
         self.replica.state.read().oldest_visible_change()

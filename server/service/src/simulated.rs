@@ -54,6 +54,15 @@ impl Cluster {
 
     /// Starts `count` nodes, and runs them until all follow a leader and have enabled MVCC history.
     pub fn with_limits(count: u64, limits: Limits) -> Cluster {
+        let mut cluster = Cluster::before_election(count, limits);
+        cluster.run_until(|cluster| {
+            (1..=count).all(|id| cluster.service(id).has_history()).then_some(())
+        });
+        cluster
+    }
+
+    /// Starts `count` nodes that have not run yet.
+    pub fn before_election(count: u64, limits: Limits) -> Cluster {
         let nodes = (1..=count).map(|id| (id, start_node(id, count, limits))).collect();
         let (isolated, link) = (BTreeSet::new(), Link(0));
         let mut cluster = Cluster {
@@ -66,10 +75,6 @@ impl Cluster {
             inputs: Vec::new(),
         };
         cluster.reconnect();
-        cluster.run_until(|cluster| {
-            let has_history = |id| cluster.service(id).state().read().retained().is_some();
-            (1..=count).all(has_history).then_some(())
-        });
         cluster
     }
 

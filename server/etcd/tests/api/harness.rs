@@ -58,7 +58,16 @@ impl Cluster {
 
     pub(crate) async fn with_options(nodes: u64, options: Options) -> Cluster {
         let limits = Limits::with_value_bytes_max(options.request_bytes_max.max(1 << 20));
-        let simulated = simulated::Cluster::with_limits(nodes, limits);
+        Cluster::serve(simulated::Cluster::with_limits(nodes, limits), nodes, options).await
+    }
+
+    /// Starts a cluster that has not elected its first leader yet.
+    pub(crate) async fn before_election(nodes: u64) -> Cluster {
+        let simulated = simulated::Cluster::before_election(nodes, Limits::default());
+        Cluster::serve(simulated, nodes, Options::default()).await
+    }
+
+    async fn serve(simulated: simulated::Cluster, nodes: u64, options: Options) -> Cluster {
         let (mut addresses, mut tasks) = (Vec::new(), JoinSet::new());
         for id in 1..=nodes {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -276,3 +276,19 @@ async fn range_stream_sends_pages_of_one_revision_and_a_final_summary() {
     let mut stream = client.server_stream::<RangeStreamResponse>("KV/RangeStream", request).await;
     assert_eq!(stream.next().await.unwrap_err().code(), Code::Unimplemented);
 }
+
+/// Regression: a read-only transaction was rejected for comparing with a value above the limit for
+/// stored values.
+#[tokio::test]
+async fn read_only_transaction_may_compare_with_a_value_above_the_limit() {
+    let cluster = Cluster::start(1).await;
+    let compare = vec![Compare {
+        key: "key".into(),
+        target: CompareTarget::Value as i32,
+        target_union: Some(TargetUnion::Value(vec![0; 1_600 << 10].into())),
+        ..Default::default()
+    }];
+    let request = TxnRequest { compare, ..TxnRequest::default() };
+    let response: TxnResponse = cluster.client(1).await.call("KV/Txn", request).await.unwrap();
+    assert!(!response.succeeded);
+}

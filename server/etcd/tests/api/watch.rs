@@ -374,3 +374,14 @@ async fn watches_can_be_created_while_another_reads_from_disk_under_memory_press
         events += response.events.len();
     }
 }
+
+/// Regression: a watch on a new cluster failed until the leader had enabled the history.
+#[tokio::test]
+async fn watch_on_a_new_cluster_waits_for_the_history() {
+    let cluster = Cluster::before_election(3).await;
+    let mut watches = Watches::open(&cluster.client(1).await).await;
+    watches.send(RequestUnion::CreateRequest(key("key")));
+    cluster.advance(Duration::from_secs(5)).await;
+    let response = watches.next().await;
+    assert!(response.created && !response.canceled, "{response:?}");
+}

@@ -120,12 +120,17 @@ impl Validator<'_> {
             return Err(Error::not_done(ErrorCode::BadRequest, message));
         }
         check_length("key", key.len(), KEY_BYTES_MAX)?;
-        self.check_value(value.as_deref().unwrap_or_default())
+        check_length(
+            "value",
+            value.as_ref().map_or(0, Bytes::len),
+            self.limits.value_bytes_max as usize,
+        )
     }
 
     fn validate_condition(&mut self, condition: &mut Condition) -> Result<(), Error> {
         confine(&mut condition.keys);
-        let Operand::Value(value) = &condition.operand else { return Ok(()) };
+        // A compared value needs no limit of its own. A transaction that writes has a size limit.
+        let Operand::Value(_) = &condition.operand else { return Ok(()) };
         self.ordered += usize::from(condition.relation.is_order());
         if self.ordered > ORDERED_COMPARISONS_MAX {
             let message = format!(
@@ -134,11 +139,7 @@ impl Validator<'_> {
             );
             return Err(Error::not_done(ErrorCode::TooLarge, message));
         }
-        self.check_value(value)
-    }
-
-    fn check_value(&self, value: &[u8]) -> Result<(), Error> {
-        check_length("value", value.len(), self.limits.value_bytes_max as usize)
+        Ok(())
     }
 }
 
