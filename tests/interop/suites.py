@@ -58,7 +58,7 @@ def differential(options: Options) -> list[Job]:
 def robustness(options: Options) -> list[Job]:
     program = tools.go_build("etcd", "./robustness", "robustness")
     sizes = [f"-seed={options.seed}", f"-runs={options.runs}", f"-workers={options.jobs}"]
-    return [Job("robustness", [program, "-program", SERVER, *sizes], None)]
+    return [Job("robustness", [program, "-program", SERVER, "-reports", tools.CACHE / "logs", *sizes], None)]
 
 
 def etcd_common(_: Options) -> list[Job]:

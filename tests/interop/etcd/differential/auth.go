@@ -1,6 +1,8 @@
 package main
 
 import (
+	"slices"
+
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -42,7 +44,7 @@ func (e *episode) setUpAuth() {
 		e.changeAuth(call{"UserAdd", &pb.AuthUserAddRequest{Name: user, Password: password(user)}, ""})
 		e.changeAuth(call{"UserGrantRole", &pb.AuthUserGrantRoleRequest{User: user, Role: role}, ""})
 		for range 3 {
-			e.changeAuth(call{"RoleGrantPermission", &pb.AuthRoleGrantPermissionRequest{Name: role, Perm: e.permission()}, ""})
+			e.grant(role, e.permission(), "")
 		}
 	}
 	e.changeAuth(call{"AuthEnable", &pb.AuthEnableRequest{}, ""})
@@ -94,7 +96,7 @@ func (e *episode) authStep(caller string) {
 	case n < 71 && (role != root || e.isAuthEnabled):
 		e.changeAuth(call{"RoleDelete", &pb.AuthRoleDeleteRequest{Role: role}, caller})
 	case n < 86:
-		e.changeAuth(call{"RoleGrantPermission", &pb.AuthRoleGrantPermissionRequest{Name: role, Perm: sometimes(g, 98, e.permission())}, caller})
+		e.grant(role, sometimes(g, 98, e.permission()), caller)
 	case n < 95:
 		key, end := e.keyRange(30)
 		e.changeAuth(call{"RoleRevokePermission", &pb.AuthRoleRevokePermissionRequest{Role: role, Key: key, RangeEnd: end}, caller})
@@ -109,6 +111,18 @@ func (g *generator) permission() *authpb.Permission {
 	permission := &authpb.Permission{PermType: authpb.Permission_Type(g.IntN(3))}
 	permission.Key, permission.RangeEnd = g.keyRange(30)
 	return permission
+}
+
+// grant does not repeat a range if the role has had another range with the same start. etcd may then
+// keep both the old and the new permission, where holdfast always replaces the old one.
+func (e *episode) grant(role string, permission *authpb.Permission, caller string) {
+	start, end := [2]string{role, string(permission.GetKey())}, string(permission.GetRangeEnd())
+	if !slices.Contains(e.grantedEnds[start], end) {
+		e.grantedEnds[start] = append(e.grantedEnds[start], end)
+	} else if len(e.grantedEnds[start]) > 1 {
+		return
+	}
+	e.changeAuth(call{"RoleGrantPermission", &pb.AuthRoleGrantPermissionRequest{Name: role, Perm: permission}, caller})
 }
 
 func (e *episode) logIn(user string) {

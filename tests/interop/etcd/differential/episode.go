@@ -21,6 +21,8 @@ type episode struct {
 	streams              map[string]*watchStreams
 	isAuthEnabled        bool
 	changes              []call
+	// grantedEnds has the ends of the ranges that were ever granted, by role and start key.
+	grantedEnds map[[2]string][]string
 
 	sent, events int
 	differences  []difference
@@ -31,7 +33,7 @@ type episode struct {
 }
 
 func runEpisode(seed uint64, count int) *episode {
-	e := &episode{generator: newGenerator(seed), seed: seed, streams: map[string]*watchStreams{}}
+	e := &episode{generator: newGenerator(seed), seed: seed, streams: map[string]*watchStreams{}, grantedEnds: map[[2]string][]string{}}
 	// In every fifth episode the candidate has three members, so that requests also reach followers.
 	size := 1
 	if seed%5 == 0 {

@@ -100,55 +100,70 @@ func (h *history) compactRepeatedly(ctx context.Context, c *client.RecordingClie
 }
 
 // persistedRequests returns requests that produce the recorded history when they are replayed.
-func (h *history) persistedRequests(reports []report.ClientReport) ([]model.EtcdRequest, error) {
+//
+// Events do not show their cause. If a revision deletes only keys of one lease, and a delete
+// of those keys got no reply, then either that delete or a revocation made the revision. Each bit
+// of `choices` decides one such revision, and `ambiguous` is their number.
+func (h *history) persistedRequests(known clientWrites, choices int) (requests []model.EtcdRequest, ambiguous int) {
 	h.mutex.Lock()
 	defer h.mutex.Unlock()
-	known, err := h.matchClients(reports)
-	if err != nil {
-		return nil, err
-	}
-	var requests []model.EtcdRequest
 	leaseOf, granted := map[string]int64{}, map[int64]bool{}
 	for revision := 2; revision < len(h.changes); revision++ {
 		change := h.changes[revision]
-		key := string(change[0].Kv.Key)
-		isDeleteRequest := known.written[int64(revision)] || len(change) == 1 && known.uncertainDeletes[key]
-		if lease := leaseOf[key]; lease != 0 && !isDeleteRequest && !slices.ContainsFunc(change, isPut) {
+		lease := leaseOf[string(change[0].Kv.Key)]
+		isRevocation := lease != 0 && !known.written[int64(revision)] && known.revoked[lease]
+		mayBeDelete := true
+		for _, event := range change {
+			key := string(event.Kv.Key)
+			isRevocation = isRevocation && !isPut(event) && leaseOf[key] == lease
+			mayBeDelete = mayBeDelete && known.uncertainDeletes[key]
+			leaseOf[key] = event.Kv.Lease
+		}
+		if isRevocation && mayBeDelete {
+			isRevocation = choices>>ambiguous&1 == 1
+			ambiguous++
+		}
+		if isRevocation {
 			requests = append(requests, model.EtcdRequest{Type: model.LeaseRevoke, LeaseRevoke: &model.LeaseRevokeRequest{LeaseID: lease}})
 			delete(granted, lease)
-		} else {
-			if lease := change[0].Kv.Lease; lease != 0 && !granted[lease] {
-				requests = append(requests, model.EtcdRequest{Type: model.LeaseGrant, LeaseGrant: &model.LeaseGrantRequest{LeaseID: lease}})
-				granted[lease] = true
-			}
-			requests = append(requests, transactionOf(change))
+			continue
 		}
-		for _, event := range change {
-			leaseOf[string(event.Kv.Key)] = event.Kv.Lease
+		if lease := change[0].Kv.Lease; lease != 0 && !granted[lease] {
+			requests = append(requests, model.EtcdRequest{Type: model.LeaseGrant, LeaseGrant: &model.LeaseGrantRequest{LeaseID: lease}})
+			granted[lease] = true
 		}
+		requests = append(requests, transactionOf(change))
 	}
 	// A failed compaction may have taken effect. Listing it keeps it in the linearizability check.
-	return append(requests, known.uncertainCompactions...), h.violation
+	return append(requests, known.uncertainCompactions...), ambiguous
 }
 
 // clientWrites is what the clients know about their writes.
 type clientWrites struct {
 	// written has the revisions of acknowledged transactions that changed a key.
 	written map[int64]bool
+	// revoked has the leases whose revocation was requested, with or without a reply.
+	revoked map[int64]bool
 	// uncertainDeletes has the keys of deletes without a reply.
 	uncertainDeletes     map[string]bool
 	uncertainCompactions []model.EtcdRequest
 }
 
-// matchClients checks that each acknowledged write is in the history at its revision.
+// matchClients checks that each acknowledged write is in the history at its revision, and that the
+// members agree on the history.
 func (h *history) matchClients(reports []report.ClientReport) (known clientWrites, err error) {
-	known.written, known.uncertainDeletes = map[int64]bool{}, map[string]bool{}
+	h.mutex.Lock()
+	defer h.mutex.Unlock()
+	known.written, known.revoked, known.uncertainDeletes = map[int64]bool{}, map[int64]bool{}, map[string]bool{}
+	err = h.violation
 	for _, recorded := range reports {
 		for _, operation := range recorded.KeyValue {
 			request, response := operation.Input.(model.EtcdRequest), operation.Output.(model.MaybeEtcdResponse)
 			switch {
 			case request.Type == model.Compact && response.Error != "":
 				known.uncertainCompactions = append(known.uncertainCompactions, request)
+			case request.Type == model.LeaseRevoke:
+				known.revoked[request.LeaseRevoke.LeaseID] = true
 			case request.Type != model.Txn:
 			case response.Error != "":
 				for _, step := range request.Txn.AllOperations() {

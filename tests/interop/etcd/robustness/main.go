@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -33,10 +34,11 @@ const (
 )
 
 var (
-	program   = flag.String("program", "", "path of the server to test, which takes etcd's flags")
-	firstSeed = flag.Uint64("seed", 1, "seed of the first run; it selects the traffic and the faults")
-	runs      = flag.Int("runs", 200, "number of runs")
-	workers   = flag.Int("workers", 2, "number of concurrent runs")
+	program         = flag.String("program", "", "path of the server to test, which takes etcd's flags")
+	firstSeed       = flag.Uint64("seed", 1, "seed of the first run; it selects the traffic and the faults")
+	runs            = flag.Int("runs", 200, "number of runs")
+	workers         = flag.Int("workers", 2, "number of concurrent runs")
+	reportDirectory = flag.String("reports", ".", "directory for the diagram of a history that is not linearizable")
 )
 
 var workloads = []struct {
@@ -95,7 +97,7 @@ func run(seed uint64, workload traffic.Traffic, fault fault) (summary string, er
 	}
 	defer observer.Close()
 
-	s := &scenario{members: members, observer: observer, workload: workload, history: newHistory()}
+	s := &scenario{seed: seed, members: members, observer: observer, workload: workload, history: newHistory()}
 	reports, err := s.play(ctx, func() error {
 		return injectFaults(ctx, rand.New(rand.NewPCG(seed, 0)), members, observer, fault)
 	})
@@ -108,6 +110,7 @@ func run(seed uint64, workload traffic.Traffic, fault fault) (summary string, er
 
 // scenario is the traffic of one run.
 type scenario struct {
+	seed    uint64
 	members *cluster.Cluster
 	// observer sends the requests that are not part of the recorded traffic.
 	observer *clientv3.Client
@@ -210,13 +213,26 @@ func (s *scenario) validate(reports []report.ClientReport) (summary string, err 
 	if requests.Successes < successesMin {
 		return summary, errors.New("too few requests succeeded")
 	}
-	persisted, err := s.history.persistedRequests(reports)
+	known, err := s.history.matchClients(reports)
 	if err != nil {
 		return summary, err
 	}
 	config := validate.Config{ExpectRevisionUnique: s.workload.ExpectUniqueRevision()}
 	logger := zap.NewExample(zap.IncreaseLevel(zap.ErrorLevel))
-	result := validate.ValidateAndReturnVisualize(logger, config, reports, persisted, validationTimeout)
+	// The history is valid if one explanation of its ambiguous revisions passes the checks.
+	var result validate.RobustnessResult
+	for choices, isLast := 0, false; !isLast; choices++ {
+		persisted, ambiguous := s.history.persistedRequests(known, choices)
+		result = validate.ValidateAndReturnVisualize(logger, config, reports, persisted, validationTimeout)
+		isLast = result.Linearization.Status != validate.Failure || choices+1 == 1<<ambiguous
+		if isLast && ambiguous > 0 {
+			summary += fmt.Sprintf(", explanation %d of %d", choices+1, 1<<ambiguous)
+		}
+	}
+	if result.Linearization.Status == validate.Failure {
+		path := filepath.Join(*reportDirectory, fmt.Sprintf("seed-%d.html", s.seed))
+		return summary, errors.Join(result.Error(), fmt.Errorf("see %s", path), result.Linearization.Visualize(logger, path))
+	}
 	if result.Error() == nil && (result.Watch.Status != validate.Success || result.Serializable.Status != validate.Success) {
 		return summary, errors.New("the checks of watches and stale reads were skipped")
 	}
