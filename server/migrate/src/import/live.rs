@@ -145,7 +145,8 @@ impl LiveCluster {
         loop {
             let written_at = self.written_at;
             if written_at.elapsed() < QUIET_PERIOD {
-                notice(&format!("waiting until etcd has had no writes for {QUIET_PERIOD:?}"));
+                let seconds = QUIET_PERIOD.as_secs();
+                notice(&format!("waiting until etcd has had no writes for {seconds} s"));
                 sleep_until(written_at + QUIET_PERIOD).await;
                 self.follow(screen, importer, is_switching).await?;
                 continue;
