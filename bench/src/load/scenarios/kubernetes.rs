@@ -1,8 +1,8 @@
 //! The storage load of a Kubernetes cluster with a given number of nodes, through etcd's API.
 //!
-//! Three simulated API servers write in an open loop ([`writes`]), follow the changes with watch
-//! caches ([`cache`]), serve consistent lists from those caches, and periodically verify them with
-//! full lists. The first API server also compacts. [`report`] decides whether the run has met its
+//! Three simulated API servers write in an open loop (`writes`), follow the changes with watch
+//! caches (`cache`), serve consistent lists from those caches, and periodically verify them with
+//! full lists. The first API server also compacts. `report` decides whether the run has met its
 //! objectives.
 
 use std::io;
