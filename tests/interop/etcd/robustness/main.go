@@ -31,7 +31,13 @@ const (
 	validationTimeout = 2 * time.Minute
 	// successesMin is the number of successful requests below which a run proves too little.
 	successesMin = 50
+	// attemptsMax limits how often a seed runs while its check is inconclusive.
+	attemptsMax = 3
 )
+
+// errInconclusive reports that the search for a linearization has timed out. Its cost grows
+// exponentially with the number of requests without a reply.
+var errInconclusive = errors.New("the linearizability check timed out")
 
 var (
 	program         = flag.String("program", "", "path of the server to test, which takes etcd's flags")
@@ -63,7 +69,12 @@ func main() {
 				workload := workloads[seed%uint64(len(workloads))]
 				fault := faults[seed/uint64(len(workloads))%uint64(len(faults))]
 				name := fmt.Sprintf("seed-%d-%s-%s", seed, workload.name, fault.name)
-				if summary, err := run(seed, workload.traffic, fault); err != nil {
+				summary, err := run(seed, workload.traffic, fault)
+				for attempt := 1; errors.Is(err, errInconclusive) && attempt < attemptsMax; attempt++ {
+					fmt.Printf("repeating %s: %v\n", name, err)
+					summary, err = run(seed, workload.traffic, fault)
+				}
+				if err != nil {
 					fmt.Printf("--- FAIL: %s (%s)\n%v\n", name, summary, err)
 					failures <- err
 				} else {
@@ -232,6 +243,9 @@ func (s *scenario) validate(reports []report.ClientReport) (summary string, err 
 	if result.Linearization.Status == validate.Failure {
 		path := filepath.Join(*reportDirectory, fmt.Sprintf("seed-%d.html", s.seed))
 		return summary, errors.Join(result.Error(), fmt.Errorf("see %s", path), result.Linearization.Visualize(logger, path))
+	}
+	if status := result.Linearization.Status; s.leases.violation == nil && (status == validate.Timeout || status == validate.DeadlineExceeded) {
+		return summary, errInconclusive
 	}
 	if result.Error() == nil && (result.Watch.Status != validate.Success || result.Serializable.Status != validate.Success) {
 		return summary, errors.New("the checks of watches and stale reads were skipped")
