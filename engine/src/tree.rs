@@ -29,6 +29,7 @@ mod deferred_drop;
 mod fences;
 mod heads;
 mod key;
+mod memory;
 mod node;
 mod prefetch;
 mod range;
@@ -45,6 +46,8 @@ mod tests;
 
 pub use build::{Builder, Run};
 pub use deferred_drop::DeferredDrop;
+pub use key::key_heap_bytes;
+pub use memory::allocation_bytes;
 pub use prefetch::Hint;
 pub use range::Range;
 
@@ -63,11 +66,13 @@ use std::mem;
 pub struct Tree<V> {
     root: Node<V>,
     len: u64,
+    /// The sum of [`key_heap_bytes`] over all keys.
+    key_bytes: u64,
 }
 
 impl<V> Default for Tree<V> {
     fn default() -> Tree<V> {
-        Tree { root: Leaf::EMPTY.into(), len: 0 }
+        Tree { root: Leaf::EMPTY.into(), len: 0, key_bytes: 0 }
     }
 }
 
@@ -137,6 +142,7 @@ impl<V: Clone> Tree<V> {
             self.root.grow(split);
         }
         self.len += 1;
+        self.key_bytes += key_heap_bytes(key);
     }
 
     /// Removes `key` and returns its value. May copy the nodes on its path and one sibling of each.
@@ -145,6 +151,7 @@ impl<V: Clone> Tree<V> {
         let value = self.root.remove(Fences::NONE, &path, 0);
         self.root.shrink();
         self.len -= 1;
+        self.key_bytes -= key_heap_bytes(key);
         Some(value)
     }
 

@@ -3,7 +3,7 @@
 use super::Tree;
 use super::fences::Fences;
 use super::heads::FANOUT;
-use super::key::Key;
+use super::key::{Key, key_heap_bytes};
 use super::node::Node;
 use super::node::inner::Inner;
 use super::node::leaf::{ITEMS_MAX, Item, Leaf};
@@ -16,6 +16,8 @@ pub struct Run<V> {
     separators: Vec<Key>,
     /// The items that are not yet part of a finished leaf. Empty only if the whole run is empty.
     open: Vec<Item<V>>,
+    /// The sum of [`key_heap_bytes`] over all keys.
+    key_bytes: u64,
 }
 
 /// Builds a tree from ascending keys.
@@ -25,7 +27,7 @@ pub struct Builder<V> {
 
 impl<V> Default for Run<V> {
     fn default() -> Run<V> {
-        Run { leaves: Vec::new(), separators: Vec::new(), open: Vec::new() }
+        Run { leaves: Vec::new(), separators: Vec::new(), open: Vec::new(), key_bytes: 0 }
     }
 }
 
@@ -50,6 +52,7 @@ impl<V> Run<V> {
             self.open.reserve_exact(ITEMS_MAX);
         }
         self.open.push(Item { key: Key::new(key), value });
+        self.key_bytes += key_heap_bytes(key);
     }
 
     /// Turns the pending items into a leaf that `separator` bounds from above.
@@ -84,6 +87,7 @@ impl<V> Run<V> {
         self.leaves.append(&mut next.leaves);
         self.separators.append(&mut next.separators);
         self.open = next.open;
+        self.key_bytes += next.key_bytes;
     }
 
     fn first(&self) -> Option<&[u8]> {
@@ -121,13 +125,13 @@ impl<V: Clone> Builder<V> {
     /// Builds the inner nodes and returns the tree.
     pub fn finish(mut self) -> Tree<V> {
         let last = self.run.close_last();
-        let Run { leaves: mut level, mut separators, .. } = self.run;
+        let Run { leaves: mut level, mut separators, key_bytes, .. } = self.run;
         level.push(last.into());
         while level.len() > 1 {
             (level, separators) = parents(level, separators);
         }
         let root = level.pop().expect("a level is never empty");
-        Tree { len: root.count(), root }
+        Tree { len: root.count(), root, key_bytes }
     }
 }
 

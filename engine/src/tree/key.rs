@@ -1,5 +1,7 @@
 //! The key type stored in nodes. Short keys are inline, so comparing them follows no pointer.
 
+use super::memory::allocation_bytes;
+
 /// The maximum length of an inline key: 32 bytes minus the enum tag and the length.
 const SHORT_BYTES_MAX: usize = 30;
 const _: () = assert!(size_of::<Key>() == 32);
@@ -50,6 +52,12 @@ impl Key {
             Key::Long(bytes) => bytes,
         }
     }
+}
+
+/// Returns the heap bytes that a stored copy of `key` owns: 0 if it is short enough to be inline.
+#[inline]
+pub fn key_heap_bytes(key: &[u8]) -> u64 {
+    if key.len() <= SHORT_BYTES_MAX { 0 } else { allocation_bytes(key.len()) }
 }
 
 /// An element that is ordered by a key.

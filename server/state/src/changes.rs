@@ -10,9 +10,11 @@
 
 use std::collections::VecDeque;
 
+use engine::tree::{allocation_bytes, key_heap_bytes};
 use protocol::ChangePosition;
 use triomphe::Arc;
 
+use crate::heap_size::collection_bytes;
 use crate::item::{Item, ItemRef, hash_key};
 use crate::key::Key;
 
@@ -58,6 +60,12 @@ impl Change {
 
     pub(crate) fn revision(&self) -> u64 {
         self.after.mod_revision
+    }
+
+    /// Returns the heap bytes that are charged to this change: its key and the previous value. The
+    /// new value is charged to the index, or to the change that replaced it.
+    pub(crate) fn heap_bytes(&self) -> u64 {
+        key_heap_bytes(self.key.as_slice()) + self.before.value.heap_bytes()
     }
 }
 
@@ -179,6 +187,13 @@ impl Changes {
 
     pub(crate) fn end(&self) -> u64 {
         self.end
+    }
+
+    /// Estimates the heap bytes of the chunks, without the keys and values that changes own.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let header = allocation_bytes(size_of::<usize>() + size_of::<Vec<Change>>());
+        let chunk = header + allocation_bytes(CHUNK_CHANGES * size_of::<Change>());
+        self.chunks.len() as u64 * chunk + collection_bytes::<Chunk>(self.chunks.len())
     }
 
     pub(crate) fn push(&mut self, change: Change) {

@@ -72,6 +72,10 @@ impl ExpiryIndex {
         Some(ms)
     }
 
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.0.memory_bytes()
+    }
+
     /// Converts the index for dropping in steps.
     pub(crate) fn dismantle(self) -> DeferredDrop {
         DeferredDrop::default().with(self.0)

@@ -19,6 +19,7 @@ use engine::tree::{Range, Tree};
 use protocol::ChangePosition;
 
 use crate::changes::{Change, Changes};
+use crate::heap_size::collection_bytes;
 use crate::item::{Item, hash_key};
 use crate::key::Key;
 use crate::keys::SlotBytes;
@@ -36,6 +37,8 @@ pub(crate) struct History {
     superseded: Superseded,
     /// An upper bound on the size of the changes in a checkpoint.
     encoded_bytes: u64,
+    /// The sum of [`Change::heap_bytes`] over the change list.
+    heap_bytes: u64,
 }
 
 /// Tombstones of deleted keys.
@@ -137,6 +140,7 @@ impl History {
             meta_runs: MetaRuns::new(),
             superseded: Superseded::default(),
             encoded_bytes: 0,
+            heap_bytes: 0,
         }
     }
 
@@ -183,6 +187,12 @@ impl History {
     /// Returns the bytes that overwritten and deleted values occupy in each log slot (log file).
     pub(crate) fn slots(&self) -> &SlotBytes {
         &self.superseded.slots
+    }
+
+    /// Estimates the heap bytes of the history.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let meta_runs = collection_bytes::<MetaRun>(self.meta_runs.len());
+        self.changes.memory_bytes() + self.heap_bytes + self.tombstones.memory_bytes() + meta_runs
     }
 
     pub(crate) fn encoded_bytes_max(&self) -> u64 {
@@ -240,6 +250,7 @@ impl History {
         }
         let change = Change { key, before, after };
         self.encoded_bytes += record_size::change_bytes_max(&change);
+        self.heap_bytes += change.heap_bytes();
         self.changes.push(change);
     }
 
@@ -248,6 +259,7 @@ impl History {
     pub(crate) fn undo(&mut self) -> (Key, Option<Item>) {
         let change = self.changes.pop();
         self.encoded_bytes -= record_size::change_bytes_max(&change);
+        self.heap_bytes -= change.heap_bytes();
         let Change { key, before, after } = change;
         if after.is_absent() {
             self.tombstones.remove(key.as_slice());
@@ -327,6 +339,7 @@ impl History {
                 self.tombstones.remove(first.key.as_slice());
             }
             self.encoded_bytes -= record_size::change_bytes_max(first);
+            self.heap_bytes -= first.heap_bytes();
             self.changes.drop_first();
         }
         while self.meta_runs.get(1).is_some_and(|second| second.revision <= self.kept_from) {

@@ -58,6 +58,8 @@ struct Totals {
     located_bytes: u64,
     /// The bytes that current keys and values occupy in each log slot (log file).
     live: SlotBytes,
+    /// The heap bytes of the inline values.
+    inline_bytes: u64,
 }
 
 /// A byte count per log slot (log file), indexed by slot number.
@@ -103,6 +105,7 @@ impl Totals {
     fn add(&mut self, key: &[u8], hash: ItemHash, item: &Item) {
         self.hash = self.hash.wrapping_add(item.hash(hash));
         self.encoded_bytes += record_size::item_bytes(key.len(), item);
+        self.inline_bytes += item.value.heap_bytes();
         if let Some(location) = item.location() {
             self.located_bytes += record_size::located_bytes(item.value.bytes());
             self.live.add(location, item.footprint(key));
@@ -112,6 +115,7 @@ impl Totals {
     fn subtract(&mut self, key: &[u8], hash: ItemHash, item: &Item) {
         self.hash = self.hash.wrapping_sub(item.hash(hash));
         self.encoded_bytes -= record_size::item_bytes(key.len(), item);
+        self.inline_bytes -= item.value.heap_bytes();
         if let Some(location) = item.location() {
             self.located_bytes -= record_size::located_bytes(item.value.bytes());
             self.live.subtract(location, item.footprint(key));
@@ -136,6 +140,7 @@ impl Totals {
         self.hash = self.hash.wrapping_add(other.hash);
         self.encoded_bytes += other.encoded_bytes;
         self.located_bytes += other.located_bytes;
+        self.inline_bytes += other.inline_bytes;
         self.live.merge(&other.live);
     }
 }
@@ -196,6 +201,11 @@ impl Keys {
             ValueRef::Inline(_) | ValueRef::At(_) => item.end ^= 1 << (choice % 64),
         }
         true
+    }
+
+    /// Estimates the heap bytes of the index, the inline values and the expiry index.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.tree.memory_bytes() + self.totals.inline_bytes + self.expiry_index.memory_bytes()
     }
 
     pub(crate) fn encoded_bytes(&self) -> u64 {

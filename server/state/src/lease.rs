@@ -22,6 +22,7 @@ use engine::tree::Tree;
 use protocol::Expiry;
 
 use crate::hash::{Domain, ItemHash, low_word};
+use crate::heap_size::collection_bytes;
 use crate::self_check::{CheckStatus, Sum};
 use crate::session_key::{key_of, session_of_key};
 
@@ -183,6 +184,12 @@ impl Leases {
     /// Returns the live lease with this session number.
     pub(crate) fn get(&self, session: u64) -> Option<Lease> {
         self.table.get(&key_of(session)).copied().filter(Lease::is_live)
+    }
+
+    /// Estimates the heap bytes of the leases. Each is in `table`, and in `live` or `ended`.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let indexed = self.live.len() + self.ended.len();
+        self.table.memory_bytes() + collection_bytes::<(u64, u64)>(indexed)
     }
 
     pub(crate) fn live_count(&self) -> usize {

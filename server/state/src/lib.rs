@@ -27,6 +27,7 @@ mod deferred_drop;
 mod entry;
 mod expiry_index;
 mod hash;
+mod heap_size;
 mod history;
 mod import;
 mod item;
@@ -78,7 +79,7 @@ pub use keys::prefix_end;
 pub use lease::{LEASE_TTL_S_MAX, Lease, LeaseCommand, LeaseOutcome, SHORT_LEASE_TTL_S_MAX};
 pub use level::{CREDENTIAL_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL};
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
-pub use machine::{ApplyError, State, bump_counter};
+pub use machine::{ApplyError, MemoryUsage, State, bump_counter};
 pub use metadata::{
     METADATA_BYTES_MAX, METADATA_RECORDS_MAX, Metadata, MetadataChange, MetadataKey, MetadataKind,
 };

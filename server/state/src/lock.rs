@@ -29,6 +29,7 @@ use smallvec::SmallVec;
 
 use crate::command::{LockNames, LockTerms, Wait};
 use crate::hash::{Domain, ItemHash};
+use crate::heap_size::collection_bytes;
 use crate::key::Key;
 use crate::mutant::{self, Mutant};
 use crate::outcome::Outcome;
@@ -251,6 +252,18 @@ impl Locks {
     pub(crate) fn new() -> Locks {
         let (claims, closed) = (BTreeMap::new(), BTreeSet::new());
         Locks { table: Tree::new(), claims, closed, waits: 0, grants: 0, sum: Sum::default() }
+    }
+
+    /// Estimates the heap bytes of the locks. Assumes that a lock's name has the average length,
+    /// and that every waiter has a queue to itself.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let name_bytes = self.table.key_bytes().div_ceil(self.table.len().max(1));
+        let names = (self.claims.len() as u64).max(self.table.len()) + self.closed.len() as u64;
+        self.table.memory_bytes()
+            + names * name_bytes
+            + collection_bytes::<(Claim, ClaimLocks, Holder)>(self.claims.len())
+            + collection_bytes::<(Waiter, Queue)>(self.waits)
+            + collection_bytes::<(u64, Key, Queue)>(self.closed.len())
     }
 
     pub(crate) fn sum(&self) -> u128 {

@@ -18,6 +18,7 @@ use crate::transaction::TransactionPlan;
 mod apply;
 mod execute;
 mod import;
+mod memory;
 mod read;
 mod reclaim;
 mod verify;
@@ -25,6 +26,7 @@ mod view;
 
 pub use apply::ApplyError;
 pub use execute::bump_counter;
+pub use memory::MemoryUsage;
 
 /// The replicated state. All reads take `&State`.
 #[derive(Clone)]

@@ -14,11 +14,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use engine::tree::{self, Hint, Tree};
+use engine::tree::{self, Hint, Tree, allocation_bytes};
 use smallvec::SmallVec;
 
 use crate::command::{Origin, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN, SESSION_WINDOW};
 use crate::hash::{Domain, ItemHash, low_word};
+use crate::heap_size::collection_bytes;
 use crate::lease::Leases;
 use crate::mutant::{self, Mutant};
 use crate::outcome::Outcome;
@@ -173,6 +174,10 @@ pub(crate) struct Sessions {
     /// The highest session number issued, to a native session or a lease.
     pub(crate) opened: u64,
     sum: Sum,
+    /// The total length of all deduplication windows.
+    window_slots: usize,
+    /// The heap bytes of all labels.
+    label_bytes: u64,
 }
 
 impl Sessions {
@@ -183,7 +188,18 @@ impl Sessions {
             leases: Leases::default(),
             opened: 0,
             sum: Sum::default(),
+            window_slots: 0,
+            label_bytes: 0,
         }
+    }
+
+    /// Estimates the heap bytes of the sessions, their cached responses and the leases.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.table.memory_bytes()
+            + self.label_bytes
+            + collection_bytes::<Option<CachedResponse>>(self.window_slots)
+            + collection_bytes::<(u128, u64)>(self.nonces.len())
+            + self.leases.memory_bytes()
     }
 
     pub(crate) fn sum(&self) -> u128 {
@@ -261,6 +277,8 @@ impl Sessions {
     pub(crate) fn end(&mut self, id: u64) -> bool {
         let Some(session) = self.table.remove(&key_of(id)) else { return false };
         self.nonces.remove(&session.nonce);
+        self.window_slots -= session.window.len();
+        self.label_bytes -= allocation_bytes(session.label.len());
         self.sum.subtract(&key_of(id), session.hash_with_window(id));
         true
     }
@@ -291,7 +309,9 @@ impl Sessions {
             return Admission::Reply(Outcome::SessionUnknown);
         };
         if origin.lowest_unanswered > session.lowest {
+            let slots = session.window.len();
             self.sum.add(&key_of(origin.session), session.advance(origin, withdrawn));
+            self.window_slots -= slots - session.window.len();
         }
         match session.position(origin.sequence) {
             WindowPosition::Below => Admission::Reply(Outcome::SequenceStale),
@@ -330,6 +350,7 @@ impl Sessions {
         }
         while session.window.len() <= position {
             session.window.push_back(None);
+            self.window_slots += 1;
         }
         let before = session.window[position].replace(response);
         assert_eq!(before, None, "a command is executed once");
@@ -386,6 +407,8 @@ impl Sessions {
         if session.nonce != 0 {
             self.nonces.insert(session.nonce, id);
         }
+        self.window_slots += session.window.len();
+        self.label_bytes += allocation_bytes(session.label.len());
         self.table.add(&key_of(id), session);
     }
 }

@@ -2,6 +2,7 @@
 //! location.
 
 use engine::Location;
+use engine::tree::allocation_bytes;
 use triomphe::ThinArc;
 
 use crate::limits::VALUE_BYTES_MAX;
@@ -81,6 +82,15 @@ impl Stored {
     pub(crate) fn bytes(&self) -> u32 {
         let [low, middle, high] = self.digest().bytes;
         u32::from_le_bytes([low, middle, high, 0])
+    }
+
+    /// Returns the heap bytes of an inline value, whose allocation starts with a reference count
+    /// and a length.
+    pub(crate) fn heap_bytes(&self) -> u64 {
+        match self {
+            Stored::Inline(..) => allocation_bytes(2 * size_of::<usize>() + self.bytes() as usize),
+            Stored::Missing(_) | Stored::At(..) => 0,
+        }
     }
 
     /// Returns the CRC-32 of the value.
