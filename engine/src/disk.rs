@@ -278,6 +278,12 @@ pub trait Disk {
     /// Whether reads and writes bypass the page cache.
     fn is_direct(&self) -> bool;
 
+    /// Whether `file` can be used without zero-filling it first. That requires that its blocks are
+    /// reserved, and that a durable write also persists the metadata that locates these blocks.
+    fn is_preallocated(&self, _file: FileId) -> bool {
+        false
+    }
+
     /// Returns the free space in bytes on a copy-on-write file system, where even overwrites
     /// consume space. Returns `None` on other file systems.
     fn free_bytes(&self) -> Option<u64> {

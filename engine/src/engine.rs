@@ -35,6 +35,7 @@ use crate::space_level::SpaceGauge;
 use crate::types::{Append, CheckpointOrigin, Location, Meta, Position};
 use crate::values::cleaner::schedule::Cleaning;
 use crate::values::read::Reader;
+use crate::values::warming::Warming;
 use crate::values::writer::ValueLog;
 
 mod checkpoints;
@@ -65,6 +66,7 @@ pub struct Engine<D: Disk> {
     /// Body size that the caller expects for the next checkpoint.
     expected_bytes: u64,
     reader: Reader,
+    warming: Warming,
     reads: Reads,
     scrub: Scrub,
     /// The checkpoints being written, indexed by [`CheckpointOrigin`]: a local checkpoint, a peer's
@@ -125,6 +127,7 @@ impl<D: Disk> Engine<D> {
         slots.free_unneeded(&needs, 0);
         let cache_bytes_max = log.options().cache_bytes_max;
         let reader = Reader::new(log.shared_frames(), cache_bytes_max, slots.pins());
+        let warming = Warming::new(reader.segments(), log.options(), log.open_segment());
         let seq = retained.newest().map_or(0, |newest| newest.durable_seq);
         let before = log.bytes_after(seq);
         let scrub = Scrub::new(log.options().scrub_bytes_per_second);
@@ -143,6 +146,7 @@ impl<D: Disk> Engine<D> {
             spare_lent_to: None,
             expected_bytes: 0,
             reader,
+            warming,
             reads: Reads::default(),
             scrub,
             writers: [None, None, None],
@@ -381,6 +385,7 @@ impl<D: Disk> Engine<D> {
             log_bytes: slots_live as u64 * self.meta.slot_bytes,
             tail_bytes: self.log.recent().held_bytes(),
             cached_bytes: self.reader.cached_bytes(),
+            segment_cache_bytes: self.warming.cached_bytes(),
             frames: counters.frames,
             entries: counters.entries,
             payload_bytes: counters.payload_bytes,
@@ -467,6 +472,10 @@ impl<D: Disk> Engine<D> {
                 scrub.complete(result, &mut context, events);
                 Ok(())
             }
+            Owner::Warming => {
+                self.warming.complete(result, &mut self.slots);
+                Ok(())
+            }
             Owner::Blocking(_) => unreachable!("a blocking call takes its own completions"),
         }
     }
@@ -505,6 +514,7 @@ impl<D: Disk> Engine<D> {
         let (scrub, mut context) = self.scrub_with_context();
         scrub.advance(now_us, &mut context);
         self.reserve_space(now_us);
+        self.warming.advance(&mut self.slots, &mut self.disk);
         self.update_space_level(events);
         has_sent
     }
@@ -528,16 +538,23 @@ impl<D: Disk> Engine<D> {
             let ready_slot = self.slots.ready_for(self.log.purpose());
             let built = self.log.next_frame(now_us, ready_slot, &mut acknowledged);
             self.report(acknowledged, events);
-            let Some(BuiltFrame { seq, slot, offset, frame, opens }) = built else {
-                return has_sent;
-            };
-            if let Some(salt) = opens {
-                self.slots.take(slot, salt);
-            }
-            let (file, buf) = (self.slots.file(slot), WriteBuf::Frame(frame));
-            let op = Op::Write { file, offset, buf, sync: WriteSync::Durable };
-            self.disk.submit(Class::Commit, Owner::Frame(seq).tag(), op);
+            let Some(built) = built else { return has_sent };
+            self.submit_frame(Class::Commit, Owner::Frame(built.seq), built);
             has_sent = true;
         }
+    }
+
+    /// Submits a durable write to a log segment or a value segment.
+    fn submit_frame(&mut self, class: Class, owner: Owner, built: BuiltFrame) {
+        let BuiltFrame { slot, offset, frame, opens, .. } = built;
+        if let Some(salt) = opens {
+            self.slots.take(slot, salt);
+            self.warming.begin_segment(slot);
+        }
+        self.slots.record_write(frame.as_slice().len());
+        self.warming.record_write(slot, offset, frame.as_slice());
+        let (file, buf) = (self.slots.file(slot), WriteBuf::Frame(frame));
+        let op = Op::Write { file, offset, buf, sync: WriteSync::Durable };
+        self.disk.submit(class, owner.tag(), op);
     }
 }

@@ -102,7 +102,7 @@ pub struct Status {
     pub queued_bytes: usize,
     /// Number of log files that hold needed entries, including the file being written.
     pub slots_live: usize,
-    /// Number of free log files that are zero-filled or recycled, and ready for use.
+    /// Number of free log files that are new or recycled, and ready for use.
     pub slots_ready: usize,
     /// Total number of log files (slots), used or free.
     pub slots: usize,
@@ -112,6 +112,8 @@ pub struct Status {
     pub tail_bytes: usize,
     /// Bytes in the value cache, including per-entry overhead.
     pub cached_bytes: u64,
+    /// Bytes in the segment cache.
+    pub segment_cache_bytes: u64,
     /// Log writes (frames) since the engine was opened.
     pub frames: u64,
     /// Entries written since the engine was opened.

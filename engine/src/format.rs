@@ -130,7 +130,7 @@ pub fn slot_path(slot: u32) -> String {
 }
 
 /// Returns the path of log file number `slot` during preallocation. The file is renamed once it is
-/// zero-filled and synced.
+/// allocated and synced.
 pub fn slot_temporary_path(slot: u32) -> String {
     format!("{SLOT_DIR}/{slot:08x}.tmp")
 }

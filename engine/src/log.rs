@@ -383,6 +383,11 @@ impl Log {
         if self.queued_essential > 0 { Purpose::Essential } else { Purpose::Entries }
     }
 
+    /// Returns the segment that the log is writing, if any.
+    pub(crate) fn open_segment(&self) -> Option<Segment> {
+        self.writer.segment()
+    }
+
     /// Returns the free bytes in the open segment.
     pub(crate) fn open_bytes_left(&self) -> u64 {
         self.writer.bytes_left()

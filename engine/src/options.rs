@@ -43,8 +43,15 @@ pub struct Options {
     pub note_after_us: u64,
     /// Size of the in-memory cache of recent log writes, in bytes.
     pub tail_bytes_max: usize,
-    /// Size of the cache of values read from disk; 0 disables it.
+    /// Limit on the total size of the value cache and the segment cache; 0 disables both.
     pub cache_bytes_max: usize,
+    /// Whether to keep whole segments in memory. The caller must then call
+    /// [`crate::Engine::resize_caches`] regularly.
+    pub caches_segments: bool,
+    /// A new log file is zero-filled only while the mean size of recent writes is below this size.
+    /// The first write to a block that was not zero-filled also updates file metadata, which costs
+    /// about as much as zero-filling 32 KiB.
+    pub zero_fill_below_bytes: u64,
     /// Number of free, preallocated log files to keep ready, in addition to `slots_to_free` and
     /// `slots_to_keep`; at least 1.
     pub slots_ready: usize,
@@ -86,6 +93,8 @@ impl Default for Options {
             note_after_us: 5_000,
             tail_bytes_max: 32 << 20,
             cache_bytes_max: 64 << 20,
+            caches_segments: false,
+            zero_fill_below_bytes: 32 << 10,
             slots_ready: 2,
             clean_below_percent: 60,
             clean_bytes_per_second: 8 << 20,

@@ -5,4 +5,6 @@ pub(crate) mod batch;
 mod cache;
 pub(crate) mod cleaner;
 pub(crate) mod read;
+pub(crate) mod segment_cache;
+pub(crate) mod warming;
 pub(crate) mod writer;

@@ -12,6 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use engine::buffer::{AlignedBuf, FramePool};
+use engine::disk::open::{Backend, open_disk};
 use engine::disk::simulated::{SimDisk, SimFaults};
 use engine::disk::syscall::{SyscallDisk, SyscallOptions};
 use engine::disk::uring::{UringDisk, UringOptions};
@@ -183,6 +184,17 @@ fn allocate_grows_and_shrinks_file(mut fixture: Fixture) {
         assert_eq!(fixture.try_open("a", OpenMode::Existing).unwrap().1, bytes);
     }
     assert_eq!(fixture.read(file, 0, 2), [0; PAGE]);
+}
+
+/// A sparse file would need new blocks for each write, which fails on a full disk.
+#[test]
+fn sparse_file_does_not_count_as_preallocated() {
+    let make = |dir: &Path| Ok(Box::new(open_disk(dir, Backend::Auto)?.0) as AnyDisk);
+    let mut fixture = Fixture::new(make).unwrap();
+    let sparse = std::fs::File::create(fixture.dir.path().join("a")).unwrap();
+    sparse.set_len(1 << 20).unwrap();
+    let (file, _) = fixture.try_open("a", OpenMode::Existing).unwrap();
+    assert!(!fixture.disk.is_preallocated(file));
 }
 
 fn files_are_created_renamed_listed_and_removed(mut fixture: Fixture) {

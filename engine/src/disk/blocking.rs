@@ -136,6 +136,7 @@ impl<'a> Blocking<'a> {
                 | Owner::Scrub
                 | Owner::Spare
                 | Owner::Values
+                | Owner::Warming
                 | Owner::Cleaner(_) => self.other_completions.push(completion),
             }
         }

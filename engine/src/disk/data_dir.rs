@@ -153,6 +153,16 @@ pub(super) fn file_bytes(fd: &OwnedFd) -> io::Result<u64> {
     bytes_of(&fs::fstat(fd)?)
 }
 
+/// Whether a file on ext4 or XFS has blocks for its whole size. A file has none if the file system
+/// cannot reserve space, as ext4 cannot for the ext2 and ext3 formats.
+pub(super) fn is_preallocated(fd: &OwnedFd, durable_by: DurableBy) -> bool {
+    /// The unit of `st_blocks`.
+    const SECTOR_BYTES: i128 = 512;
+    let has_blocks =
+        |stat: fs::Stat| i128::from(stat.st_blocks) * SECTOR_BYTES >= i128::from(stat.st_size);
+    durable_by == DurableBy::Flag && fs::fstat(fd).is_ok_and(has_blocks)
+}
+
 fn bytes_of(stat: &fs::Stat) -> io::Result<u64> {
     let bytes = stat.st_size;
     u64::try_from(bytes)

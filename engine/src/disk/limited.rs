@@ -110,6 +110,10 @@ impl<D: Disk> Disk for Limited<D> {
         self.disk.is_direct()
     }
 
+    fn is_preallocated(&self, file: FileId) -> bool {
+        self.disk.is_preallocated(file)
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes()
     }

@@ -10,7 +10,7 @@ use super::data_dir::PageCache;
 use super::signal::Signal;
 use super::syscall::{SyscallDisk, SyscallOptions};
 use super::uring::{UringDisk, UringOptions};
-use super::{Class, Completion, Disk, Op, Tag, Wake, file_system};
+use super::{Class, Completion, Disk, FileId, Op, Tag, Wake, file_system};
 
 pub use super::file_system::Mount;
 
@@ -174,6 +174,13 @@ impl Disk for AnyDisk {
         match self {
             AnyDisk::Uring(disk) => disk.is_direct(),
             AnyDisk::Syscall(disk) => disk.is_direct(),
+        }
+    }
+
+    fn is_preallocated(&self, file: FileId) -> bool {
+        match self {
+            AnyDisk::Uring(disk) => disk.is_preallocated(file),
+            AnyDisk::Syscall(disk) => disk.is_preallocated(file),
         }
     }
 

@@ -10,7 +10,7 @@ use crate::types::CheckpointOrigin;
 pub(crate) enum Owner {
     /// The write of the log frame with this sequence number.
     Frame(u64),
-    /// A step of creating and zero-filling a new log file (slot).
+    /// A step of preallocating a new log file (slot).
     Slot,
     /// An operation of a checkpoint writer. The fields are the kind of checkpoint being written and
     /// a step number.
@@ -29,6 +29,8 @@ pub(crate) enum Owner {
     Cleaner(u32),
     /// An operation on the spare file that reserves space for the next checkpoint.
     Spare,
+    /// A read that loads part of a segment into the segment cache.
+    Warming,
 }
 
 const SHIFT: u32 = 56;
@@ -49,6 +51,7 @@ impl Owner {
             Owner::Scrub => (10, 0),
             Owner::Spare => (11, 0),
             Owner::Checkpoint(CheckpointOrigin::Part, step) => (12, step),
+            Owner::Warming => (13, 0),
         };
         assert!(number <= NUMBER);
         Tag(kind << SHIFT | number)
@@ -69,6 +72,7 @@ impl Owner {
             10 => Owner::Scrub,
             11 => Owner::Spare,
             12 => Owner::Checkpoint(CheckpointOrigin::Part, number),
+            13 => Owner::Warming,
             kind => unreachable!("no operation was submitted with kind {kind}"),
         }
     }
@@ -93,6 +97,7 @@ mod tests {
             Owner::Values,
             Owner::Cleaner(u32::MAX),
             Owner::Spare,
+            Owner::Warming,
         ] {
             assert_eq!(Owner::of(owner.tag()), owner);
         }

@@ -43,7 +43,7 @@ use std::{fmt, io};
 
 use parking_lot::Mutex;
 
-use super::{Class, Completion, Disk, Op, Tag, Wake};
+use super::{Class, Completion, Disk, FileId, Op, Tag, Wake};
 
 mod core;
 mod faults;
@@ -455,6 +455,10 @@ impl Disk for SimHandle {
     }
 
     fn is_direct(&self) -> bool {
+        true
+    }
+
+    fn is_preallocated(&self, _file: FileId) -> bool {
         true
     }
 }

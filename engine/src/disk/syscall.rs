@@ -177,6 +177,12 @@ impl Disk for SyscallDisk {
         self.shared.dir.is_direct()
     }
 
+    fn is_preallocated(&self, file: FileId) -> bool {
+        self.shared
+            .file(file)
+            .is_ok_and(|file| data_dir::is_preallocated(&file.fd, file.durable_by))
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.shared.dir.free_bytes()
     }

@@ -35,11 +35,11 @@ use io_uring::{IoUring, cqueue, opcode};
 use rustix::event::PollFlags;
 use rustix::io::Errno;
 
-use super::data_dir::{DataDir, FileInfo, PageCache};
+use super::data_dir::{self, DataDir, FileInfo, PageCache};
 use super::schedule::{Limit, Limits, Schedule};
 use super::signal::Signal;
 use super::wake_flag::WakeFlag;
-use super::{Class, Completion, Disk, Done, Op, Tag, Wake};
+use super::{Class, Completion, Disk, Done, FileId, Op, Tag, Wake};
 
 mod files;
 mod in_flight;
@@ -487,6 +487,10 @@ impl Disk for UringDisk {
 
     fn is_direct(&self) -> bool {
         self.dir.is_direct()
+    }
+
+    fn is_preallocated(&self, file: FileId) -> bool {
+        self.files.file(file).is_ok_and(|file| data_dir::is_preallocated(&file.fd, file.durable_by))
     }
 
     fn free_bytes(&self) -> Option<u64> {

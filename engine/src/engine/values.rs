@@ -2,13 +2,12 @@
 
 use super::Engine;
 use crate::disk::owner::Owner;
-use crate::disk::{Class, Disk, Done, Op, WriteBuf, WriteSync};
+use crate::disk::{Class, Disk, Done};
 use crate::error::Fault;
 use crate::event::Event;
 use crate::mutant;
 use crate::mutant::Mutant;
 use crate::segment::slots::Purpose;
-use crate::segment::writer::BuiltFrame;
 use crate::types::{ValueRequest, ValueSlots, ValuesOwner};
 use crate::values::batch::ValueBatch;
 use crate::values::cleaner::ValueIndex;
@@ -21,6 +20,24 @@ impl<D: Disk> Engine<D> {
     /// the log files that store them from being reused.
     pub fn reader(&self) -> Reader {
         self.reader.clone()
+    }
+
+    /// Limits the value cache and the segment cache to `bytes_max` together, and chooses the
+    /// segments to keep in memory. `live_bytes` returns the bytes of current values in a log file.
+    ///
+    /// The value cache holds values that clients have read, so it has priority. Each call evicts a
+    /// bounded amount from it.
+    pub fn resize_caches(&mut self, bytes_max: u64, live_bytes: &dyn Fn(u32) -> u64) {
+        let bytes_max = bytes_max.min(self.log.options().cache_bytes_max as u64);
+        let live_total = (0..).take(self.slots.count()).map(live_bytes).sum();
+        self.reader.resize_value_cache(bytes_max, live_total);
+        let left = bytes_max.saturating_sub(self.reader.cached_bytes());
+        self.warming.plan(&self.slots, left, (live_total, live_bytes));
+    }
+
+    /// Evicts a log file from the segment cache, so that reads detect corruption in the file.
+    pub fn evict_segment(&mut self, slot: u32) {
+        self.warming.evict(slot);
     }
 
     /// Requests values from memory or disk. [`Event::Values`] delivers the results with `id`.
@@ -137,13 +154,7 @@ impl<D: Disk> Engine<D> {
         let Some(built) = self.values.next_frame(owner, ready_slot, self.capture_seq) else {
             return false;
         };
-        let BuiltFrame { slot, offset, frame, opens, .. } = built;
-        if let Some(salt) = opens {
-            self.slots.take(slot, salt);
-        }
-        let (file, buf) = (self.slots.file(slot), WriteBuf::Frame(frame));
-        let op = Op::Write { file, offset, buf, sync: WriteSync::Durable };
-        self.disk.submit(Class::Cleaning, Owner::Values.tag(), op);
+        self.submit_frame(Class::Cleaning, Owner::Values, built);
         if mutant::is(Mutant::ValuesAnnouncedInFlight) {
             self.report_placed_values(events);
         }

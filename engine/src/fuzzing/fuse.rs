@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::points::Recorder;
 use crate::disk::simulated::{SimDisk, SimHandle};
-use crate::disk::{Class, Completion, Disk, Op, Tag, Wake};
+use crate::disk::{Class, Completion, Disk, FileId, Op, Tag, Wake};
 
 /// Panic payload that unwinds the simulated process on a power loss.
 #[derive(Debug)]
@@ -91,5 +91,9 @@ impl Disk for FusedDisk {
 
     fn is_direct(&self) -> bool {
         self.disk.is_direct()
+    }
+
+    fn is_preallocated(&self, file: FileId) -> bool {
+        self.disk.is_preallocated(file)
     }
 }

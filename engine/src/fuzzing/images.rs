@@ -199,6 +199,7 @@ fn options(scenario: u64) -> Options {
         further_frame_bytes: 1 << 10,
         slots_ready: 1 + usize::from(scenario.is_multiple_of(5)),
         clean_below_percent: if matches!(scenario % 8, 3 | 4 | 7) { 70 } else { 0 },
+        zero_fill_below_bytes: if scenario.is_multiple_of(3) { 0 } else { u64::MAX },
         ..cleaning_options()
     }
 }

@@ -48,6 +48,7 @@ fn options(flags: u8) -> Options {
         frame_bytes_max: 12 << 10,
         further_frame_bytes: 1 << 10,
         clean_below_percent: if is(6) { 70 } else { 0 },
+        zero_fill_below_bytes: if is(7) { 0 } else { u64::MAX },
         ..cleaning_options()
     }
 }

@@ -1,8 +1,11 @@
 //! Preallocates slot files and tracks their use.
 //!
 //! A slot is created under a temporary name, allocated, zero-filled, synced and renamed, and then
-//! its directory is synced. A file with a slot's final name is therefore fully written, and later
-//! writes to it change no metadata.
+//! its directory is synced. A file with a slot's final name therefore has all its blocks.
+//!
+//! Zero-filling spares each later write a metadata update, but doubles the bytes written. It stops
+//! as soon as the log writes large frames. Only a file with a temporary name is zero-filled, so
+//! zeros never overwrite a frame.
 //!
 //! The last free slots are a reserve, so that a node with a full disk can still collect garbage and
 //! vote:
@@ -50,6 +53,9 @@ use crate::segment::pins::{Pins, RetiredSlots};
 /// The size of each write that zero-fills a new log file. Kept small, because a log write may queue
 /// behind one.
 const ZERO_BYTES: u64 = 256 << 10;
+
+/// The number of recent frames that dominate the moving average of the frame size.
+const MEAN_FRAMES: u64 = 64;
 
 /// The reason for requesting a free log file (slot). It determines whether the request may take one
 /// of the reserved files.
@@ -148,6 +154,9 @@ pub(crate) struct SlotTable {
     /// priority over new log files.
     is_spare_starved: bool,
     zeroed_bytes: u64,
+    /// The exponential moving average of the size of log and value writes.
+    frame_bytes_mean: u64,
+    zero_fill_below_bytes: u64,
 }
 
 impl SlotTable {
@@ -169,6 +178,8 @@ impl SlotTable {
             retry_at_us: None,
             is_spare_starved: false,
             zeroed_bytes: 0,
+            frame_bytes_mean: 0,
+            zero_fill_below_bytes: options.zero_fill_below_bytes,
         }
     }
 
@@ -233,6 +244,12 @@ impl SlotTable {
         });
     }
 
+    /// Records the size of a write, which determines whether new log files are zero-filled.
+    pub(crate) fn record_write(&mut self, bytes: usize) {
+        self.frame_bytes_mean =
+            (self.frame_bytes_mean * (MEAN_FRAMES - 1) + bytes as u64) / MEAN_FRAMES;
+    }
+
     /// Records that `segment` will receive no more writes.
     pub(crate) fn seal(&mut self, segment: Segment) {
         self.slots[segment.slot as usize].sealed = Some(segment);
@@ -258,6 +275,12 @@ impl SlotTable {
             Usage::Held(_) => true,
             Usage::Free | Usage::Retired => false,
         }
+    }
+
+    /// Returns whether log file `slot` holds a segment that is still being written.
+    pub(crate) fn is_open(&self, slot: u32) -> bool {
+        let slot = &self.slots[slot as usize];
+        slot.usage == Usage::Written && slot.sealed.is_none()
     }
 
     /// Yields each log file that is retained only for the values of a checkpoint. The second
@@ -419,11 +442,10 @@ impl SlotTable {
         }
         let next = match preallocation.step {
             Step::Creating => Step::Allocating,
-            Step::Allocating => Step::Zeroing { offset: 0 },
+            Step::Allocating => self.zero_fill_from(0, preallocation.open_file(), disk),
             Step::Zeroing { offset } => {
                 self.zeroed_bytes += ZERO_BYTES;
-                let offset = offset + ZERO_BYTES;
-                if offset < self.slot_bytes { Step::Zeroing { offset } } else { Step::Syncing }
+                self.zero_fill_from(offset + ZERO_BYTES, preallocation.open_file(), disk)
             }
             Step::Syncing => Step::Renaming,
             Step::Renaming if !mutant::is(Mutant::SlotDirNotSynced) => Step::SyncingDir,
@@ -461,6 +483,16 @@ impl SlotTable {
         };
         self.submit(disk, op);
         self.preallocation = Some(preallocation);
+    }
+
+    /// Returns the next step for a new log file that is zero-filled up to `offset`.
+    fn zero_fill_from(&self, offset: u64, file: FileId, disk: &dyn Disk) -> Step {
+        let has_large_frames = self.frame_bytes_mean >= self.zero_fill_below_bytes;
+        if offset >= self.slot_bytes || (has_large_frames && disk.is_preallocated(file)) {
+            Step::Syncing
+        } else {
+            Step::Zeroing { offset }
+        }
     }
 
     /// Submits one step of preallocating a log file. If no free file is available for entries,

@@ -25,6 +25,15 @@ const VALUE_BYTES_EXPECTED: usize = 512;
 /// machine-independent and the hash is unseeded, so that simulations are reproducible.
 const SHARD_BYTES: usize = 16 << 20;
 const SHARDS_MIN: usize = 16;
+/// With more shards, a cache that has shrunk could not hold large values.
+const SHARDS_MAX: usize = 128;
+/// The capacity of the cache for a store without values. It grows by twice the live bytes, which
+/// covers the per-entry overhead. A larger cache would fill with overwritten values.
+const BASE_BYTES: u64 = 64 << 20;
+/// The cache does not shrink below this size, at which its eviction policy still works.
+const SHRUNK_BYTES_MIN: u64 = 4 << 20;
+/// The most that one resize evicts: a few milliseconds of work.
+const EVICTED_BYTES_MAX: u64 = 16 << 20;
 /// Values larger than this are not cached. For such values the disk's latency is small compared
 /// with the transfer time, and each would evict many others.
 const CACHED_BYTES_MAX: usize = 256 << 10;
@@ -84,11 +93,13 @@ pub(crate) struct ValueCache {
     shards: Vec<RwLock<Shard>>,
     /// Maximum size of a cached key plus value.
     cached_bytes_max: usize,
+    /// The largest capacity.
+    bytes_max: u64,
 }
 
 impl ValueCache {
     pub(crate) fn new(bytes_max: usize) -> ValueCache {
-        let count = (bytes_max / SHARD_BYTES).max(SHARDS_MIN).next_power_of_two();
+        let count = (bytes_max / SHARD_BYTES).clamp(SHARDS_MIN, SHARDS_MAX).next_power_of_two();
         let shard = |_| {
             let options = OptionsBuilder::new()
                 .estimated_items_capacity(bytes_max / count / VALUE_BYTES_EXPECTED)
@@ -99,7 +110,23 @@ impl ValueCache {
             RwLock::new(Cache::with_options(options, ByteWeighter, hasher, lifecycle))
         };
         let cached_bytes_max = CACHED_BYTES_MAX.min(bytes_max / SHARDS_MIN / 4);
-        ValueCache { shards: (0..count).map(shard).collect(), cached_bytes_max }
+        ValueCache {
+            shards: (0..count).map(shard).collect(),
+            cached_bytes_max,
+            bytes_max: bytes_max as u64,
+        }
+    }
+
+    /// Moves the capacity toward `bytes_max`, or less if the store's `live_bytes` need less.
+    pub(crate) fn resize(&self, bytes_max: u64, live_bytes: u64) {
+        let target = bytes_max.min(BASE_BYTES + 2 * live_bytes).max(SHRUNK_BYTES_MIN);
+        let step = self.held_bytes().saturating_sub(EVICTED_BYTES_MAX);
+        let capacity = target.max(step).min(self.bytes_max) / self.shards.len() as u64;
+        // Ignore small changes. Each change rounds down the number of evicted values that the
+        // eviction policy remembers.
+        if capacity.abs_diff(self.shards[0].read().capacity()) > capacity / 32 || step > target {
+            self.shards.iter().for_each(|shard| shard.write().set_capacity(capacity));
+        }
     }
 
     /// Returns the cached key and value at `location`. `salt` identifies the current use of that
@@ -195,6 +222,21 @@ mod tests {
             seen = found.join(&b' ');
         });
         assert_eq!(seen, b"keyone keythree keyone");
+    }
+
+    #[test]
+    fn cache_shrinks_in_steps_and_grows_again() {
+        let cache = ValueCache::new(1 << 30);
+        let fill = || (0..40_000).for_each(|number| cache.put(&wanted(number), &[7; 1_000], 1));
+        fill();
+        let full = cache.held_bytes();
+        cache.resize(0, 1 << 30);
+        assert!((full / 2..full).contains(&cache.held_bytes()));
+        (0..3).for_each(|_| cache.resize(0, 1 << 30));
+        assert!(cache.held_bytes() <= SHRUNK_BYTES_MIN);
+        cache.resize(1 << 30, 1 << 30);
+        fill();
+        assert_eq!(cache.held_bytes(), full);
     }
 
     #[test]

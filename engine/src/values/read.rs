@@ -1,5 +1,5 @@
-//! Reads values by disk location, in batches, and verifies them. A value comes from the in-memory
-//! log tail or the value cache if possible, and otherwise from disk.
+//! Reads values by disk location, in batches, and verifies them. A value comes from the segment
+//! cache, the in-memory log tail or the value cache if possible, and otherwise from disk.
 //!
 //! A location can point to the wrong bytes only if its log file was reused or is corrupt. A value
 //! is therefore returned only if the stored key, the length and the checksum match the request.
@@ -24,6 +24,7 @@ use crate::segment::slots::SlotTable;
 use crate::tree::touch;
 use crate::types::{Location, ValueRequest};
 use crate::values::cache::{CacheGuard, ValueCache};
+use crate::values::segment_cache::SegmentCache;
 
 /// Nearby values are coalesced into one read of up to this size.
 const SPAN_BYTES_MAX: u64 = 256 << 10;
@@ -40,12 +41,14 @@ const CACHE_LINE_BYTES: usize = 64;
 pub struct Reader {
     tail: SharedFrames,
     cache: Arc<ValueCache>,
+    segments: Arc<SegmentCache>,
     pins: Arc<Pins>,
 }
 
 impl Reader {
     pub(crate) fn new(tail: SharedFrames, cache_bytes_max: usize, pins: Arc<Pins>) -> Reader {
-        Reader { tail, cache: Arc::new(ValueCache::new(cache_bytes_max)), pins }
+        let cache = Arc::new(ValueCache::new(cache_bytes_max));
+        Reader { tail, cache, segments: Arc::default(), pins }
     }
 
     /// Returns a pin that prevents the reuse of every log file that is currently in use.
@@ -56,13 +59,15 @@ impl Reader {
         self.pins.pin()
     }
 
-    /// Returns the value if it is in a recent log write (without copying) or in the value cache. A
+    /// Returns the value if it is in a recent log write (without copying) or in a cache. A
     /// copy that fails verification counts as absent, so that the caller reads from disk.
     pub fn recent(&self, wanted: &ValueRequest) -> Option<Bytes> {
         let bytes = match self.lookup(wanted.location, wanted.bytes()) {
             Found::InFrame(cached) => cached.frame.slice(cached.start, wanted.bytes()),
             Found::InCache(bytes) => Bytes::copy_from_slice(&bytes),
-            Found::Nothing => return None,
+            Found::Nothing => {
+                Bytes::copy_from_slice(self.segments.read().get(wanted.location, wanted.bytes())?)
+            }
         };
         wanted.verify(&bytes).ok()
     }
@@ -78,6 +83,12 @@ impl Reader {
         take: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
         let length = key.len() + value_bytes as usize;
+        let is_valid = |bytes: &&[u8]| {
+            bytes.len() == length && bytes.starts_with(key) && crc(&bytes[key.len()..]) == checksum
+        };
+        if let Some(bytes) = self.segments.read().get(location, length).filter(is_valid) {
+            return Some(take(&bytes[key.len()..]));
+        }
         let found = self.lookup(location, length);
         let bytes = match &found {
             Found::InFrame(cached) => {
@@ -86,8 +97,7 @@ impl Reader {
             Found::InCache(bytes) => bytes,
             Found::Nothing => return None,
         };
-        let (own_key, value) = bytes.split_at_checked(key.len())?;
-        (bytes.len() == length && own_key == key && crc(value) == checksum).then(|| take(value))
+        is_valid(&bytes).then(|| take(&bytes[key.len()..]))
     }
 
     /// Whether the value is in memory.
@@ -99,17 +109,17 @@ impl Reader {
     /// Prefetches the in-memory bytes at each (location, length) into the CPU cache. The cache
     /// misses overlap, so a batch takes little longer than one value.
     pub fn prefetch(&self, wanted: &[(Location, usize)]) {
-        let tail = self.tail.read();
+        let (segments, tail) = (self.segments.read(), self.tail.read());
         // Find all values before touching any, because only loads a few instructions apart overlap.
         let (mut found, mut others) = (Vec::with_capacity(wanted.len()), Vec::new());
         for &(location, bytes) in wanted {
-            match tail.bytes_at(location, bytes) {
+            match segments.get(location, bytes).or_else(|| tail.bytes_at(location, bytes)) {
                 Some(bytes) => found.push(bytes),
                 None => others.push(location),
             }
         }
         touch_lines(&found);
-        drop(tail);
+        drop((segments, tail));
         self.cache.peek_all(&others, touch_lines);
     }
 
@@ -134,6 +144,15 @@ impl Reader {
     /// Bytes in the value cache, including per-entry overhead.
     pub(crate) fn cached_bytes(&self) -> u64 {
         self.cache.held_bytes()
+    }
+
+    /// See [`ValueCache::resize`].
+    pub(crate) fn resize_value_cache(&self, bytes_max: u64, live_bytes: u64) {
+        self.cache.resize(bytes_max, live_bytes);
+    }
+
+    pub(crate) fn segments(&self) -> Arc<SegmentCache> {
+        Arc::clone(&self.segments)
     }
 }
 

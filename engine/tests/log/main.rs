@@ -22,6 +22,7 @@ mod rejections;
 mod restarts;
 mod scripts;
 mod scrub;
+mod segment_cache;
 mod silent_faults;
 mod slots;
 mod space;

@@ -144,3 +144,22 @@ fn open_reads_little_of_slots_outside_log() {
     let expected = report.slots as u64 * start + unneeded * (slot / 4 + start) + 2 * slot + 4096;
     assert_eq!(report.bytes_scanned, expected, "{report}");
 }
+
+#[test]
+fn new_slots_are_zero_filled_only_while_frames_are_small() {
+    let mut world = World::opened(6);
+    let mut zeroed_during = |count, bytes| {
+        let before = world.engine().status().prewrite_bytes;
+        for _ in 0..count {
+            world.append_entries(1, 1, bytes);
+            world.settle();
+        }
+        world.engine().status().prewrite_bytes - before
+    };
+    assert!(zeroed_during(400, 100) >= 1 << 20);
+    zeroed_during(40, 200_000);
+    assert_eq!(zeroed_during(40, 200_000), 0);
+    assert!(zeroed_during(600, 100) >= 1 << 20);
+    world.disk.crash_drop_all();
+    world.open_and_check("after a power loss");
+}

@@ -26,7 +26,7 @@ fn wanted_of(location: Location, payload: &Bytes) -> ValueRequest {
 }
 
 /// A read request and the expected value for every entry after the newest checkpoint.
-fn all_wanted(world: &mut World) -> Vec<(ValueRequest, Bytes)> {
+pub(crate) fn all_wanted(world: &mut World) -> Vec<(ValueRequest, Bytes)> {
     let start = world.checkpoint.map_or(0, |info| info.at.index);
     let entries: Vec<Entry> = world.oracle.certain().entries.values().cloned().collect();
     let entries = entries.into_iter().filter(|entry| entry.index > start);

@@ -501,7 +501,7 @@ impl Node {
     }
 
     fn open(&mut self, fuse: &Fuse, loader: &mut Loader) -> Result<engine::Opened<Power>, String> {
-        let options = engine::Options {
+        let mut options = engine::Options {
             slot_bytes: self.plan.slot_bytes,
             inflight_frames_max: self.random.index(4) + 1,
             tail_bytes_max: *self.random.pick(&[64 << 10, 1 << 20]),
@@ -515,6 +515,7 @@ impl Node {
             seed: [self.random.number(), self.random.number()],
             ..engine::Options::default()
         };
+        options.caches_segments = options.seed[0].is_multiple_of(2);
         self.bounds = Bounds::of(&options);
         let identity = Identity {
             node: self.id.0,

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use engine::disk::simulated::{SimDisk, SimFaults, SimHandle};
-use engine::disk::{Class, Completion, Disk, Op, Tag, Wake};
+use engine::disk::{Class, Completion, Disk, FileId, Op, Tag, Wake};
 
 /// A countdown of disk operations until the power fails, shared by the node and its disk.
 #[derive(Clone, Debug)]
@@ -129,6 +129,10 @@ impl Disk for Power {
 
     fn is_direct(&self) -> bool {
         self.handle.is_direct()
+    }
+
+    fn is_preallocated(&self, file: FileId) -> bool {
+        self.handle.is_preallocated(file)
     }
 }
 

@@ -1,0 +1,208 @@
+//! Chooses the segments in the [`SegmentCache`], and loads missing ones in the background.
+//!
+//! A segment enters the cache as it is written. Segments with the smallest share of live values
+//! leave first. Other segments are loaded only into free space, densest first, so a store that
+//! exceeds the cache causes no churn. Reads do not influence the choice: the value cache keeps
+//! frequently read values of the other segments.
+//!
+//! Invariants:
+//! - A load reads only bytes that are durable and that do not change while their segment exists.
+//! - A log file is not reused while a load of it is in flight.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
+use crate::buffer::AlignedBuf;
+use crate::disk::owner::Owner;
+use crate::disk::{Class, Disk, Done, Op};
+use crate::options::Options;
+use crate::segment::header::Segment;
+use crate::segment::slots::SlotTable;
+use crate::values::segment_cache::SegmentCache;
+
+/// The size of one background read.
+const READ_BYTES: u64 = 1 << 20;
+/// The cache holds at most one slot plus this multiple of the live bytes, so that a small store
+/// stays small. Under uniformly random overwrites, that much log holds 98% of the live values.
+const LIVE_BYTES_FACTOR: u64 = 4;
+/// A segment is loaded only if at least this fraction (1/N) of it is live.
+const LOAD_LIVE_DIVISOR: u64 = 32;
+/// Loads leave this fraction (1/N) of the limit free, so that a fluctuating limit does not evict
+/// and reload the same segment.
+const LOAD_SLACK_DIVISOR: u64 = 8;
+
+/// The policy and the loader of the segment cache.
+#[derive(Debug)]
+pub(crate) struct Warming {
+    cache: Arc<SegmentCache>,
+    is_enabled: bool,
+    slot_bytes: u64,
+    /// The limit of the most recent plan.
+    bytes_max: u64,
+    /// The log files whose copies are incomplete, in the order of loading.
+    queue: VecDeque<u32>,
+    /// The log file and the offset of the read in flight.
+    reading: Option<(u32, u64)>,
+    /// The buffer of the previous read, for reuse.
+    buf: Option<AlignedBuf>,
+}
+
+/// A segment that is cached or could be loaded.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    slot: u32,
+    /// The size of a complete copy.
+    bytes: u64,
+    live_bytes: u64,
+    is_cached: bool,
+    is_open: bool,
+}
+
+impl Warming {
+    /// `resumed` is the segment in which the log continues after startup.
+    pub(crate) fn new(
+        cache: Arc<SegmentCache>,
+        options: &Options,
+        resumed: Option<Segment>,
+    ) -> Warming {
+        let mut warming = Warming {
+            cache,
+            is_enabled: options.caches_segments,
+            slot_bytes: options.slot_bytes,
+            bytes_max: options.cache_bytes_max as u64,
+            queue: VecDeque::new(),
+            reading: None,
+            buf: None,
+        };
+        if let Some(segment) = resumed.filter(|_| warming.admits_open_segments()) {
+            warming.admit(segment.slot, segment.end);
+        }
+        warming
+    }
+
+    pub(crate) fn cached_bytes(&self) -> u64 {
+        self.cache.read().bytes()
+    }
+
+    /// Records that log file `slot` holds a new segment.
+    pub(crate) fn begin_segment(&mut self, slot: u32) {
+        self.evict(slot);
+        if self.admits_open_segments() {
+            self.admit(slot, 0);
+        }
+    }
+
+    /// Copies a write, if its segment is cached.
+    pub(crate) fn record_write(&self, slot: u32, offset: u64, bytes: &[u8]) {
+        self.cache.extend(slot, offset, bytes);
+    }
+
+    pub(crate) fn evict(&mut self, slot: u32) {
+        self.cache.remove(slot);
+        self.queue.retain(|queued| *queued != slot);
+    }
+
+    /// Evicts segments and queues loads, for a cache of at most `bytes_max`. `live_bytes` returns
+    /// the bytes of current values in a log file, and `live_total` is their sum.
+    pub(crate) fn plan(
+        &mut self,
+        slots: &SlotTable,
+        bytes_max: u64,
+        (live_total, live_bytes): (u64, &dyn Fn(u32) -> u64),
+    ) {
+        if !self.is_enabled {
+            return;
+        }
+        self.bytes_max = bytes_max.min(self.slot_bytes + LIVE_BYTES_FACTOR * live_total);
+        let numbers = (0..).take(slots.count());
+        let mut candidates: Vec<Candidate> =
+            numbers.filter_map(|slot| self.candidate(slots, slot, live_bytes(slot))).collect();
+        candidates.sort_by_key(|it| Reverse((it.is_cached, it.is_open, it.density(), it.slot)));
+        let load_bytes_max = self.bytes_max - self.bytes_max / LOAD_SLACK_DIVISOR;
+        let mut total = 0;
+        for Candidate { slot, bytes, live_bytes, is_cached, is_open } in candidates {
+            let is_useful = is_open || (live_bytes > 0 && slots.is_immutable(slot));
+            if is_cached && is_useful && total + bytes <= self.bytes_max {
+                total += bytes;
+            } else if is_cached {
+                self.evict(slot);
+            } else if total + bytes <= load_bytes_max {
+                total += bytes;
+                self.admit(slot, bytes);
+            }
+        }
+    }
+
+    /// Submits the next background read, unless one is in flight.
+    pub(crate) fn advance(&mut self, slots: &mut SlotTable, disk: &mut dyn Disk) {
+        while self.reading.is_none()
+            && let Some(&slot) = self.queue.front()
+        {
+            let end = self.cache.read().filled(slot).map_or(0, |filled| filled.start);
+            if end == 0 || !(slots.is_open(slot) || slots.is_immutable(slot)) {
+                self.queue.pop_front();
+                continue;
+            }
+            let offset = (end - 1) / READ_BYTES * READ_BYTES;
+            let bytes = usize::try_from(end - offset).expect("a read is at most 1 MiB");
+            let reused = self.buf.take().filter(|buf| buf.len() == bytes);
+            let buf = reused.unwrap_or_else(|| AlignedBuf::zeroed(bytes));
+            slots.begin_read(slot);
+            self.reading = Some((slot, offset));
+            let op = Op::Read { file: slots.file(slot), offset, buf };
+            disk.submit(Class::Background, Owner::Warming.tag(), op);
+        }
+    }
+
+    /// Handles the completion of a background read. A failed read ends the load of its segment. The
+    /// scrubber, or the read of a value, reports the error if it persists.
+    pub(crate) fn complete(&mut self, result: io::Result<Done>, slots: &mut SlotTable) {
+        let (slot, offset) = self.reading.take().expect("a read is in flight");
+        slots.end_read(slot);
+        match result {
+            Ok(Done::Read { buf, read }) if read == buf.len() => {
+                self.cache.extend(slot, offset, buf.as_slice());
+                self.buf = Some(buf);
+            }
+            Ok(_) | Err(_) => self.queue.retain(|queued| *queued != slot),
+        }
+    }
+
+    fn admits_open_segments(&self) -> bool {
+        self.is_enabled && self.slot_bytes <= self.bytes_max
+    }
+
+    /// Starts caching log file `slot`, and queues the load of its bytes before `end`.
+    fn admit(&mut self, slot: u32, end: u64) {
+        self.cache.insert(slot, self.slot_bytes, end);
+        if end > 0 {
+            self.queue.push_back(slot);
+        }
+    }
+
+    /// Describes log file `slot`, if it is cached or worth loading. An open segment cannot be
+    /// loaded, because some of its writes may be in flight.
+    fn candidate(&self, slots: &SlotTable, slot: u32, live_bytes: u64) -> Option<Candidate> {
+        let filled = self.cache.read().filled(slot);
+        let (is_cached, is_open) = (filled.is_some(), slots.is_open(slot));
+        let sealed_end = slots.sealed_in(slot).map_or(self.slot_bytes, |segment| segment.end);
+        let bytes = filled.map_or(sealed_end, |filled| filled.end);
+        let is_loadable = slots.is_immutable(slot) && live_bytes > bytes / LOAD_LIVE_DIVISOR;
+        (is_cached || is_loadable).then_some(Candidate {
+            slot,
+            bytes,
+            live_bytes,
+            is_cached,
+            is_open,
+        })
+    }
+}
+
+impl Candidate {
+    /// The live share of the segment, in 1/65,536.
+    fn density(&self) -> u64 {
+        (self.live_bytes << 16) / self.bytes.max(1)
+    }
+}
