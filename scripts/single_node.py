@@ -20,6 +20,32 @@ def build(binary: str, package: str) -> str:
     return str(next(m["executable"] for m in messages if m.get("executable") and m["target"]["name"] == binary))
 
 
+class Group:
+    """A cgroup (v1 or v2) with a memory limit."""
+
+    def __init__(self, limit: int) -> None:
+        root = "/sys/fs/cgroup"
+        is_second = os.path.exists(f"{root}/cgroup.controllers")
+        with open("/proc/self/cgroup") as lines:
+            own = "".join(line.split(":")[2].strip() for line in lines if ":memory:" in line)
+        # In cgroup v2, a group that contains processes cannot limit the memory of its children.
+        self.path = f"{root}{'' if is_second else '/memory' + own}/holdfast-{os.getpid()}"
+        os.mkdir(self.path)
+        self.write("memory.max" if is_second else "memory.limit_in_bytes", limit)
+        self.peak = "memory.peak" if is_second else "memory.max_usage_in_bytes"
+
+    def write(self, name: str, value: int) -> None:
+        with open(f"{self.path}/{name}", "w") as file:
+            file.write(str(value))
+
+    def peak_mib(self) -> int:
+        with open(f"{self.path}/{self.peak}") as file:
+            return int(file.read()) >> 20
+
+    def remove(self) -> None:
+        os.rmdir(self.path)
+
+
 class Node:
     """A single-node cluster. Its log output and data are stored in `work`."""
 
@@ -74,13 +100,13 @@ class Node:
                 return time.monotonic() - began
         raise SystemExit("the node did not start serving")
 
-    def start_bench(self, subcommand: str, keys: int, value_bytes: int) -> subprocess.Popen[str]:
+    def start_bench(self, subcommand: str, keys: int, value_bytes: int, *flags: str) -> subprocess.Popen[str]:
         command = [self.bench, subcommand, "--endpoints", self.endpoint, "--keys", str(keys)]
-        command += ["--value-bytes", str(value_bytes), "--json"]
+        command += ["--value-bytes", str(value_bytes), "--json", *flags]
         return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
-    def report(self, subcommand: str, keys: int, value_bytes: int) -> dict[str, Any]:
-        running = self.start_bench(subcommand, keys, value_bytes)
+    def report(self, subcommand: str, keys: int, value_bytes: int, *flags: str) -> dict[str, Any]:
+        running = self.start_bench(subcommand, keys, value_bytes, *flags)
         output = running.communicate()[0]
         if running.returncode != 0:
             raise SystemExit(f"{subcommand}: {output}")
