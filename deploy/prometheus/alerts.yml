@@ -96,8 +96,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} rejects new data because the disk is full"
-          description: "Reads and deletes still work. Free disk space on a majority of the nodes, or delete keys: their space is reclaimed automatically after two checkpoints."
+          summary: "{{ $labels.instance }} rejects new data because its disk or memory is full"
+          description: "Reads and deletes still work, and the log names the cause. Free disk space on a majority of the nodes, raise the memory limit, or delete keys: their space is reclaimed automatically after two checkpoints."
 
       - alert: HoldfastSlowDurableWrites
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(holdfast_durable_write_duration_seconds_bucket[5m]))) > 0.1

@@ -171,7 +171,9 @@ fn hint_of(error: &Error) -> Option<&'static str> {
             "all clients of a semaphore must use the same --limit; `holdfast locks why` shows \
              the limit in use",
         ),
-        ErrorCode::ResourceExhausted => Some("free disk space on the nodes; deletes still work"),
+        ErrorCode::ResourceExhausted => {
+            Some("free disk space or memory on the nodes; deletes still work")
+        }
         _ => None,
     }
 }

@@ -12,7 +12,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use engine::disk::open::Backend;
-use replica::HistoryLimits;
+use replica::{HistoryLimits, MemoryLimits};
 use tls::IdentityFiles;
 
 mod effective;
@@ -31,13 +31,15 @@ pub use self::etcd::{EtcdConfig, EtcdTls};
 pub use error::{ConfigError, ConfigErrors};
 use layers::Layers;
 pub use layers::{ExplicitValue, Loaded};
-pub use memory::cgroup_memory_limit;
+pub use memory::{MEMORY_BYTES_MIN, default_memory_limits};
 pub use origin::Origin;
 pub use settings::{SETTINGS, Setting};
 pub use support::address::check_address;
 pub(crate) use support::address::{is_local, is_localhost, is_wildcard};
 pub use support::units::{parse_bytes, parse_duration};
 pub use variables::unknown_variables;
+
+pub use crate::system_memory::cgroup_memory_limit;
 
 const MIB: u64 = 1 << 20;
 
@@ -172,9 +174,11 @@ pub struct NodeConfig {
     pub history: Option<HistoryLimits>,
     /// Maximum number of concurrent durable writes, from 1 to 64.
     pub inflight_frames_max: usize,
+    /// The memory budget and the memory limit.
+    pub memory: MemoryLimits,
     /// Size of the cache for the most recently written part of the log.
     pub recent_bytes_max: usize,
-    /// Size of the cache for values that were read from disk. 0 disables the cache.
+    /// Upper limit for the caches of values, within the memory budget. 0 disables them.
     pub cache_bytes_max: usize,
     /// Garbage collection threshold. It applies to the log files that are kept only because they
     /// hold live values: collection runs while live data is below this percentage of their size. 0

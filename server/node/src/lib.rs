@@ -17,5 +17,6 @@ pub mod outbox;
 pub mod peer;
 pub mod ports;
 pub mod shutdown;
+mod system_memory;
 
 pub use lifecycle::{Ids, NodeError, force_new_cluster, preflight, run, run_with};

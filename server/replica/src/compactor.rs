@@ -17,6 +17,7 @@ use state::{CREDENTIAL_LEVEL, Command, Retention, State};
 use self::revision_pins::RevisionPins;
 use crate::context::Context;
 use crate::input::Outbox;
+use crate::memory::MemoryBudget;
 use crate::peer_message::{Forward, PeerMessage};
 use crate::space::cluster_space_level;
 
@@ -73,8 +74,8 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
-    /// Creates a compactor. Without `limits`, history is compacted only when disk space is low, or
-    /// when a client requests it.
+    /// Creates a compactor. Without `limits`, history is compacted only when disk space or memory
+    /// is low, or when a client requests it.
     pub(crate) fn new(limits: Option<HistoryLimits>) -> Compactor {
         let pins = RevisionPins::default();
         Compactor { limits, pins, next_check: Micros(0), hidden_below: 0, is_trimmed: true }
@@ -104,11 +105,12 @@ impl Compactor {
     }
 
     /// Returns a compaction command if this node is the leader and the history exceeds the
-    /// retention limits. Low disk space tightens those limits.
+    /// retention limits. Low disk space or memory tightens those limits.
     pub(crate) fn due_compaction(
         &mut self,
         cx: &Context<'_, impl Disk, impl Outbox>,
         timestamp_ms: u64,
+        memory: &MemoryBudget,
     ) -> Option<Command> {
         if !cx.raft.is_leader_ready() || !cx.is_running() {
             self.pins.set_not_leading(cx.now);
@@ -120,12 +122,14 @@ impl Compactor {
         self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
         let has_room = cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
         let is_short = cx.engine.is_short_of_slots();
-        let needs_room = !has_room || is_short;
+        let state = cx.state.read();
+        let retained = state.retained().map_or(0, |retained| retained.changes);
+        let fitting = memory.changes_max(retained);
+        let needs_room = !has_room || is_short || fitting.is_some();
         if !needs_room && !self.pins.are_known(cx.now) {
             return None;
         }
         let scan = self.pins.oldest(cx.now);
-        let state = cx.state.read();
         // Use the value from the previous check, so that running watches have one more interval to
         // read the history that etcd's `Compact` call has hidden, before that history is freed.
         let hidden_below = mem::replace(&mut self.hidden_below, state.hidden_below().unwrap_or(0));
@@ -138,14 +142,16 @@ impl Compactor {
             // Disk space is low, so compact all history: accepting new writes takes priority.
             Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 }
         } else if is_short {
-            let half = state.retained().map_or(0, |retained| retained.changes / 2);
-            Retention { since_ms, changes: changes.min(half), value_bytes }
+            Retention { since_ms, changes: changes.min(retained / 2), value_bytes }
         } else {
             Retention { since_ms, changes, value_bytes }
         };
         let is_limited = self.limits.is_some() || !has_room;
         let by_limits = state.compactable(&keep).filter(|_| is_limited);
-        let target = by_limits.unwrap_or(0).max(hidden_below);
+        let by_memory = fitting.and_then(|changes| {
+            state.compactable(&Retention { since_ms: 0, changes, value_bytes: u64::MAX })
+        });
+        let target = by_limits.max(by_memory).unwrap_or(0).max(hidden_below);
         let revision = if needs_room {
             state.compactable_to(target)
         } else {
@@ -171,7 +177,12 @@ mod tests {
     use state::{EntryBuilder, Origin, SUPPORTED_LEVEL, encode_command, encode_raise};
 
     use super::*;
+    use crate::memory::MemoryLimits;
     use crate::testing::{Fixture, put_entry};
+
+    fn unlimited() -> MemoryBudget {
+        MemoryBudget::new(MemoryLimits::NONE)
+    }
 
     #[test]
     fn follower_reports_its_oldest_pin_to_the_leader_once() {
@@ -191,7 +202,7 @@ mod tests {
             node.apply(&encode_raise(0, SUPPORTED_LEVEL));
             (0..20).for_each(|_| node.apply(&put_entry()));
             node.now = Micros(10_000_000);
-            Compactor::new(limits).due_compaction(&node.cx(), 0)
+            Compactor::new(limits).due_compaction(&node.cx(), 0, &unlimited())
         };
         assert_eq!(
             compaction(Fixture::leader(), limits),
@@ -220,7 +231,7 @@ mod tests {
         node.apply(&builder.finish());
         let mut check = |compactor: &mut Compactor| {
             node.now = Micros(node.now.0 + CHECK_INTERVAL_US);
-            compactor.due_compaction(&node.cx(), 0)
+            compactor.due_compaction(&node.cx(), 0, &unlimited())
         };
         assert_eq!(check(&mut compactor), None);
         assert_eq!(check(&mut compactor), Some(Command::Compact { revision: 15, by_leader: true }));
@@ -229,10 +240,24 @@ mod tests {
     }
 
     #[test]
+    fn history_that_exceeds_the_memory_is_compacted_despite_keep_and_pins() {
+        let (mut node, mut compactor) = (leader_with_history(), Compactor::new(None));
+        let mut memory = MemoryBudget::new(MemoryLimits { budget_bytes: 2, limit_bytes: 2 });
+        memory.tick(&mut node.cx(), false);
+        compactor.pin(9);
+        let compaction = compactor.due_compaction(&node.cx(), 0, &memory);
+        assert_eq!(compaction, Some(Command::Compact { revision: 22, by_leader: true }));
+    }
+
+    #[test]
     fn age_limit_can_spare_the_newest_revision() {
         let compaction = |keeps_newest| {
             let limits = HistoryLimits { keeps_newest, ..HistoryLimits::default() };
-            Compactor::new(Some(limits)).due_compaction(&leader_with_history().cx(), 1 << 50)
+            Compactor::new(Some(limits)).due_compaction(
+                &leader_with_history().cx(),
+                1 << 50,
+                &unlimited(),
+            )
         };
         assert_eq!(compaction(false), Some(Command::Compact { revision: 22, by_leader: true }));
         assert_eq!(compaction(true), None);

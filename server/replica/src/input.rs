@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::latency::LatencyBreakdown;
 use crate::membership::{ClusterView, KnownNodes, MemberTable};
+use crate::memory::MemorySample;
 use crate::peer_message::{LeaseTimer, LeaseTimerRequest, PeerMessage, SpaceNeed};
 use crate::report::ReportTo;
 
@@ -85,6 +86,8 @@ pub enum Input {
         /// take the pin before it looks up the locations.
         pin: Pin,
     },
+    /// A measurement of the process's and the system's memory.
+    Memory(MemorySample),
     /// Requests this node's status.
     Status(ReplyTo),
     /// Requests this node's statistics.

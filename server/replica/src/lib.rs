@@ -36,6 +36,7 @@ pub mod link;
 pub mod log_store;
 mod members;
 pub mod membership;
+mod memory;
 #[cfg(test)]
 mod mutant_tests;
 mod notifier;
@@ -70,6 +71,7 @@ pub use input::{
 };
 pub use latency::LatencyBreakdown;
 pub use membership::KnownNodes;
+pub use memory::{MemoryLimits, MemorySample};
 pub use options::ReplicaOptions;
 pub use peer_message::SpaceNeed;
 pub use replica::Replica;

@@ -28,6 +28,7 @@ use crate::levels::FeatureLevels;
 use crate::log_store::stored_of;
 use crate::members::{self, Promoter};
 use crate::membership::{ClusterId, LocalMembership};
+use crate::memory::{MemoryBudget, MemoryLimits};
 use crate::notifier::Notifier;
 use crate::options::ReplicaOptions;
 use crate::peers::Peers;
@@ -100,6 +101,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     snapshots: SnapshotTransfer,
     repair: Repair,
     disk_monitor: DiskMonitor,
+    memory: MemoryBudget,
     self_check: SelfCheck,
 
     // The components for membership and lifecycle.
@@ -159,6 +161,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             compactor: Compactor::new(options.history),
             repair: Repair::default(),
             disk_monitor: DiskMonitor::default(),
+            memory: MemoryBudget::new(MemoryLimits::NONE),
             self_check: SelfCheck::default(),
             promoter: Promoter::new(&options.raft),
             recovery: Recovery::new(record.clone()),
@@ -177,6 +180,11 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// self-check.
     pub fn resume(&mut self, renewals: StateReloads) {
         self.self_check.set_reloads(renewals);
+    }
+
+    /// Limits the node's memory use, which is unlimited by default.
+    pub fn limit_memory(&mut self, limits: MemoryLimits) {
+        self.memory = MemoryBudget::new(limits);
     }
 
     /// Limits the supported feature level, to simulate an older release in upgrade tests.
@@ -318,7 +326,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let figures = history
             .chain([("fencing_token", token), ("leases", leases)])
             .chain([("clock_ms", self.clock.timestamp_ms())])
-            .chain(self.self_check.figures());
+            .chain(self.self_check.figures())
+            .chain(self.memory.figures());
         let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });
         figures.chain(latency_stats("disk", &self.engine.status().writes)).collect()
     }
@@ -336,7 +345,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             checkpoint_bytes: checkpoints.first().map_or(0, |info| info.body_bytes),
             used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
             data_bytes: self.state.read().data_bytes(),
-            refuses_data: cluster_space_level(&self.raft, &self.engine) != SpaceLevel::Plenty,
+            refuses_data: cluster_space_level(&self.raft, &self.engine) != SpaceLevel::Plenty
+                || self.memory.is_full(),
             lock_waiters: self.state.read().lock_waits() as u64,
             leases: self.state.read().leases_count() as u64,
             lease_counters: self.deadlines.lease_counters(),

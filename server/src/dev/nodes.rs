@@ -145,6 +145,9 @@ impl Node {
         if !is_set("HOLDFAST_CHECKPOINT_INTERVAL_BYTES") {
             command.args(["--checkpoint-interval-bytes", "256MiB"]);
         }
+        if let Some(bytes) = plan.memory_bytes_max().filter(|_| !is_set("HOLDFAST_MEMORY_MAX")) {
+            command.args(["--memory-max", &bytes.to_string()]);
+        }
         // Use small log files only for a new data directory without custom size settings. An
         // existing directory keeps its file size, and a custom value size limit may need larger
         // files.

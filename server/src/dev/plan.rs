@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 
 use ctl::outcome::{Exit, Failure};
-use node::config::IoBackend;
+use node::config::{IoBackend, MEMORY_BYTES_MIN, default_memory_limits};
 
 use super::Options;
 
@@ -34,6 +34,12 @@ impl Plan {
     /// The ids of all nodes, starting at 1.
     pub(super) fn ids(&self) -> impl Iterator<Item = usize> + use<> {
         1..=self.nodes
+    }
+
+    /// Each node's part of the memory; `None` if the size of the memory is unknown.
+    pub(super) fn memory_bytes_max(&self) -> Option<u64> {
+        let bytes = Some(default_memory_limits().limit_bytes).filter(|bytes| *bytes < u64::MAX)?;
+        Some((bytes / self.nodes as u64).max(MEMORY_BYTES_MIN))
     }
 
     /// A node's client address.

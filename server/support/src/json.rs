@@ -9,9 +9,20 @@ use protocol::{
 use serde_json::{Map, Value, json};
 
 /// The named statistics that are copied into a node's JSON status object, each as a field of the
-/// same name.
-const STAT_NAMES: [&str; 5] =
-    ["history_revision", "history_ms", "history_changes", "state_passes", "state_renewals"];
+/// same name. The uses of memory are copied too.
+const STAT_NAMES: [&str; 6] = [
+    "history_revision",
+    "history_ms",
+    "history_changes",
+    "state_passes",
+    "state_renewals",
+    "memory_budget_bytes",
+];
+
+/// Returns the use of memory, such as `keys`, that the statistic `name` measures, if any.
+pub fn memory_use(name: &str) -> Option<&str> {
+    name.strip_prefix("memory_")?.strip_suffix("_bytes").filter(|part| *part != "budget")
+}
 
 /// Whether the JSON object for a stored key includes the key's value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,8 +119,8 @@ pub fn node_json(
         Ok(status) => status_json(status),
         Err(error) => json!({ "reachable": false, "node": id, "error": error }),
     };
-    for name in STAT_NAMES {
-        if let Some(value) = counters.get(name) {
+    for (name, value) in counters {
+        if STAT_NAMES.contains(&name.as_str()) || memory_use(name).is_some() {
             object[name] = Value::from(*value);
         }
     }

@@ -1,7 +1,7 @@
 //! Renders node status as a table.
 
 use protocol::NodeStatus;
-use support::json::role_name;
+use support::json::{memory_use, role_name};
 
 use super::survey::Node;
 use crate::table::Table;
@@ -11,11 +11,15 @@ const COLUMNS: [&str; 11] = [
     "DISK", "LAG",
 ];
 
-/// Renders one row per node, followed by the retained history and the errors of unreachable nodes.
+/// Renders one row per node, followed by the retained history, the highest memory use, and the
+/// errors of unreachable nodes.
 pub(super) fn table(nodes: &[Node]) -> String {
     let mut text = Table::new(&COLUMNS).lines(nodes.iter().map(row).collect());
     if let Some(history) = nodes.iter().find_map(history) {
         text.extend(["\n", &history]);
+    }
+    if let Some(memory) = nodes.iter().rev().max_by_key(|node| used_bytes(node)).and_then(memory) {
+        text.extend(["\n", &memory]);
     }
     for node in nodes {
         if let Err(failure) = &node.status {
@@ -34,6 +38,22 @@ fn history(node: &Node) -> Option<String> {
         seconds => format!("{} min", seconds / 60),
     };
     Some(format!("history: {age} retained, oldest readable revision {revision}"))
+}
+
+fn memory_uses(node: &Node) -> impl Iterator<Item = (&str, u64)> {
+    node.figures.iter().filter_map(|(name, bytes)| Some((memory_use(name)?, *bytes)))
+}
+
+fn used_bytes(node: &Node) -> u64 {
+    memory_uses(node).fold(0, |sum, (_, bytes)| sum.saturating_add(bytes))
+}
+
+/// Describes how a node uses its memory budget.
+fn memory(node: &Node) -> Option<String> {
+    let (id, budget) = (node.id?, node.figures.get("memory_budget_bytes")? >> 20);
+    let uses = memory_uses(node).map(|(name, bytes)| format!("{name} {}", bytes >> 20));
+    let (used, uses) = (used_bytes(node) >> 20, uses.collect::<Vec<_>>().join(", "));
+    Some(format!("memory: {used} of {budget} MiB on node {id} ({uses})"))
 }
 
 fn row(node: &Node) -> Vec<String> {
@@ -91,5 +111,15 @@ history: 2 min retained, oldest readable revision 12
 node 3: c:1 refused
 ";
         assert_eq!(table(&nodes()), expected);
+    }
+
+    #[test]
+    fn memory_of_the_fullest_node_is_shown() {
+        let mut nodes = nodes();
+        for (node, keys) in nodes.iter_mut().zip([1, 5]) {
+            let mib = [("budget", 64), ("cache", 2), ("keys", keys)];
+            node.figures.extend(mib.map(|(name, mib)| (format!("memory_{name}_bytes"), mib << 20)));
+        }
+        assert!(table(&nodes).contains("\nmemory: 7 of 64 MiB on node 2 (cache 2, keys 5)\n"));
     }
 }

@@ -216,6 +216,7 @@ mod tests {
             "tls_allow_invalid",
             "insecure",
             "space_max",
+            "memory_max",
             "lease_reads",
             "etcd_listen",
             "etcd_advertise",

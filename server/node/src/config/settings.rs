@@ -8,13 +8,13 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use engine::disk::offline::OfflineDisk;
-use replica::HistoryLimits;
+use replica::{HistoryLimits, MemoryLimits};
 use service::budget::Budget;
 use support::address::{check_address, is_local, is_name, wildcard_of};
 use support::units::{parse_bytes, parse_duration};
 
 use super::etcd::{EtcdConfig, EtcdTlsFiles};
-use super::memory::history_limits_for_memory;
+use super::memory::{MEMORY_BYTES_MIN, default_memory_limits, history_limits_for};
 use super::tls_files::TlsFiles;
 use super::{FRAME_SLACK_BYTES, IoBackend, LogFormat, MIB, NODES_MAX, NodeConfig};
 
@@ -85,6 +85,9 @@ pub(super) struct Draft {
     value_bytes_max: Option<usize>,
     history_changes_max: Option<u64>,
     history_bytes_max: Option<u64>,
+    memory_bytes_max: Option<u64>,
+    cache_bytes_max: Option<usize>,
+    client_bytes_max: Option<u64>,
     tls: TlsFiles,
     etcd_tls: EtcdTlsFiles,
 }
@@ -111,8 +114,9 @@ impl Default for Draft {
             space_bytes_max: 0,
             history: Some(HistoryLimits::default()),
             inflight_frames_max: 4,
+            memory: MemoryLimits::NONE,
             recent_bytes_max: 32 << 20,
-            cache_bytes_max: 256 << 20,
+            cache_bytes_max: 0,
             clean_below_percent: 60,
             clean_bytes_per_second: 8 << 20,
             scrub_bytes_per_second: 4 << 20,
@@ -138,6 +142,9 @@ impl Default for Draft {
             value_bytes_max: None,
             history_changes_max: None,
             history_bytes_max: None,
+            memory_bytes_max: None,
+            cache_bytes_max: None,
+            client_bytes_max: None,
             tls: TlsFiles::default(),
             etcd_tls: EtcdTlsFiles::default(),
         }
@@ -147,7 +154,8 @@ impl Default for Draft {
 impl Draft {
     /// Resolves the defaults that depend on other settings, and appends any conflicts to
     /// `conflicts`.
-    pub(super) fn finish(self, conflicts: &mut Vec<String>) -> NodeConfig {
+    pub(super) fn finish(mut self, conflicts: &mut Vec<String>) -> NodeConfig {
+        self.resolve_memory();
         let Draft { mut config, id, peer_listen, advertise, .. } = self;
         if id.is_none() && !config.peers.is_empty() {
             let ids = join(config.peers.keys());
@@ -194,7 +202,8 @@ impl Draft {
             // Scale the default history limits with the memory only if the etcd port is enabled,
             // because only etcd clients need such a long history.
             let serves_etcd = config.etcd.listen.is_some();
-            let default = if serves_etcd { history_limits_for_memory() } else { *limits };
+            let default =
+                if serves_etcd { history_limits_for(config.memory.limit_bytes) } else { *limits };
             let quota = Some(config.space_bytes_max).filter(|quota| *quota > 0).unwrap_or(u64::MAX);
             limits.keeps_newest = serves_etcd;
             limits.changes = changes.unwrap_or(default.changes);
@@ -207,6 +216,24 @@ impl Draft {
             );
         }
         config
+    }
+
+    /// Resolves the memory budget and the limits of its parts.
+    fn resolve_memory(&mut self) {
+        let config = &mut self.config;
+        config.memory = match self.memory_bytes_max {
+            Some(bytes) => MemoryLimits { budget_bytes: bytes, limit_bytes: bytes },
+            None => default_memory_limits(),
+        };
+        let budget = usize::try_from(config.memory.budget_bytes).unwrap_or(usize::MAX);
+        config.cache_bytes_max = self.cache_bytes_max.unwrap_or(budget);
+        if config.cache_bytes_max != budget {
+            // An explicit cache size overrides the default budget, but not the limit.
+            config.memory.budget_bytes = config.memory.limit_bytes;
+        }
+        let share = self.memory_bytes_max.map_or(u64::MAX, |bytes| bytes / 4);
+        config.client_bytes_max =
+            self.client_bytes_max.unwrap_or(config.client_bytes_max.min(share));
     }
 }
 
@@ -422,6 +449,17 @@ const GENERAL: &[Setting] = &[
         },
     },
     Setting {
+        flag: "memory-max",
+        value_name: "SIZE",
+        help: "Memory for keys, history, caches and clients, at least 256MiB. The caches use what \
+               the rest leaves. If keys alone near this size, the leader rejects new data \
+               [default: caches grow until the node uses 1/2 of the machine's memory or 3/4 of the \
+               cgroup limit, and only the memory itself limits keys]",
+        set: |draft, text| {
+            size(text, MEMORY_BYTES_MIN..=1 << 50).map(|bytes| draft.memory_bytes_max = Some(bytes))
+        },
+    },
+    Setting {
         flag: "history",
         value_name: "TIME|keep",
         help: "How long old revisions stay readable before automatic compaction. History is also \
@@ -470,9 +508,10 @@ const GENERAL: &[Setting] = &[
         flag: "client-bytes-max",
         value_name: "SIZE",
         help: "Memory limit for client connections, in-flight requests and unread responses. At \
-               the limit the node rejects requests, starting with large ones [default: 512MiB]",
+               the limit the node rejects requests, starting with large ones [default: 512MiB, or \
+               1/4 of --memory-max if that is smaller]",
         set: |draft, text| {
-            size(text, 16 << 20..=1 << 40).map(|bytes| draft.config.client_bytes_max = bytes)
+            size(text, 16 << 20..=1 << 40).map(|bytes| draft.client_bytes_max = Some(bytes))
         },
     },
     Setting {
@@ -536,7 +575,7 @@ const GENERAL: &[Setting] = &[
     Setting {
         flag: "recent-bytes-max",
         value_name: "SIZE",
-        help: "Memory for caching the tail of the log, so that recent values and entries are read \
+        help: "Memory for caching the tail of the log, so that recent entries are read \
                without disk I/O. The cache fills as the node writes; 0 keeps only data that is not \
                yet durable [default: 32MiB]",
         set: |draft, text| memory(text).map(|bytes| draft.config.recent_bytes_max = bytes),
@@ -544,9 +583,9 @@ const GENERAL: &[Setting] = &[
     Setting {
         flag: "cache-bytes-max",
         value_name: "SIZE",
-        help: "Memory for caching values of up to 256 KiB that were read from disk; 0 disables the \
-               cache [default: 256MiB]",
-        set: |draft, text| memory(text).map(|bytes| draft.config.cache_bytes_max = bytes),
+        help: "Maximum memory for caching values; 0 disables the caches. They shrink when memory is \
+               short [default: what the memory budget leaves]",
+        set: |draft, text| memory(text).map(|bytes| draft.cache_bytes_max = Some(bytes)),
     },
     Setting {
         flag: "clean-below-percent",

@@ -25,6 +25,7 @@ pub(super) fn engine_options(config: &NodeConfig) -> io::Result<engine::Options>
         inflight_frames_max: config.inflight_frames_max,
         tail_bytes_max: config.recent_bytes_max,
         cache_bytes_max: config.cache_bytes_max,
+        caches_segments: true,
         clean_below_percent: config.clean_below_percent,
         clean_bytes_per_second: config.clean_bytes_per_second,
         scrub_bytes_per_second: config.scrub_bytes_per_second,

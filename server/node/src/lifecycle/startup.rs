@@ -40,6 +40,7 @@ use crate::notify::{self, Stage};
 use crate::outbox::NetworkOutbox;
 use crate::peer::{Links, PeerEvent, PeerTraffic};
 use crate::ports::Ports;
+use crate::system_memory;
 
 /// Holds the storage engine of a stopped replica and the lock on the data directory. The engine is
 /// dropped before the lock.
@@ -173,6 +174,7 @@ impl Startup {
         let options = replica_options(&self.config, &record, self.entry_bytes_max)?;
         let mut replica = Replica::new(options, engine, recovered, &record, outbox)?;
         replica.resume(self.reloads);
+        replica.limit_memory(self.config.memory);
         if replica.raft().membership_index() >= record.admitted {
             check_peers(&self.config, &record, &gate.lock(), replica.raft().membership())?;
         }
@@ -185,6 +187,8 @@ impl Startup {
         // Record a first event-loop iteration, so that the liveness probe does not count startup as
         // a stall.
         counters.requests.begin_turn(self.clock.now());
+        let monitor = system_memory::monitor(Arc::clone(&self.inbox), Arc::clone(&budget));
+        let monitor = runtime.spawn(monitor);
         let options = ServiceOptions {
             inbox: Arc::clone(&self.inbox),
             clients: self.clients,
@@ -212,6 +216,7 @@ impl Startup {
         ));
         let (result, engine) =
             event_loop.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        monitor.abort();
         directory.engine = Some(engine);
         result
     }

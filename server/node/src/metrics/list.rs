@@ -4,7 +4,7 @@ use engine::Latencies;
 use protocol::Role;
 use replica::{Counters, Report};
 use service::counters::LatencyClass;
-use support::json::role_name;
+use support::json::{memory_use, role_name};
 
 use super::Snapshot;
 
@@ -258,8 +258,33 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_writes_refused",
         kind: Kind::Gauge,
         labels: &[],
-        help: "1 if writes that add data are rejected because the disk is full on this node or on a majority of nodes, otherwise 0",
+        help: "1 if writes that add data are rejected, because the disk is full on this node or on a majority of nodes or because this node is out of memory; otherwise 0",
         read: |snapshot| from_report(snapshot, |report| u64::from(report.refuses_data)),
+    },
+    Metric {
+        name: "holdfast_memory_bytes",
+        kind: Kind::Gauge,
+        labels: &["use"],
+        help: "Estimated memory by use: `keys`, `history`, `sessions` (with leases and locks), `cache`, `log` or `clients`",
+        read: |snapshot| {
+            let stats = snapshot.report.iter().flat_map(|report| &report.figures);
+            let uses = stats.filter_map(|stat| Some((memory_use(&stat.name)?, stat.value)));
+            samples(uses, |(name, bytes)| Sample::labelled([&name], bytes))
+        },
+    },
+    Metric {
+        name: "holdfast_memory_budget_bytes",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Memory budget, which the caches fill but do not exceed; set by `--memory-max`",
+        read: |snapshot| from_stat(snapshot, "memory_budget_bytes", Value::Integer),
+    },
+    Metric {
+        name: "holdfast_value_disk_reads_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "Values that were read from disk because no cache held them",
+        read: |snapshot| from_report(snapshot, |report| report.engine.values_read),
     },
     Metric {
         name: "holdfast_checkpoints_total",

@@ -93,7 +93,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                      from its peers; repeated corruption indicates a failing disk"
                 );
                 match rot {
-                    Corruption::Segment(damage) => self.repair.add_corrupt_slot(damage.slot),
+                    Corruption::Segment(damage) => {
+                        self.engine.evict_segment(damage.slot);
+                        self.repair.add_corrupt_slot(damage.slot);
+                    }
                     Corruption::Checkpoint { .. } => self.checkpointer.request(),
                 }
             }

@@ -58,6 +58,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                     self.reads.open_lease(reply_to, request);
                 }
             }
+            Input::Memory(sample) => self.memory.observe(sample),
             Input::Status(reply_to) => {
                 let status = Box::new(self.node_status());
                 self.out.answer(reply_to, Answer::Status(status));
@@ -117,7 +118,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// `None` if the command is accepted.
     fn rejection(&mut self, bytes: usize, need: SpaceNeed, level: u16) -> Option<protocol::Error> {
         let check_level = || self.levels.rejection(&self.state, level, self.applier.is_replaying());
-        self.proposer.rejection(&context!(self), bytes, need, check_level)
+        let rejection = self.proposer.rejection(&context!(self), bytes, need, check_level);
+        rejection.or_else(|| self.memory.rejection(need))
     }
 
     /// Adds an admitted command to the entry being built, and proposes entries as they fill up.

@@ -96,7 +96,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.promoter.tick(&mut context!(self));
         members::disconnect_removed(&mut context!(self), applied);
         self.compactor.report_pins(&mut context!(self));
-        if let Some(compaction) = self.compactor.due_compaction(&context!(self), timestamp_ms) {
+        self.memory.tick(&mut context!(self), self.applier.is_replaying());
+        let compaction = self.compactor.due_compaction(&context!(self), timestamp_ms, &self.memory);
+        if let Some(compaction) = compaction {
             self.proposer.push_own(&self.clock, &compaction);
         }
         self.check_leader();

@@ -6,6 +6,7 @@ mod compares;
 mod corruption;
 mod forwarding;
 mod levels;
+mod memory;
 mod payloads;
 mod recovery;
 mod resume;

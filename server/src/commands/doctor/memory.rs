@@ -1,37 +1,44 @@
-//! Checks that the cgroup memory limit covers the most memory that a node can use with its
-//! settings.
+//! Reports the memory budget, and checks it against the memory of the machine and the cgroup.
 
-use node::config::{NodeConfig, cgroup_memory_limit};
+use node::config::{NodeConfig, cgroup_memory_limit, default_memory_limits};
 
 use super::finding::Finding;
 
-/// A node's fixed memory need, excluding its configurable buffers and its keys. The sizing guide in
-/// the documentation gives 768 MiB. This value is that figure minus the default sizes of the node's
-/// two caches.
-const BASE_BYTES: u64 = 480 << 20;
+/// The memory that a node under load needs besides its clients, its log tail and its state.
+const BASE_BYTES: u64 = 192 << 20;
 
-/// Checks the cgroup memory limit of this process. A node that runs as a service may have a
-/// different limit.
+/// Checks the memory of this process. A node that runs as a service may have a different limit.
 pub(super) fn memory(config: &NodeConfig) -> Finding {
-    grade_limit(config, cgroup_memory_limit())
+    let finding = grade(config, default_memory_limits().limit_bytes);
+    match cgroup_memory_limit() {
+        Some(limit) => finding.with_metric("limit_bytes", limit),
+        None => finding,
+    }
 }
 
-fn grade_limit(config: &NodeConfig, limit: Option<u64>) -> Finding {
-    let caches = (config.cache_bytes_max + config.recent_bytes_max) as u64;
-    let needed = BASE_BYTES + caches + config.client_bytes_max;
-    let needs = format!("the settings need up to {} MiB, plus 100 bytes per key", needed >> 20);
-    let Some(limit) = limit else {
-        return Finding::ok("memory", format!("no cgroup limit; {needs}"))
-            .with_metric("needed_bytes", needed);
-    };
-    let text = format!("the cgroup limit is {} MiB; {needs}", limit >> 20);
-    let finding = if limit < needed {
-        let advice = "the kernel may kill the node under load: raise the limit, or lower --client-bytes-max and --cache-bytes-max";
+/// `system_bytes` is the memory of the machine or the cgroup, whichever is less.
+fn grade(config: &NodeConfig, system_bytes: u64) -> Finding {
+    let (budget, limit) = (config.memory.budget_bytes, config.memory.limit_bytes);
+    let needed = BASE_BYTES + config.recent_bytes_max as u64 + config.client_bytes_max;
+    let text = format!(
+        "the budget is {} MiB of {} MiB; clients may use {} MiB and the state {} MiB, and the \
+         caches get what is left",
+        budget >> 20,
+        system_bytes >> 20,
+        config.client_bytes_max >> 20,
+        config.memory.state_bytes_max() >> 20,
+    );
+    let finding = if limit > system_bytes {
+        let advice = "the kernel may kill the node before it rejects data: lower --memory-max";
+        Finding::warning("memory", text, advice)
+    } else if limit < needed {
+        let advice = "the node may exceed its memory under load: raise the limit, or lower \
+                      --client-bytes-max";
         Finding::warning("memory", text, advice)
     } else {
         Finding::ok("memory", text)
     };
-    finding.with_metric("needed_bytes", needed).with_metric("limit_bytes", limit)
+    finding.with_metric("needed_bytes", needed).with_metric("budget_bytes", budget)
 }
 
 #[cfg(test)]
@@ -40,10 +47,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limit_below_what_the_settings_need_is_a_warning() {
-        let config = NodeConfig::load(None, |_| None, &[]).unwrap();
-        let grades =
-            [None, Some(2 << 30), Some(1 << 30)].map(|limit| grade_limit(&config, limit).grade);
-        assert_eq!(grades, [Grade::Ok, Grade::Ok, Grade::Warning]);
+    fn budget_beyond_the_system_or_below_the_buffers_is_a_warning() {
+        let grade_of = |client_bytes_max: &str, system_bytes| {
+            let flags = [("memory-max", "1GiB"), ("client-bytes-max", client_bytes_max)];
+            let flags = flags.map(|(flag, value)| (flag, value.to_owned()));
+            grade(&NodeConfig::load(None, |_| None, &flags).unwrap(), system_bytes).grade
+        };
+        assert_eq!(grade_of("256MiB", 1 << 30), Grade::Ok);
+        assert_eq!(grade_of("256MiB", 1 << 29), Grade::Warning);
+        assert_eq!(grade_of("1GiB", 1 << 30), Grade::Warning);
     }
 }

@@ -1,0 +1,233 @@
+//! Divides the node's memory budget, and keeps the state within the node's memory limit.
+//!
+//! | Condition | Response |
+//! |---|---|
+//! | Always | The caches get the part of the budget that the state and the buffers leave |
+//! | The machine or cgroup is short of memory | The caches shrink by the shortfall |
+//! | The state exceeds its maximum | The leader compacts history |
+//! | The state without its history exceeds that maximum | The leader rejects new data |
+//!
+//! The sizes are estimates from counts, not the resident size of the process. An allocator keeps
+//! freed memory for a while, so the resident size would reject writes long after a delete.
+
+use engine::disk::Disk;
+use protocol::ErrorCode;
+use raft::Micros;
+use state::MemoryUsage;
+
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::peer_message::SpaceNeed;
+
+/// How often the budget is divided.
+const CHECK_INTERVAL_US: u64 = 100_000;
+/// Memory that nothing accounts for: code, stacks, peer queues and the garbage collector's batch.
+const OVERHEAD_BYTES: u64 = 128 << 20;
+/// The caches leave this fraction (1/N) of the state's size free, for the tree nodes that are
+/// copied during a checkpoint.
+const COPY_DIVISOR: u64 = 4;
+/// The state may not use this fraction (1/N) of the memory limit.
+const RESERVE_DIVISOR: u64 = 8;
+
+/// The memory that a node may use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemoryLimits {
+    /// The caches grow until the node uses this much memory.
+    pub budget_bytes: u64,
+    /// The memory that the node must not exceed; at least `budget_bytes`.
+    pub limit_bytes: u64,
+}
+
+impl MemoryLimits {
+    /// No limit, apart from the sizes of the caches themselves.
+    pub const NONE: MemoryLimits = MemoryLimits { budget_bytes: u64::MAX, limit_bytes: u64::MAX };
+
+    /// Returns the most memory that keys, history, sessions and locks may use.
+    pub fn state_bytes_max(&self) -> u64 {
+        let reserve = (self.limit_bytes / RESERVE_DIVISOR).max(OVERHEAD_BYTES);
+        self.limit_bytes - reserve.min(self.limit_bytes / 2)
+    }
+}
+
+/// Memory use that only the process around the replica can measure.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemorySample {
+    /// The memory held for client connections.
+    pub client_bytes: u64,
+    /// How much more memory the machine and the cgroup can spare; negative if they are short.
+    pub spare_bytes: i64,
+}
+
+/// Tracks the node's memory use, and resizes the caches.
+#[derive(Debug)]
+pub(crate) struct MemoryBudget {
+    limits: MemoryLimits,
+    state: MemoryUsage,
+    client_bytes: u64,
+    /// The size of the recent log writes and the Raft entries in memory.
+    log_bytes: u64,
+    cache_bytes: u64,
+    /// The cache size that the machine could afford at the last sample.
+    affordable_cache_bytes: u64,
+    is_full: bool,
+    next_check: Micros,
+}
+
+impl MemoryBudget {
+    pub(crate) fn new(limits: MemoryLimits) -> MemoryBudget {
+        MemoryBudget {
+            limits,
+            state: MemoryUsage::default(),
+            client_bytes: 0,
+            log_bytes: 0,
+            cache_bytes: 0,
+            affordable_cache_bytes: u64::MAX,
+            is_full: false,
+            next_check: Micros(0),
+        }
+    }
+
+    pub(crate) fn observe(&mut self, sample: MemorySample) {
+        self.client_bytes = sample.client_bytes;
+        self.affordable_cache_bytes = self.cache_bytes.saturating_add_signed(sample.spare_bytes);
+    }
+
+    /// Measures the node's memory use if that is due. Also resizes the caches, unless the node is
+    /// replaying its log, when it does not yet know which values are live.
+    pub(crate) fn tick(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        is_replaying: bool,
+    ) {
+        if cx.now < self.next_check {
+            return;
+        }
+        self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
+        let state = cx.state.read();
+        self.set_state(state.memory_bytes());
+        if !is_replaying {
+            cx.engine.resize_caches(self.cache_bytes_max(), &|slot| state.live_bytes(slot));
+        }
+        let status = cx.engine.status();
+        self.log_bytes = status.tail_bytes as u64 + cx.raft.cached_bytes();
+        self.cache_bytes = status.cached_bytes + status.segment_cache_bytes;
+    }
+
+    /// Whether the node has no memory for new data.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Returns the error for a command that adds data, if there is no memory for it.
+    pub(crate) fn rejection(&self, need: SpaceNeed) -> Option<protocol::Error> {
+        (self.is_full && need == SpaceNeed::Needs).then(|| {
+            let message = format!(
+                "no memory for new data on the leader: keys, sessions and locks use {} MiB of its \
+                 {} MiB; delete keys, or raise --memory-max or the memory limit",
+                (self.state.keys + self.state.other) >> 20,
+                self.limits.limit_bytes >> 20,
+            );
+            protocol::Error::not_done(ErrorCode::ResourceExhausted, message)
+        })
+    }
+
+    /// Returns how many of the `retained` changes may stay, if the state exceeds its maximum. The
+    /// result leaves a quarter of the history's memory for the writes until the next compaction.
+    pub(crate) fn changes_max(&self, retained: u64) -> Option<u64> {
+        let MemoryUsage { keys, history, other } = self.state;
+        let history_max = self.limits.state_bytes_max().saturating_sub(keys + other);
+        (history > history_max).then(|| history_max / 4 * 3 / history.div_ceil(retained.max(1)))
+    }
+
+    /// Returns the budget and its uses as named statistics.
+    pub(crate) fn figures(&self) -> [(&'static str, u64); 7] {
+        [
+            ("memory_budget_bytes", self.limits.budget_bytes),
+            ("memory_keys_bytes", self.state.keys),
+            ("memory_history_bytes", self.state.history),
+            ("memory_sessions_bytes", self.state.other),
+            ("memory_cache_bytes", self.cache_bytes),
+            ("memory_log_bytes", self.log_bytes),
+            ("memory_clients_bytes", self.client_bytes),
+        ]
+    }
+
+    fn set_state(&mut self, state: MemoryUsage) {
+        self.state = state;
+        let (bytes, bytes_max) = (state.keys + state.other, self.limits.state_bytes_max());
+        // Accept data again only somewhat below the maximum, so that the condition does not flap.
+        let threshold = if self.is_full { bytes_max - bytes_max / 64 } else { bytes_max };
+        match (std::mem::replace(&mut self.is_full, bytes > threshold), self.is_full) {
+            (false, true) => tracing::warn!(
+                bytes,
+                limit_bytes = self.limits.limit_bytes,
+                "keys, sessions and locks are near the memory limit: as leader, this node rejects \
+                 new data; delete keys, or raise --memory-max or the memory limit"
+            ),
+            (true, false) => tracing::info!("memory for new data is available again"),
+            (false, false) | (true, true) => {}
+        }
+    }
+
+    fn cache_bytes_max(&self) -> u64 {
+        let state = self.state.total() + self.state.total() / COPY_DIVISOR;
+        let used = OVERHEAD_BYTES + state + self.log_bytes + self.client_bytes;
+        self.limits.budget_bytes.saturating_sub(used).min(self.affordable_cache_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Returns a budget of 1,024 MiB, of which the state may use 896 MiB.
+    fn budget(keys_mib: u64, history_mib: u64) -> MemoryBudget {
+        let mut budget =
+            MemoryBudget::new(MemoryLimits { budget_bytes: 1_024 * MIB, limit_bytes: 1_024 * MIB });
+        budget.set_state(MemoryUsage {
+            keys: keys_mib * MIB,
+            history: history_mib * MIB,
+            other: 0,
+        });
+        budget
+    }
+
+    #[test]
+    fn caches_get_what_the_state_and_the_clients_leave() {
+        let mut budget = budget(300, 100);
+        assert_eq!(budget.cache_bytes_max(), 396 * MIB);
+        budget.observe(MemorySample { client_bytes: 96 * MIB, spare_bytes: i64::MAX });
+        assert_eq!(budget.cache_bytes_max(), 300 * MIB);
+        budget.observe(MemorySample { client_bytes: 512 * MIB, spare_bytes: i64::MAX });
+        assert_eq!(budget.cache_bytes_max(), 0);
+    }
+
+    #[test]
+    fn caches_shrink_by_the_shortfall_of_the_machine() {
+        let mut budget = MemoryBudget { cache_bytes: 500 * MIB, ..budget(0, 0) };
+        budget.observe(MemorySample { client_bytes: 0, spare_bytes: -(200 << 20) });
+        assert_eq!(budget.cache_bytes_max(), 300 * MIB);
+    }
+
+    #[test]
+    fn history_is_compacted_before_data_is_rejected() {
+        assert_eq!(budget(796, 100).changes_max(1 << 20), None);
+        let short = budget(796, 200);
+        assert_eq!(short.changes_max(1 << 20), Some((1 << 20) / 8 * 3));
+        assert!(short.rejection(SpaceNeed::Needs).is_none());
+        assert_eq!(budget(897, 1).changes_max(1_000), Some(0));
+    }
+
+    #[test]
+    fn full_node_rejects_only_new_data_until_enough_is_deleted() {
+        let mut budget = budget(897, 0);
+        assert!(budget.rejection(SpaceNeed::Frees).is_none());
+        let codes = [896, 880].map(|mib| {
+            budget.set_state(MemoryUsage { keys: mib * MIB, ..MemoryUsage::default() });
+            budget.rejection(SpaceNeed::Needs).map(|error| error.code)
+        });
+        assert_eq!(codes, [Some(ErrorCode::ResourceExhausted), None]);
+    }
+}
