@@ -168,9 +168,9 @@ async fn check_source(
         if args.users_from.is_some() {
             cluster.check_users(users.auth_revision()).await?;
         } else if !args.without_users
-            && (args.etcd.has_user() || cluster.reports_authentication().await)
+            && let Some(warning) = cluster.omitted_users_warning(args.etcd.has_user()).await
         {
-            notice("warning: the users and roles of etcd are not imported; see --users-from");
+            notice(&format!("warning: {warning}"));
         }
     }
     Ok(revision)

@@ -41,6 +41,8 @@ const QUIET_PERIOD: Duration = Duration::from_secs(3);
 /// The number of concurrent requests for the TTLs of leases.
 const LEASES_PER_CALL: usize = 64;
 
+const USERS_OMITTED: &str = "the users and roles of etcd are not imported; see --users-from";
+
 pub(super) struct LiveCluster {
     client: EtcdClient,
     /// The revision of etcd up to which all changes were passed to the importer.
@@ -77,13 +79,24 @@ impl LiveCluster {
         self.revision
     }
 
-    /// Returns whether etcd reports that authentication is enabled. etcd 3.4 cannot report it.
-    pub(super) async fn reports_authentication(&mut self) -> bool {
-        self.client.call(Channel::auth_status).await.is_ok_and(|status| status.enabled)
+    /// Returns the warning for an import that omits etcd's users, or `None` if etcd reports that
+    /// authentication is disabled and the operator has passed no user.
+    pub(super) async fn omitted_users_warning(&mut self, has_user: bool) -> Option<String> {
+        if has_user {
+            return Some(USERS_OMITTED.to_owned());
+        }
+        match self.client.call(Channel::auth_status).await {
+            Ok(status) => status.enabled.then(|| USERS_OMITTED.to_owned()),
+            // etcd 3.4 does not implement the call, and later releases can deny it.
+            Err(Failure { message, .. }) => Some(format!(
+                "cannot check whether authentication is enabled: {message}; {USERS_OMITTED}"
+            )),
+        }
     }
 
     /// Fails if etcd's users or roles have changed since a snapshot at `auth_revision`. Importing
-    /// that snapshot could restore a revoked permission.
+    /// that snapshot could restore a revoked permission. Only warns if etcd cannot report its
+    /// authentication status.
     pub(super) async fn check_users(&mut self, auth_revision: u64) -> Result<(), Failure> {
         match self.client.call(Channel::auth_status).await {
             Ok(status) if status.auth_revision.max(1) == auth_revision.max(1) => Ok(()),
@@ -391,4 +404,48 @@ fn to_lease(response: &LeaseTimeToLiveResponse) -> Option<LeaseRecord> {
 
 fn to_i64(keys: usize) -> i64 {
     i64::try_from(keys).expect("a page has at most 10,000 keys")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::etcd_client::EtcdArgs;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        etcd: EtcdArgs,
+    }
+
+    /// Serves one connection, and fails every call with gRPC's status `UNIMPLEMENTED`.
+    async fn serve_unimplemented(listener: TcpListener) {
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut connection = h2::server::handshake(stream).await.unwrap();
+        // Keep the requests, because dropping one resets its stream.
+        let mut requests = Vec::new();
+        while let Some(Ok((request, mut respond))) = connection.accept().await {
+            let head = http::Response::builder().header("grpc-status", 12);
+            let head = head.header("grpc-message", "unknown method AuthStatus");
+            respond.send_response(head.body(()).unwrap(), true).unwrap();
+            requests.push(request);
+        }
+    }
+
+    /// Regression: a failed `AuthStatus` call counted as disabled authentication, so the import
+    /// omitted the users without a warning.
+    #[tokio::test]
+    async fn failed_auth_status_warns_about_omitted_users() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(serve_unimplemented(listener));
+        let Command { etcd } = Command::parse_from(["import", "--from", &url]);
+        let mut cluster =
+            LiveCluster::new(EtcdClient::new(&etcd, Duration::from_secs(10)).unwrap());
+        let warning = cluster.omitted_users_warning(false).await.unwrap();
+        assert!(warning.contains("unknown method AuthStatus"), "{warning}");
+        assert!(warning.ends_with(USERS_OMITTED), "{warning}");
+    }
 }
