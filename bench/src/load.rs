@@ -5,7 +5,7 @@
 //! task, one connection, and a fixed number of request slots. A slot holds at most one request in
 //! flight. One of the [`jobs`] generates the worker's requests, and its [`schedule`] decides when
 //! they start. While the load runs, workers share only the [`counters`], the operation [`mix`], the
-//! leader's address and the history file.
+//! keys' [`revisions`], the leader's address and the history file.
 //!
 //! The [`scenarios`] implement the commands that do more than one plain run.
 
@@ -18,6 +18,7 @@ pub mod plan;
 pub mod progress;
 pub mod random;
 pub mod recorder;
+pub mod revisions;
 pub mod run;
 pub mod scenarios;
 pub mod schedule;

@@ -67,6 +67,10 @@ pub struct Report {
     /// Items returned by range reads per second. Absent for workloads without ranges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub items_per_s: Option<f64>,
+    /// Number of conditional updates that failed their comparison and were retried. Absent for
+    /// workloads other than `txn`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conflicts: Option<u64>,
 }
 
 impl fmt::Display for Report {
@@ -96,6 +100,7 @@ impl fmt::Display for Report {
         if let Some(rate) = self.rate {
             rows.insert(1, ("target rate", format!("{rate} ops/s")));
         }
+        rows.extend(self.conflicts.map(|conflicts| ("conflicts", conflicts.to_string())));
         rows.push(("errors", format!("{}, of which {} unknown", self.errors, self.unknown)));
         for (code, count) in &self.errors_by_code {
             rows.push(("", format!("{code}: {count}")));

@@ -39,6 +39,11 @@ impl Target {
     pub fn supports_ranges(self) -> bool {
         matches!(self, Target::Holdfast | Target::Etcd)
     }
+
+    /// Whether keys have a revision or version that a write can be conditional on.
+    pub fn supports_revisions(self) -> bool {
+        self != Target::Redis
+    }
 }
 
 impl fmt::Display for Target {
@@ -54,6 +59,13 @@ pub trait Link: Send {
 
     /// Queues a get and returns its request ID.
     fn submit_get(&mut self, key: &[u8]) -> u64;
+
+    /// Queues a transaction that writes `key` if its mod revision is `expected`, and otherwise reads
+    /// it. Returns the request ID. holdfast responds with [`Response::Transaction`], and other
+    /// targets with [`Response::CompareAndSet`].
+    ///
+    /// Requires: the target supports revisions.
+    fn submit_txn(&mut self, key: &[u8], expected: u64, value: &[u8]) -> u64;
 
     /// Queues any other request and returns its request ID.
     ///
@@ -109,14 +121,18 @@ fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed {what}"))
 }
 
-/// Wraps a value from another system in an `Item` whose metadata fields are 0. Only recorded
-/// histories use the metadata, and only runs against holdfast record a history.
-fn item(value: Bytes) -> Item {
-    Item { value, create_revision: 0, mod_revision: 0, version: 0, session: 0 }
+/// Wraps a value from another system in an `Item`. The remaining metadata fields are 0, because no
+/// workload uses them.
+fn item(value: Bytes, mod_revision: u64) -> Item {
+    Item { value, create_revision: 0, mod_revision, version: 0, session: 0 }
 }
 
-fn get_response(value: Option<Bytes>) -> Response {
-    Response::Get { revision: 0, item: value.map(item) }
+fn get_response(item: Option<Item>) -> Response {
+    Response::Get { revision: 0, item }
+}
+
+fn txn_response(swapped: bool, mod_revision: u64) -> Response {
+    Response::CompareAndSet { revision: 0, swapped, mod_revision }
 }
 
 /// Builds the response to a session request locally. Used for Redis and ZooKeeper, where the

@@ -112,14 +112,14 @@ impl RunOptions {
                 "--history and certificates are not supported for {target}"
             )));
         }
-        if !op.is_supported_by(target) {
+        if let Some(feature) = op.missing_feature(target) {
             return Err(usage(format!(
-                "{target} does not support range reads; use an --op other than {op}"
+                "{target} does not support {feature}; use an --op other than {op}"
             )));
         }
         if is_recorded && !matches!(op, OpKind::Put | OpKind::Get | OpKind::Mixed | OpKind::Lock) {
             return Err(usage(
-                "range and YCSB workloads cannot be recorded; use another --op with --history",
+                "txn, range and YCSB workloads cannot be recorded; use another --op with --history",
             ));
         }
         let value_bytes =
@@ -195,6 +195,10 @@ mod tests {
         );
         assert!(
             error_of(&["--target", "etcd", "--history", "x"]).ends_with("not supported for etcd")
+        );
+        assert!(
+            error_of(&["--target", "redis", "--op", "txn"])
+                .starts_with("redis does not support revision checks")
         );
         assert_eq!(plan(&["--target", "etcd", "--workload", "E"]).unwrap().op, OpKind::YcsbE);
     }

@@ -165,10 +165,9 @@ impl Participants {
         }
         let alone = if rival == Rival::Redis && *nodes > 1 { " (1 node)" } else { "" };
         self.add(format!("{target}{alone}"), || programs.start(rival, harness, *nodes))?;
-        if options.work.iter().any(|work| !work.op.is_supported_by(target)) {
-            self.notes.push(format!(
-                "{target} does not support range reads and is skipped for range workloads."
-            ));
+        if options.work.iter().any(|work| work.op.missing_feature(target).is_some()) {
+            self.notes
+                .push(format!("{target} is skipped for the workloads that it does not support."));
         }
         Ok(())
     }
@@ -189,7 +188,7 @@ impl Participants {
 impl Participant {
     fn supports(&self, work: Workload) -> bool {
         match self {
-            Participant::Servers(servers) => work.op.is_supported_by(servers.target()),
+            Participant::Servers(servers) => work.op.missing_feature(servers.target()).is_none(),
             Participant::Yardstick(_) => yardstick::supports(work),
         }
     }

@@ -23,6 +23,8 @@ pub struct Counters {
     pub unknown: u64,
     /// Number of items returned by range reads.
     pub items: u64,
+    /// Number of conditional updates that failed their comparison and were retried.
+    pub conflicts: u64,
     /// The time at which the last recorded operation completed, in nanoseconds on the run's clock.
     /// Each worker's [`Meter`] updates this field.
     pub last_done_ns: u64,
@@ -36,6 +38,7 @@ impl Default for Counters {
             errors: BTreeMap::new(),
             unknown: 0,
             items: 0,
+            conflicts: 0,
             last_done_ns: 0,
         }
     }
@@ -68,6 +71,7 @@ impl Counters {
         }
         self.unknown += other.unknown;
         self.items += other.items;
+        self.conflicts += other.conflicts;
         self.last_done_ns = self.last_done_ns.max(other.last_done_ns);
     }
 

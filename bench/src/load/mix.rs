@@ -26,6 +26,8 @@ pub enum Access {
     Range(u64, u32),
     /// Reads the key, then writes it once the response arrives.
     Modify(u64),
+    /// Writes the key if its mod revision is the last one observed, and otherwise reads it.
+    Txn(u64),
 }
 
 /// The operation mix of a run, shared by all workers.
@@ -51,6 +53,7 @@ impl Mix {
         match (self.op, random.below(100)) {
             (OpKind::Put, _) | (OpKind::Mixed, ..50) => Access::Put(random.below(self.keys)),
             (OpKind::Get | OpKind::Mixed, _) => Access::Get(random.below(self.keys)),
+            (OpKind::Txn, _) => Access::Txn(random.below(self.keys)),
             (OpKind::Range, _) => Access::Range(random.below(self.keys), self.range_limit),
             (OpKind::YcsbA, ..50) | (OpKind::YcsbB, ..5) => Access::Put(self.popular(random)),
             (OpKind::YcsbF, ..50) => Access::Modify(self.popular(random)),
@@ -98,7 +101,7 @@ mod tests {
         for _ in 0..100_000 {
             counts[match mix.draw(&mut random) {
                 Access::Get(_) => 0,
-                Access::Put(_) => 1,
+                Access::Put(_) | Access::Txn(_) => 1,
                 Access::Insert(_) => 2,
                 Access::Range(..) => 3,
                 Access::Modify(_) => 4,

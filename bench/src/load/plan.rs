@@ -61,6 +61,8 @@ pub enum OpKind {
     Range,
     /// Half puts, half gets; with --history puts, gets, deletes and compare-and-sets
     Mixed,
+    /// Update a key as Kubernetes does: put if its mod revision is unchanged, else get and retry
+    Txn,
     /// Acquire and release a lock, with one session per request in flight
     Lock,
     /// 50% gets and 50% puts, on Zipfian keys
@@ -84,9 +86,15 @@ pub enum OpKind {
 }
 
 impl OpKind {
-    /// Whether `target` supports every operation of the workload.
-    pub fn is_supported_by(self, target: Target) -> bool {
-        target.supports_ranges() || !self.has_ranges()
+    /// Names the feature that the workload needs and `target` lacks, if any.
+    pub fn missing_feature(self, target: Target) -> Option<&'static str> {
+        if self.has_ranges() && !target.supports_ranges() {
+            Some("range reads")
+        } else if self == OpKind::Txn && !target.supports_revisions() {
+            Some("revision checks")
+        } else {
+            None
+        }
     }
 
     /// Whether the workload includes range reads.

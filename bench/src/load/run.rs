@@ -21,6 +21,7 @@ use crate::load::plan::{OpKind, Plan};
 use crate::load::progress;
 use crate::load::random::Random;
 use crate::load::recorder::{HistoryFile, Recorder};
+use crate::load::revisions::Revisions;
 use crate::load::schedule::{Schedule, Window, pacer};
 use crate::load::worker::leader_cache::LeaderCache;
 use crate::load::worker::{Shared, Worker};
@@ -68,6 +69,8 @@ struct Run {
     shared: Arc<Shared>,
     values: Arc<Values>,
     mix: Arc<Mix>,
+    /// Empty unless the workload is [`OpKind::Txn`].
+    revisions: Arc<Revisions>,
     counters: Arc<Mutex<Counters>>,
     wakes: Vec<Arc<Notify>>,
     history: Option<Arc<HistoryFile>>,
@@ -89,6 +92,11 @@ impl Run {
             shared: Arc::new(shared),
             values: Arc::new(Values::new(plan.value_bytes, plan.seed)),
             mix: Arc::new(Mix::new(plan.op, plan.keys, plan.range_limit)),
+            revisions: Arc::new(Revisions::new(if plan.op == OpKind::Txn {
+                plan.keys
+            } else {
+                0
+            })?),
             counters: Arc::default(),
             wakes: (0..plan.connections).map(|_| Arc::new(Notify::new())).collect(),
             history,
@@ -98,6 +106,10 @@ impl Run {
 
     async fn execute(&self) -> Result<Report, Error> {
         self.prepare().await?;
+        if self.plan.op == OpKind::Txn {
+            // Without the current revisions, the first update of every key would be a conflict.
+            self.fill("reading", |_| Action::GetRevision(Arc::clone(&self.revisions))).await?;
+        }
         let states = self.connect_workers().await?;
         let ops_before = self.shared.ops.load(Ordering::Relaxed);
         let begin = self.shared.clock.now_ns();
@@ -173,8 +185,9 @@ impl Run {
         self.fill("writing", |worker| Action::Put(Arc::clone(&self.values), random(worker))).await
     }
 
-    /// Writes or deletes every key once, as `action` specifies. This phase uses `FILL_WORKERS`
-    /// separate connections, so it is fast even if the measured load has little concurrency.
+    /// Writes, reads or deletes every key once, as `action` specifies. This phase uses
+    /// `FILL_WORKERS` separate connections, so it is fast even if the measured load has little
+    /// concurrency.
     async fn fill(&self, what: &'static str, action: impl Fn(u32) -> Action) -> Result<(), Error> {
         let inflight = (FILL_BYTES_MAX / self.plan.value_bytes.max(1)).clamp(1, FILL_INFLIGHT_MAX);
         let inflight = u32::try_from(inflight).expect("the value is clamped");
@@ -243,7 +256,9 @@ impl Run {
                 tasks.spawn(load_locks(state, locks));
             } else {
                 let (mix, values) = (Arc::clone(&self.mix), Arc::clone(&self.values));
-                let mut load = KvJob::new(&self.plan, state.number, schedule, meter, mix, values);
+                let (number, revisions) = (state.number, Arc::clone(&self.revisions));
+                let mut load =
+                    KvJob::new(&self.plan, number, schedule, meter, mix, values, revisions);
                 if let Some(recorder) = recorder {
                     load = load.with_recorder(&self.plan, recorder);
                 }

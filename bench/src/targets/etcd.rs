@@ -16,8 +16,9 @@ use prost::Message;
 use protocol::{RangeItem, Request, Response};
 use tokio::task::JoinSet;
 
+use self::kubernetes::{Written, conditional_write};
 use super::grpc::Channel;
-use super::{Connected, Link, get_response, item};
+use super::{Connected, Link, get_response, item, txn_response};
 
 pub(crate) mod kubernetes;
 pub(crate) mod watch;
@@ -25,6 +26,7 @@ pub(crate) mod watch;
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const TXN: &str = "/etcdserverpb.KV/Txn";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -68,18 +70,22 @@ impl Etcd {
 
 impl Link for Etcd {
     fn submit_put(&mut self, key: &[u8], value: &[u8]) -> u64 {
-        let put = PutRequest {
-            key: Bytes::copy_from_slice(key),
-            value: Bytes::copy_from_slice(value),
-            ..PutRequest::default()
-        };
-        self.call(PUT, &put, |()| Response::Put { revision: 0 })
+        self.call(PUT, &put_request(key, value), |()| Response::Put { revision: 0 })
     }
 
     fn submit_get(&mut self, key: &[u8]) -> u64 {
         let get = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
         self.call(RANGE, &get, |found: RangeResponse| {
-            get_response(found.kvs.into_iter().next().map(|kv| kv.value))
+            let first = found.kvs.into_iter().next();
+            get_response(first.map(|kv| item(kv.value, kv.mod_revision.cast_unsigned())))
+        })
+    }
+
+    fn submit_txn(&mut self, key: &[u8], expected: u64, value: &[u8]) -> u64 {
+        let txn = conditional_write(expected.cast_signed(), put_request(key, value), false);
+        self.call(TXN, &txn, |response| {
+            let Written { succeeded, mod_revision } = Written::of(response);
+            txn_response(succeeded, mod_revision.cast_unsigned())
         })
     }
 
@@ -140,7 +146,14 @@ impl Link for Etcd {
     }
 }
 
+fn put_request(key: &[u8], value: &[u8]) -> PutRequest {
+    let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+    PutRequest { key, value, ..PutRequest::default() }
+}
+
 fn range_response(RangeResponse { kvs, more, .. }: RangeResponse) -> Response {
-    let items = kvs.into_iter().map(|kv| RangeItem { key: kv.key, item: item(kv.value) });
+    let items = kvs
+        .into_iter()
+        .map(|kv| RangeItem { key: kv.key, item: item(kv.value, kv.mod_revision.cast_unsigned()) });
     Response::Range { revision: 0, items: items.collect(), more }
 }

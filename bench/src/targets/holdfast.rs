@@ -3,8 +3,11 @@
 use std::io;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use client::{Connection, Reply, Tls};
-use protocol::{Consistency, Hello, Origin, Request};
+use protocol::{
+    Condition, Consistency, Hello, KeyRange, Lifetime, Operation, Origin, Request, Scan,
+};
 
 use super::{Connected, Link};
 
@@ -24,6 +27,17 @@ impl Link for Connection {
 
     fn submit_get(&mut self, key: &[u8]) -> u64 {
         Connection::submit_get(self, Consistency::Linearizable, key)
+    }
+
+    fn submit_txn(&mut self, key: &[u8], expected: u64, value: &[u8]) -> u64 {
+        let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        let update = Operation::If {
+            conditions: vec![Condition::unchanged(key.clone(), expected)],
+            then: vec![Operation::Put { key: key.clone(), value, life: Lifetime::Endless }],
+            otherwise: vec![Operation::Read(Scan::new(KeyRange::key(key)))],
+        };
+        let request = Request::Transaction { origin: Origin::NONE, operations: vec![update] };
+        Connection::submit(self, &request)
     }
 
     fn submit(&mut self, request: &Request) -> u64 {

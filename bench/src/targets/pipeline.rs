@@ -29,6 +29,9 @@ pub(super) trait Codec: Send {
 
     fn get(&mut self, key: &[u8], out: &mut BytesMut) -> Self::Pending;
 
+    fn txn(&mut self, key: &[u8], expected: u64, value: &[u8], out: &mut BytesMut)
+    -> Self::Pending;
+
     fn encode_other(&mut self, request: &Request, out: &mut BytesMut) -> Self::Pending;
 
     /// Removes the first message from `input`. Returns `None` if the message is incomplete.
@@ -97,6 +100,11 @@ impl<D: Codec> Link for Pipeline<D> {
 
     fn submit_get(&mut self, key: &[u8]) -> u64 {
         let pending = self.codec.get(key, &mut self.out);
+        self.enqueue(pending)
+    }
+
+    fn submit_txn(&mut self, key: &[u8], expected: u64, value: &[u8]) -> u64 {
+        let pending = self.codec.txn(key, expected, value, &mut self.out);
         self.enqueue(pending)
     }
 

@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use protocol::{ErrorCode, Request, Response};
 
 use super::pipeline::{Codec, Pipeline, Step, round_trip};
-use super::{Connected, dial, get_response, malformed, session_response};
+use super::{Connected, dial, get_response, item, malformed, session_response};
 
 const UNLOCK_SCRIPT: &[u8] =
     b"return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
@@ -72,6 +72,10 @@ impl Codec for Redis {
         Pending::Get
     }
 
+    fn txn(&mut self, _: &[u8], _: u64, _: &[u8], _: &mut BytesMut) -> Pending {
+        unreachable!("the plan excludes conditional updates, because Redis keys have no revision")
+    }
+
     fn encode_other(&mut self, request: &Request, out: &mut BytesMut) -> Pending {
         let key_of = |name: &[u8]| [name, b".lock"].concat();
         if let Request::LockAcquire { origin, name, .. } = request {
@@ -119,7 +123,7 @@ impl Codec for Redis {
         let rejection = |code, why: &str| Response::Error(protocol::Error::not_done(code, why));
         Ok(Step::Done(match (pending, message) {
             (Pending::Put, Message::Status) => Response::Put { revision: 0 },
-            (Pending::Get, Message::Bulk(value)) => get_response(value),
+            (Pending::Get, Message::Bulk(value)) => get_response(value.map(|value| item(value, 0))),
             (Pending::Lock { .. }, Message::Status) => Response::LockGranted { token: 0 },
             (Pending::Lock { key, holder }, Message::Bulk(None)) => {
                 return Ok(Step::Again(lock(key, holder, out)));

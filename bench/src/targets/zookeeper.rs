@@ -4,26 +4,35 @@
 //! connected server answers a get from memory without consulting a quorum, so reads are not
 //! linearizable.
 //!
+//! A znode's version serves as its mod revision. A conditional update is a `multi` of a version
+//! check and a `setData`. A `multi` has no else branch, so a conflict costs a separate read.
+//!
 //! A lock is one ephemeral znode owned by the connection's session, which is cheaper than a queue
 //! of sequential znodes. A client that finds a lock held retries immediately.
 
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use protocol::{ErrorCode, Request, Response};
+use protocol::{ErrorCode, Item, Request, Response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::pipeline::{Codec, Pipeline, Step, round_trip};
-use super::{Connected, dial, get_response, malformed, session_response};
+use super::{Connected, dial, get_response, item, malformed, session_response, txn_response};
 
 const OP_CREATE: i32 = 1;
 const OP_DELETE: i32 = 2;
 const OP_EXISTS: i32 = 3;
 const OP_GET_DATA: i32 = 4;
 const OP_SET_DATA: i32 = 5;
+const OP_CHECK: i32 = 13;
+const OP_MULTI: i32 = 14;
+/// The opcode in the header that ends a `multi`.
+const OP_NONE: i32 = -1;
 
 const OK: i32 = 0;
+const RUNTIME_INCONSISTENCY: i32 = -2;
 const NO_NODE: i32 = -101;
+const BAD_VERSION: i32 = -103;
 const NODE_EXISTS: i32 = -110;
 
 const PERSISTENT: i32 = 0;
@@ -34,6 +43,8 @@ const NO_WATCH: u8 = 0;
 
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 const LENGTH_BYTES: usize = 4;
+/// The offset of the version in a `Stat` record, after two zxids and two timestamps.
+const STAT_VERSION_OFFSET: usize = 32;
 const PARENT: &[u8] = b"bench";
 
 #[derive(Default)]
@@ -50,6 +61,12 @@ enum Pending {
     Set(Znode),
     Create(Znode),
     Get,
+    Txn {
+        key: Vec<u8>,
+        version: i32,
+    },
+    /// The read that follows a failed version check.
+    GetAfterConflict,
     Lock(Znode),
     Unlock,
     Session(Box<Response>),
@@ -139,6 +156,21 @@ impl Codec for Zookeeper {
         Pending::Get
     }
 
+    fn txn(&mut self, key: &[u8], expected: u64, value: &[u8], out: &mut BytesMut) -> Pending {
+        let version = u32::try_from(expected).expect("a version has 32 bits").cast_signed();
+        self.request(OP_MULTI, out, |out| {
+            put_multi_header(OP_CHECK, out);
+            put_path(key, out);
+            out.put_i32(version);
+            put_multi_header(OP_SET_DATA, out);
+            put_path(key, out);
+            put_buffer(value, out);
+            out.put_i32(ANY_VERSION);
+            put_multi_header(OP_NONE, out);
+        });
+        Pending::Txn { key: key.to_vec(), version }
+    }
+
     fn encode_other(&mut self, request: &Request, out: &mut BytesMut) -> Pending {
         let key_of = |name: &[u8]| [name, b".lock"].concat();
         if let Request::LockAcquire { name, .. } = request {
@@ -174,15 +206,29 @@ impl Codec for Zookeeper {
         out: &mut BytesMut,
     ) -> io::Result<Step<Pending>> {
         let rejection = |error| Step::Done(Response::Error(error));
-        Ok(match (pending, take_code(&mut message)?) {
+        let mut code = take_code(&mut message)?;
+        if code == OK && matches!(pending, Pending::Txn { .. }) {
+            code = take_multi_code(&mut message)?;
+        }
+        Ok(match (pending, code) {
             (Pending::Set(_) | Pending::Create(_), OK) => Step::Done(Response::Put { revision: 0 }),
             (Pending::Set(znode), NO_NODE) => {
                 self.create(&znode, PERSISTENT, out);
                 Step::Again(Pending::Create(znode))
             }
             (Pending::Create(znode), NODE_EXISTS) => Step::Again(self.set(znode, out)),
-            (Pending::Get, OK) => Step::Done(get_response(Some(first_buffer(message)?))),
+            (Pending::Get, OK) => Step::Done(get_response(Some(decode_item(message)?))),
             (Pending::Get, NO_NODE) => Step::Done(get_response(None)),
+            (Pending::Txn { version, .. }, OK) => {
+                Step::Done(txn_response(true, version.wrapping_add(1).cast_unsigned().into()))
+            }
+            (Pending::Txn { key, .. }, BAD_VERSION) => {
+                self.read(OP_GET_DATA, &key, out);
+                Step::Again(Pending::GetAfterConflict)
+            }
+            (Pending::GetAfterConflict, OK) => {
+                Step::Done(txn_response(false, decode_item(message)?.mod_revision))
+            }
             (Pending::Lock(_), OK) => Step::Done(Response::LockGranted { token: 0 }),
             (Pending::Lock(znode), NODE_EXISTS) => Step::Again(self.lock(znode, out)),
             (Pending::Unlock, OK) => Step::Done(Response::LockReleased),
@@ -238,20 +284,36 @@ fn put_path(key: &[u8], out: &mut BytesMut) {
     });
 }
 
+/// Writes the header of one operation of a `multi`: the opcode, an end flag and an unused code.
+fn put_multi_header(op: i32, out: &mut BytesMut) {
+    out.put_i32(op);
+    out.put_u8(u8::from(op == OP_NONE));
+    out.put_i32(-1);
+}
+
+/// Removes the header of the first result of a `multi`, and returns its error code. The reply
+/// header reports success even if the `multi` was aborted.
+fn take_multi_code(message: &mut Bytes) -> io::Result<i32> {
+    let (op, _is_end, code) =
+        (message.try_get_i32()?, message.try_get_u8()?, message.try_get_i32()?);
+    // In an aborted `multi`, the operations before the failed one have no opcode and the code `OK`.
+    Ok(if op == OP_NONE && code == OK { RUNTIME_INCONSISTENCY } else { code })
+}
+
 /// Removes the reply header from `message` and returns its error code.
 fn take_code(message: &mut Bytes) -> io::Result<i32> {
     let (_xid, _zxid) = (message.try_get_i32()?, message.try_get_i64()?);
     Ok(message.try_get_i32()?)
 }
 
-fn first_buffer(mut body: Bytes) -> io::Result<Bytes> {
+/// Decodes the value and the version from the response to `getData`.
+fn decode_item(mut body: Bytes) -> io::Result<Item> {
     // A null buffer has length -1, and is treated as empty.
     let bytes = usize::try_from(body.try_get_i32()?).unwrap_or(0);
-    if body.len() < bytes {
-        return Err(malformed("value"));
-    }
+    let mut stat = body.get(bytes + STAT_VERSION_OFFSET..).ok_or_else(|| malformed("value"))?;
+    let version = stat.try_get_u32()?;
     body.truncate(bytes);
-    Ok(body)
+    Ok(item(body, version.into()))
 }
 
 #[cfg(test)]
@@ -263,6 +325,26 @@ mod tests {
         message.put_i32(code);
         message.put_slice(body);
         message.freeze()
+    }
+
+    /// Returns a response to `getData` with the value `ab`, up to its version 7.
+    fn data_response() -> Bytes {
+        response(OK, &[&b"\0\0\0\x02ab"[..], &[0; STAT_VERSION_OFFSET], b"\0\0\0\x07"].concat())
+    }
+
+    #[test]
+    fn txn_reads_the_version_after_a_conflict() {
+        let (mut zookeeper, mut out) = (Zookeeper::default(), BytesMut::new());
+        let pending = zookeeper.txn(b"k", 3, b"v", &mut out);
+        let aborted = response(OK, b"\xff\xff\xff\xff\0\xff\xff\xff\x99");
+        let step = zookeeper.interpret(pending, aborted, &mut out).unwrap();
+        assert_eq!(step, Step::Again(Pending::GetAfterConflict));
+        let step = zookeeper.interpret(Pending::GetAfterConflict, data_response(), &mut out);
+        assert_eq!(step.unwrap(), Step::Done(txn_response(false, 7)));
+
+        let pending = zookeeper.txn(b"k", 7, b"v", &mut out);
+        let step = zookeeper.interpret(pending, response(OK, b"\0\0\0\x0d\0\0\0\0\0"), &mut out);
+        assert_eq!(step.unwrap(), Step::Done(txn_response(true, 8)));
     }
 
     #[test]
@@ -292,8 +374,8 @@ mod tests {
     fn truncated_response_is_an_error() {
         let get =
             |message| Zookeeper::default().interpret(Pending::Get, message, &mut BytesMut::new());
-        let whole = response(OK, b"\0\0\0\x02ab");
+        let whole = data_response();
         assert!((0..whole.len()).all(|end| get(whole.slice(..end)).is_err()));
-        assert_eq!(get(whole).unwrap(), Step::Done(get_response(Some("ab".into()))));
+        assert_eq!(get(whole).unwrap(), Step::Done(get_response(Some(item("ab".into(), 7)))));
     }
 }

@@ -1,9 +1,9 @@
-//! The key-value job: puts, gets, range reads and mixes of them.
+//! The key-value job: puts, gets, range reads, conditional updates and mixes of them.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol::{Consistency, Expect, KeyRange, Origin, Request, Response};
+use protocol::{Consistency, Expect, KeyRange, OperationResult, Origin, Request, Response};
 use tests::history::{Op, Reply};
 
 use crate::error::Failure;
@@ -13,6 +13,7 @@ use crate::load::mix::{Access, Mix};
 use crate::load::plan::{OpKind, Plan};
 use crate::load::random::Random;
 use crate::load::recorder::{Completion, Invocation, Recorder};
+use crate::load::revisions::Revisions;
 use crate::load::schedule::Schedule;
 use crate::load::worker::job::{Completed, Job, Next};
 use crate::targets::Link;
@@ -29,9 +30,10 @@ pub struct KvJob {
     schedule: Schedule,
     random: Random,
     values: Arc<Values>,
-    /// The read-modify-write operations that have read their key but not yet sent the write, as
-    /// `(key number, scheduled start)`.
-    pending_writes: Vec<(u64, u64)>,
+    revisions: Arc<Revisions>,
+    /// The unsent writes of operations that have read their key, each with the operation's
+    /// scheduled start.
+    pending_writes: Vec<(Access, u64)>,
     meter: Meter,
     recording: Option<Recording>,
 }
@@ -42,6 +44,8 @@ enum FollowUp {
     RecordInsert,
     /// Writes the key that was just read, as the second half of a read-modify-write operation.
     Write(u64),
+    /// Records the key's mod revision, and retries the conditional update after a conflict.
+    RetryOnConflict(u64),
 }
 
 /// Additional state of a job that records a history.
@@ -66,6 +70,7 @@ impl KvJob {
         meter: Meter,
         mix: Arc<Mix>,
         values: Arc<Values>,
+        revisions: Arc<Revisions>,
     ) -> KvJob {
         KvJob {
             op: plan.op,
@@ -75,6 +80,7 @@ impl KvJob {
             schedule,
             random: Random::new(plan.seed, u64::from(worker)),
             values,
+            revisions,
             pending_writes: Vec::new(),
             meter,
             recording: None,
@@ -105,6 +111,7 @@ impl KvJob {
             Access::Get(_) | Access::Put(_) | Access::Range(..) => FollowUp::None,
             Access::Insert(_) => FollowUp::RecordInsert,
             Access::Modify(index) => FollowUp::Write(index),
+            Access::Txn(index) => FollowUp::RetryOnConflict(index),
         };
         match access {
             Access::Get(index) | Access::Modify(index) => link.submit_get(&key(index)),
@@ -112,14 +119,18 @@ impl KvJob {
                 link.submit_put(&key(index), self.values.draw(&mut self.random))
             }
             Access::Range(index, limit) => link.submit(&range(index, limit)),
+            Access::Txn(index) => {
+                let value = self.values.draw(&mut self.random);
+                link.submit_txn(&key(index), self.revisions.get(index), value)
+            }
         }
     }
 }
 
 impl Job for KvJob {
     fn next(&mut self, slot: u32, now: u64, link: &mut dyn Link) -> Next {
-        if let Some((index, start_ns)) = self.pending_writes.pop() {
-            return Next::Sent { id: self.submit(slot, Access::Put(index), link), start_ns };
+        if let Some((access, start_ns)) = self.pending_writes.pop() {
+            return Next::Sent { id: self.submit(slot, access, link), start_ns };
         }
         let Some(start_ns) = self.schedule.take(now) else { return Next::AllIdle };
         let id = if let Some(recording) = &mut self.recording {
@@ -132,17 +143,28 @@ impl Job for KvJob {
         Next::Sent { id, start_ns }
     }
 
-    fn finished(&mut self, done: Completed) -> u64 {
+    fn finished(&mut self, mut done: Completed) -> u64 {
         let Completed { slot, start_ns, end_ns, .. } = done;
+        let counts = self.schedule.counts(start_ns, end_ns);
         match (self.follow_ups[slot as usize], &done.result) {
             (FollowUp::None, _) | (_, Err(_)) => {}
             (FollowUp::RecordInsert, Ok(_)) => self.mix.record_insert(),
             (FollowUp::Write(index), Ok(_)) => {
-                self.pending_writes.push((index, start_ns));
+                self.pending_writes.push((Access::Put(index), start_ns));
                 return 0;
             }
+            (FollowUp::RetryOnConflict(index), Ok(response)) => match txn_outcome(response) {
+                Some((is_written, mod_revision)) => {
+                    self.revisions.set(index, mod_revision);
+                    if !is_written {
+                        self.meter.counters().conflicts += u64::from(counts);
+                        self.pending_writes.push((Access::Txn(index), start_ns));
+                        return 0;
+                    }
+                }
+                None => done.result = Err(Failure::unexpected(response)),
+            },
         }
-        let counts = self.schedule.counts(start_ns, end_ns);
         match &done.result {
             Ok(response) if counts => {
                 self.meter.done(start_ns, end_ns);
@@ -229,6 +251,23 @@ fn range(index: u64, limit: u32) -> Request {
         range: KeyRange { start, end },
         limit,
         keys_only: false,
+    }
+}
+
+/// Returns whether a conditional update wrote its key, and the key's mod revision afterward.
+/// Returns `None` if `response` does not belong to a conditional update.
+fn txn_outcome(response: &Response) -> Option<(bool, u64)> {
+    if let Response::CompareAndSet { swapped, mod_revision, .. } = response {
+        return Some((*swapped, *mod_revision));
+    }
+    let Response::Transaction { revision, results } = response else { return None };
+    let [OperationResult::If { held, results }] = &results[..] else { return None };
+    match (held, &results[..]) {
+        (true, _) => Some((true, *revision)),
+        (false, [OperationResult::Read { items, .. }]) => {
+            Some((false, items.first().map_or(0, |found| found.item.mod_revision)))
+        }
+        (false, _) => None,
     }
 }
 

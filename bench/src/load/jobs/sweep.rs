@@ -10,6 +10,7 @@ use crate::error::{Error, Failure};
 use crate::load::data::{Values, key};
 use crate::load::random::Random;
 use crate::load::recorder::{Completion, Invocation, Recorder};
+use crate::load::revisions::Revisions;
 use crate::load::worker::job::{Completed, Job, Next};
 use crate::targets::Link;
 
@@ -25,6 +26,8 @@ pub enum Action {
     Put(Arc<Values>, Random),
     /// Reads the key and records the read in the history.
     Get(Recorder),
+    /// Reads the key and records its mod revision.
+    GetRevision(Arc<Revisions>),
 }
 
 /// One worker's share of a pass that writes, reads or deletes every key once.
@@ -76,7 +79,7 @@ impl Sweep {
         let what = match self.action {
             Action::Delete => "deleting the keys",
             Action::Put(..) => "writing the keys",
-            Action::Get(_) => "reading the keys",
+            Action::Get(_) | Action::GetRevision(_) => "reading the keys",
         };
         if self.is_stuck || self.has_keys_left() {
             return Err(Error::Stuck { what, seconds: STUCK_SECONDS, problem: self.last_error });
@@ -123,6 +126,7 @@ impl Job for Sweep {
                 invocation = Some(recorder.invoke(slot, &key, |_, _| Op::Get));
                 link.submit_get(&key)
             }
+            Action::GetRevision(_) => link.submit_get(&key),
         };
         self.in_flight[slot as usize] = Some((index, invocation));
         Next::Sent { id, start_ns: now }
@@ -135,6 +139,9 @@ impl Job for Sweep {
         let answer = match result {
             Ok(Response::Put { .. } | Response::Deleted { .. }) => Ok((Reply::Put, None)),
             Ok(Response::Get { revision, item }) => {
+                if let (Action::GetRevision(revisions), Some(item)) = (&self.action, &item) {
+                    revisions.set(index, item.mod_revision);
+                }
                 let value = item.map(|item| String::from_utf8_lossy(&item.value).into_owned());
                 Ok((Reply::Get { value }, Some(revision)))
             }

@@ -1,7 +1,7 @@
 //! Builds the report of a run from its counters.
 
 use crate::load::counters::Counters;
-use crate::load::plan::Plan;
+use crate::load::plan::{OpKind, Plan};
 use crate::report::Report;
 
 /// The measurements of a run that are not in its [`Counters`].
@@ -47,6 +47,7 @@ pub(super) fn build_report(plan: &Plan, counters: &Counters, totals: RunTotals) 
         errors_by_code: counters.errors.clone(),
         reconnects,
         items_per_s: plan.op.has_ranges().then(|| per_second(counters.items, seconds)),
+        conflicts: (plan.op == OpKind::Txn).then_some(counters.conflicts),
     }
 }
 

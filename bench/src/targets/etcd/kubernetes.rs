@@ -15,10 +15,9 @@ use etcd_api::{
 use prost::Message;
 use protocol::KeyRange;
 
-use super::{GRANT, RANGE, WATCH};
+use super::{GRANT, RANGE, TXN, WATCH};
 use crate::targets::grpc::{Channel, Streaming};
 
-const TXN: &str = "/etcdserverpb.KV/Txn";
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
 
 /// One connection of an API server.
@@ -49,30 +48,7 @@ impl Storage {
         put: PutRequest,
         is_delete: bool,
     ) -> io::Result<Written> {
-        let key = put.key.clone();
-        let compare = vec![Compare {
-            result: CompareResult::Equal as i32,
-            target: CompareTarget::Mod as i32,
-            key: key.clone(),
-            range_end: Bytes::new(),
-            target_union: Some(TargetUnion::ModRevision(expected)),
-        }];
-        let get = Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
-        let write = if is_delete {
-            Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() })
-        } else {
-            Request::RequestPut(put)
-        };
-        let txn = TxnRequest { compare, success: vec![op(write)], failure: vec![op(get)] };
-        let TxnResponse { header, succeeded, mut responses } = self.call(TXN, &txn).await?;
-        let mod_revision = match responses.pop().and_then(|op| op.response) {
-            Some(Response::ResponsePut(_)) => revision(header.as_ref()),
-            Some(Response::ResponseRange(found)) => {
-                found.kvs.first().map_or(0, |kv| kv.mod_revision)
-            }
-            _ => 0,
-        };
-        Ok(Written { succeeded, mod_revision })
+        self.call(TXN, &conditional_write(expected, put, is_delete)).await.map(Written::of)
     }
 
     /// Writes all `puts` in one transaction, and returns its revision.
@@ -129,6 +105,20 @@ impl Storage {
     }
 }
 
+impl Written {
+    /// Interprets the response to a [`conditional_write`].
+    pub(super) fn of(TxnResponse { header, succeeded, mut responses }: TxnResponse) -> Written {
+        let mod_revision = match responses.pop().and_then(|op| op.response) {
+            Some(Response::ResponsePut(_)) => revision(header.as_ref()),
+            Some(Response::ResponseRange(found)) => {
+                found.kvs.first().map_or(0, |kv| kv.mod_revision)
+            }
+            _ => 0,
+        };
+        Written { succeeded, mod_revision }
+    }
+}
+
 impl PrefixWatch {
     /// Returns the next events or progress report. Fails if the server cancels the watch. This
     /// method is cancel safe.
@@ -146,6 +136,25 @@ impl PrefixWatch {
         let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         self.0.send(&WatchRequest { request_union })
     }
+}
+
+/// Builds the transaction of [`Storage::write_if`].
+pub(super) fn conditional_write(expected: i64, put: PutRequest, is_delete: bool) -> TxnRequest {
+    let key = put.key.clone();
+    let compare = vec![Compare {
+        result: CompareResult::Equal as i32,
+        target: CompareTarget::Mod as i32,
+        key: key.clone(),
+        range_end: Bytes::new(),
+        target_union: Some(TargetUnion::ModRevision(expected)),
+    }];
+    let get = Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
+    let write = if is_delete {
+        Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() })
+    } else {
+        Request::RequestPut(put)
+    };
+    TxnRequest { compare, success: vec![op(write)], failure: vec![op(get)] }
 }
 
 /// Returns a read of all keys with `prefix`.
