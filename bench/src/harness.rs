@@ -15,6 +15,7 @@ use crate::args::{check_value_bytes, parse_number, seconds_to_ns};
 use crate::error::Error;
 use crate::load::plan::{OpKind, Plan};
 use crate::load::run;
+use crate::load::scenarios::fanout::{self, FanoutPlan, FanoutReport};
 use crate::load::workload::{Concurrency, Workload};
 use crate::report::Report;
 use crate::targets::{self, Connected, Target};
@@ -231,6 +232,23 @@ impl Servers {
         self.run(plan)
     }
 
+    /// Delivers `changes` puts to each of `watchers` watchers, all connected to the leader.
+    pub fn measure_fanout(&mut self, watchers: u32, changes: u32) -> Result<FanoutReport, Error> {
+        let report = fanout::run(&FanoutPlan {
+            endpoints: vec![self.leader_endpoint()?],
+            target: self.common.target,
+            tls: self.common.tls.clone(),
+            watchers,
+            clients: fanout::CLIENTS_DEFAULT,
+            changes,
+            inflight: fanout::INFLIGHT_DEFAULT,
+            value_bytes: self.common.value_bytes,
+            json: self.common.json,
+        });
+        self.sandbox.require_alive()?;
+        report
+    }
+
     /// Runs a closed loop of puts for `measured_ns` nanoseconds, without a warm-up.
     pub fn put_for(&mut self, shape: Concurrency, measured_ns: u64) -> Result<Report, Error> {
         let plan = self.plan(Workload { op: OpKind::Put, shape, rate: None });
@@ -242,6 +260,10 @@ impl Servers {
         let report = run::run(plan);
         self.sandbox.require_alive()?;
         report.inspect(|report| self.inserted += report.inserted)
+    }
+
+    fn leader_endpoint(&mut self) -> Result<String, Error> {
+        self.leader().map(|node| self.common.endpoints[node].clone())
     }
 }
 

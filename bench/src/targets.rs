@@ -40,6 +40,11 @@ impl Target {
         matches!(self, Target::Holdfast | Target::Etcd)
     }
 
+    /// Whether a watch of a prefix delivers every change with its value and revision.
+    pub fn supports_watches(self) -> bool {
+        matches!(self, Target::Holdfast | Target::Etcd)
+    }
+
     /// Whether keys have a revision or version that a write can be conditional on.
     pub fn supports_revisions(self) -> bool {
         self != Target::Redis

@@ -4,7 +4,9 @@ use clap::Args;
 
 use super::ClusterOptions;
 use crate::error::{Error, usage};
-use crate::load::scenarios::fanout::FanoutPlan;
+use crate::load::scenarios::fanout::{
+    CHANGES_DEFAULT, CLIENTS_DEFAULT, FanoutPlan, INFLIGHT_DEFAULT, WATCHERS_MAX,
+};
 use crate::targets::Target;
 
 pub(super) const HELP: &str = "\
@@ -27,19 +29,19 @@ pub struct FanoutOptions {
     target: Target,
 
     /// Watchers, which all watch the same prefix
-    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=i64::from(WATCHERS_MAX)))]
     watchers: u32,
 
     /// Number of clients over which the watchers are spread
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    #[arg(long, value_name = "N", default_value_t = CLIENTS_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: u32,
 
     /// Puts to the prefix
-    #[arg(long, value_name = "N", default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(long, value_name = "N", default_value_t = CHANGES_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     changes: u32,
 
     /// Concurrent puts
-    #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=4_096))]
+    #[arg(long, value_name = "N", default_value_t = INFLIGHT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=4_096))]
     inflight: u32,
 
     /// Size of each value, in bytes
@@ -55,7 +57,7 @@ impl FanoutOptions {
     /// Validates the options and converts them to the parameters of the watch fan-out benchmark.
     pub fn plan(self) -> Result<FanoutPlan, Error> {
         let endpoints = self.cluster.endpoints()?;
-        if !matches!(self.target, Target::Holdfast | Target::Etcd) {
+        if !self.target.supports_watches() {
             return Err(usage(format!("`fanout` is not supported for {}", self.target)));
         }
         let FanoutOptions {
@@ -65,6 +67,7 @@ impl FanoutOptions {
         Ok(FanoutPlan {
             target,
             endpoints,
+            tls: None,
             watchers,
             clients,
             changes,

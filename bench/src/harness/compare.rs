@@ -8,30 +8,36 @@ use std::path::PathBuf;
 use clap::Args;
 
 pub use self::report::{Comparison, Row};
+pub use self::work::Work;
 use crate::error::Error;
 use crate::harness::holdfast::Holdfast;
 use crate::harness::machine::disk_write_rate;
 use crate::harness::rivals::{Programs, Rival};
 use crate::harness::{Harness, Servers, parse_node_count, parse_output_file, parse_program};
-use crate::load::workload::Workload;
+use crate::load::scenarios::fanout::CHANGES_DEFAULT;
 use crate::report::rounds::{Sample, round_order};
 use crate::targets::Target;
 
 mod report;
+mod work;
 mod yardstick;
 
 /// Options of `compare`.
 #[derive(Debug, Clone, Args)]
 pub struct CompareOptions {
     /// Workload: an operation as for `run --op`, connections, requests in flight per connection
-    /// and, for an open loop, a rate; may be repeated
+    /// and, for an open loop, a rate; or watch:WATCHERS for events/s as in `fanout`; may be repeated
     #[arg(
         long,
         value_name = "OP:CxP[@RATE]",
         value_delimiter = ',',
         default_value = "put:1x1,put:30x33,get:1x1,get:30x33,lock:30x33"
     )]
-    work: Vec<Workload>,
+    work: Vec<Work>,
+
+    /// Puts in each run of a watch workload, which ends when every watcher has received them all
+    #[arg(long, value_name = "N", default_value_t = CHANGES_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    watch_changes: u32,
 
     /// Number of rounds; in each, every system runs every workload once
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
@@ -108,7 +114,7 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
             for index in round_order(round, participants.len()) {
                 let (name, participant) = &mut participants[index];
                 if participant.supports(*work) {
-                    let sample = participant.measure(harness, *work, round)?;
+                    let sample = participant.measure(options, *work, round)?;
                     sample.announce(round, &format!("{work}, {name}"));
                     samples[index].push(sample);
                 }
@@ -117,6 +123,13 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
     }
     let names: Vec<String> = participants.into_iter().map(|(name, _)| name).collect();
     let rows = workloads.iter().zip(&samples).flat_map(|(work, all)| Row::all(*work, &names, all));
+    if workloads.iter().any(|work| matches!(work, Work::Watch(_))) {
+        notes.push(format!(
+            "A watch run delivers {} puts to each watcher; ops/s counts events, and errors counts \
+             watchers that received wrong events.",
+            options.watch_changes
+        ));
+    }
     notes.insert(0, harness.method());
     Ok(Comparison {
         nodes: *nodes,
@@ -165,9 +178,10 @@ impl Participants {
         }
         let alone = if rival == Rival::Redis && *nodes > 1 { " (1 node)" } else { "" };
         self.add(format!("{target}{alone}"), || programs.start(rival, harness, *nodes))?;
-        if options.work.iter().any(|work| work.op.missing_feature(target).is_some()) {
-            self.notes
-                .push(format!("{target} is skipped for the workloads that it does not support."));
+        for work in &options.work {
+            if let Some(feature) = work.missing_feature(target) {
+                self.notes.push(format!("{target} does not support {feature} and skips {work}."));
+            }
         }
         Ok(())
     }
@@ -186,31 +200,36 @@ impl Participants {
 }
 
 impl Participant {
-    fn supports(&self, work: Workload) -> bool {
+    fn supports(&self, work: Work) -> bool {
         match self {
-            Participant::Servers(servers) => work.op.missing_feature(servers.target()).is_none(),
-            Participant::Yardstick(_) => yardstick::supports(work),
+            Participant::Servers(servers) => work.missing_feature(servers.target()).is_none(),
+            Participant::Yardstick(_) => work.requests().is_some_and(yardstick::supports),
         }
     }
 
     fn measure(
         &mut self,
-        harness: &Harness,
-        work: Workload,
+        options: &CompareOptions,
+        work: Work,
         round: usize,
     ) -> Result<Sample, Error> {
-        harness.wait_until_idle();
-        match self {
-            Participant::Servers(servers) => {
+        options.harness.wait_until_idle();
+        match (self, work) {
+            (Participant::Servers(servers), Work::Requests(work)) => {
                 if round == 0 && servers.target() == Target::Zookeeper {
                     // An unmeasured first run warms up the JIT compiler of ZooKeeper's JVM.
                     Sample::of(servers.measure(work))?;
                 }
                 Sample::of(servers.measure(work))
             }
-            Participant::Yardstick(program) => {
-                yardstick::measure(program, harness, work.shape).map(Sample::of_rate)
+            (Participant::Servers(servers), Work::Watch(watchers)) => {
+                let report = servers.measure_fanout(watchers, options.watch_changes)?;
+                Ok(Sample { errors: report.failed as u64, ..Sample::of_rate(report.events_per_s) })
             }
+            (Participant::Yardstick(program), Work::Requests(work)) => {
+                yardstick::measure(program, &options.harness, work.shape).map(Sample::of_rate)
+            }
+            (Participant::Yardstick(_), Work::Watch(_)) => unreachable!("the yardstick only puts"),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use clap::ValueEnum;
 use serde::Serialize;
 
+use super::work::Work;
 use crate::load::plan::OpKind;
 use crate::load::workload::Workload;
 use crate::report::chart::{Chart, Panel, Ticks};
@@ -32,7 +33,7 @@ pub struct Comparison {
 #[derive(Debug, Serialize)]
 pub struct Row {
     /// The workload.
-    pub work: Workload,
+    pub work: Work,
     /// The name of the system.
     pub name: String,
     /// The medians over all rounds.
@@ -54,7 +55,7 @@ pub struct Row {
 impl Row {
     /// Builds the result rows for one workload. `samples[i]` holds the per-round results of the
     /// system `names[i]`.
-    pub(super) fn all(work: Workload, names: &[String], samples: &[Vec<Sample>]) -> Vec<Row> {
+    pub(super) fn all(work: Work, names: &[String], samples: &[Vec<Sample>]) -> Vec<Row> {
         let rows = names.iter().zip(samples).enumerate().map(|(index, (name, rounds))| {
             let of = |metric| ratio(&samples[0], rounds, metric).filter(|_| index > 0);
             Row {
@@ -73,20 +74,21 @@ impl Row {
 
 impl Comparison {
     /// Plots latency against throughput. Each operation gets a p50 panel and a p99 panel. A panel
-    /// has one line per system and one point per workload. Systems that report no latency are
-    /// omitted.
+    /// has one line per system and one point per workload. Results without a latency, such as those
+    /// of watches, are omitted.
     pub fn chart(&self) -> Chart {
-        let mut rows: Vec<&Row> =
-            self.rows.iter().filter(|row| row.median.p50_us.is_some()).collect();
-        rows.sort_by_key(|Row { work, .. }| {
+        let timed = self.rows.iter().filter(|row| row.median.p50_us.is_some());
+        let mut rows: Vec<(Workload, &Row)> =
+            timed.filter_map(|row| Some((row.work.requests()?, row))).collect();
+        rows.sort_by_key(|(work, _)| {
             (work.shape.connections * work.shape.inflight, work.rate.unwrap_or(u64::MAX))
         });
         let mut legend = self.names.clone();
-        legend.retain(|name| rows.iter().any(|row| row.name == *name));
+        legend.retain(|name| rows.iter().any(|(_, row)| row.name == *name));
         let panel = |op: OpKind, quantile: &str, latency: Metric| {
             let line = |name: &String| {
-                let rows = rows.iter().filter(|row| row.work.op == op && row.name == *name);
-                rows.filter_map(|row| row.median.ops_per_s.zip(latency(&row.median))).collect()
+                let rows = rows.iter().filter(|(work, row)| work.op == op && row.name == *name);
+                rows.filter_map(|(_, row)| row.median.ops_per_s.zip(latency(&row.median))).collect()
             };
             Panel {
                 title: format!("{op}: latency, {quantile}"),
@@ -96,8 +98,9 @@ impl Comparison {
                 lines: legend.iter().map(line).collect(),
             }
         };
-        let ops =
-            OpKind::value_variants().iter().filter(|op| rows.iter().any(|row| row.work.op == **op));
+        let ops = OpKind::value_variants()
+            .iter()
+            .filter(|op| rows.iter().any(|(work, _)| work.op == **op));
         let panels = ops
             .flat_map(|op| [panel(*op, "p50", |of| of.p50_us), panel(*op, "p99", |of| of.p99_us)]);
         Chart { panels: panels.collect(), legend }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use client::{Client, ClientOptions, KeyRange, Watch, Watcher};
+use client::{Client, ClientOptions, KeyRange, Tls, Watch, Watcher};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -15,6 +15,15 @@ use crate::clock::Clock;
 use crate::error::Error;
 use crate::targets::Target;
 use crate::targets::etcd::watch::{Watches, Writer};
+
+/// The maximum number of watchers.
+pub const WATCHERS_MAX: u32 = 10_000;
+/// The default number of clients over which the watchers are spread.
+pub const CLIENTS_DEFAULT: u32 = 100;
+/// The default number of puts to the watched prefix.
+pub const CHANGES_DEFAULT: u32 = 5_000;
+/// The default number of concurrent puts.
+pub const INFLIGHT_DEFAULT: u32 = 32;
 
 const PREFIX: &str = "fanout/";
 /// The number of keys under the watched prefix.
@@ -29,6 +38,8 @@ pub struct FanoutPlan {
     pub target: Target,
     /// The client addresses of the nodes.
     pub endpoints: Vec<String>,
+    /// The TLS configuration for holdfast's native protocol, if TLS is enabled.
+    pub tls: Option<Tls>,
     /// The number of watchers.
     pub watchers: u32,
     /// The number of clients over which the watchers are spread.
@@ -79,7 +90,9 @@ pub fn run(plan: &FanoutPlan) -> Result<FanoutReport, Error> {
 
 async fn run_native(plan: &FanoutPlan) -> Result<FanoutReport, Error> {
     let connect = || -> Result<Client, Error> {
-        Ok(Client::connect(&plan.endpoints, ClientOptions::default())?.with_timeout(TIMEOUT))
+        let mut options = ClientOptions::default();
+        options.tls.clone_from(&plan.tls);
+        Ok(Client::connect(&plan.endpoints, options)?.with_timeout(TIMEOUT))
     };
     let clients = (0..plan.clients.min(plan.watchers)).map(|_| connect());
     let clients = clients.collect::<Result<Vec<Client>, Error>>()?;
