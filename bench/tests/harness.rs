@@ -157,6 +157,17 @@ fn installed_rivals_run_every_supported_workload() {
 }
 
 #[test]
+fn transactions_and_watches_run_through_both_apis() {
+    let report = Workdir::new().report(
+        "compare --rounds 1 --nodes 1 --no-rivals --api etcd,native --work txn:2x4,watch:3 \
+         --watch-changes 50",
+    );
+    assert_eq!(report["names"], serde_json::json!(["holdfast-etcd", "holdfast"]));
+    assert_all_worked(&report["rows"], 4);
+    assert!(report["rows"].as_array().unwrap().iter().all(|row| row["errors"] == 0), "{report}");
+}
+
+#[test]
 #[ignore = "long: scripts/soak runs it"]
 fn missing_rival_is_reported_and_skipped() {
     let workdir = Workdir::new();

@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 pub use self::report::{Comparison, Row};
 pub use self::work::Work;
@@ -52,6 +52,10 @@ pub struct CompareOptions {
     #[arg(long, value_name = "PATH", value_parser = parse_program)]
     holdfast: Vec<PathBuf>,
 
+    /// APIs through which to load holdfast, each on its own cluster, with ratios for the first
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', default_value = "native")]
+    api: Vec<Api>,
+
     /// With --tls, also run each build without TLS
     #[arg(long, requires = "tls")]
     plain_too: bool,
@@ -84,6 +88,15 @@ pub struct CompareOptions {
     /// Options shared by all commands that start servers.
     #[command(flatten)]
     pub harness: Harness,
+}
+
+/// One of holdfast's client APIs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Api {
+    /// The native protocol
+    Native,
+    /// etcd's gRPC API, always without TLS; reported as holdfast-etcd
+    Etcd,
 }
 
 /// A system that takes part in the comparison.
@@ -143,9 +156,14 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
 impl Participants {
     fn start(options: &CompareOptions) -> Result<Participants, Error> {
         let mut all = Participants::default();
-        all.start_builds(options, &options.harness)?;
-        if options.plain_too {
-            all.start_builds(options, &Harness { tls: false, ..options.harness.clone() })?;
+        let plain = Harness { tls: false, ..options.harness.clone() };
+        for &api in &options.api {
+            if api == Api::Native {
+                all.start_builds(options, api, &options.harness)?;
+            }
+            if api == Api::Etcd || options.plain_too {
+                all.start_builds(options, api, &plain)?;
+            }
         }
         if let Some(program) = &options.yardstick {
             all.notes.push(yardstick::describe(program, &options.harness));
@@ -157,13 +175,22 @@ impl Participants {
         Ok(all)
     }
 
-    fn start_builds(&mut self, options: &CompareOptions, harness: &Harness) -> Result<(), Error> {
-        let builds = &options.holdfast;
+    fn start_builds(
+        &mut self,
+        options: &CompareOptions,
+        api: Api,
+        harness: &Harness,
+    ) -> Result<(), Error> {
+        let (builds, nodes) = (&options.holdfast, options.nodes);
+        let system = if api == Api::Etcd { "holdfast-etcd" } else { "holdfast" };
         for index in 0..builds.len().max(1) {
             let number = if builds.len() > 1 { format!(" {}", index + 1) } else { String::new() };
-            let name = format!("holdfast{number}{}", if harness.tls { " TLS" } else { "" });
+            let name = format!("{system}{number}{}", if harness.tls { " TLS" } else { "" });
             let program = builds.get(index).map(PathBuf::as_path);
-            self.add(name, || Ok(Holdfast::start(harness, program, options.nodes, &[])?.servers))?;
+            self.add(name, || match api {
+                Api::Native => Ok(Holdfast::start(harness, program, nodes, &[])?.servers),
+                Api::Etcd => Holdfast::start_with_etcd_api(harness, program, nodes),
+            })?;
         }
         Ok(())
     }

@@ -47,16 +47,14 @@ impl Holdfast {
         Holdfast::launch(harness, program, nodes, flags, Vec::new())
     }
 
-    /// Like [`Holdfast::start`], with the etcd API on every node. Returns the nodes and the
-    /// addresses of that API.
+    /// Like [`Holdfast::start`], but all load goes to the nodes' etcd ports. Requires: `harness`
+    /// does not enable TLS.
     pub fn start_with_etcd_api(
         harness: &Harness,
         program: Option<&Path>,
         nodes: usize,
-    ) -> Result<(Servers, Vec<String>), Error> {
-        let Holdfast { servers, launcher } =
-            Holdfast::launch(harness, program, nodes, &[], free_addresses(nodes)?)?;
-        Ok((servers, launcher.etcd.iter().map(ToString::to_string).collect()))
+    ) -> Result<Servers, Error> {
+        Ok(Holdfast::launch(harness, program, nodes, &[], free_addresses(nodes)?)?.servers)
     }
 
     fn launch(
@@ -79,11 +77,13 @@ impl Holdfast {
             etcd,
         };
         (0..nodes).try_for_each(|node| launcher.start(&mut sandbox, node, flags))?;
-        let plan = harness.plan(
-            Target::Holdfast,
-            launcher.clients.iter().map(ToString::to_string).collect(),
-            tls,
-        )?;
+        let (target, endpoints) = if launcher.etcd.is_empty() {
+            (Target::Holdfast, &launcher.clients)
+        } else {
+            (Target::Etcd, &launcher.etcd)
+        };
+        let plan =
+            harness.plan(target, endpoints.iter().map(ToString::to_string).collect(), tls)?;
         Ok(Holdfast {
             servers: Servers::fill(sandbox, launcher.describe(&version, flags), plan)?
                 .aged(harness)?,
@@ -146,7 +146,8 @@ impl Launcher {
         let other =
             if flags.is_empty() { String::new() } else { format!(" except `{}`", flags.join(" ")) };
         let tls = if self.harness.tls { ", TLS to clients and peers" } else { "" };
-        format!("`{version}`, default settings{other}{tls}; linearizable reads.")
+        let api = if self.etcd.is_empty() { "" } else { ", etcd's gRPC API without TLS" };
+        format!("`{version}`, default settings{other}{tls}{api}; linearizable reads.")
     }
 }
 

@@ -166,16 +166,13 @@ impl KubernetesOptions {
         plan: &KubernetesPlan,
     ) -> Result<KubernetesReport, Error> {
         let harness = Harness::for_own_load(self.dir.clone(), self.serve_flag.clone());
-        let (mut servers, endpoints) = match system {
+        let mut servers = match system {
             System::Holdfast => {
                 Holdfast::start_with_etcd_api(&harness, self.holdfast.as_deref(), STORE_NODES)?
             }
-            System::Etcd => {
-                let servers = programs.start(Rival::Etcd, &harness, STORE_NODES)?;
-                let endpoints = servers.common.endpoints.clone();
-                (servers, endpoints)
-            }
+            System::Etcd => programs.start(Rival::Etcd, &harness, STORE_NODES)?,
         };
+        let endpoints = servers.common.endpoints.clone();
         harness.wait_until_idle();
         let report = kubernetes::run(&KubernetesPlan { endpoints, ..*plan });
         servers.sandbox.require_alive()?;
