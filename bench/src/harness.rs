@@ -18,6 +18,7 @@ use crate::load::run;
 use crate::load::scenarios::fanout::{self, FanoutPlan, FanoutReport};
 use crate::load::workload::{Concurrency, Workload};
 use crate::report::Report;
+use crate::targets::etcd::kubernetes::Storage;
 use crate::targets::{self, Connected, Target};
 
 pub mod compare;
@@ -32,6 +33,7 @@ pub mod tail;
 
 /// Timeout for checking whether one server is the leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const COMPACTION_TIMEOUT: Duration = Duration::from_mins(10);
 const REQUEST_TIMEOUT_NS: u64 = 15_000_000_000;
 
 /// The options shared by all commands that start servers: data directory, TLS, server flags, run
@@ -170,13 +172,15 @@ pub struct Servers {
     common: Plan,
     /// Number of keys that earlier runs have inserted.
     inserted: u64,
+    /// The revision of the last compaction, or `None` if the system needs no compaction requests.
+    compacted: Option<i64>,
 }
 
 impl Servers {
     /// Waits until the nodes in `sandbox` have elected a leader, then preloads the benchmark's
     /// keys.
     fn fill(sandbox: Sandbox, setup: String, common: Plan) -> Result<Servers, Error> {
-        let mut servers = Servers { sandbox, setup, common, inserted: 0 };
+        let mut servers = Servers { sandbox, setup, common, inserted: 0, compacted: None };
         servers.leader()?;
         run::write_keys(servers.common.clone())?;
         Ok(servers)
@@ -260,6 +264,25 @@ impl Servers {
         let report = run::run(plan);
         self.sandbox.require_alive()?;
         report.inspect(|report| self.inserted += report.inserted)
+    }
+
+    /// Compacts the whole history of etcd, and waits until the leader has finished. Does nothing
+    /// for the other systems, which limit their history themselves or keep none.
+    pub fn compact(&mut self) -> Result<(), Error> {
+        let Some(compacted) = self.compacted else { return Ok(()) };
+        let leader = self.leader_endpoint()?;
+        let compact = async {
+            let storage = Storage::connect(&leader).await?;
+            let revision = storage.revision("bench/").await?;
+            // etcd rejects a second compaction at the same revision.
+            if revision > compacted {
+                storage.compact(revision, true).await?;
+            }
+            Ok(revision)
+        };
+        let limited = async { tokio::time::timeout(COMPACTION_TIMEOUT, compact).await? };
+        self.compacted = Some(run::runtime(1)?.block_on(limited).map_err(Error::Etcd)?);
+        Ok(())
     }
 
     fn leader_endpoint(&mut self) -> Result<String, Error> {

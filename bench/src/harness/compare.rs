@@ -121,6 +121,11 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, Error> {
     let mut samples = vec![vec![Vec::new(); participants.len()]; workloads.len()];
     let mut disk_rates = Vec::new();
     for round in 0..usize::from(*rounds) {
+        for (_, participant) in &mut participants {
+            if let Participant::Servers(servers) = participant {
+                servers.compact()?;
+            }
+        }
         harness.wait_until_idle();
         disk_rates.push(disk_write_rate(&harness.dir)?);
         for (work, samples) in workloads.iter().zip(&mut samples) {
@@ -205,6 +210,9 @@ impl Participants {
         }
         let alone = if rival == Rival::Redis && *nodes > 1 { " (1 node)" } else { "" };
         self.add(format!("{target}{alone}"), || programs.start(rival, harness, *nodes))?;
+        if rival == Rival::Etcd {
+            self.notes.push("etcd's history is compacted before each round.".to_owned());
+        }
         for work in &options.work {
             if let Some(feature) = work.missing_feature(target) {
                 self.notes.push(format!("{target} does not support {feature} and skips {work}."));

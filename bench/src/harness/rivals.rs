@@ -104,7 +104,9 @@ impl Programs {
             Rival::Redis => self.start_redis(&mut sandbox, clients[0])?,
         };
         let endpoints = clients.iter().map(ToString::to_string).collect();
-        Servers::fill(sandbox, setup, harness.plan(rival.target(), endpoints, None)?)?.aged(harness)
+        let servers =
+            Servers::fill(sandbox, setup, harness.plan(rival.target(), endpoints, None)?)?;
+        Servers { compacted: (rival == Rival::Etcd).then_some(0), ..servers }.aged(harness)
     }
 
     fn start_etcd(&self, sandbox: &mut Sandbox, clients: &[SocketAddrV4]) -> Result<String, Error> {

@@ -152,7 +152,7 @@ async fn compact(storage: Storage, period: Duration, measurements: Arc<Measureme
         sleep(period * 3 / 8).await;
         let revision = storage.revision(resource::ROOT).await?;
         sleep(period / 2).await;
-        storage.compact(revision).await
+        storage.compact(revision, false).await
     };
     let mut ticks = interval(period);
     while measurements.unless_ended(ticks.tick()).await.is_some() {

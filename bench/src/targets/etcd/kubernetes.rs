@@ -75,8 +75,9 @@ impl Storage {
         Ok(lease.id)
     }
 
-    pub(crate) async fn compact(&self, revision: i64) -> io::Result<()> {
-        self.call(COMPACT, &CompactionRequest { revision, physical: false }).await
+    /// Compacts the history. With `physical`, waits until the server has removed the old revisions.
+    pub(crate) async fn compact(&self, revision: i64, physical: bool) -> io::Result<()> {
+        self.call(COMPACT, &CompactionRequest { revision, physical }).await
     }
 
     /// Watches `prefix` for changes after `revision`, and returns once the watch exists.
