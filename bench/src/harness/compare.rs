@@ -69,7 +69,7 @@ pub struct CompareOptions {
     )]
     rivals: Vec<Rival>,
 
-    /// Do not run etcd, ZooKeeper or Redis
+    /// Do not run any other system
     #[arg(long, conflicts_with = "rivals")]
     no_rivals: bool,
 
@@ -203,19 +203,19 @@ impl Participants {
     fn start_rival(&mut self, options: &CompareOptions, rival: Rival) -> Result<(), Error> {
         let (CompareOptions { programs, harness, nodes, .. }, target) = (options, rival.target());
         if let Some(why) = programs.missing(rival) {
-            let note = format!("{target} is skipped: {why}.");
+            let note = format!("{rival} is skipped: {why}.");
             eprintln!("{note}");
             self.notes.push(note);
             return Ok(());
         }
-        let alone = if rival == Rival::Redis && *nodes > 1 { " (1 node)" } else { "" };
-        self.add(format!("{target}{alone}"), || programs.start(rival, harness, *nodes))?;
+        let alone = if rival.is_single_node() && *nodes > 1 { " (1 node)" } else { "" };
+        self.add(format!("{rival}{alone}"), || programs.start(rival, harness, *nodes))?;
         if rival == Rival::Etcd {
             self.notes.push("etcd's history is compacted before each round.".to_owned());
         }
         for work in &options.work {
             if let Some(feature) = work.missing_feature(target) {
-                self.notes.push(format!("{target} does not support {feature} and skips {work}."));
+                self.notes.push(format!("{rival} does not support {feature} and skips {work}."));
             }
         }
         Ok(())

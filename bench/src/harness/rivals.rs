@@ -1,15 +1,16 @@
-//! Starts etcd, ZooKeeper and Redis, each configured to make a write durable before acknowledging
-//! it.
+//! Starts etcd, ZooKeeper, Redis and Valkey, each configured to make a write durable before
+//! acknowledging it.
 
-use std::fs;
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fmt, fs};
 
 use clap::{Args, ValueEnum};
 
 use super::sandbox::{Sandbox, free_addresses};
 use super::{Harness, Servers, locate};
+use crate::args::write_name;
 use crate::error::Error;
 use crate::targets::Target;
 
@@ -31,6 +32,7 @@ const ZOOKEEPER_SETTINGS: [&str; 8] = [
     "admin.enableServer=false",
 ];
 const REDIS: &str = "redis-server";
+const VALKEY: &str = "valkey-server";
 const REDIS_FLAGS: [&str; 6] = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
 
 /// A system that holdfast is compared with.
@@ -42,6 +44,8 @@ pub enum Rival {
     Zookeeper,
     /// Redis, always with one node
     Redis,
+    /// Valkey, always with one node
+    Valkey,
 }
 
 impl Rival {
@@ -50,8 +54,19 @@ impl Rival {
         match self {
             Rival::Etcd => Target::Etcd,
             Rival::Zookeeper => Target::Zookeeper,
-            Rival::Redis => Target::Redis,
+            Rival::Redis | Rival::Valkey => Target::Redis,
         }
+    }
+
+    /// Whether the system runs as one node, whatever the size of the other clusters.
+    pub fn is_single_node(self) -> bool {
+        self.target() == Target::Redis
+    }
+}
+
+impl fmt::Display for Rival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_name(self, f)
     }
 }
 
@@ -69,12 +84,21 @@ pub struct Programs {
     /// The Redis server binary
     #[arg(long, value_name = "PATH", default_value = REDIS)]
     redis: PathBuf,
+
+    /// The Valkey server binary
+    #[arg(long, value_name = "PATH", default_value = VALKEY)]
+    valkey: PathBuf,
 }
 
 impl Programs {
     /// Uses the etcd binary `etcd`, and the defaults for the other systems.
     pub fn with_etcd(etcd: PathBuf) -> Programs {
-        Programs { etcd, zookeeper: ZOOKEEPER_JAR.into(), redis: REDIS.into() }
+        Programs {
+            etcd,
+            zookeeper: ZOOKEEPER_JAR.into(),
+            redis: REDIS.into(),
+            valkey: VALKEY.into(),
+        }
     }
 
     /// Checks that the programs needed to start `rival` are installed. Returns a message that names
@@ -90,18 +114,20 @@ impl Programs {
             }
             Rival::Zookeeper => (Path::new("java"), "default-jre-headless"),
             Rival::Redis => (&*self.redis, "redis-server"),
+            Rival::Valkey => (&*self.valkey, "valkey-server"),
         };
         locate(program).is_none().then(|| lacks(program, package))
     }
 
     /// Starts the nodes of `rival` and writes the benchmark's keys.
     pub fn start(&self, rival: Rival, harness: &Harness, nodes: usize) -> Result<Servers, Error> {
-        let mut sandbox = Sandbox::create(&harness.dir, &rival.target().to_string())?;
-        let clients = free_addresses(if rival == Rival::Redis { 1 } else { nodes })?;
+        let mut sandbox = Sandbox::create(&harness.dir, &rival.to_string())?;
+        let clients = free_addresses(if rival.is_single_node() { 1 } else { nodes })?;
         let setup = match rival {
             Rival::Etcd => self.start_etcd(&mut sandbox, &clients)?,
             Rival::Zookeeper => self.start_zookeeper(&mut sandbox, &clients)?,
-            Rival::Redis => self.start_redis(&mut sandbox, clients[0])?,
+            Rival::Redis => Self::start_redis(&self.redis, &mut sandbox, clients[0])?,
+            Rival::Valkey => Self::start_redis(&self.valkey, &mut sandbox, clients[0])?,
         };
         let endpoints = clients.iter().map(ToString::to_string).collect();
         let servers =
@@ -190,10 +216,15 @@ impl Programs {
         command
     }
 
-    fn start_redis(&self, sandbox: &mut Sandbox, addr: SocketAddrV4) -> Result<String, Error> {
-        let line = sandbox.first_line(Command::new(&self.redis).arg("--version"))?;
+    /// Starts Redis or Valkey, which accept the same flags.
+    fn start_redis(
+        program: &Path,
+        sandbox: &mut Sandbox,
+        addr: SocketAddrV4,
+    ) -> Result<String, Error> {
+        let line = sandbox.first_line(Command::new(program).arg("--version"))?;
         let version = line.split(" sha=").next().unwrap_or_default();
-        let mut command = Command::new(&self.redis);
+        let mut command = Command::new(program);
         command.args(["--bind", &addr.ip().to_string(), "--port", &addr.port().to_string()]);
         command.arg("--dir").arg(sandbox.dir()).args(REDIS_FLAGS);
         sandbox.start(0, &mut command)?;
