@@ -65,9 +65,9 @@ pub trait Link: Send {
     /// Queues a get and returns its request ID.
     fn submit_get(&mut self, key: &[u8]) -> u64;
 
-    /// Queues a transaction that writes `key` if its mod revision is `expected`, and otherwise reads
-    /// it. Returns the request ID. holdfast responds with [`Response::Transaction`], and other
-    /// targets with [`Response::CompareAndSet`].
+    /// Queues a transaction that writes `key` if its mod revision is `expected`, and otherwise
+    /// reads it. Returns the request ID. holdfast responds with [`Response::Transaction`], and
+    /// other targets with [`Response::CompareAndSet`].
     ///
     /// Requires: the target supports revisions.
     fn submit_txn(&mut self, key: &[u8], expected: u64, value: &[u8]) -> u64;

@@ -26,7 +26,8 @@ mod yardstick;
 #[derive(Debug, Clone, Args)]
 pub struct CompareOptions {
     /// Workload: an operation as for `run --op`, connections, requests in flight per connection
-    /// and, for an open loop, a rate; or watch:WATCHERS for events/s as in `fanout`; may be repeated
+    /// and, for an open loop, a rate; or watch:WATCHERS for events/s as in `fanout`; may be
+    /// repeated
     #[arg(
         long,
         value_name = "OP:CxP[@RATE]",
