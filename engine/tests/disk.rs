@@ -189,7 +189,7 @@ fn allocate_grows_and_shrinks_file(mut fixture: Fixture) {
 /// A sparse file would need new blocks for each write, which fails on a full disk.
 #[test]
 fn sparse_file_does_not_count_as_preallocated() {
-    let make = |dir: &Path| Ok(Box::new(open_disk(dir, Backend::Auto)?.0) as AnyDisk);
+    let make = |dir: &Path| Ok(Box::new(open_disk(dir, Backend::Auto).unwrap().0) as AnyDisk);
     let mut fixture = Fixture::new(make).unwrap();
     let sparse = std::fs::File::create(fixture.dir.path().join("a")).unwrap();
     sparse.set_len(1 << 20).unwrap();

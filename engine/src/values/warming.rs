@@ -20,7 +20,7 @@ use crate::disk::{Class, Disk, Done, Op};
 use crate::options::Options;
 use crate::segment::header::Segment;
 use crate::segment::slots::SlotTable;
-use crate::values::segment_cache::SegmentCache;
+use crate::values::segment_cache::{SegmentCache, SpareMemory};
 
 /// The size of one background read.
 const READ_BYTES: u64 = 1 << 20;
@@ -32,6 +32,8 @@ const LOAD_LIVE_DIVISOR: u64 = 32;
 /// Loads leave this fraction (1/N) of the limit free, so that a fluctuating limit does not evict
 /// and reload the same segment.
 const LOAD_SLACK_DIVISOR: u64 = 8;
+/// The memory of an evicted segment is unmapped if no new segment takes it within this many plans.
+const SPARE_PLANS_MAX: u32 = 20;
 
 /// The policy and the loader of the segment cache.
 #[derive(Debug)]
@@ -47,6 +49,8 @@ pub(crate) struct Warming {
     reading: Option<(u32, u64)>,
     /// The buffer of the previous read, for reuse.
     buf: Option<AlignedBuf>,
+    /// The memory of the segment that was evicted last, and the number of plans since then.
+    spare: Option<(SpareMemory, u32)>,
 }
 
 /// A segment that is cached or could be loaded.
@@ -75,6 +79,7 @@ impl Warming {
             queue: VecDeque::new(),
             reading: None,
             buf: None,
+            spare: None,
         };
         if let Some(segment) = resumed.filter(|_| warming.admits_open_segments()) {
             warming.admit(segment.slot, segment.end);
@@ -83,7 +88,8 @@ impl Warming {
     }
 
     pub(crate) fn cached_bytes(&self) -> u64 {
-        self.cache.read().bytes()
+        let spare = self.spare.as_ref().map_or(0, |(spare, _)| spare.resident_bytes as u64);
+        self.cache.read().resident_bytes() + spare
     }
 
     /// Records that log file `slot` holds a new segment.
@@ -100,7 +106,9 @@ impl Warming {
     }
 
     pub(crate) fn evict(&mut self, slot: u32) {
-        self.cache.remove(slot);
+        if let Some(spare) = self.cache.remove(slot) {
+            self.spare = Some((spare, 0));
+        }
         self.queue.retain(|queued| *queued != slot);
     }
 
@@ -115,7 +123,9 @@ impl Warming {
         if !self.is_enabled {
             return;
         }
-        self.bytes_max = bytes_max.min(self.slot_bytes + LIVE_BYTES_FACTOR * live_total);
+        let unused_bytes = self.cached_bytes() - self.cache.read().filled_bytes();
+        let usable_bytes = bytes_max.saturating_sub(unused_bytes);
+        self.bytes_max = usable_bytes.min(self.slot_bytes + LIVE_BYTES_FACTOR * live_total);
         let numbers = (0..).take(slots.count());
         let mut candidates: Vec<Candidate> =
             numbers.filter_map(|slot| self.candidate(slots, slot, live_bytes(slot))).collect();
@@ -133,6 +143,9 @@ impl Warming {
                 self.admit(slot, bytes);
             }
         }
+        let has_room = self.cached_bytes() <= bytes_max;
+        let spare = self.spare.take().map(|(spare, plans)| (spare, plans + 1));
+        self.spare = spare.filter(|(_, plans)| has_room && *plans <= SPARE_PLANS_MAX);
     }
 
     /// Submits the next background read, unless one is in flight.
@@ -176,7 +189,7 @@ impl Warming {
 
     /// Starts caching log file `slot`, and queues the load of its bytes before `end`.
     fn admit(&mut self, slot: u32, end: u64) {
-        self.cache.insert(slot, self.slot_bytes, end);
+        self.cache.insert(slot, self.slot_bytes, end, self.spare.take().map(|(spare, _)| spare));
         if end > 0 {
             self.queue.push_back(slot);
         }

@@ -90,7 +90,8 @@ fn sparsest_segment_is_evicted_first_and_loaded_again() {
 fn small_store_stays_small() {
     let (mut world, values) = written();
     let live: Values = values.into_iter().step_by(100).collect();
-    resize(&mut world, PLENTY, &live);
+    // The cache keeps the memory of one evicted segment for a few resizes.
+    (0..25).for_each(|_| resize(&mut world, PLENTY, &live));
     assert!(world.engine().status().segment_cache_bytes <= SLOT_BYTES + 4 * 50_000);
     resize(&mut world, 0, &live);
     assert_eq!(world.engine().status().segment_cache_bytes, 0);
