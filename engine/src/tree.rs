@@ -46,7 +46,7 @@ mod tests;
 
 pub use build::{Builder, Run};
 pub use deferred_drop::DeferredDrop;
-pub use key::key_heap_bytes;
+pub use key::{Key, key_heap_bytes};
 pub use memory::allocation_bytes;
 pub use prefetch::Hint;
 pub use range::Range;
@@ -56,7 +56,7 @@ pub use crate::compat::Remains;
 
 use fences::Fences;
 use node::Node;
-use node::leaf::Leaf;
+use node::leaf::{Item, Leaf};
 use std::hint::black_box;
 use std::mem;
 
@@ -94,7 +94,12 @@ impl<V: Clone> Tree<V> {
 
     /// Returns the value of `key`.
     pub fn get(&self, key: &[u8]) -> Option<&V> {
-        self.root.get(key)
+        self.root.get(key).map(|item| &item.value)
+    }
+
+    /// Like [`Tree::get`], but also returns the stored key, which the caller can share.
+    pub fn get_entry(&self, key: &[u8]) -> Option<(&Key, &V)> {
+        self.root.get(key).map(|item| (&item.key, &item.value))
     }
 
     /// Like [`Tree::get`], but skips the search if `hint` points to the key.
@@ -120,9 +125,14 @@ impl<V: Clone> Tree<V> {
 
     /// Like [`Tree::get_mut`], but skips the search if `hint` points to the key.
     pub fn get_mut_hinted(&mut self, key: &[u8], hint: Hint) -> Option<&mut V> {
+        self.get_entry_mut(key, hint).map(|(_, value)| value)
+    }
+
+    /// Like [`Tree::get_mut_hinted`], but also returns the stored key, which the caller can share.
+    pub fn get_entry_mut(&mut self, key: &[u8], hint: Hint) -> Option<(&Key, &mut V)> {
         let hinted = hint.0.filter(|path| self.root.follow(path, key).is_some());
         let path = hinted.or_else(|| self.root.find(key))?;
-        Some(self.root.value_mut(&path))
+        Some(self.root.entry_mut(&path))
     }
 
     /// Sets the value of `key` and returns the previous value.
@@ -134,25 +144,44 @@ impl<V: Clone> Tree<V> {
         None
     }
 
+    /// Like [`Tree::insert`], but shares `key` instead of copying it.
+    pub fn insert_shared(&mut self, key: &Key, value: V) -> Option<V> {
+        if let Some(present) = self.get_mut(key) {
+            return Some(mem::replace(present, value));
+        }
+        self.add_shared(key.clone(), value);
+        None
+    }
+
     /// Like [`Tree::insert`], but skips the search for a previous value.
     ///
     /// Requires: the key is absent.
     pub fn add(&mut self, key: &[u8], value: V) {
+        self.add_shared(Key::new(key), value);
+    }
+
+    /// Like [`Tree::add`], but stores `key` instead of copying it.
+    pub fn add_shared(&mut self, key: Key, value: V) {
+        self.key_bytes += key_heap_bytes(&key);
         if let Some(split) = self.root.insert(Fences::NONE, key, value) {
             self.root.grow(split);
         }
         self.len += 1;
-        self.key_bytes += key_heap_bytes(key);
     }
 
     /// Removes `key` and returns its value. May copy the nodes on its path and one sibling of each.
     pub fn remove(&mut self, key: &[u8]) -> Option<V> {
+        self.remove_entry(key).map(|(_, value)| value)
+    }
+
+    /// Like [`Tree::remove`], but also returns the stored key.
+    pub fn remove_entry(&mut self, key: &[u8]) -> Option<(Key, V)> {
         let path = self.root.find(key)?;
-        let value = self.root.remove(Fences::NONE, &path, 0);
+        let Item { key, value } = self.root.remove(Fences::NONE, &path, 0);
         self.root.shrink();
         self.len -= 1;
-        self.key_bytes -= key_heap_bytes(key);
-        Some(value)
+        self.key_bytes -= key_heap_bytes(&key);
+        Some((key, value))
     }
 
     /// Returns a double-ended iterator over the keys in `start..end`, in order. It is empty if

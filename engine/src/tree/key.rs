@@ -1,4 +1,10 @@
-//! The key type stored in nodes. Short keys are inline, so comparing them follows no pointer.
+//! The key type stored in nodes. Short keys are inline, so comparing them follows no pointer. Long
+//! keys are reference-counted, so trees, their views and the tree's users share one allocation.
+
+use std::cmp::Ordering;
+use std::ops::Deref;
+
+use triomphe::Arc;
 
 use super::memory::allocation_bytes;
 
@@ -6,21 +12,26 @@ use super::memory::allocation_bytes;
 const SHORT_BYTES_MAX: usize = 30;
 const _: () = assert!(size_of::<Key>() == 32);
 
-#[derive(Clone)]
-pub(super) enum Key {
+/// An owned, immutable key. Cloning it never allocates.
+#[derive(Clone, Debug)]
+pub struct Key(Repr);
+
+#[derive(Clone, Debug)]
+enum Repr {
     /// An inline key: its length, and its bytes padded with zeros.
     Short(u8, [u8; SHORT_BYTES_MAX]),
-    Long(Box<[u8]>),
+    Long(Arc<[u8]>),
 }
 
 impl Key {
-    pub(super) fn new(bytes: &[u8]) -> Key {
+    /// Copies `bytes` into a new key.
+    pub fn new(bytes: &[u8]) -> Key {
         let mut short = [0; SHORT_BYTES_MAX];
         let Some(prefix) = short.get_mut(..bytes.len()) else {
-            return Key::Long(bytes.into());
+            return Key(Repr::Long(bytes.into()));
         };
         prefix.copy_from_slice(bytes);
-        Key::Short(u8::try_from(bytes.len()).expect("at most 30"), short)
+        Key(Repr::Short(u8::try_from(bytes.len()).expect("at most 30"), short))
     }
 
     /// Returns the shortest key that is greater than `low` and at most `high`.
@@ -39,25 +50,84 @@ impl Key {
     /// Prefetches the key by reading both ends of its inline part.
     #[inline]
     pub(super) fn touch(&self) -> usize {
-        match self {
-            Key::Short(_, bytes) => bytes[SHORT_BYTES_MAX - 1].into(),
-            Key::Long(bytes) => bytes.len(),
+        match &self.0 {
+            Repr::Short(_, bytes) => bytes[SHORT_BYTES_MAX - 1].into(),
+            Repr::Long(bytes) => bytes.len(),
         }
     }
 
+    /// Returns the bytes of the key.
     #[inline]
-    pub(super) fn as_slice(&self) -> &[u8] {
-        match self {
-            Key::Short(length, bytes) => &bytes[..usize::from(*length)],
-            Key::Long(bytes) => bytes,
+    pub fn as_slice(&self) -> &[u8] {
+        match &self.0 {
+            Repr::Short(length, bytes) => &bytes[..usize::from(*length)],
+            Repr::Long(bytes) => bytes,
         }
     }
 }
 
-/// Returns the heap bytes that a stored copy of `key` owns: 0 if it is short enough to be inline.
+impl Deref for Key {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        self.as_slice()
+    }
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Key) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Key {}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Key) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Key {
+    #[inline]
+    fn cmp(&self, other: &Key) -> Ordering {
+        match (&self.0, &other.0) {
+            // If the padded bytes are equal, the shorter key sorts first.
+            (Repr::Short(length, bytes), Repr::Short(other_length, other_bytes)) => {
+                compare_padded(bytes, other_bytes).then(length.cmp(other_length))
+            }
+            _ => self.as_slice().cmp(other.as_slice()),
+        }
+    }
+}
+
+#[inline]
+fn compare_padded(a: &[u8; SHORT_BYTES_MAX], b: &[u8; SHORT_BYTES_MAX]) -> Ordering {
+    // Compare eight bytes at a time. The last word overlaps the previous one, which is harmless
+    // because the overlapping bytes are equal.
+    for place in [0, 8, 16, SHORT_BYTES_MAX - 8] {
+        let (a, b) = (ordered_word(a, place), ordered_word(b, place));
+        if a != b {
+            return a.cmp(&b);
+        }
+    }
+    Ordering::Equal
+}
+
+#[inline]
+#[expect(clippy::big_endian_bytes, reason = "big-endian words sort like their bytes")]
+fn ordered_word(bytes: &[u8; SHORT_BYTES_MAX], place: usize) -> u64 {
+    let (word, _) =
+        bytes[place..].split_first_chunk().expect("every offset is followed by eight bytes");
+    u64::from_be_bytes(*word)
+}
+
+/// Returns the heap bytes of a [`Key`] with these bytes, including its reference count. Returns 0
+/// for an inline key.
 #[inline]
 pub fn key_heap_bytes(key: &[u8]) -> u64 {
-    if key.len() <= SHORT_BYTES_MAX { 0 } else { allocation_bytes(key.len()) }
+    if key.len() <= SHORT_BYTES_MAX { 0 } else { allocation_bytes(size_of::<usize>() + key.len()) }
 }
 
 /// An element that is ordered by a key.
@@ -88,7 +158,27 @@ mod tests {
         }
     }
 
+    #[test]
+    fn zeros_at_the_end_of_a_key_are_not_padding() {
+        let keys = (0..70).map(|length| Key::new(&vec![0; length])).collect::<Vec<_>>();
+        assert!(keys.is_sorted_by(|a, b| a < b));
+    }
+
     proptest! {
+        #[test]
+        fn keys_sort_like_their_bytes(
+            shared in 0_usize..40,
+            a in prop::collection::vec(0_u8..3, 0..40),
+            b in prop::collection::vec(0_u8..3, 0..40),
+        ) {
+            let a = [vec![1; shared], a].concat();
+            let b = [vec![1; shared], b].concat();
+            let (key_a, key_b) = (Key::new(&a), Key::new(&b));
+            prop_assert_eq!(key_a.cmp(&key_b), a.cmp(&b));
+            prop_assert_eq!(key_a == key_b, a == b);
+            prop_assert_eq!((key_a.as_slice(), key_b.as_slice()), (&a[..], &b[..]));
+        }
+
         #[test]
         fn separator_is_shortest_key_above_lower_bound(
             shared in 0_usize..40,

@@ -4,7 +4,7 @@ pub(super) mod inner;
 pub(super) mod leaf;
 
 use self::inner::Inner;
-use self::leaf::{ITEMS_MAX, Leaf};
+use self::leaf::{ITEMS_MAX, Item, Leaf};
 use super::fences::Fences;
 use super::heads::FANOUT;
 use super::key::Key;
@@ -141,13 +141,13 @@ impl<V> Node<V> {
             }
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&V> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Item<V>> {
         let mut node = self;
         loop {
             match node.kind() {
                 Kind::Inner(inner) => node = &inner.children()[inner.route(key)],
                 Kind::Leaf(leaf) => {
-                    return leaf.search(key).ok().map(|at| &leaf.items()[at].value);
+                    return leaf.search(key).ok().map(|at| &leaf.items()[at]);
                 }
             }
         }
@@ -261,15 +261,15 @@ impl<V: Clone> Node<V> {
         }
     }
 
-    /// Returns the value at the end of `path` for modification, and copies the shared nodes along
-    /// the path. Checking the reference counts is cheap, because the preceding search has loaded
-    /// these nodes into the CPU cache.
-    pub(super) fn value_mut(&mut self, path: &Path) -> &mut V {
+    /// Returns the key and the mutable value at the end of `path`, and copies the shared nodes
+    /// along the path. Checking the reference counts is cheap, because the preceding search has
+    /// loaded these nodes into the CPU cache.
+    pub(super) fn entry_mut(&mut self, path: &Path) -> (&Key, &mut V) {
         let mut node = self;
         for at in path.0 {
             match node.kind_mut() {
                 Kind::Inner(inner) => node = inner.child_mut(at.into()),
-                Kind::Leaf(leaf) => return leaf.value_mut(at.into()),
+                Kind::Leaf(leaf) => return leaf.entry_mut(at.into()),
             }
         }
         unreachable!("a path ends in a leaf");
@@ -282,7 +282,7 @@ impl<V: Clone> Node<V> {
     pub(super) fn insert(
         &mut self,
         fences: Fences<'_>,
-        key: &[u8],
+        key: Key,
         value: V,
     ) -> Option<(Key, Node<V>)> {
         match self.kind_mut() {
@@ -292,7 +292,7 @@ impl<V: Clone> Node<V> {
     }
 
     /// Removes the item at the end of `path`. This node is at depth `level`.
-    pub(super) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> V {
+    pub(super) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> Item<V> {
         match self.kind_mut() {
             Kind::Inner(inner) => inner.remove(fences, path, level),
             Kind::Leaf(leaf) => leaf.remove(path.at(level)),

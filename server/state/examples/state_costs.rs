@@ -1,10 +1,11 @@
-//! Measures the memory and time that keys, history, sessions and locks cost. Keys have 24 bytes,
-//! and values are stored in the log.
+//! Measures the memory and time that keys, history, sessions and locks cost. Values are stored in
+//! the log.
 //!
-//! Run `cargo run --release -p holdfast-state --example state_costs -- 1000000`. The program
-//! creates that many keys and overwrites each in random order, first without history and then with
-//! it. It then deletes all keys with one command. Finally, it opens as many sessions, acquires one
-//! lock in each, and expires them all.
+//! Run `cargo run --release -p holdfast-state --example state_costs -- 1000000 60`. The arguments
+//! are the number of keys and their length in bytes (default 24, at least 14). The program creates
+//! the keys and overwrites each in random order, first without history and then with it. It then
+//! deletes all keys with one command. Finally, it opens as many sessions, acquires one lock in
+//! each, and expires them all. Each resident size is followed by the state's own estimate.
 
 use std::{env, fs};
 
@@ -28,29 +29,39 @@ const ENTRY_COMMANDS: usize = 256;
 /// entries.
 const BUDGET_KEYS: u64 = 4_096;
 
+/// The length of the key prefix and the longest key number.
+const KEY_BYTES_MIN: usize = 14;
+
 fn main() {
     let count = env::args()
         .nth(1)
-        .map_or(1_000_000, |n| n.parse().expect("the argument is the number of keys"));
-    let numbers = shuffled(count);
+        .map_or(1_000_000, |n| n.parse().expect("the first argument is the number of keys"));
+    let length = env::args()
+        .nth(2)
+        .map_or(24, |n| n.parse().expect("the second argument is the key length in bytes"));
+    assert!(length >= KEY_BYTES_MIN, "keys need at least {KEY_BYTES_MIN} bytes, not {length}");
+    let keys: Vec<u8> =
+        shuffled(count).into_iter().flat_map(|number| key(number, length)).collect();
     let mut state = State::new();
     let before = resident_bytes();
-    let put_ns = put_all(&mut state, &numbers);
+    let put_ns = put_all(&mut state, &keys, length);
     let key_bytes = (resident_bytes() - before).div_ceil(count.into());
-    eprintln!("new key: {key_bytes} bytes, {put_ns} ns");
+    let estimate = state.memory_bytes().keys.div_ceil(count.into());
+    eprintln!("new key: {key_bytes} bytes (estimate {estimate}), {put_ns} ns");
     let started = Clock::start();
     while state.check(512) == CheckStatus::More {}
     eprintln!("self-check, per key: {} ns", per(started, count));
-    eprintln!("update without history: {} ns", put_all(&mut state, &numbers));
+    eprintln!("update without history: {} ns", put_all(&mut state, &keys, length));
     let raise = encode_raise(1, HISTORY_LEVEL);
     apply(&mut state, &raise);
     let (before, revision) = (resident_bytes(), state.revision() + 1);
-    let put_ns = put_all(&mut state, &numbers);
+    let put_ns = put_all(&mut state, &keys, length);
     let change_bytes = resident_bytes().saturating_sub(before).div_ceil(count.into());
-    eprintln!("update with history: {change_bytes} bytes, {put_ns} ns");
+    let estimate = state.memory_bytes().history.div_ceil(count.into());
+    eprintln!("update with history: {change_bytes} bytes (estimate {estimate}), {put_ns} ns");
     let started = Clock::start();
-    for &number in &numbers {
-        state.get_at(&key(number), revision).expect("the key existed at that revision");
+    for key in keys.chunks(length) {
+        state.get_at(key, revision).expect("the key existed at that revision");
     }
     eprintln!("historical read: {} ns", per(started, count));
     let started = Clock::start();
@@ -61,11 +72,11 @@ fn main() {
     state.trim(u64::MAX);
     eprintln!("compaction, per change: {} ns", per(started, count));
     delete_all(&mut state, count);
-    hold_locks(&mut state, count.into());
+    hold_locks(&mut state, count.into(), length);
 }
 
 /// Opens `count` sessions, acquires one lock in each, and then expires all sessions.
-fn hold_locks(state: &mut State, count: u64) {
+fn hold_locks(state: &mut State, count: u64, name_bytes: usize) {
     let label = b"worker-0123456789";
     let ttl_ms = 30_000;
     let before = resident_bytes();
@@ -73,17 +84,26 @@ fn hold_locks(state: &mut State, count: u64) {
         |nonce: u64| (Origin::NONE, CommandRef::SessionOpen { ttl_ms, nonce: nonce.into(), label });
     let ns = run_all(state, count, |number, take| take(open(number)));
     let opened = resident_bytes();
-    eprintln!("session: {} bytes, {ns} ns", (opened - before).div_ceil(count));
+    let sessions = state.memory_bytes().other;
+    let estimate = sessions.div_ceil(count);
+    eprintln!(
+        "session: {} bytes (estimate {estimate}), {ns} ns",
+        opened.saturating_sub(before).div_ceil(count)
+    );
     let ns = run_all(state, count, |session, take| {
-        let (name, terms) =
-            (key(u32::try_from(session).expect("the count fits in a u32")), LockTerms::PLAIN);
+        let (name, terms) = (
+            key(u32::try_from(session).expect("the count fits in a u32"), name_bytes),
+            LockTerms::PLAIN,
+        );
         let origin = Origin { session, sequence: 1, lowest_unanswered: 1 };
         take((
             origin,
             CommandRef::LockAcquire { name: &name, others: b"", terms, wait: Wait::Try },
         ));
     });
-    eprintln!("lock: {} bytes, {ns} ns", (resident_bytes() - opened).div_ceil(count));
+    let lock_bytes = resident_bytes().saturating_sub(opened).div_ceil(count);
+    let estimate = (state.memory_bytes().other - sessions).div_ceil(count);
+    eprintln!("lock: {lock_bytes} bytes (estimate {estimate}), {ns} ns");
     assert_eq!(state.locks_count() as u64, count);
     let expire = |session| (Origin::NONE, CommandRef::SessionExpire { session, generation: 1 });
     let ns = run_all(state, count, |session, take| take(expire(session)));
@@ -138,18 +158,18 @@ fn delete_all(state: &mut State, count: u32) {
     eprintln!("range delete, per key: {ns} ns; longest step {longest_us} us");
 }
 
-/// Puts every key. Returns the mean time per put in nanoseconds.
-fn put_all(state: &mut State, numbers: &[u32]) -> u64 {
+/// Puts `keys`, which are concatenated and have `length` bytes each. Returns the mean time per put
+/// in nanoseconds.
+fn put_all(state: &mut State, keys: &[u8], length: usize) -> u64 {
     let mut ns = 0;
-    for some in numbers.chunks(ENTRY_COMMANDS) {
-        let keys: Vec<[u8; 24]> = some.iter().map(|number| key(*number)).collect();
-        let puts = keys.iter().map(|key| CommandRef::Put { key, value: &[7; 100] });
+    for some in keys.chunks(ENTRY_COMMANDS * length) {
+        let puts = some.chunks(length).map(|key| CommandRef::Put { key, value: &[7; 100] });
         let payload = entry(&puts.collect::<Vec<_>>());
         let started = Clock::start();
         apply(state, &payload);
         ns += started.now().0 * 1_000;
     }
-    ns / numbers.len() as u64
+    ns / (keys.len() / length) as u64
 }
 
 fn apply(state: &mut State, payload: &[u8]) {
@@ -188,8 +208,8 @@ fn shuffled(count: u32) -> Vec<u32> {
     numbers
 }
 
-fn key(number: u32) -> [u8; 24] {
-    format!("key-{number:020}").into_bytes().try_into().expect("the key has 24 bytes")
+fn key(number: u32, length: usize) -> Vec<u8> {
+    format!("key-{number:0digits$}", digits = length - "key-".len()).into_bytes()
 }
 
 fn resident_bytes() -> u64 {

@@ -10,13 +10,12 @@
 
 use std::collections::VecDeque;
 
-use engine::tree::{allocation_bytes, key_heap_bytes};
+use engine::tree::{Key, allocation_bytes, key_heap_bytes};
 use protocol::ChangePosition;
 use triomphe::Arc;
 
 use crate::heap_size::collection_bytes;
 use crate::item::{Item, ItemRef, hash_key};
-use crate::key::Key;
 
 /// The number of changes per chunk of the change list. Cloning the list copies one pointer per
 /// chunk. The first append after a clone copies the last chunk.
@@ -25,12 +24,16 @@ const CHUNK_CHANGES: usize = 128;
 /// A put or delete of one key.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
+    /// The key. A long key shares its allocation with the index or the key's tombstone.
     pub(crate) key: Key,
     /// The previous item; a tombstone if the key did not exist.
     pub(crate) before: Item,
     /// The new item; a tombstone for a delete. Its `mod_revision` is the revision of the change.
     pub(crate) after: Item,
 }
+
+// A chunk fills its allocation exactly.
+const _: () = assert!(size_of::<Change>() == 128);
 
 /// A borrowed view of a put or delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,10 +65,11 @@ impl Change {
         self.after.mod_revision
     }
 
-    /// Returns the heap bytes that are charged to this change: its key and the previous value. The
-    /// new value is charged to the index, or to the change that replaced it.
+    /// Returns the heap bytes that this change removed from the index and still retains: the
+    /// previous value and, for a delete, the key.
     pub(crate) fn heap_bytes(&self) -> u64 {
-        key_heap_bytes(self.key.as_slice()) + self.before.value.heap_bytes()
+        let key_bytes = if self.after.is_absent() { key_heap_bytes(&self.key) } else { 0 };
+        key_bytes + self.before.value.heap_bytes()
     }
 }
 

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use engine::tree::Key;
+
 use crate::hash::{Domain, ItemHash};
-use crate::key::Key;
 use crate::outcome::Outcome;
 
 /// The maximum number of consumers. A listing returns all of them in one response.

@@ -15,13 +15,12 @@
 
 use std::collections::VecDeque;
 
-use engine::tree::{Range, Tree};
+use engine::tree::{Key, Range, Tree};
 use protocol::ChangePosition;
 
 use crate::changes::{Change, Changes};
 use crate::heap_size::collection_bytes;
 use crate::item::{Item, hash_key};
-use crate::key::Key;
 use crate::keys::SlotBytes;
 use crate::mutant::{self, Mutant};
 use crate::record_size;
@@ -192,7 +191,7 @@ impl History {
     /// Estimates the heap bytes of the history.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let meta_runs = collection_bytes::<MetaRun>(self.meta_runs.len());
-        self.changes.memory_bytes() + self.heap_bytes + self.tombstones.memory_bytes() + meta_runs
+        self.changes.memory_bytes() + self.heap_bytes + self.tombstones.node_bytes() + meta_runs
     }
 
     pub(crate) fn encoded_bytes_max(&self) -> u64 {
@@ -236,8 +235,7 @@ impl History {
     }
 
     /// Appends a change.
-    pub(crate) fn add(&mut self, key: &[u8], before: Option<Item>, after: Item) {
-        let key = Key::new(key);
+    pub(crate) fn add(&mut self, key: Key, before: Option<Item>, after: Item) {
         let before = match before {
             Some(item) => {
                 self.superseded.add(key.as_slice(), &item);
@@ -246,7 +244,7 @@ impl History {
             None => self.take_tombstone(&key),
         };
         if after.is_absent() {
-            self.tombstones.insert(key.as_slice(), after.clone());
+            self.tombstones.insert_shared(&key, after.clone());
         }
         let change = Change { key, before, after };
         self.encoded_bytes += record_size::change_bytes_max(&change);
@@ -269,7 +267,7 @@ impl History {
             return (key, Some(before));
         }
         if before.mod_revision > 0 {
-            self.tombstones.insert(key.as_slice(), before);
+            self.tombstones.insert_shared(&key, before);
         }
         (key, None)
     }

@@ -3,7 +3,7 @@
 use std::mem;
 
 use engine::Location;
-use engine::tree::{self, Hint, Range, Tree};
+use engine::tree::{self, Hint, Key, Range, Tree};
 use protocol::Expiry;
 
 use crate::deferred_drop::DeferredDrop;
@@ -275,6 +275,11 @@ impl Keys {
         self.tree.get(key)
     }
 
+    /// Returns the item of a key, with the index's own copy of the key for sharing.
+    pub(crate) fn entry(&self, key: &[u8]) -> Option<(&Key, &Item)> {
+        self.tree.get_entry(key)
+    }
+
     pub(crate) fn item_hinted(&self, key: &[u8], hint: Hint) -> Option<&Item> {
         self.tree.get_hinted(key, hint)
     }
@@ -319,27 +324,28 @@ impl Keys {
     }
 
     /// Sets a key. `at` is the revision and the position of this change within it. Returns the
-    /// previous and the new item.
+    /// stored key, and the previous and the new item.
     pub(crate) fn put(
         &mut self,
         (key, hint): (&[u8], Hint),
         at: (u64, u64),
         value: NewValue<'_>,
-    ) -> (Option<Item>, Item) {
-        let item = self.tree.get_mut_hinted(key, hint);
+    ) -> (Key, Option<Item>, Item) {
+        let (stored, item) = self.tree.get_entry_mut(key, hint).unzip();
+        let stored = stored.map_or_else(|| Key::new(key), Key::clone);
         let after = Item::set(item.as_deref(), at, value);
         self.pass.changed(key, self.totals.replace(key, item.as_deref(), Some(&after)));
         let end = item.as_ref().map_or(0, |item| item.end);
         update_expiry(&mut self.expiry_index, key, end, after.end);
         if let Some(item) = item {
-            return (Some(mem::replace(item, after.clone())), after);
+            return (stored, Some(mem::replace(item, after.clone())), after);
         }
-        self.tree.add(key, after.clone());
-        (None, after)
+        self.tree.add_shared(stored.clone(), after.clone());
+        (stored, None, after)
     }
 
     /// Sets a key to a complete item; `None` removes the key, which must exist.
-    pub(crate) fn replace(&mut self, key: &[u8], new: Option<Item>) {
+    pub(crate) fn replace(&mut self, key: &Key, new: Option<Item>) {
         let Some(new) = new else {
             self.remove(key).expect("the key exists");
             return;
@@ -350,15 +356,16 @@ impl Keys {
         update_expiry(&mut self.expiry_index, key, end, new.end);
         match item {
             Some(item) => *item = new,
-            None => self.tree.add(key, new),
+            None => self.tree.add_shared(key.clone(), new),
         }
     }
 
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
-        let item = self.tree.remove(key)?;
+    /// Removes a key. Returns the stored key and its item.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(Key, Item)> {
+        let (stored, item) = self.tree.remove_entry(key)?;
         self.pass.changed(key, self.totals.replace(key, Some(&item), None));
         update_expiry(&mut self.expiry_index, key, item.end, 0);
-        Some(item)
+        Some((stored, item))
     }
 }
 

@@ -31,7 +31,6 @@ mod heap_size;
 mod history;
 mod import;
 mod item;
-mod key;
 mod keys;
 mod lease;
 mod level;

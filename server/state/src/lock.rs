@@ -23,14 +23,13 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::slice;
 
-use engine::tree::Tree;
+use engine::tree::{Key, Tree};
 use protocol::LockMode;
 use smallvec::SmallVec;
 
 use crate::command::{LockNames, LockTerms, Wait};
 use crate::hash::{Domain, ItemHash};
 use crate::heap_size::collection_bytes;
-use crate::key::Key;
 use crate::mutant::{self, Mutant};
 use crate::outcome::Outcome;
 use crate::self_check::{CheckStatus, Sum};

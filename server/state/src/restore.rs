@@ -11,13 +11,13 @@
 //! location.
 #![deny(clippy::indexing_slicing)]
 
+use engine::tree::Key;
 use engine::{Location, ValueBatch};
 use protocol::Expiry;
 
 use crate::consumers::Consumers;
 use crate::history::History;
 use crate::item::Item;
-use crate::key::Key;
 use crate::keys::KeysBuilder;
 use crate::level::FIRST_LEVEL;
 use crate::lock::Locks;

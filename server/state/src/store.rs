@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::{iter, mem};
 
 use engine::Location;
-use engine::tree::Hint;
+use engine::tree::{Hint, Key};
 use protocol::{ChangePosition, Expiry};
 
 use crate::changes::Change;
@@ -144,7 +144,7 @@ impl Store {
     pub(crate) fn overwrite(&mut self, key: &[u8], item: Option<Item>) {
         self.invalidate_if_reserved(key);
         if item.is_some() || self.keys.item(key).is_some() {
-            self.keys.replace(key, item);
+            self.keys.replace(&Key::new(key), item);
         }
         if let Some(history) = &mut self.history {
             history.forget_tombstone(key);
@@ -329,7 +329,7 @@ pub(crate) struct Edit<'a> {
 impl Edit<'_> {
     pub(crate) fn put(&mut self, key: &[u8], hint: Hint, value: NewValue<'_>) {
         self.store.invalidate_if_reserved(key);
-        let (before, after) = self.store.keys.put((key, hint), self.next_position(), value);
+        let (key, before, after) = self.store.keys.put((key, hint), self.next_position(), value);
         if let Some(history) = &mut self.store.history {
             history.add(key, before, after);
         }
@@ -343,9 +343,10 @@ impl Edit<'_> {
     /// Requires: the key exists.
     pub(crate) fn put_same_value(&mut self, key: &[u8], end: Option<Expiry>) {
         self.store.invalidate_if_reserved(key);
-        let before = self.store.keys.item(key).expect("the key exists").clone();
+        let (key, before) = self.store.keys.entry(key).expect("the key exists");
+        let (key, before) = (key.clone(), before.clone());
         let after = before.with_same_value(self.next_position(), end);
-        self.store.keys.replace(key, Some(after.clone()));
+        self.store.keys.replace(&key, Some(after.clone()));
         if let Some(history) = &mut self.store.history {
             history.add(key, Some(before), after);
         }
@@ -354,10 +355,10 @@ impl Edit<'_> {
 
     /// Deletes a key and returns whether it existed.
     pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
-        let Some(before) = self.store.keys.remove(key) else {
+        let Some((key, before)) = self.store.keys.remove(key) else {
             return false;
         };
-        self.store.invalidate_if_reserved(key);
+        self.store.invalidate_if_reserved(&key);
         let (revision, place) = self.next_position();
         if let Some(history) = &mut self.store.history {
             history.add(key, Some(before), Item::absent(revision, place));
@@ -416,7 +417,7 @@ impl Edit<'_> {
         let history = history.as_mut().expect("transactions require history");
         for _ in 0..self.changes {
             let (key, before) = history.undo();
-            keys.replace(key.as_slice(), before);
+            keys.replace(&key, before);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Inner nodes, which hold separators, children, and the key count of each child.
 
-use super::leaf::ITEMS_MAX;
+use super::leaf::{ITEMS_MAX, Item};
 use super::{
     Node, Path, WIDTH_JOINED_MAX, WIDTH_MIN, insert_with_linear_growth, touch_ref_counts, trim,
 };
@@ -113,12 +113,12 @@ impl<V: Clone> Inner<V> {
     pub(in crate::tree) fn insert(
         &mut self,
         fences: Fences<'_>,
-        key: &[u8],
+        key: Key,
         value: V,
     ) -> Option<(Key, Inner<V>)> {
-        let mut at = self.route(key);
+        let mut at = self.route(&key);
         if self.children[at].is_full_leaf() && self.shift_to_sibling(at, fences) {
-            at = self.route(key);
+            at = self.route(&key);
         }
         self.counts[at] += 1;
         let split = self.children[at].insert(fences.of_child(&self.separators, at), key, value)?;
@@ -135,15 +135,19 @@ impl<V: Clone> Inner<V> {
 
     /// Removes the item at the end of `path`, and rebalances the child if it underflows. This node
     /// is at depth `level`.
-    pub(in crate::tree) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> V {
+    pub(in crate::tree) fn remove(
+        &mut self,
+        fences: Fences<'_>,
+        path: &Path,
+        level: usize,
+    ) -> Item<V> {
         let at = path.at(level);
         self.counts[at] -= 1;
-        let value =
-            self.children[at].remove(fences.of_child(&self.separators, at), path, level + 1);
+        let item = self.children[at].remove(fences.of_child(&self.separators, at), path, level + 1);
         if self.children[at].width() < WIDTH_MIN {
             self.rebalance_child(at, fences);
         }
-        value
+        item
     }
 
     /// Merges or rebalances with the right sibling, like [`super::leaf::Leaf::join`]. The parent's

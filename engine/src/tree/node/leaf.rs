@@ -70,8 +70,9 @@ impl<V> Leaf<V> {
         self.items.iter().skip(at).take(2).fold(0, |sum, item| sum ^ item.key.touch())
     }
 
-    pub(in crate::tree) fn value_mut(&mut self, at: usize) -> &mut V {
-        &mut self.items[at].value
+    pub(in crate::tree) fn entry_mut(&mut self, at: usize) -> (&Key, &mut V) {
+        let Item { key, value } = &mut self.items[at];
+        (key, value)
     }
 
     /// Inserts a key. If the leaf is full, splits it and returns the separator and the new right
@@ -81,11 +82,11 @@ impl<V> Leaf<V> {
     pub(in crate::tree) fn insert(
         &mut self,
         fences: Fences<'_>,
-        key: &[u8],
+        key: Key,
         value: V,
     ) -> Option<(Key, Leaf<V>)> {
-        let at = self.search(key).expect_err("the key is absent");
-        let item = Item { key: Key::new(key), value };
+        let at = self.search(&key).expect_err("the key is absent");
+        let item = Item { key, value };
         if self.items.len() < ITEMS_MAX {
             self.reserve(1);
             self.items.insert(at, item);
@@ -104,7 +105,7 @@ impl<V> Leaf<V> {
         Some((self.separate(&mut right, fences), right))
     }
 
-    pub(in crate::tree) fn remove(&mut self, at: usize) -> V {
+    pub(in crate::tree) fn remove(&mut self, at: usize) -> Item<V> {
         self.heads.remove(at);
         let item = self.items.remove(at);
         if self.items.len() + GROWTH < self.items.capacity() * 2 / 3 {
@@ -112,7 +113,7 @@ impl<V> Leaf<V> {
             // time.
             self.items.shrink_to(self.items.len() + GROWTH);
         }
-        item.value
+        item
     }
 
     /// Merges the right sibling into this leaf. If the result would have more than

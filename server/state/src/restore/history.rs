@@ -4,11 +4,11 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+use engine::tree::Key;
 use hashbrown::HashTable;
 
 use crate::history::{History, MetaRun, RevisionMeta};
 use crate::item::Item;
-use crate::key::Key;
 use crate::keys::Keys;
 use crate::snapshot::records::{HistoryBounds, Problem};
 
@@ -79,7 +79,7 @@ impl HistoryBuilder {
         mut after: Item,
     ) -> Result<(), Problem> {
         let number = self.check_position(&after)?;
-        let (last, newest_revision) = self.record_change(keys, key, number);
+        let (shared, last, newest_revision) = self.record_change(keys, key, number);
         let as_newest = |item: &Item| {
             let found = newest_revision.filter(|revision| *revision == item.mod_revision);
             found.and_then(|_| keys.item(key.as_slice())).filter(|it| it.is_same_version(item))
@@ -113,26 +113,33 @@ impl HistoryBuilder {
         if let Some(meta) = self.meta.take() {
             self.history.record_meta(MetaRun { revision: after.mod_revision, meta });
         }
-        self.history.add(key.as_slice(), before, after);
+        self.history.add(shared, before, after);
         Ok(())
     }
 
-    /// Records change `number` as the latest change of `key`. Returns the number of the key's
-    /// previous change, and the `mod_revision` of its current item
-    /// ([`ChangedKey::newest_revision`]).
-    fn record_change(&mut self, keys: &Keys, key: &Key, number: u64) -> (Option<u64>, Option<u64>) {
+    /// Records change `number` as the latest change of `key`. Returns a copy of the key that
+    /// shares memory with the index and earlier changes, the number of the key's previous change,
+    /// and the `mod_revision` of its current item ([`ChangedKey::newest_revision`]).
+    fn record_change(
+        &mut self,
+        keys: &Keys,
+        key: &Key,
+        number: u64,
+    ) -> (Key, Option<u64>, Option<u64>) {
         let (hash, changes) = (self.hasher.hash_one(key.as_slice()), self.history.changes());
         let is_it = |seen: &ChangedKey| {
             seen.hash == hash && changes.get(seen.last).is_some_and(|last| last.key == *key)
         };
         if let Some(seen) = self.seen.find_mut(hash, is_it) {
-            return (Some(std::mem::replace(&mut seen.last, number)), seen.newest_revision);
+            let shared = changes.get(seen.last).map_or(key, |last| &last.key).clone();
+            return (shared, Some(std::mem::replace(&mut seen.last, number)), seen.newest_revision);
         }
-        let newest_revision = keys.item(key.as_slice()).map(|item| item.mod_revision);
+        let (stored, newest) = keys.entry(key).unzip();
+        let newest_revision = newest.map(|item| item.mod_revision);
         self.seen.insert_unique(hash, ChangedKey { hash, last: number, newest_revision }, |seen| {
             seen.hash
         });
-        (None, newest_revision)
+        (stored.unwrap_or(key).clone(), None, newest_revision)
     }
 
     /// Checks that the next change is in order, and returns its number in the change list. `after`

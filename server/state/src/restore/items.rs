@@ -4,13 +4,13 @@
 use std::collections::VecDeque;
 
 use engine::Location;
+use engine::tree::Key;
 
 use super::COUNTER_MAX;
 use crate::bytes_reader::Cursor;
 use crate::command::{KEY_BYTES_MAX, SESSION_WINDOW};
 use crate::history::RevisionMeta;
 use crate::item::{INLINE_BYTES_MAX, Item, VersionWord};
-use crate::key::Key;
 use crate::metadata::{MetadataKey, MetadataKind};
 use crate::record_size::{ITEM_HEADER_BYTES, LOCATION_BYTES};
 use crate::session::{CachedResponse, Session};

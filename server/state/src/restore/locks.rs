@@ -1,6 +1,7 @@
 //! Decodes and validates locks from untrusted records.
 #![deny(clippy::indexing_slicing)]
 
+use engine::tree::Key;
 use protocol::LockMode;
 use smallvec::SmallVec;
 
@@ -8,7 +9,6 @@ use super::COUNTER_MAX;
 use super::items::LENGTH_MISMATCH;
 use crate::bytes_reader::Cursor;
 use crate::command::{KEY_BYTES_MAX, LockTerms};
-use crate::key::Key;
 use crate::lock::{Claim, Holder, Lock, Locks, Queue, Waiter};
 use crate::session::Sessions;
 use crate::snapshot::records::{CLAIM_BYTES, Framing, Problem, V2_WAITER_BYTES};

@@ -6,13 +6,13 @@
 
 use std::collections::VecDeque;
 
+use engine::tree::Key;
 use engine::{Location, ValueBatch, value_footprint};
 
 use super::items::DecodedItem;
 use super::received::ReceivedPrefix;
 use crate::history::RevisionMeta;
 use crate::item::{INLINE_BYTES_MAX, Item};
-use crate::key::Key;
 use crate::snapshot::records::{Framing, Kind};
 use crate::value::ValueRef;
 

@@ -4,11 +4,12 @@
 //! prefix with its kind and length, so a reader can skip it without decoding it. In version 2, the kind
 //! follows from the header's counts, and the length from the record's fields.
 
+use engine::tree::Key;
+
 use crate::bytes_reader::{Cursor, length_u32};
 use crate::command::{CONSUMER_NAME_BYTES_MAX, KEY_BYTES_MAX, SESSION_WINDOW, VALUE_BYTES_MAX};
 use crate::history::RevisionMeta;
 use crate::item::Item;
-use crate::key::Key;
 use crate::level::LEASE_LEVEL;
 use crate::lock::{Claim, Holder, Lock, Waiter};
 use crate::metadata::{METADATA_BYTES_MAX, MetadataKey};

@@ -17,6 +17,7 @@ mod kv_operations;
 mod large_deletes;
 mod leases;
 mod locks;
+mod memory;
 mod metadata;
 mod metadata_model;
 mod model;
