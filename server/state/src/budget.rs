@@ -34,6 +34,11 @@ impl ApplyBudget {
         ApplyBudget { keys_max, keys: 0 }
     }
 
+    /// Returns the size of the full budget, in keys.
+    pub fn keys_max(&self) -> u64 {
+        self.keys_max
+    }
+
     /// Returns whether the budget is exhausted, so that no further command may start.
     pub fn is_spent(&self) -> bool {
         self.keys >= self.keys_max
@@ -85,14 +90,16 @@ impl IncrementalDelete {
         IncrementalDelete { store: store.clone(), changes: 0 }
     }
 
-    /// Deletes as many of the remaining keys as the budget allows.
+    /// Deletes as many of the remaining keys as the budget allows, up to `keys_max` in all steps.
     pub(crate) fn resume(
         &mut self,
         meta: RevisionMeta,
         delete_set: DeleteSet<'_>,
+        keys_max: u64,
         budget: &mut ApplyBudget,
     ) {
-        let deleted = self.edit(meta, |edit| edit.delete_first(delete_set, budget.left()));
+        let step_keys = budget.left().min(keys_max - self.changes);
+        let deleted = self.edit(meta, |edit| edit.delete_first(delete_set, step_keys));
         budget.spend(deleted);
     }
 
@@ -108,9 +115,9 @@ impl IncrementalDelete {
         result
     }
 
-    /// Returns whether all keys in `delete_set` are deleted.
-    pub(crate) fn is_done(&self, delete_set: DeleteSet<'_>) -> bool {
-        self.store.keys.count_delete_set(delete_set) == 0
+    /// Returns whether all keys in `delete_set`, or `keys_max` of them, are deleted.
+    pub(crate) fn is_done(&self, delete_set: DeleteSet<'_>, keys_max: u64) -> bool {
+        self.changes == keys_max || self.store.keys.count_delete_set(delete_set) == 0
     }
 
     /// Commits the delete as one revision. Returns the resulting store and the number of

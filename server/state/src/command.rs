@@ -4,7 +4,7 @@ use bytes::Bytes;
 use protocol::{ImportStep, LOCK_DELAY_MS_MAX, LOCK_SET_MAX, LockMode};
 
 use crate::lease::{LEASE_TTL_S_MAX, LeaseCommand};
-use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL};
+use crate::level::{EXPIRY_BATCH_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL};
 pub use crate::limits::{COMMAND_ALIGN_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::metadata::{METADATA_BYTES_MAX, MetadataChange, MetadataKey};
 use crate::operation::Operations;
@@ -224,6 +224,12 @@ pub enum Command<B = Bytes> {
     /// Deletes the keys whose TTL has expired by the entry's timestamp, and ends the lock delays
     /// that are due. Only the leader sends this command.
     Expire,
+    /// Like [`Command::Expire`], but deletes only the first `keys_max` expired keys, ordered by
+    /// expiry time and then by key. Requires [`EXPIRY_BATCH_LEVEL`].
+    ExpireBatch {
+        /// The maximum number of keys to delete.
+        keys_max: u64,
+    },
     /// Opens a session. If an earlier attempt with the same nonce has opened a session that is
     /// still live, returns that session instead.
     SessionOpen {
@@ -377,6 +383,7 @@ impl Command {
                 CommandRef::KeepPlace { reader, revision: *revision }
             }
             Command::Expire => CommandRef::Expire,
+            Command::ExpireBatch { keys_max } => CommandRef::ExpireBatch { keys_max: *keys_max },
             Command::SessionOpen { ttl_ms, nonce, label } => {
                 CommandRef::SessionOpen { ttl_ms: *ttl_ms, nonce: *nonce, label }
             }
@@ -421,6 +428,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::Import { .. }
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire
+            | CommandRef::ExpireBatch { .. }
             | CommandRef::SessionOpen { .. }
             | CommandRef::SessionClose { .. }
             | CommandRef::Lease(_)
@@ -462,6 +470,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::Import { .. }
             | CommandRef::Lease(_)
             | CommandRef::SetMetadata { .. } => LEASE_LEVEL,
+            CommandRef::ExpireBatch { .. } => EXPIRY_BATCH_LEVEL,
         }
     }
 
@@ -486,6 +495,7 @@ impl<'a> CommandRef<'a> {
             self,
             CommandRef::Compact { by_leader: true, .. }
                 | CommandRef::Expire
+                | CommandRef::ExpireBatch { .. }
                 | CommandRef::Lease(LeaseCommand::Expire { .. })
                 | CommandRef::SessionExpire { .. }
                 | CommandRef::LockCancel { .. }
@@ -539,6 +549,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::HideHistory { .. }
             | CommandRef::JumpAhead { .. }
             | CommandRef::Expire
+            | CommandRef::ExpireBatch { .. }
             | CommandRef::SessionClose { .. }
             | CommandRef::Lease(_)
             | CommandRef::SessionExpire { .. } => Ok(()),

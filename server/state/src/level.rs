@@ -17,5 +17,9 @@ pub const CREDENTIAL_LEVEL: u16 = 2;
 /// API, and snapshots have version 4 from this level on.
 pub const LEASE_LEVEL: u16 = 3;
 
+/// The feature level that allows [`ExpireBatch`](crate::Command::ExpireBatch), which deletes a
+/// bounded number of expired keys.
+pub const EXPIRY_BATCH_LEVEL: u16 = 4;
+
 /// The highest feature level that this release supports.
-pub const SUPPORTED_LEVEL: u16 = LEASE_LEVEL;
+pub const SUPPORTED_LEVEL: u16 = EXPIRY_BATCH_LEVEL;

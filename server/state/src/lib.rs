@@ -76,7 +76,9 @@ pub use import::{
 pub use item::{INLINE_BYTES_MAX, ItemRef, LoadedValues};
 pub use keys::prefix_end;
 pub use lease::{LEASE_TTL_S_MAX, Lease, LeaseCommand, LeaseOutcome, SHORT_LEASE_TTL_S_MAX};
-pub use level::{CREDENTIAL_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL};
+pub use level::{
+    CREDENTIAL_LEVEL, EXPIRY_BATCH_LEVEL, FIRST_LEVEL, HISTORY_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL,
+};
 pub use lock::{Claim, Holder, Lock, LockView, Queue, Waiter};
 pub use machine::{ApplyError, MemoryUsage, State, bump_counter};
 pub use metadata::{

@@ -137,6 +137,7 @@ impl<'a> Summary<'a> {
             CommandRef::Compact { .. } => ("compact", &[][..], None),
             CommandRef::HideHistory { .. } => ("hide history", &[][..], None),
             CommandRef::Expire => ("expire", &[][..], None),
+            CommandRef::ExpireBatch { .. } => ("expire batch", &[][..], None),
             CommandRef::JumpAhead { .. } => ("jump ahead", &[][..], None),
             CommandRef::Import { .. } => ("import", &[][..], None),
             CommandRef::KeepPlace { reader, .. } => ("keep place of", reader, None),

@@ -33,6 +33,7 @@ const COMMIT_OFFSET: u8 = 8;
 pub(super) const EXPIRE: u8 = 9;
 pub(super) const HIDE_HISTORY: u8 = 10;
 const IMPORT: u8 = 12;
+pub(super) const EXPIRE_BATCH: u8 = 13;
 /// Flag in the kind byte: the command ends with a user ID and a credential.
 const HAS_PRINCIPAL: u8 = 0x80;
 const SESSION_OPEN: u8 = 16;
@@ -174,6 +175,9 @@ impl<'a> Parts<'a> {
                 Parts { kind: HIDE_HISTORY, argument: revision, ..NO_PARTS }
             }
             CommandRef::Expire => Parts { kind: EXPIRE, ..NO_PARTS },
+            CommandRef::ExpireBatch { keys_max } => {
+                Parts { kind: EXPIRE_BATCH, argument: keys_max, ..NO_PARTS }
+            }
             CommandRef::JumpAhead { number } => {
                 Parts { kind: BUMP_REVISION, argument: number, ..NO_PARTS }
             }
@@ -322,6 +326,7 @@ impl<'a> Parts<'a> {
             }
             (HIDE_HISTORY, 0) => CommandRef::HideHistory { revision: argument },
             (EXPIRE, 0) => CommandRef::Expire,
+            (EXPIRE_BATCH, 0) => CommandRef::ExpireBatch { keys_max: argument },
             (BUMP_REVISION, 0) => CommandRef::JumpAhead { number: argument },
             (IMPORT, variant) => {
                 let ImportMarker { import, sequence } = ImportMarker::from_bytes(value)?;

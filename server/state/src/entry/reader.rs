@@ -3,8 +3,8 @@
 use super::decoded::{DecodedCommand, check_command, decode_command};
 use super::error::EntryError;
 use super::layout::{
-    COMPACT, DELETE_RANGE, EXPIRE, HIDE_HISTORY, LEASE_EXPIRE, LEASE_REVOKE, SESSION_CLOSE,
-    SESSION_EXPIRE, TRANSACTION, is_value_compared, peek_command,
+    COMPACT, DELETE_RANGE, EXPIRE, EXPIRE_BATCH, HIDE_HISTORY, LEASE_EXPIRE, LEASE_REVOKE,
+    SESSION_CLOSE, SESSION_EXPIRE, TRANSACTION, is_value_compared, peek_command,
 };
 use super::{COMMAND_HEADER_BYTES, ENTRY_HEADER_BYTES, ENTRY_VERSION};
 use crate::bytes_reader::{Cursor, length_u32};
@@ -188,6 +188,15 @@ impl<'a> EntryReader<'a> {
                 return None;
             };
             Some(DeleteSet::of_session(session))
+        })
+    }
+
+    /// Iterates over the key limits of the entry's expiry batches. The entry does not need to be
+    /// validated: iteration stops at malformed bytes.
+    pub(crate) fn expiry_batches(payload: &'a [u8]) -> impl Iterator<Item = u64> + use<'a> {
+        EntryReader::select(payload, |kind, _| kind == EXPIRE_BATCH).filter_map(|decoded| {
+            let CommandRef::ExpireBatch { keys_max } = decoded.command else { return None };
+            Some(keys_max)
         })
     }
 

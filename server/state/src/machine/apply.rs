@@ -12,9 +12,9 @@ use crate::bytes_reader::length_u32;
 use crate::command::Origin;
 use crate::compare;
 use crate::compare::Ranges;
-use crate::entry::{DecodedCommand, EntryError, EntryReader};
+use crate::entry::{DecodedCommand, EntryError, EntryReader, time_of};
 use crate::item::LoadedValues;
-use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, LEASE_LEVEL};
+use crate::level::{CREDENTIAL_LEVEL, FIRST_LEVEL, LEASE_LEVEL, SUPPORTED_LEVEL};
 use crate::mutant::{self, Mutant};
 use crate::outcome::Applied;
 use crate::rbac::Credential;
@@ -69,8 +69,12 @@ impl State {
     pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
         let delete_set = EntryReader::delete_set(payload, self.time_ms, &self.sessions.leases)
             .chain(EntryReader::unlimited_deletes(payload));
-        !budget
-            .covers(delete_set.map(|delete_set| self.store.keys.count_delete_set(delete_set)).sum())
+        let keys: u64 = delete_set.map(|set| self.store.keys.count_delete_set(set)).sum();
+        let expired = match EntryReader::expiry_batches(payload).fold(0, u64::saturating_add) {
+            0 => 0,
+            keys_max => keys_max.min(self.expiring_keys(self.time_ms.max(time_of(payload)))),
+        };
+        !budget.covers(keys + expired)
     }
 
     /// Applies one entry. `place` is the location of its payload in this node's log.
@@ -173,8 +177,10 @@ impl State {
         {
             return Err(EntryError::TooEarly { position: length_u32(position) });
         }
-        if self.level < LEASE_LEVEL
-            && let Some(position) = commands.iter().position(|it| it.command.level() >= LEASE_LEVEL)
+        // The commands of lower feature levels were checked above.
+        let allowed = self.level.max(LEASE_LEVEL - 1);
+        if allowed < SUPPORTED_LEVEL
+            && let Some(position) = commands.iter().position(|it| it.command.level() > allowed)
         {
             return Err(EntryError::TooEarly { position: length_u32(position) });
         }

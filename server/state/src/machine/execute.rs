@@ -66,12 +66,8 @@ impl State {
         let outcome = match decoded.command {
             CommandRef::Compact { revision, by_leader } => self.compact(revision, by_leader),
             CommandRef::HideHistory { revision } => self.hide_history(revision),
-            CommandRef::Expire => {
-                let deleted = self.remove(DeleteSet::expired(self.time_ms), meta, budget)?;
-                let grants = self.locks.end_delays(self.time_ms);
-                self.grant_all(grants);
-                Outcome::Deleted { revision: self.store.revision, deleted }
-            }
+            CommandRef::Expire => self.expire(u64::MAX, meta, budget)?,
+            CommandRef::ExpireBatch { keys_max } => self.expire(keys_max, meta, budget)?,
             CommandRef::JumpAhead { number } => self.bump_if_empty(number),
             CommandRef::Import { import, sequence, step, .. } => {
                 self.import(ImportMarker { import, sequence }, step, decoded, source, budget)
@@ -218,6 +214,7 @@ impl State {
             | CommandRef::Import { .. }
             | CommandRef::KeepPlace { .. }
             | CommandRef::Expire
+            | CommandRef::ExpireBatch { .. }
             | CommandRef::SessionOpen { .. }
             | CommandRef::SessionClose { .. }
             | CommandRef::SessionExpire { .. }
@@ -243,6 +240,20 @@ impl State {
         Outcome::Deleted { revision: edit.finish(), deleted }
     }
 
+    /// Deletes up to `keys_max` expired keys, and ends all lock delays that are due.
+    fn expire(
+        &mut self,
+        keys_max: u64,
+        meta: RevisionMeta,
+        budget: &mut ApplyBudget,
+    ) -> Option<Outcome> {
+        let expired = DeleteSet::expired(self.time_ms);
+        let deleted = self.remove_first(expired, keys_max, meta, budget)?;
+        let grants = self.locks.end_delays(self.time_ms);
+        self.grant_all(grants);
+        Some(Outcome::Deleted { revision: self.store.revision, deleted })
+    }
+
     /// Deletes a set of keys in one revision and returns their number. Returns `None` if the budget
     /// ran out before the last key.
     fn remove(
@@ -251,19 +262,30 @@ impl State {
         meta: RevisionMeta,
         budget: &mut ApplyBudget,
     ) -> Option<u64> {
+        self.remove_first(delete_set, u64::MAX, meta, budget)
+    }
+
+    /// Like [`State::remove`], but deletes only the first `keys_max` keys of the set.
+    fn remove_first(
+        &mut self,
+        delete_set: DeleteSet<'_>,
+        keys_max: u64,
+        meta: RevisionMeta,
+        budget: &mut ApplyBudget,
+    ) -> Option<u64> {
         let mut incremental_delete = match self.incremental_delete.take() {
             Some(incremental_delete) => incremental_delete,
-            None if budget.covers(self.store.keys.count_delete_set(delete_set)) => {
+            None if budget.covers(self.store.keys.count_delete_set(delete_set).min(keys_max)) => {
                 let mut edit = self.store.edit(meta);
-                let deleted = edit.delete_first(delete_set, u64::MAX);
+                let deleted = edit.delete_first(delete_set, keys_max);
                 edit.finish();
                 budget.spend(deleted);
                 return Some(deleted);
             }
             None => Box::new(IncrementalDelete::of(&self.store)),
         };
-        incremental_delete.resume(meta, delete_set, budget);
-        if !incremental_delete.is_done(delete_set) {
+        incremental_delete.resume(meta, delete_set, keys_max, budget);
+        if !incremental_delete.is_done(delete_set, keys_max) {
             if mutant::is(Mutant::DeleteSeenInPart) {
                 self.store = incremental_delete.clone().into_store();
             }

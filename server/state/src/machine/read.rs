@@ -11,6 +11,7 @@ use super::State;
 use crate::changes::{Change, ChangeRef};
 use crate::history::{History, HistoryExtent, RevisionMeta};
 use crate::item::{Item, ItemRef};
+use crate::keys::DeleteSet;
 use crate::lease::Lease;
 use crate::lock::{Lock, LockView};
 use crate::metadata::Metadata;
@@ -204,6 +205,11 @@ impl State {
         let (key, lock) =
             (self.store.keys.expiry_index().first_time(), self.locks.next_delay_end_ms());
         key.into_iter().chain(lock).min()
+    }
+
+    /// Counts the keys whose TTL ends at or before the cluster time `ms`, without visiting them.
+    pub fn expiring_keys(&self, ms: u64) -> u64 {
+        self.store.keys.count_delete_set(DeleteSet::expired(ms))
     }
 
     /// Iterates over the live sessions in ID order as (ID, generation, TTL in milliseconds).

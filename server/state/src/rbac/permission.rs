@@ -142,6 +142,7 @@ impl<'a> CommandRef<'a> {
             | CommandRef::LockRevoke { .. }
             | CommandRef::SetMetadata { .. }
             | CommandRef::Expire
+            | CommandRef::ExpireBatch { .. }
             | CommandRef::SessionExpire { .. }
             | CommandRef::LockCancel { .. } => denial(Permission::ADMIN),
         }

@@ -2,10 +2,14 @@
 
 use protocol::{Condition, Expiry, Lifetime, Operation};
 use state::{
-    AbortReason, ApplyBudget, Command, Origin, Outcome, RestoreError, Restorer, encode_operations,
+    AbortReason, ApplyBudget, Command, EXPIRY_BATCH_LEVEL, EntryError, LEASE_LEVEL, LoadedValues,
+    Origin, Outcome, RestoreError, Restorer, encode_operations,
 };
 
+use crate::budgets;
+use crate::generator::Random;
 use crate::harness::*;
+use crate::trial::to_model;
 
 fn run(node: &mut Node, operations: &[Operation]) -> Outcome {
     let operations = encode_operations(operations);
@@ -67,6 +71,53 @@ fn expired_keys_are_deleted_in_one_revision() {
     assert_eq!(node.outcome(Origin::NONE, Command::Expire), due(2));
     assert_eq!(node.all_keys(), ["b", "d"]);
     assert_eq!(node.outcome(Origin::NONE, Command::Expire), due(0));
+}
+
+#[test]
+fn batch_deletes_the_earliest_expired_keys_and_no_others() {
+    let mut node = Node::new();
+    node.raise(EXPIRY_BATCH_LEVEL);
+    let lasting = |key: &'static str, ms| Operation::put_for(Lifetime::Millis(ms), key, "");
+    run(&mut node, &[lasting("a", 1), lasting("b", 1), lasting("c", 0), lasting("d", 99)]);
+    let batch = |keys_max| Command::ExpireBatch { keys_max };
+    let (now_ms, two) = (node.state.time_ms() + 1, ApplyBudget::new(2));
+    assert_eq!((node.state.expiring_keys(now_ms), node.state.expiring_keys(u64::MAX)), (3, 4));
+    assert!(!node.state.exceeds_budget(&entry(now_ms, &[(Origin::NONE, batch(2))]), &two));
+    assert!(node.state.exceeds_budget(&entry(now_ms, &[(Origin::NONE, batch(3))]), &two));
+    let revision = node.state.revision() + 1;
+    assert_eq!(node.outcome(Origin::NONE, batch(2)), Outcome::Deleted { revision, deleted: 2 });
+    assert_eq!(node.all_keys(), ["b", "d"]);
+    assert_eq!(node.outcome(Origin::NONE, batch(0)), Outcome::Deleted { revision, deleted: 0 });
+    node.outcome(Origin::NONE, batch(u64::MAX));
+    assert_eq!(node.all_keys(), ["d"]);
+}
+
+/// A member may have a smaller apply budget than the leader that chose the batch size.
+#[test]
+fn batch_larger_than_the_budget_is_applied_atomically_in_steps() {
+    let (mut whole, mut stepped) = (Node::new(), Node::new());
+    let put = |number| Operation::put_for(Lifetime::Millis(0), format!("{number}"), "");
+    for node in [&mut whole, &mut stepped] {
+        node.raise(EXPIRY_BATCH_LEVEL);
+        run(node, &(0..30).map(put).collect::<Vec<_>>());
+    }
+    let keys = whole.state.scan(b"", None);
+    let keys = keys.map(|(key, item)| (key.to_vec().into(), to_model(&whole, key, &item)));
+    let before = [(whole.state.revision(), keys.collect())];
+    let batch = [(Origin::NONE, Command::ExpireBatch { keys_max: 17 })];
+    let outcomes = budgets::apply(&mut stepped, &batch, &before, &mut Random::new(1));
+    assert_eq!(outcomes, whole.apply(&batch));
+    assert_eq!((stepped.state.keys(), stepped.state.hash()), (13, whole.state.hash()));
+}
+
+#[test]
+fn batch_is_invalid_below_its_feature_level() {
+    let mut node = Node::new();
+    node.raise(LEASE_LEVEL);
+    let payload = entry(1, &[(Origin::NONE, Command::ExpireBatch { keys_max: 1 })]);
+    let (index, place) = (node.state.applied_index() + 1, node.log.put(&payload));
+    let result = node.state.apply(index, &payload, place, &LoadedValues::new(), &mut Vec::new());
+    assert_eq!(result.unwrap_err().source, EntryError::TooEarly { position: 0 });
 }
 
 /// Regression test: an out-of-range session ID caused a panic when its ephemeral keys were counted.

@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use protocol::{Condition, KeyRange, Lifetime, LockMode, Operation, Property, Relation};
 use state::{
-    Command, EntryBuilder, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand, LockTerms,
-    OperationWriter, Origin, State, Wait, encode_command, encode_lock_names, encode_operations,
+    Command, EXPIRY_BATCH_LEVEL, EntryBuilder, Expect, HISTORY_LEVEL, LEASE_LEVEL, LeaseCommand,
+    LockTerms, OperationWriter, Origin, State, Wait, encode_command, encode_lock_names,
+    encode_operations,
 };
 
 // The child module needs an explicit path, because the fuzz target includes this file with a
@@ -89,6 +90,8 @@ pub(crate) struct Clients {
     has_history: bool,
     /// Whether the cluster has reached `LEASE_LEVEL`.
     has_leases: bool,
+    /// Whether the cluster has reached `EXPIRY_BATCH_LEVEL`.
+    has_expiry_batches: bool,
     /// The session number and stored deadline of each lease that the state knows.
     deadlines: Vec<(u64, u64)>,
 }
@@ -109,6 +112,7 @@ impl Clients {
             revision: 1,
             has_history: false,
             has_leases: false,
+            has_expiry_batches: false,
             deadlines: Vec::new(),
         }
     }
@@ -119,6 +123,7 @@ impl Clients {
         self.revision = state.revision();
         self.has_history = state.level() >= HISTORY_LEVEL;
         self.has_leases = state.level() >= LEASE_LEVEL;
+        self.has_expiry_batches = state.level() >= EXPIRY_BATCH_LEVEL;
         self.deadlines =
             state.leases_from(0).map(|(session, lease)| (session, lease.deadline_ms)).collect();
         for number in 0..self.spread.locks {
@@ -229,6 +234,9 @@ impl Clients {
             17 if self.has_history && random.one_in(4) => {
                 let reader = Bytes::from(format!("reader {}", random.below(4)));
                 Command::KeepPlace { reader, revision: random.below(self.revision + 2) }
+            }
+            17 if self.has_expiry_batches && random.one_in(3) => {
+                Command::ExpireBatch { keys_max: random.below(4) }
             }
             17 if self.has_history && random.one_in(3) => Command::Expire,
             17 if random.one_in(4) => {

@@ -226,6 +226,15 @@ fn an_entry_that_hides_history_keeps_its_bytes() {
     check("entry_hide_history.bin", &entry(1_700_000_000_005, &hide_history()));
 }
 
+fn expire_batch() -> Vec<(Origin, Command)> {
+    vec![(Origin::NONE, Command::ExpireBatch { keys_max: 2_048 })]
+}
+
+#[test]
+fn an_entry_with_an_expiry_batch_keeps_its_bytes() {
+    check("entry_expire_batch.bin", &entry(1_700_000_000_006, &expire_batch()));
+}
+
 #[test]
 fn a_snapshot_with_leases_keeps_its_bytes() {
     let mut node = Node::new();
@@ -285,7 +294,7 @@ fn documented_commands_all_have_golden_bytes() {
     let commands =
         [every_command(), history_commands(), lease_commands(), hide_history(), vec![transaction]]
             .concat();
-    let commands = [commands, metadata_commands(), import_commands()].concat();
+    let commands = [commands, metadata_commands(), import_commands(), expire_batch()].concat();
     let kind = |command| entry(1, &[command])[ENTRY_HEADER_BYTES + 4];
     assert_eq!(documented, commands.into_iter().map(kind).collect());
 }

@@ -287,6 +287,19 @@ fn lock_delay_applies_after_session_expiry() {
 }
 
 #[test]
+fn expiry_batch_ends_lock_delays_whatever_its_key_limit() {
+    let (mut node, [a, b, ..]) = five();
+    node.raise(state::EXPIRY_BATCH_LEVEL);
+    for session in [a, b] {
+        node.outcome(from(session, 1), claim(&["l"], LockMode::Exclusive, 500, Wait::Queue));
+    }
+    node.apply_at(10_000, &[(Origin::NONE, Command::SessionExpire { session: a, generation: 1 })]);
+    let batch = [(Origin::NONE, Command::ExpireBatch { keys_max: 0 })];
+    assert_eq!(node.apply_at(10_499, &batch).len(), 1);
+    assert_eq!(node.apply_at(10_500, &batch)[1], resolved(b, 1, granted(2)));
+}
+
+#[test]
 fn revoked_lock_passes_to_the_next_waiter() {
     let (mut node, [a, b, ..]) = five();
     node.outcome(from(a, 1), acquire("l", Wait::Queue));

@@ -187,17 +187,8 @@ impl Model {
                 return Outcome::Compacted { revision: self.floor.unwrap_or(self.revision) };
             }
             Command::HideHistory { revision } => return self.hide_history(*revision),
-            Command::Expire => {
-                let time_ms = self.time_ms;
-                let is_due =
-                    |item: &ModelItem| matches!(item.end, Expiry::Time(ms) if ms <= time_ms);
-                let due = self.keys.iter().filter(|(_, item)| is_due(item));
-                let due: BTreeSet<_> = due.map(|(key, _)| key.clone()).collect();
-                let deleted = self.delete(|key| due.contains(key));
-                let grants = self.locks.open(time_ms);
-                self.grant(grants);
-                return deleted;
-            }
+            Command::Expire => return self.expire(u64::MAX),
+            Command::ExpireBatch { keys_max } => return self.expire(*keys_max),
             Command::Import { import, sequence, step, changes } => {
                 return self.import(
                     ImportMarker { import: *import, sequence: *sequence },
@@ -608,6 +599,20 @@ impl Model {
             self.removed.insert((self.revision + 1, key.clone()));
         }
         removed.len() as u64
+    }
+
+    /// Deletes the `keys_max` expired keys with the earliest expiry, and ends due lock delays.
+    fn expire(&mut self, keys_max: u64) -> Outcome {
+        let due = self.keys.iter().filter_map(|(key, item)| match item.end {
+            Expiry::Time(ms) if ms <= self.time_ms => Some((ms, key.clone())),
+            _ => None,
+        });
+        let due = due.collect::<BTreeSet<_>>().into_iter().map(|(_, key)| key);
+        let due: BTreeSet<_> = due.take(usize::try_from(keys_max).unwrap()).collect();
+        let deleted = self.delete(|key| due.contains(key));
+        let grants = self.locks.open(self.time_ms);
+        self.grant(grants);
+        deleted
     }
 
     fn open(&mut self, ttl_ms: u64, nonce: u128) -> Outcome {

@@ -260,7 +260,8 @@ fn commands() -> Vec<(Command, Vec<Need>)> {
         // These commands need a later feature level, and have their own tests below.
         Command::HideHistory { .. }, Command::Import { .. },
         // Only the leader issues these commands.
-        Command::Expire, Command::SessionExpire { .. }, Command::LockCancel { .. },
+        Command::Expire, Command::ExpireBatch { .. }, Command::SessionExpire { .. },
+        Command::LockCancel { .. },
         // The permissions for a lease depend on the lease's keys, and a separate test covers them.
         Command::Lease(_),
         // This command needs a higher feature level, and has its own test.
@@ -497,6 +498,18 @@ fn only_administrators_and_nodes_change_the_cluster_metadata() {
     };
     assert!(is_allowed(ADMINISTRATOR, false) && is_allowed(0, true));
     assert!(!is_allowed(user, false) && !is_allowed(user, true) && !is_allowed(0, false));
+}
+
+#[test]
+fn leader_expires_batches_under_access_control_and_users_cannot() {
+    let (mut node, user) = node(&[(WRITE, KEYS, "a")]);
+    node.raise(state::EXPIRY_BATCH_LEVEL);
+    let mut is_allowed = |user| {
+        let command = Command::ExpireBatch { keys_max: 1 };
+        let command = signed_with((user, Credential::CERTIFICATE), Origin::NONE, &command);
+        !is_forbidden(apply(&mut node, &command).unwrap())
+    };
+    assert!(is_allowed(0) && !is_allowed(user));
 }
 
 #[test]

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use protocol::Expiry;
 use state::{
-    Applied, CheckStatus, Claim, HISTORY_LEVEL, ItemRef, LEASE_LEVEL, Order, Restorer,
-    RevisionError, ViewProgress,
+    Applied, CheckStatus, Claim, EXPIRY_BATCH_LEVEL, HISTORY_LEVEL, ItemRef, LEASE_LEVEL, Order,
+    Restorer, RevisionError, ViewProgress,
 };
 
 use crate::budgets;
@@ -85,7 +85,8 @@ impl Trial {
     /// high as the randomly chosen target.
     fn raise(&mut self) {
         self.model.begin_history();
-        let level = if self.clients.random.below(3) == 0 { HISTORY_LEVEL } else { LEASE_LEVEL };
+        let level =
+            [HISTORY_LEVEL, LEASE_LEVEL, EXPIRY_BATCH_LEVEL][self.clients.random.below_usize(3)];
         for node in [&mut self.node, &mut self.replica] {
             node.raise(level);
         }
