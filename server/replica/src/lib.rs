@@ -26,6 +26,7 @@ mod compactor;
 mod compat;
 mod context;
 mod error;
+mod expiry;
 mod forwarder;
 #[cfg(feature = "simulated")]
 pub mod fuzzing;

@@ -21,6 +21,7 @@ use crate::checkpointer::Checkpointer;
 use crate::clock::TurnClock;
 use crate::compactor::Compactor;
 use crate::error::{ReplicaError, StateReloads};
+use crate::expiry::KeyExpiry;
 use crate::forwarder::Forwarder;
 use crate::input::Outbox;
 use crate::latency::StageTimes;
@@ -93,6 +94,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     reads: Reads,
     values: Values,
     deadlines: Deadlines,
+    key_expiry: KeyExpiry,
     notifier: Notifier,
 
     // The components that maintain and verify stored data.
@@ -156,6 +158,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             reads: Reads::default(),
             values: Values::default(),
             deadlines: Deadlines::default(),
+            key_expiry: KeyExpiry::default(),
             notifier: Notifier::default(),
             checkpointer: Checkpointer::new(options.checkpoint_interval_bytes),
             compactor: Compactor::new(options.history),

@@ -31,9 +31,6 @@ const STEP_US_MAX: u64 = 100_000;
 /// proposal may have been rejected because the log was full.
 const RETRY_US: u64 = 1_000_000;
 
-/// How often the leader checks for expired keys.
-const EXPIRY_US: u64 = 100_000;
-
 /// Maximum number of sessions expired per tick.
 const TICK_EXPIRED_MAX: usize = 1_000;
 
@@ -57,15 +54,12 @@ pub(crate) struct Deadlines {
     lease_counters: LeaseCounters,
     waits: BTreeMap<(u64, u64), (u64, Bytes)>,
     due_waits: BTreeSet<(u64, u64, u64)>,
-    /// When the leader next checks for expired keys.
-    next_key_check: Micros,
 }
 
 impl Deadlines {
     /// Discards all deadlines, when leadership ends.
     pub(crate) fn clear(&mut self) {
-        let Deadlines { lease_counters, next_key_check, .. } = *self;
-        *self = Deadlines { lease_counters, next_key_check, ..Deadlines::default() };
+        *self = Deadlines { lease_counters: self.lease_counters, ..Deadlines::default() };
     }
 
     /// Gives each session its full TTL when this node becomes leader. `sessions` yields (ID,
@@ -179,34 +173,14 @@ impl Deadlines {
         propose(Command::LockCancel { name: name.clone(), session, sequence });
     }
 
-    /// Returns the commands that expire overdue sessions, lock acquires and keys, and advances the
-    /// deadline clock. Returns nothing unless this node is the leader and is ready to serve.
-    pub(crate) fn take_due(
-        &mut self,
-        cx: &Context<'_, impl Disk, impl Outbox>,
-        timestamp_ms: u64,
-    ) -> Vec<Command> {
+    /// Returns the commands that expire overdue sessions, leases and lock acquires, and advances
+    /// the deadline clock. Returns nothing unless this node is the leader and is ready to serve.
+    pub(crate) fn take_due(&mut self, cx: &Context<'_, impl Disk, impl Outbox>) -> Vec<Command> {
         let mut due = Vec::new();
         if cx.raft.is_leader_ready() && cx.is_running() {
             self.tick(cx.now, |command| due.push(command));
-            due.extend(self.expire_keys(cx, timestamp_ms));
         }
         due
-    }
-
-    /// Returns the command that removes expired keys, if any key has expired.
-    fn expire_keys(
-        &mut self,
-        cx: &Context<'_, impl Disk, impl Outbox>,
-        timestamp_ms: u64,
-    ) -> Option<Command> {
-        if cx.now < self.next_key_check {
-            return None;
-        }
-        self.next_key_check = Micros(cx.now.0 + EXPIRY_US);
-        let state = cx.state.read();
-        let now_ms = timestamp_ms.max(state.time_ms());
-        state.next_expiry_ms().filter(|ms| *ms <= now_ms).map(|_| Command::Expire)
     }
 
     /// Starts or cancels a session's deadline if `outcome` opened or closed the session. Does

@@ -33,6 +33,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.tick();
         }
         self.levels.check(&mut context!(self), self.clock.timestamp_ms())?;
+        self.expire_keys();
         self.propose_entry();
         self.reads.request(|token| self.raft.read(token));
         self.published.update_sole_voter(&self.raft, self.applier.applied());
@@ -69,6 +70,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn has_work(&self) -> bool {
         !self.events.is_empty()
             || self.applier.is_busy()
+            || self.key_expiry.is_busy(self.applier.index())
             || self.compactor.is_busy()
             || self.checkpointer.is_busy(&self.engine, self.now)
             || self.engine.is_cleaning_busy()
@@ -106,8 +108,17 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if let Some(finding) = self.self_check.tick(&mut context!(self), applied) {
             self.quarantine(finding);
         }
-        for expiry in self.deadlines.take_due(&context!(self), timestamp_ms) {
+        for expiry in self.deadlines.take_due(&context!(self)) {
             self.proposer.push_own(&self.clock, &expiry);
+        }
+    }
+
+    /// Adds the next round of key expiry to the entry being built, if a round is due.
+    fn expire_keys(&mut self) {
+        let progress = (self.applier.index(), self.applier.budget());
+        let round = self.key_expiry.take_due(&context!(self), progress, self.clock.timestamp_ms());
+        for command in round.into_iter().flatten() {
+            self.proposer.push_own(&self.clock, &command);
         }
     }
 

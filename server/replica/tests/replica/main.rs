@@ -4,6 +4,7 @@ mod checkpoints;
 mod cluster;
 mod compares;
 mod corruption;
+mod expiry;
 mod forwarding;
 mod levels;
 mod memory;

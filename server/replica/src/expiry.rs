@@ -1,0 +1,165 @@
+//! Paces the leader's commands that delete expired keys and end lock delays.
+//!
+//! Writes wait while a delete is applied, so the leader expires keys in *rounds* of bounded
+//! batches. It proposes the next round once it has applied the previous one, which lets client
+//! writes in between.
+//!
+//! Invariants:
+//! - At most one round is in flight.
+//! - The commands name no keys. The state machine selects the keys that are due at the entry's
+//!   time, so a late or repeated command never expires a key early.
+
+use std::iter::{self, RepeatN};
+
+use engine::SpaceLevel;
+use engine::disk::Disk;
+use raft::{LogIndex, Micros};
+use state::{ApplyBudget, Command, EXPIRY_BATCH_LEVEL};
+
+use crate::context::Context;
+use crate::input::Outbox;
+use crate::space::cluster_space_level;
+
+/// How often the leader checks for expired keys while there is no backlog.
+const CHECK_INTERVAL_US: u64 = 100_000;
+
+/// The maximum number of batches in a round, which bounds how long the round delays writes.
+const ROUND_BATCHES_MAX: u64 = 8;
+
+/// Decides when the leader proposes expiry commands, and how many.
+#[derive(Debug, Default)]
+pub(crate) struct KeyExpiry {
+    next_check: Micros,
+    in_flight: Option<Round>,
+}
+
+/// The expiry commands of one entry.
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    index: LogIndex,
+    /// If the round leaves a backlog of expired keys: the number of keys with a TTL that remain
+    /// after the round, unless clients add more.
+    ttl_keys_left: Option<u64>,
+}
+
+impl KeyExpiry {
+    /// Whether the round in flight has been applied and has left a backlog, so that the next
+    /// event-loop turn should start immediately.
+    pub(crate) fn is_busy(&self, applied: LogIndex) -> bool {
+        self.in_flight.is_some_and(|round| round.index <= applied && round.ttl_keys_left.is_some())
+    }
+
+    /// Returns the commands of the next round, if one is due. The caller must propose them in the
+    /// next log entry. `applied` is the last applied index, and `budget` the apply budget of one
+    /// event-loop turn.
+    pub(crate) fn take_due(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        (applied, budget): (LogIndex, &ApplyBudget),
+        timestamp_ms: u64,
+    ) -> Option<RepeatN<Command>> {
+        let previous = self.in_flight.take();
+        if !cx.raft.is_leader_ready() || !cx.is_running() {
+            return None;
+        }
+        // A round whose index is beyond the log was rejected, and is retried at the next check.
+        let previous = previous.filter(|round| round.index <= cx.raft.last_index());
+        if previous.is_some_and(|round| round.index > applied) {
+            self.in_flight = previous;
+            return None;
+        }
+        let ttl_keys_expected = previous.and_then(|round| round.ttl_keys_left);
+        if ttl_keys_expected.is_none() && cx.now < self.next_check {
+            return None;
+        }
+        self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
+        let state = cx.state.read();
+        let now_ms = timestamp_ms.max(state.time_ms());
+        state.next_expiry_ms().filter(|ms| *ms <= now_ms)?;
+        let index = cx.raft.last_index().next();
+        // A full disk accepts few entries and no client writes, so one entry deletes all due keys.
+        if state.level() < EXPIRY_BATCH_LEVEL
+            || cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Full
+        {
+            self.in_flight = Some(Round { index, ttl_keys_left: None });
+            return Some(iter::repeat_n(Command::Expire, 1));
+        }
+        // A batch takes half of the budget, so that the writes behind it fit in the same turn.
+        let keys_max = budget.keys_max().div_ceil(2);
+        let (due, ttl_keys) = (state.expiring_keys(now_ms), state.expiring_keys(u64::MAX));
+        // To keep up with any load, a round deletes more keys than clients added during the last.
+        let added = ttl_keys_expected.map_or(0, |expected| ttl_keys.saturating_sub(expected));
+        let batches = (1 + added / keys_max).min(due.div_ceil(keys_max));
+        let batches = batches.clamp(1, ROUND_BATCHES_MAX);
+        let deleted = batches * keys_max;
+        let ttl_keys_left = (due > deleted).then(|| ttl_keys - deleted);
+        self.in_flight = Some(Round { index, ttl_keys_left });
+        let batches = usize::try_from(batches).expect("a round has few batches");
+        Some(iter::repeat_n(Command::ExpireBatch { keys_max }, batches))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use protocol::{Lifetime, Operation};
+    use state::{
+        EntryBuilder, LEASE_LEVEL, Origin, encode_command, encode_operations, encode_raise,
+    };
+
+    use super::*;
+    use crate::testing::Fixture;
+
+    const BATCH: Command = Command::ExpireBatch { keys_max: 2 };
+
+    /// Returns a leader at this feature level with ten keys that expire at 5 ms.
+    fn leader(level: u16) -> Fixture {
+        let mut node = Fixture::leader();
+        node.apply(&encode_raise(0, level));
+        let put = |number| Operation::put_for(Lifetime::Millis(5), format!("{number}"), "");
+        let operations = encode_operations(&(0..10).map(put).collect::<Vec<_>>());
+        let (mut command, mut entry) = (BytesMut::new(), EntryBuilder::new());
+        encode_command(Origin::NONE, &Command::Transaction { operations }, &mut command);
+        entry.begin(0);
+        entry.push(&command);
+        node.apply(&entry.finish());
+        node
+    }
+
+    fn due(expiry: &mut KeyExpiry, node: &mut Fixture, applied: LogIndex, ms: u64) -> Vec<Command> {
+        let round = expiry.take_due(&node.cx(), (applied, &ApplyBudget::new(4)), ms);
+        round.into_iter().flatten().collect()
+    }
+
+    #[test]
+    fn next_round_waits_until_the_previous_one_is_applied() {
+        let (mut node, mut expiry) = (leader(EXPIRY_BATCH_LEVEL), KeyExpiry::default());
+        let applied = node.raft.last_index();
+        assert_eq!(due(&mut expiry, &mut node, applied, 4), []);
+        node.now.0 += CHECK_INTERVAL_US;
+        assert_eq!(due(&mut expiry, &mut node, applied, 5), [BATCH]);
+        node.raft.propose_noop().unwrap();
+        node.now.0 += CHECK_INTERVAL_US;
+        assert_eq!(due(&mut expiry, &mut node, applied, 5), []);
+        assert!(!expiry.is_busy(applied) && expiry.is_busy(applied.next()));
+        // The state still has ten keys, as if clients had added two during the round.
+        assert_eq!(due(&mut expiry, &mut node, applied.next(), 5), [BATCH, BATCH]);
+    }
+
+    #[test]
+    fn rejected_round_is_retried_at_the_next_check() {
+        let (mut node, mut expiry) = (leader(EXPIRY_BATCH_LEVEL), KeyExpiry::default());
+        let applied = node.raft.last_index();
+        assert_eq!(due(&mut expiry, &mut node, applied, 5), [BATCH]);
+        assert_eq!(due(&mut expiry, &mut node, applied, 5), []);
+        node.now.0 += CHECK_INTERVAL_US;
+        assert_eq!(due(&mut expiry, &mut node, applied, 5), [BATCH]);
+    }
+
+    #[test]
+    fn lower_feature_level_expires_all_keys_with_one_command() {
+        let (mut node, mut expiry) = (leader(LEASE_LEVEL), KeyExpiry::default());
+        let applied = node.raft.last_index();
+        assert_eq!(due(&mut expiry, &mut node, applied, 5), [Command::Expire]);
+    }
+}
