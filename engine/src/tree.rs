@@ -144,15 +144,6 @@ impl<V: Clone> Tree<V> {
         None
     }
 
-    /// Like [`Tree::insert`], but shares `key` instead of copying it.
-    pub fn insert_shared(&mut self, key: &Key, value: V) -> Option<V> {
-        if let Some(present) = self.get_mut(key) {
-            return Some(mem::replace(present, value));
-        }
-        self.add_shared(key.clone(), value);
-        None
-    }
-
     /// Like [`Tree::insert`], but skips the search for a previous value.
     ///
     /// Requires: the key is absent.

@@ -5,6 +5,7 @@
 
 use engine::tree::Tree;
 use protocol::Expiry;
+use smallvec::SmallVec;
 
 use crate::deferred_drop::DeferredDrop;
 
@@ -12,10 +13,15 @@ use crate::deferred_drop::DeferredDrop;
 #[derive(Clone, Default)]
 pub(crate) struct ExpiryIndex(Tree<()>);
 
+/// An encoded index key. Typical keys fit on the stack, so an update needs no temporary allocation.
+type IndexKey = SmallVec<[u8; 128]>;
+
 /// Encodes an index key that sorts by expiry and then by key.
 #[expect(clippy::big_endian_bytes, reason = "big-endian bytes sort like the numbers")]
-fn index_key(end: u64, key: &[u8]) -> Vec<u8> {
-    [&end.to_be_bytes(), key].concat()
+fn index_key(end: u64, key: &[u8]) -> IndexKey {
+    let mut index_key = IndexKey::from_slice(&end.to_be_bytes());
+    index_key.extend_from_slice(key);
+    index_key
 }
 
 /// Decodes an index key from [`index_key`] into the expiry and the key.
@@ -26,7 +32,7 @@ fn split_index_key(index_key: &[u8]) -> (Expiry, &[u8]) {
 }
 
 /// Returns the range of index keys whose expiry is in `first..=last`.
-fn index_range(first: Expiry, last: Expiry) -> (Vec<u8>, Option<Vec<u8>>) {
+fn index_range(first: Expiry, last: Expiry) -> (IndexKey, Option<IndexKey>) {
     let after = last.to_word().checked_add(1);
     (index_key(first.to_word(), &[]), after.map(|after| index_key(after, &[])))
 }

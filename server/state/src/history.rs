@@ -10,7 +10,7 @@
 //!   retained, so a watch may start there. `first_kept` is the number of the first such change,
 //!   which may not exist yet.
 //! - `tombstones` has a tombstone for every absent key that was deleted since `kept_from`, and
-//!   possibly some older ones.
+//!   possibly some older ones. A key that exists has no tombstone.
 //! - `superseded` totals the values that a change in the list has overwritten or deleted.
 
 use std::collections::VecDeque;
@@ -244,7 +244,7 @@ impl History {
             None => self.take_tombstone(&key),
         };
         if after.is_absent() {
-            self.tombstones.insert_shared(&key, after.clone());
+            self.tombstones.add_shared(key.clone(), after.clone());
         }
         let change = Change { key, before, after };
         self.encoded_bytes += record_size::change_bytes_max(&change);
@@ -267,7 +267,7 @@ impl History {
             return (key, Some(before));
         }
         if before.mod_revision > 0 {
-            self.tombstones.insert_shared(&key, before);
+            self.tombstones.add_shared(key.clone(), before);
         }
         (key, None)
     }

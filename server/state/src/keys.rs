@@ -46,6 +46,39 @@ impl DeleteSet<'_> {
     }
 }
 
+/// The keys for one step of a delete, each with its expiry. They are copied into one buffer, so
+/// that the index can change while they are visited.
+#[derive(Default)]
+pub(crate) struct SelectedKeys {
+    bytes: Vec<u8>,
+    /// The expiry and the length of each key.
+    keys: Vec<(Expiry, usize)>,
+}
+
+impl SelectedKeys {
+    pub(crate) fn len(&self) -> u64 {
+        self.keys.len() as u64
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Expiry, &[u8])> {
+        let mut rest = self.bytes.as_slice();
+        self.keys.iter().map(move |&(end, length)| {
+            (end, rest.split_off(..length).expect("the buffer holds every key"))
+        })
+    }
+}
+
+impl<'a> FromIterator<(Expiry, &'a [u8])> for SelectedKeys {
+    fn from_iter<I: IntoIterator<Item = (Expiry, &'a [u8])>>(keys: I) -> SelectedKeys {
+        let mut selected = SelectedKeys::default();
+        for (end, key) in keys {
+            selected.bytes.extend_from_slice(key);
+            selected.keys.push((end, key.len()));
+        }
+        selected
+    }
+}
+
 /// Totals of the current keys. Invariant: every field is the sum over all items.
 #[derive(Clone, Default)]
 struct Totals {
@@ -305,20 +338,15 @@ impl Keys {
     }
 
     /// Returns the first `keys_max` keys that `delete_set` selects, each with its expiry.
-    pub(crate) fn delete_set(
-        &self,
-        delete_set: DeleteSet<'_>,
-        keys_max: u64,
-    ) -> Vec<(Expiry, Box<[u8]>)> {
+    pub(crate) fn delete_set(&self, delete_set: DeleteSet<'_>, keys_max: u64) -> SelectedKeys {
         let keys_max = usize::try_from(keys_max).unwrap_or(usize::MAX);
         match delete_set {
             DeleteSet::Range(start, end) => {
                 let keys = self.range(start, end).take(keys_max);
-                keys.map(|(key, item)| (Expiry::from_word(item.end), key.into())).collect()
+                keys.map(|(key, item)| (Expiry::from_word(item.end), key)).collect()
             }
             DeleteSet::Expiring(first, last) => {
-                let keys = self.expiry_index.range(first, last).take(keys_max);
-                keys.map(|(end, key)| (end, key.into())).collect()
+                self.expiry_index.range(first, last).take(keys_max).collect()
             }
         }
     }

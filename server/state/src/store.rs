@@ -355,26 +355,32 @@ impl Edit<'_> {
 
     /// Deletes a key and returns whether it existed.
     pub(crate) fn delete(&mut self, key: &[u8]) -> bool {
-        let Some((key, before)) = self.store.keys.remove(key) else {
-            return false;
-        };
+        self.delete_returning_expiry(key).is_some()
+    }
+
+    /// Deletes a key and returns its expiry, or `None` if the key did not exist.
+    fn delete_returning_expiry(&mut self, key: &[u8]) -> Option<Expiry> {
+        let (key, before) = self.store.keys.remove(key)?;
+        let end = Expiry::from_word(before.end);
         self.store.invalidate_if_reserved(&key);
         let (revision, place) = self.next_position();
         if let Some(history) = &mut self.store.history {
             history.add(key, Some(before), Item::absent(revision, place));
         }
         self.changes += 1;
-        true
+        Some(end)
     }
 
     /// Deletes up to `keys_max` of the keys that `delete_set` selects. Returns how many were
     /// deleted.
     pub(crate) fn delete_first(&mut self, delete_set: DeleteSet<'_>, keys_max: u64) -> u64 {
         let keys = self.store.keys.delete_set(delete_set, keys_max);
-        for (end, key) in &keys {
-            let was_there = self.delete(key);
+        for (end, key) in keys.iter() {
+            if self.delete_returning_expiry(key) == Some(end) {
+                continue;
+            }
             match delete_set {
-                DeleteSet::Range(..) => assert!(was_there, "the lookup above found it"),
+                DeleteSet::Range(..) => unreachable!("the lookup above found this item"),
                 // After memory corruption, the key may be missing or have a different expiry.
                 // Remove its entry from the expiry index anyway, so that the delete terminates.
                 DeleteSet::Expiring(..) => {
@@ -382,7 +388,7 @@ impl Edit<'_> {
                 }
             }
         }
-        keys.len() as u64
+        keys.len()
     }
 
     /// Returns the cluster time of the revision, in milliseconds.
