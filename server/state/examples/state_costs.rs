@@ -4,17 +4,20 @@
 //! Run `cargo run --release -p holdfast-state --example state_costs -- 1000000 60`. The arguments
 //! are the number of keys and their length in bytes (default 24, at least 14). The program creates
 //! the keys and overwrites each in random order, first without history and then with it. It then
-//! deletes all keys with one command. Finally, it opens as many sessions, acquires one lock in
-//! each, and expires them all. Each resident size is followed by the state's own estimate.
+//! deletes all keys with one command. It opens as many sessions, acquires one lock in each, and
+//! expires them all. Finally, it puts the keys with a TTL and expires them in batches. Each
+//! resident size is followed by the state's own estimate.
 
 use std::{env, fs};
 
 use bytes::BytesMut;
 use engine::Location;
 use mimalloc::MiMalloc;
+use protocol::{Lifetime, Operation};
 use state::{
-    ApplyBudget, CheckStatus, CommandRef, EntryBuilder, EntrySource, HISTORY_LEVEL, LoadedValues,
-    LockTerms, Origin, Progress, State, Wait, encode_command_ref, encode_raise,
+    ApplyBudget, CheckStatus, CommandRef, EXPIRY_BATCH_LEVEL, EntryBuilder, EntrySource,
+    HISTORY_LEVEL, LoadedValues, LockTerms, Origin, Progress, State, Wait, encode_command_ref,
+    encode_operations, encode_raise,
 };
 use support::clock::Clock;
 
@@ -40,8 +43,10 @@ fn main() {
         .nth(2)
         .map_or(24, |n| n.parse().expect("the second argument is the key length in bytes"));
     assert!(length >= KEY_BYTES_MIN, "keys need at least {KEY_BYTES_MIN} bytes, not {length}");
-    let keys: Vec<u8> =
-        shuffled(count).into_iter().flat_map(|number| key(number, length)).collect();
+    // Nothing large is freed before the measurement, because the allocator would reuse its pages.
+    let numbers = shuffled(count);
+    let mut keys = Vec::with_capacity(numbers.len() * length);
+    keys.extend(numbers.iter().flat_map(|number| key(*number, length)));
     let mut state = State::new();
     let before = resident_bytes();
     let put_ns = put_all(&mut state, &keys, length);
@@ -73,6 +78,26 @@ fn main() {
     eprintln!("compaction, per change: {} ns", per(started, count));
     delete_all(&mut state, count);
     hold_locks(&mut state, count.into(), length);
+    expire_keys(&mut state, &keys, length);
+}
+
+/// Puts `keys` with a TTL that has already passed, and expires them in batches, as a leader does.
+fn expire_keys(state: &mut State, keys: &[u8], length: usize) {
+    apply(state, &encode_raise(1, EXPIRY_BATCH_LEVEL));
+    for some in keys.chunks(64 * length) {
+        let put = |key: &[u8]| Operation::put_for(Lifetime::Millis(0), key.to_vec(), "");
+        let operations = encode_operations(&some.chunks(length).map(put).collect::<Vec<_>>());
+        apply(state, &entry(&[CommandRef::Transaction { operations: &operations }]));
+    }
+    let batch = entry(&[CommandRef::ExpireBatch { keys_max: BUDGET_KEYS / 2 }]);
+    let (count, started, mut longest_us) = (state.keys() as u64, Clock::start(), 0);
+    while state.keys() > 0 {
+        let step = Clock::start();
+        apply(state, &batch);
+        longest_us = longest_us.max(step.now().0);
+    }
+    let ns = started.now().0 * 1_000 / count;
+    eprintln!("key expiry, per key: {ns} ns; longest batch {longest_us} us");
 }
 
 /// Opens `count` sessions, acquires one lock in each, and then expires all sessions.
