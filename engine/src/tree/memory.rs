@@ -3,8 +3,8 @@
 use super::Tree;
 use super::node::leaf::Item;
 
-/// The bytes per key for its share of a leaf's header and of the inner nodes.
-const NODE_SHARE_BYTES: usize = 10;
+/// The bytes per key for its share of a leaf's header, the inner nodes and allocator overhead.
+const NODE_SHARE_BYTES: usize = 16;
 
 /// Returns the bytes that the allocator reserves for an allocation of `bytes` bytes. It has a size
 /// class every 16 bytes up to 128 bytes, and four classes per doubling above.

@@ -19,7 +19,10 @@ use crate::item::{Item, ItemRef, hash_key};
 
 /// The number of changes per chunk of the change list. Cloning the list copies one pointer per
 /// chunk. The first append after a clone copies the last chunk.
-const CHUNK_CHANGES: usize = 128;
+///
+/// A chunk stays just below 32 KiB. The allocator pads a large request for alignment, so a chunk of
+/// exactly a power of two would fall into the next size class and waste 25%.
+const CHUNK_CHANGES: usize = 255;
 
 /// A put or delete of one key.
 #[derive(Clone, Debug)]
@@ -32,7 +35,7 @@ pub(crate) struct Change {
     pub(crate) after: Item,
 }
 
-// A chunk fills its allocation exactly.
+// `CHUNK_CHANGES` is chosen for 128-byte changes.
 const _: () = assert!(size_of::<Change>() == 128);
 
 /// A borrowed view of a put or delete.

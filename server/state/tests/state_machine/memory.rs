@@ -47,12 +47,12 @@ fn long_key_is_shared_across_updates_rollbacks_restores_and_its_delete() {
 fn retained_change_of_a_long_key_is_estimated_at_130_bytes() {
     let mut node = Node::new();
     node.raise(HISTORY_LEVEL);
-    put_keys(&mut node, 1_024);
+    put_keys(&mut node, 1_020);
     let before = node.state.memory_bytes();
-    put_keys(&mut node, 1_024);
+    put_keys(&mut node, 1_020);
     let after = node.state.memory_bytes();
-    assert_eq!((before.keys, after.keys), (180 * 1_024, 180 * 1_024));
-    assert!((128..=130).contains(&((after.history - before.history) / 1_024)));
+    assert_eq!((before.keys, after.keys), (186 * 1_020, 186 * 1_020));
+    assert!((128..=130).contains(&((after.history - before.history) / 1_020)));
 }
 
 #[test]
@@ -74,5 +74,6 @@ fn estimate_falls_when_the_data_is_deleted_and_compacted() {
     node.state.trim(u64::MAX);
     let empty = node.state.memory_bytes();
     assert_eq!((empty.keys, empty.other), (0, 0));
-    assert!(empty.history < 100, "{empty:?}");
+    // The last, partly filled chunk of the change list remains.
+    assert!(empty.history < 33 << 10, "{empty:?}");
 }
