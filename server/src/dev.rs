@@ -105,7 +105,7 @@ async fn until_ready(
 fn no_space_failure(error: &client::Error, cluster_dir: &ClusterDir) -> Failure {
     let path = cluster_dir.path().display();
     Failure::failed(format!("the cluster in {path} cannot accept writes: {error}"))
-        .hint("check free space with `df -h`; use --dir or TMPDIR to choose another disk")
+        .hint("if the disk is full (`df -h`), use --dir or TMPDIR to choose another one")
 }
 
 fn not_ready(watch: &LeaderPoller, nodes: &Nodes) -> String {

@@ -32,6 +32,8 @@ const LOAD_LIVE_DIVISOR: u64 = 32;
 /// Loads leave this fraction (1/N) of the limit free, so that a fluctuating limit does not evict
 /// and reload the same segment.
 const LOAD_SLACK_DIVISOR: u64 = 8;
+/// One plan evicts about this much at most, because unmapping is slow without huge pages.
+const EVICTED_BYTES_MAX: u64 = 256 << 20;
 /// The memory of an evicted segment is unmapped if no new segment takes it within this many plans.
 const SPARE_PLANS_MAX: u32 = 20;
 
@@ -130,18 +132,9 @@ impl Warming {
         let mut candidates: Vec<Candidate> =
             numbers.filter_map(|slot| self.candidate(slots, slot, live_bytes(slot))).collect();
         candidates.sort_by_key(|it| Reverse((it.is_cached, it.is_open, it.density(), it.slot)));
-        let load_bytes_max = self.bytes_max - self.bytes_max / LOAD_SLACK_DIVISOR;
-        let mut total = 0;
-        for Candidate { slot, bytes, live_bytes, is_cached, is_open } in candidates {
-            let is_useful = is_open || (live_bytes > 0 && slots.is_immutable(slot));
-            if is_cached && is_useful && total + bytes <= self.bytes_max {
-                total += bytes;
-            } else if is_cached {
-                self.evict(slot);
-            } else if total + bytes <= load_bytes_max {
-                total += bytes;
-                self.admit(slot, bytes);
-            }
+        let (cached, loadable) = candidates.split_at(candidates.partition_point(|it| it.is_cached));
+        if !self.evict_excess(slots, cached) {
+            self.admit_fitting(cached, loadable);
         }
         let has_room = self.cached_bytes() <= bytes_max;
         let spare = self.spare.take().map(|(spare, plans)| (spare, plans + 1));
@@ -180,6 +173,35 @@ impl Warming {
                 self.buf = Some(buf);
             }
             Ok(_) | Err(_) => self.queue.retain(|queued| *queued != slot),
+        }
+    }
+
+    /// Evicts segments that exceed the limit or have no live values, and returns whether there were
+    /// any. `cached` is in the order of preference.
+    fn evict_excess(&mut self, slots: &SlotTable, cached: &[Candidate]) -> bool {
+        let (mut total, mut excess) = (0, Vec::new());
+        for &Candidate { slot, bytes, live_bytes, is_open, .. } in cached {
+            let is_useful = is_open || (live_bytes > 0 && slots.is_immutable(slot));
+            if is_useful && total + bytes <= self.bytes_max {
+                total += bytes;
+            } else {
+                excess.push(slot);
+            }
+        }
+        let count = EVICTED_BYTES_MAX.div_ceil(self.slot_bytes);
+        (0..count).zip(excess.iter().rev()).for_each(|(_, slot)| self.evict(*slot));
+        !excess.is_empty()
+    }
+
+    /// Queues loads into the space that remains once the open segments are full.
+    fn admit_fitting(&mut self, cached: &[Candidate], loadable: &[Candidate]) {
+        let final_bytes = |it: &Candidate| if it.is_open { self.slot_bytes } else { it.bytes };
+        let mut total: u64 = cached.iter().map(final_bytes).sum();
+        for &Candidate { slot, bytes, .. } in loadable {
+            if total + bytes <= self.bytes_max - self.bytes_max / LOAD_SLACK_DIVISOR {
+                total += bytes;
+                self.admit(slot, bytes);
+            }
         }
     }
 

@@ -119,3 +119,17 @@ fn reused_slot_does_not_serve_its_previous_values() {
     }
     assert_eq!(cached_count(&mut world, first), 0);
 }
+
+/// Regression: a segment was loaded while the open segment was short, and evicted as that grew.
+#[test]
+fn segment_is_not_loaded_into_the_space_of_the_open_segment() {
+    let (mut world, values) = written();
+    let live = &values[..30];
+    resize(&mut world, 0, live);
+    world.roll();
+    resize(&mut world, SLOT_BYTES, live);
+    world.append_entries(1, 1, 100);
+    world.settle();
+    resize(&mut world, PLENTY, live);
+    assert_eq!(cached_count(&mut world, live), 0);
+}

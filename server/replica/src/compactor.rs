@@ -148,8 +148,11 @@ impl Compactor {
         };
         let is_limited = self.limits.is_some() || !has_room;
         let by_limits = state.compactable(&keep).filter(|_| is_limited);
-        let by_memory = fitting.and_then(|changes| {
-            state.compactable(&Retention { since_ms: 0, changes, value_bytes: u64::MAX })
+        let by_memory = fitting.map(|changes| {
+            // Also compact the revision that straddles the limit, which may be a large delete.
+            let keep = Retention { since_ms: 0, changes, value_bytes: u64::MAX };
+            let straddling = state.compactable(&keep).unwrap_or(state.oldest_revision() + 1);
+            straddling.min(state.revision()) + 1
         });
         let target = by_limits.max(by_memory).unwrap_or(0).max(hidden_below);
         let revision = if needs_room {
@@ -242,7 +245,7 @@ mod tests {
     #[test]
     fn history_that_exceeds_the_memory_is_compacted_despite_keep_and_pins() {
         let (mut node, mut compactor) = (leader_with_history(), Compactor::new(None));
-        let mut memory = MemoryBudget::new(MemoryLimits { budget_bytes: 2, limit_bytes: 2 });
+        let mut memory = MemoryBudget::new(MemoryLimits::strict(2));
         memory.tick(&mut node.cx(), false);
         compactor.pin(9);
         let compaction = compactor.due_compaction(&node.cx(), 0, &memory);

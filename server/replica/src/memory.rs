@@ -7,6 +7,8 @@
 //! | The state exceeds its maximum | The leader compacts history |
 //! | The state without its history exceeds that maximum | The leader rejects new data |
 //!
+//! Unless the limit is strict, the last two responses also require that the system is short.
+//!
 //! The sizes are estimates from counts, not the resident size of the process. An allocator keeps
 //! freed memory for a while, so the resident size would reject writes long after a delete.
 
@@ -36,11 +38,19 @@ pub struct MemoryLimits {
     pub budget_bytes: u64,
     /// The memory that the node must not exceed; at least `budget_bytes`.
     pub limit_bytes: u64,
+    /// Whether the limit applies even while the machine and the cgroup have memory to spare. The
+    /// estimate of the state's size is conservative, so a default limit is not strict.
+    pub is_strict: bool,
 }
 
 impl MemoryLimits {
     /// No limit, apart from the sizes of the caches themselves.
-    pub const NONE: MemoryLimits = MemoryLimits { budget_bytes: u64::MAX, limit_bytes: u64::MAX };
+    pub const NONE: MemoryLimits = MemoryLimits::strict(u64::MAX);
+
+    /// Returns a budget of `bytes` that is also a strict limit.
+    pub const fn strict(bytes: u64) -> MemoryLimits {
+        MemoryLimits { budget_bytes: bytes, limit_bytes: bytes, is_strict: true }
+    }
 
     /// Returns the most memory that keys, history, sessions and locks may use.
     pub fn state_bytes_max(&self) -> u64 {
@@ -69,6 +79,8 @@ pub(crate) struct MemoryBudget {
     cache_bytes: u64,
     /// The cache size that the machine could afford at the last sample.
     affordable_cache_bytes: u64,
+    /// Whether the state's maximum currently applies; see [`MemoryLimits::is_strict`].
+    is_enforced: bool,
     is_full: bool,
     next_check: Micros,
 }
@@ -82,6 +94,7 @@ impl MemoryBudget {
             log_bytes: 0,
             cache_bytes: 0,
             affordable_cache_bytes: u64::MAX,
+            is_enforced: limits.is_strict,
             is_full: false,
             next_check: Micros(0),
         }
@@ -89,6 +102,7 @@ impl MemoryBudget {
 
     pub(crate) fn observe(&mut self, sample: MemorySample) {
         self.client_bytes = sample.client_bytes;
+        self.is_enforced = self.limits.is_strict || sample.spare_bytes < 0;
         self.affordable_cache_bytes = self.cache_bytes.saturating_add_signed(sample.spare_bytes);
     }
 
@@ -123,7 +137,7 @@ impl MemoryBudget {
         (self.is_full && need == SpaceNeed::Needs).then(|| {
             let message = format!(
                 "no memory for new data on the leader: keys, sessions and locks use {} MiB of its \
-                 {} MiB; delete keys, or raise --memory-max or the memory limit",
+                 {} MiB; delete keys in small ranges, or raise --memory-max or the memory limit",
                 (self.state.keys + self.state.other) >> 20,
                 self.limits.limit_bytes >> 20,
             );
@@ -136,7 +150,8 @@ impl MemoryBudget {
     pub(crate) fn changes_max(&self, retained: u64) -> Option<u64> {
         let MemoryUsage { keys, history, other } = self.state;
         let history_max = self.limits.state_bytes_max().saturating_sub(keys + other);
-        (history > history_max).then(|| history_max / 4 * 3 / history.div_ceil(retained.max(1)))
+        (self.is_enforced && history > history_max)
+            .then(|| history_max / 4 * 3 / history.div_ceil(retained.max(1)))
     }
 
     /// Returns the budget and its uses as named statistics.
@@ -157,7 +172,8 @@ impl MemoryBudget {
         let (bytes, bytes_max) = (state.keys + state.other, self.limits.state_bytes_max());
         // Accept data again only somewhat below the maximum, so that the condition does not flap.
         let threshold = if self.is_full { bytes_max - bytes_max / 64 } else { bytes_max };
-        match (std::mem::replace(&mut self.is_full, bytes > threshold), self.is_full) {
+        let is_full = bytes > threshold && (self.is_enforced || self.is_full);
+        match (std::mem::replace(&mut self.is_full, is_full), is_full) {
             (false, true) => tracing::warn!(
                 bytes,
                 limit_bytes = self.limits.limit_bytes,
@@ -184,8 +200,7 @@ mod tests {
 
     /// Returns a budget of 1,024 MiB, of which the state may use 896 MiB.
     fn budget(keys_mib: u64, history_mib: u64) -> MemoryBudget {
-        let mut budget =
-            MemoryBudget::new(MemoryLimits { budget_bytes: 1_024 * MIB, limit_bytes: 1_024 * MIB });
+        let mut budget = MemoryBudget::new(MemoryLimits::strict(1_024 * MIB));
         budget.set_state(MemoryUsage {
             keys: keys_mib * MIB,
             history: history_mib * MIB,
@@ -218,6 +233,18 @@ mod tests {
         assert_eq!(short.changes_max(1 << 20), Some((1 << 20) / 8 * 3));
         assert!(short.rejection(SpaceNeed::Needs).is_none());
         assert_eq!(budget(897, 1).changes_max(1_000), Some(0));
+    }
+
+    #[test]
+    fn default_limit_applies_only_once_the_system_is_short() {
+        let mut budget =
+            MemoryBudget::new(MemoryLimits { is_strict: false, ..MemoryLimits::strict(MIB) });
+        let responses = [1, -1].map(|spare_bytes| {
+            budget.observe(MemorySample { client_bytes: 0, spare_bytes });
+            budget.set_state(MemoryUsage { keys: MIB, history: 1, other: 0 });
+            (budget.is_full(), budget.changes_max(1))
+        });
+        assert_eq!(responses, [(false, None), (true, Some(0))]);
     }
 
     #[test]

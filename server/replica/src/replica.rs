@@ -349,7 +349,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             used_bytes: slots_bytes + kept_bytes + engine.spare_bytes,
             data_bytes: self.state.read().data_bytes(),
             refuses_data: cluster_space_level(&self.raft, &self.engine) != SpaceLevel::Plenty
-                || self.memory.is_full(),
+                || (self.memory.is_full() && self.raft.role() == RoleKind::Leader),
             lock_waiters: self.state.read().lock_waits() as u64,
             leases: self.state.read().leases_count() as u64,
             lease_counters: self.deadlines.lease_counters(),

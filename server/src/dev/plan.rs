@@ -42,6 +42,11 @@ impl Plan {
         Some((bytes / self.nodes as u64).max(MEMORY_BYTES_MIN))
     }
 
+    /// Each node's part of the default memory budget, which bounds its caches.
+    pub(super) fn cache_bytes_max(&self) -> u64 {
+        default_memory_limits().budget_bytes / self.nodes as u64
+    }
+
     /// A node's client address.
     pub(super) fn client_address(&self, id: usize) -> String {
         address(self.client_port(id))

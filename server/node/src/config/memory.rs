@@ -26,7 +26,7 @@ fn limits_for(machine: Option<u64>, cgroup: Option<u64>) -> MemoryLimits {
     let shares = [machine.map(|bytes| bytes / 2), cgroup.map(|bytes| bytes / 4 * 3)];
     let budget_bytes = shares.into_iter().flatten().min().unwrap_or(FALLBACK_BUDGET_BYTES);
     let limit_bytes = machine.into_iter().chain(cgroup).min().unwrap_or(u64::MAX);
-    MemoryLimits { budget_bytes: budget_bytes / MIB * MIB, limit_bytes }
+    MemoryLimits { budget_bytes: budget_bytes / MIB * MIB, limit_bytes, is_strict: false }
 }
 
 /// Sizes the history for a node with `memory_bytes` of memory, which is `u64::MAX` if unknown.

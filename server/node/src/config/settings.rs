@@ -221,13 +221,11 @@ impl Draft {
     /// Resolves the memory budget and the limits of its parts.
     fn resolve_memory(&mut self) {
         let config = &mut self.config;
-        config.memory = match self.memory_bytes_max {
-            Some(bytes) => MemoryLimits { budget_bytes: bytes, limit_bytes: bytes },
-            None => default_memory_limits(),
-        };
+        config.memory =
+            self.memory_bytes_max.map_or_else(default_memory_limits, MemoryLimits::strict);
         let budget = usize::try_from(config.memory.budget_bytes).unwrap_or(usize::MAX);
         config.cache_bytes_max = self.cache_bytes_max.unwrap_or(budget);
-        if config.cache_bytes_max != budget {
+        if config.cache_bytes_max > budget {
             // An explicit cache size overrides the default budget, but not the limit.
             config.memory.budget_bytes = config.memory.limit_bytes;
         }
@@ -451,10 +449,10 @@ const GENERAL: &[Setting] = &[
     Setting {
         flag: "memory-max",
         value_name: "SIZE",
-        help: "Memory for keys, history, caches and clients, at least 256MiB. The caches use what \
-               the rest leaves. If keys alone near this size, the leader rejects new data \
-               [default: caches grow until the node uses 1/2 of the machine's memory or 3/4 of the \
-               cgroup limit, and only the memory itself limits keys]",
+        help: "Memory limit for keys, history, caches and clients, at least 256MiB. Near the limit, \
+               the node first shrinks its caches, then compacts history, and then rejects new data \
+               [default: the machine's memory or the cgroup limit; the caches stop growing at 1/2 \
+               or 3/4 of it]",
         set: |draft, text| {
             size(text, MEMORY_BYTES_MIN..=1 << 50).map(|bytes| draft.memory_bytes_max = Some(bytes))
         },
@@ -470,7 +468,7 @@ const GENERAL: &[Setting] = &[
     Setting {
         flag: "history-changes-max",
         value_name: "N",
-        help: "Maximum number of changes in the history. Each takes 170 to 250 bytes of memory on \
+        help: "Maximum number of changes in the history. Each takes about 130 bytes of memory on \
                every node, and the leader's value applies [default: 1000000; with --etcd-listen, one \
                per 2KiB of memory if that is more]",
         set: |draft, text| {

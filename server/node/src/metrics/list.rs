@@ -258,7 +258,7 @@ pub(crate) const METRICS: &[Metric] = &[
         name: "holdfast_writes_refused",
         kind: Kind::Gauge,
         labels: &[],
-        help: "1 if writes that add data are rejected, because the disk is full on this node or on a majority of nodes or because this node is out of memory; otherwise 0",
+        help: "1 if writes that add data are rejected, because the disk is full on this node or on a majority of nodes or because this node leads and is out of memory; otherwise 0",
         read: |snapshot| from_report(snapshot, |report| u64::from(report.refuses_data)),
     },
     Metric {

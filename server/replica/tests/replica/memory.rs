@@ -7,7 +7,7 @@ use state::{Command, Origin, Outcome};
 
 use crate::cluster::Cluster;
 
-const LIMITS: MemoryLimits = MemoryLimits { budget_bytes: 256 << 10, limit_bytes: 256 << 10 };
+const LIMITS: MemoryLimits = MemoryLimits::strict(256 << 10);
 
 fn key(number: u32) -> Bytes {
     Bytes::from(format!("{number:0500}"))
