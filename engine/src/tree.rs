@@ -24,6 +24,7 @@
 //!
 //! The tree takes no locks, and knows nothing about revisions, files or the meaning of values.
 
+mod allocation;
 mod build;
 mod deferred_drop;
 mod fences;
@@ -44,10 +45,10 @@ pub fn touch(words: impl Iterator<Item = usize>) {
 #[cfg(test)]
 mod tests;
 
+pub use allocation::allocation_bytes;
 pub use build::{Builder, Run};
 pub use deferred_drop::DeferredDrop;
 pub use key::{Key, key_heap_bytes};
-pub use memory::allocation_bytes;
 pub use prefetch::Hint;
 pub use range::Range;
 

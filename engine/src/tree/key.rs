@@ -6,7 +6,7 @@ use std::ops::Deref;
 
 use triomphe::Arc;
 
-use super::memory::allocation_bytes;
+use super::allocation::allocation_bytes;
 
 /// The maximum length of an inline key: 32 bytes minus the enum tag and the length.
 const SHORT_BYTES_MAX: usize = 30;

@@ -6,14 +6,6 @@ use super::node::leaf::Item;
 /// The bytes per key for its share of a leaf's header, the inner nodes and allocator overhead.
 const NODE_SHARE_BYTES: usize = 16;
 
-/// Returns the bytes that the allocator reserves for an allocation of `bytes` bytes. It has a size
-/// class every 16 bytes up to 128 bytes, and four classes per doubling above.
-#[inline]
-pub fn allocation_bytes(bytes: usize) -> u64 {
-    let step = (bytes.next_power_of_two() / 8).max(16);
-    ((bytes + step - 1) & !(step - 1)) as u64
-}
-
 impl<V> Tree<V> {
     /// Estimates the heap bytes of the nodes and keys, in constant time. Excludes the heap that
     /// values own, and old nodes that only a view retains.
@@ -36,12 +28,6 @@ impl<V> Tree<V> {
 mod tests {
     use super::*;
     use crate::tree::{Builder, Run};
-
-    #[test]
-    fn allocations_are_rounded_to_size_classes() {
-        let sizes = [0, 1, 64, 68, 128, 129, 257, 4_080].map(allocation_bytes);
-        assert_eq!(sizes, [0, 16, 64, 80, 128, 160, 320, 4_096]);
-    }
 
     #[test]
     fn built_and_edited_trees_count_the_same_key_bytes() {

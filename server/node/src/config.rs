@@ -31,6 +31,7 @@ pub use self::etcd::{EtcdConfig, EtcdTls};
 pub use error::{ConfigError, ConfigErrors};
 use layers::Layers;
 pub use layers::{ExplicitValue, Loaded};
+pub(crate) use memory::log_cache_bytes;
 pub use memory::{MEMORY_BYTES_MIN, default_memory_limits};
 pub use origin::Origin;
 pub use settings::{SETTINGS, Setting};

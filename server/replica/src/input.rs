@@ -12,7 +12,6 @@ use tokio::sync::oneshot;
 
 use crate::latency::LatencyBreakdown;
 use crate::membership::{ClusterView, KnownNodes, MemberTable};
-use crate::memory::MemorySample;
 use crate::peer_message::{LeaseTimer, LeaseTimerRequest, PeerMessage, SpaceNeed};
 use crate::report::ReportTo;
 
@@ -41,6 +40,15 @@ impl ReplyTo {
     pub(crate) fn arrived(self, since: Micros) -> ReplyTo {
         ReplyTo { since, ..self }
     }
+}
+
+/// Memory use that only the process around the replica can measure.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemorySample {
+    /// The memory held for client connections.
+    pub client_bytes: u64,
+    /// How much more memory the machine and the cgroup can spare; negative if they are short.
+    pub spare_bytes: i64,
 }
 
 /// An input to the replica.

@@ -68,11 +68,12 @@ pub use cleanable::Cleanable;
 pub use compactor::HistoryLimits;
 pub use error::{Finding, ReplicaError, StateReloads};
 pub use input::{
-    AcquireWait, Answer, ClientId, Input, MembersRequest, Notice, Outbox, Proposal, ReplyTo,
+    AcquireWait, Answer, ClientId, Input, MembersRequest, MemorySample, Notice, Outbox, Proposal,
+    ReplyTo,
 };
 pub use latency::LatencyBreakdown;
 pub use membership::KnownNodes;
-pub use memory::{MemoryLimits, MemorySample};
+pub use memory::MemoryLimits;
 pub use options::ReplicaOptions;
 pub use peer_message::SpaceNeed;
 pub use replica::Replica;

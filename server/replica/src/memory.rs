@@ -18,7 +18,7 @@ use raft::Micros;
 use state::MemoryUsage;
 
 use crate::context::Context;
-use crate::input::Outbox;
+use crate::input::{MemorySample, Outbox};
 use crate::peer_message::SpaceNeed;
 
 /// How often the budget is divided.
@@ -57,15 +57,6 @@ impl MemoryLimits {
         let reserve = (self.limit_bytes / RESERVE_DIVISOR).max(OVERHEAD_BYTES);
         self.limit_bytes - reserve.min(self.limit_bytes / 2)
     }
-}
-
-/// Memory use that only the process around the replica can measure.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MemorySample {
-    /// The memory held for client connections.
-    pub client_bytes: u64,
-    /// How much more memory the machine and the cgroup can spare; negative if they are short.
-    pub spare_bytes: i64,
 }
 
 /// Tracks the node's memory use, and resizes the caches.

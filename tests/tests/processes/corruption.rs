@@ -24,7 +24,10 @@ fn corrupt(slot: &Path, bytes: &[u8]) {
     file.sync_all().expect("the slot can be written");
 }
 
-/// Writes enough data to evict earlier values from the caches.
+/// Disables the caches of values, which would hide corruption on the disk.
+const UNCACHED: [&str; 4] = ["--slot-bytes", "8MiB", "--cache-bytes-max", "0"];
+
+/// Writes enough data to evict earlier values from the cache of recent log writes.
 async fn evict_caches(client: &Client) {
     for number in 0..48 {
         client
@@ -46,7 +49,7 @@ fn first_slot(cluster: &Cluster, id: u64) -> PathBuf {
 #[test]
 fn corrupt_value_on_the_leader_is_read_from_a_peer() {
     run(async {
-        let mut cluster = Cluster::start(PROGRAM, 3, &["--slot-bytes", "8MiB"]);
+        let mut cluster = Cluster::start(PROGRAM, 3, &UNCACHED);
         let leader = cluster.leader().await;
         let client = cluster.client();
         let (read, lost) = (value_of(0), value_of(10_000));
@@ -78,7 +81,7 @@ fn corrupt_value_on_the_leader_is_read_from_a_peer() {
 #[test]
 fn corrupt_value_fails_only_reads_of_its_key() {
     run(async {
-        let mut cluster = Cluster::start(PROGRAM, 1, &["--slot-bytes", "8MiB"]);
+        let mut cluster = Cluster::start(PROGRAM, 1, &UNCACHED);
         cluster.leader().await;
         let client = cluster.client();
         let value = value_of(0);

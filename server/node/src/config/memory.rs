@@ -14,6 +14,10 @@ const FALLBACK_BUDGET_BYTES: u64 = 1 << 30;
 const CHANGE_BYTES: u64 = 256;
 /// By default, the history may use the available memory divided by this number.
 const HISTORY_DIVISOR: u64 = 8;
+/// The default history limit of the smallest nodes.
+const CHANGES_MIN: u64 = 100_000;
+/// By default, each cache of log data may use the budget divided by this number.
+const LOG_CACHE_DIVISOR: u64 = 32;
 
 /// Returns the memory limits of a node without `--memory-max`.
 pub fn default_memory_limits() -> MemoryLimits {
@@ -27,6 +31,17 @@ fn limits_for(machine: Option<u64>, cgroup: Option<u64>) -> MemoryLimits {
     let budget_bytes = shares.into_iter().flatten().min().unwrap_or(FALLBACK_BUDGET_BYTES);
     let limit_bytes = machine.into_iter().chain(cgroup).min().unwrap_or(u64::MAX);
     MemoryLimits { budget_bytes: budget_bytes / MIB * MIB, limit_bytes, is_strict: false }
+}
+
+/// Returns the size of a cache of log data: `bytes_max`, or less if the budget is small.
+pub(crate) fn log_cache_bytes(limits: MemoryLimits, bytes_max: u64) -> u64 {
+    bytes_max.min(limits.budget_bytes / LOG_CACHE_DIVISOR / MIB * MIB)
+}
+
+/// Returns the most changes that a node with `memory_bytes` of memory retains by default. This
+/// limits the history only below 1 GiB, where a checkpoint needs the memory for its copy of the index.
+pub(super) fn affordable_changes(memory_bytes: u64) -> u64 {
+    (memory_bytes.saturating_sub(MEMORY_BYTES_MIN) / (3 * CHANGE_BYTES)).max(CHANGES_MIN)
 }
 
 /// Sizes the history for a node with `memory_bytes` of memory, which is `u64::MAX` if unknown.
@@ -54,6 +69,16 @@ mod tests {
         assert_eq!(gib(Some(16), Some(4)), (3, 4));
         assert_eq!(gib(Some(16), Some(64)), (8, 16));
         assert_eq!(gib(None, None), (1, u64::MAX >> 30));
+    }
+
+    /// Regression: a node in a cgroup of 512 MiB was killed during a checkpoint.
+    #[test]
+    fn small_node_keeps_less_history_and_log_data() {
+        let changes = [256 << 20, 512 << 20].map(affordable_changes);
+        assert_eq!(changes, [100_000, 349_525]);
+        assert!(affordable_changes(1 << 30) >= HistoryLimits::default().changes);
+        let cache = |bytes| log_cache_bytes(MemoryLimits::strict(bytes), 64 << 20) >> 20;
+        assert_eq!([384 << 20, 8 << 30].map(cache), [12, 64]);
     }
 
     #[test]

@@ -14,7 +14,10 @@ use support::address::{check_address, is_local, is_name, wildcard_of};
 use support::units::{parse_bytes, parse_duration};
 
 use super::etcd::{EtcdConfig, EtcdTlsFiles};
-use super::memory::{MEMORY_BYTES_MIN, default_memory_limits, history_limits_for};
+use super::memory::{
+    MEMORY_BYTES_MIN, affordable_changes, default_memory_limits, history_limits_for,
+    log_cache_bytes,
+};
 use super::tls_files::TlsFiles;
 use super::{FRAME_SLACK_BYTES, IoBackend, LogFormat, MIB, NODES_MAX, NodeConfig};
 
@@ -86,6 +89,7 @@ pub(super) struct Draft {
     history_changes_max: Option<u64>,
     history_bytes_max: Option<u64>,
     memory_bytes_max: Option<u64>,
+    recent_bytes_max: Option<usize>,
     cache_bytes_max: Option<usize>,
     client_bytes_max: Option<u64>,
     tls: TlsFiles,
@@ -143,6 +147,7 @@ impl Default for Draft {
             history_changes_max: None,
             history_bytes_max: None,
             memory_bytes_max: None,
+            recent_bytes_max: None,
             cache_bytes_max: None,
             client_bytes_max: None,
             tls: TlsFiles::default(),
@@ -206,7 +211,8 @@ impl Draft {
                 if serves_etcd { history_limits_for(config.memory.limit_bytes) } else { *limits };
             let quota = Some(config.space_bytes_max).filter(|quota| *quota > 0).unwrap_or(u64::MAX);
             limits.keeps_newest = serves_etcd;
-            limits.changes = changes.unwrap_or(default.changes);
+            limits.changes = changes
+                .unwrap_or(default.changes.min(affordable_changes(config.memory.limit_bytes)));
             limits.value_bytes = value_bytes.unwrap_or(default.value_bytes.min(quota / 4));
         } else if changes.or(value_bytes).is_some() {
             conflicts.push(
@@ -229,6 +235,9 @@ impl Draft {
             // An explicit cache size overrides the default budget, but not the limit.
             config.memory.budget_bytes = config.memory.limit_bytes;
         }
+        let recent = log_cache_bytes(config.memory, config.recent_bytes_max as u64);
+        let recent = usize::try_from(recent).expect("at most the default size");
+        config.recent_bytes_max = self.recent_bytes_max.unwrap_or(recent);
         let share = self.memory_bytes_max.map_or(u64::MAX, |bytes| bytes / 4);
         config.client_bytes_max =
             self.client_bytes_max.unwrap_or(config.client_bytes_max.min(share));
@@ -469,7 +478,8 @@ const GENERAL: &[Setting] = &[
         flag: "history-changes-max",
         value_name: "N",
         help: "Maximum number of changes in the history. Each takes about 130 bytes of memory on \
-               every node, and the leader's value applies [default: 1000000; with --etcd-listen, one \
+               every node, and the leader's value applies [default: 1000000, or fewer with less than \
+               1GiB of memory; with --etcd-listen, one \
                per 2KiB of memory if that is more]",
         set: |draft, text| {
             number(text, 1..=1 << 40).map(|count| draft.history_changes_max = Some(count))
@@ -575,8 +585,8 @@ const GENERAL: &[Setting] = &[
         value_name: "SIZE",
         help: "Memory for caching the tail of the log, so that recent entries are read \
                without disk I/O. The cache fills as the node writes; 0 keeps only data that is not \
-               yet durable [default: 32MiB]",
-        set: |draft, text| memory(text).map(|bytes| draft.config.recent_bytes_max = bytes),
+               yet durable [default: 32MiB, or 1/32 of the memory budget if that is smaller]",
+        set: |draft, text| memory(text).map(|bytes| draft.recent_bytes_max = Some(bytes)),
     },
     Setting {
         flag: "cache-bytes-max",

@@ -12,7 +12,7 @@ use state::bytes_reader::length_u32;
 use support::random::random;
 
 use super::error::NodeError;
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, log_cache_bytes};
 
 pub(super) fn identity(node: u64) -> io::Result<Identity> {
     let incarnation = u128::from_le_bytes(random()?);
@@ -86,6 +86,7 @@ pub(super) fn replica_options(
         entry_bytes_max,
         ..raft::Config::new(NodeId(config.id))
     };
+    raft.cache_bytes_max = log_cache_bytes(config.memory, raft.cache_bytes_max);
     raft.lease = config.lease_reads.then(|| raft.lease_max());
     Ok(ReplicaOptions {
         raft,
