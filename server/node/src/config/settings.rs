@@ -160,7 +160,7 @@ impl Draft {
     /// Resolves the defaults that depend on other settings, and appends any conflicts to
     /// `conflicts`.
     pub(super) fn finish(mut self, conflicts: &mut Vec<String>) -> NodeConfig {
-        self.resolve_memory();
+        self.resolve_memory(conflicts);
         let Draft { mut config, id, peer_listen, advertise, .. } = self;
         if id.is_none() && !config.peers.is_empty() {
             let ids = join(config.peers.keys());
@@ -225,7 +225,7 @@ impl Draft {
     }
 
     /// Resolves the memory budget and the limits of its parts.
-    fn resolve_memory(&mut self) {
+    fn resolve_memory(&mut self, conflicts: &mut Vec<String>) {
         let config = &mut self.config;
         config.memory =
             self.memory_bytes_max.map_or_else(default_memory_limits, MemoryLimits::strict);
@@ -238,6 +238,13 @@ impl Draft {
         let recent = log_cache_bytes(config.memory, config.recent_bytes_max as u64);
         let recent = usize::try_from(recent).expect("at most the default size");
         config.recent_bytes_max = self.recent_bytes_max.unwrap_or(recent);
+        if self.memory_bytes_max.is_some_and(|bytes| config.recent_bytes_max as u64 > bytes / 2) {
+            conflicts.push(
+                "--recent-bytes-max exceeds half of --memory-max: remove it, because this cache \
+                 does not shrink when memory is short"
+                    .to_owned(),
+            );
+        }
         let share = self.memory_bytes_max.map_or(u64::MAX, |bytes| bytes / 4);
         config.client_bytes_max =
             self.client_bytes_max.unwrap_or(config.client_bytes_max.min(share));
@@ -463,7 +470,12 @@ const GENERAL: &[Setting] = &[
                [default: the machine's memory or the cgroup limit; the caches stop growing at 1/2 \
                or 3/4 of it]",
         set: |draft, text| {
-            size(text, MEMORY_BYTES_MIN..=1 << 50).map(|bytes| draft.memory_bytes_max = Some(bytes))
+            let bytes = parse_bytes(text)?;
+            if bytes < MEMORY_BYTES_MIN {
+                return Err("a size of at least 256MiB".to_owned());
+            }
+            draft.memory_bytes_max = Some(bytes);
+            Ok(())
         },
     },
     Setting {

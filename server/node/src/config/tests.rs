@@ -343,3 +343,13 @@ fn conflicting_timings_are_rejected() {
 fn listening_twice_on_one_address_is_refused() {
     assert_rejected(flags(&[("listen", "127.0.0.1:7410")]), &["--listen and --peer-listen"]);
 }
+
+#[test]
+fn memory_limit_bounds_the_other_memory_settings() {
+    let load = |recent: &str| {
+        let flags = [("memory-max", "256MiB".to_owned()), ("recent-bytes-max", recent.to_owned())];
+        NodeConfig::load(None, |_| None, &flags)
+    };
+    assert_eq!(load("1MiB").unwrap().client_bytes_max, 64 << 20);
+    assert!(load("1GiB").unwrap_err().to_string().contains("exceeds half of --memory-max"));
+}

@@ -5,7 +5,7 @@ use node::config::{NodeConfig, cgroup_memory_limit, default_memory_limits};
 use super::finding::Finding;
 
 /// The memory that a node under load needs besides its clients, its log tail and its state.
-const BASE_BYTES: u64 = 192 << 20;
+const BASE_BYTES: u64 = 160 << 20;
 
 /// Checks the memory of this process. A node that runs as a service may have a different limit.
 pub(super) fn memory(config: &NodeConfig) -> Finding {
