@@ -229,14 +229,14 @@ mod tests {
         let cache = ValueCache::new(1 << 30);
         let fill = || (0..40_000).for_each(|number| cache.put(&wanted(number), &[7; 1_000], 1));
         fill();
-        let full = cache.held_bytes();
+        let before = cache.held_bytes();
         cache.resize(0, 1 << 30);
-        assert!((full / 2..full).contains(&cache.held_bytes()));
+        assert!((before / 2..before).contains(&cache.held_bytes()));
         (0..3).for_each(|_| cache.resize(0, 1 << 30));
         assert!(cache.held_bytes() <= SHRUNK_BYTES_MIN);
         cache.resize(1 << 30, 1 << 30);
         fill();
-        assert_eq!(cache.held_bytes(), full);
+        assert_eq!(cache.held_bytes(), before);
     }
 
     #[test]

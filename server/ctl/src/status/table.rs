@@ -52,8 +52,8 @@ fn used_bytes(node: &Node) -> u64 {
 fn memory(node: &Node) -> Option<String> {
     let (id, budget) = (node.id?, node.figures.get("memory_budget_bytes")? >> 20);
     let uses = memory_uses(node).map(|(name, bytes)| format!("{name} {}", bytes >> 20));
-    let (used, uses) = (used_bytes(node) >> 20, uses.collect::<Vec<_>>().join(", "));
-    Some(format!("memory: {used} of {budget} MiB on node {id} ({uses})"))
+    let (total, uses) = (used_bytes(node) >> 20, uses.collect::<Vec<_>>().join(", "));
+    Some(format!("memory: {total} of {budget} MiB on node {id} ({uses})"))
 }
 
 fn row(node: &Node) -> Vec<String> {
