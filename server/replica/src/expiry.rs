@@ -1,8 +1,8 @@
 //! Paces the leader's commands that delete expired keys and end lock delays.
 //!
 //! Writes wait while a delete is applied, so the leader expires keys in *rounds* of bounded
-//! batches. It proposes the next round once it has applied the previous one, which lets client
-//! writes in between.
+//! batches. It proposes the next round once it has applied the previous one and a short interval
+//! has passed, which leaves most of the CPU time to client writes.
 //!
 //! Invariants:
 //! - At most one round is in flight.
@@ -22,6 +22,10 @@ use crate::space::cluster_space_level;
 
 /// How often the leader checks for expired keys while there is no backlog.
 const CHECK_INTERVAL_US: u64 = 100_000;
+
+/// While there is a backlog, the interval between rounds per key of one batch. Deleting a key takes
+/// about 2 µs.
+const BACKLOG_US_PER_KEY: u64 = 20;
 
 /// The maximum number of batches in a round, which bounds how long the round delays writes.
 const ROUND_BATCHES_MAX: u64 = 8;
@@ -43,10 +47,11 @@ struct Round {
 }
 
 impl KeyExpiry {
-    /// Whether the round in flight has been applied and has left a backlog, so that the next
-    /// event-loop turn should start immediately.
-    pub(crate) fn is_busy(&self, applied: LogIndex) -> bool {
-        self.in_flight.is_some_and(|round| round.index <= applied && round.ttl_keys_left.is_some())
+    /// Whether the next round of a backlog is due, so that the next event-loop turn should start
+    /// immediately.
+    pub(crate) fn is_busy(&self, applied: LogIndex, now: Micros) -> bool {
+        let has_backlog = |round: Round| round.index <= applied && round.ttl_keys_left.is_some();
+        self.in_flight.is_some_and(has_backlog) && now >= self.next_check
     }
 
     /// Returns the commands of the next round, if one is due. The caller must propose them in the
@@ -64,14 +69,11 @@ impl KeyExpiry {
         }
         // A round whose index is beyond the log was rejected, and is retried at the next check.
         let previous = previous.filter(|round| round.index <= cx.raft.last_index());
-        if previous.is_some_and(|round| round.index > applied) {
+        if previous.is_some_and(|round| round.index > applied) || cx.now < self.next_check {
             self.in_flight = previous;
             return None;
         }
         let ttl_keys_expected = previous.and_then(|round| round.ttl_keys_left);
-        if ttl_keys_expected.is_none() && cx.now < self.next_check {
-            return None;
-        }
         self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
         let state = cx.state.read();
         let now_ms = timestamp_ms.max(state.time_ms());
@@ -93,6 +95,9 @@ impl KeyExpiry {
         let batches = batches.clamp(1, ROUND_BATCHES_MAX);
         let deleted = batches * keys_max;
         let ttl_keys_left = (due > deleted).then(|| ttl_keys - deleted);
+        if ttl_keys_left.is_some() {
+            self.next_check = Micros(cx.now.0 + keys_max * BACKLOG_US_PER_KEY);
+        }
         self.in_flight = Some(Round { index, ttl_keys_left });
         let batches = usize::try_from(batches).expect("a round has few batches");
         Some(iter::repeat_n(Command::ExpireBatch { keys_max }, batches))
@@ -141,9 +146,22 @@ mod tests {
         node.raft.propose_noop().unwrap();
         node.now.0 += CHECK_INTERVAL_US;
         assert_eq!(due(&mut expiry, &mut node, applied, 5), []);
-        assert!(!expiry.is_busy(applied) && expiry.is_busy(applied.next()));
+        assert!(!expiry.is_busy(applied, node.now) && expiry.is_busy(applied.next(), node.now));
         // The state still has ten keys, as if clients had added two during the round.
         assert_eq!(due(&mut expiry, &mut node, applied.next(), 5), [BATCH, BATCH]);
+    }
+
+    /// Regression: rounds without a pause saturated the CPU, so that writes queued for 300 ms.
+    #[test]
+    fn rounds_of_a_backlog_are_paced() {
+        let (mut node, mut expiry) = (leader(EXPIRY_BATCH_LEVEL), KeyExpiry::default());
+        let applied = node.raft.last_index().next();
+        assert_eq!(due(&mut expiry, &mut node, applied, 5), [BATCH]);
+        node.raft.propose_noop().unwrap();
+        assert_eq!(due(&mut expiry, &mut node, applied, 5), []);
+        assert!(!expiry.is_busy(applied, node.now));
+        node.now.0 += 2 * BACKLOG_US_PER_KEY;
+        assert_eq!(due(&mut expiry, &mut node, applied, 5), [BATCH, BATCH]);
     }
 
     #[test]

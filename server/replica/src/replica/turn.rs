@@ -70,7 +70,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn has_work(&self) -> bool {
         !self.events.is_empty()
             || self.applier.is_busy()
-            || self.key_expiry.is_busy(self.applier.index())
+            || self.key_expiry.is_busy(self.applier.index(), self.now)
             || self.compactor.is_busy()
             || self.checkpointer.is_busy(&self.engine, self.now)
             || self.engine.is_cleaning_busy()
