@@ -10,13 +10,10 @@
 use std::borrow::Cow;
 
 use engine::disk::Disk;
-use parking_lot::RwLock;
 use protocol::ErrorCode;
 use raft::{Lane, Link, Micros, NodeId};
 use state::mutant::{self, Mutant};
-use state::{
-    CREDENTIAL_LEVEL, FIRST_LEVEL, SUPPORTED_LEVEL, State, encode_raise, strip_credential,
-};
+use state::{CREDENTIAL_LEVEL, FIRST_LEVEL, SUPPORTED_LEVEL, encode_raise, strip_credential};
 
 use crate::context::Context;
 use crate::error::ReplicaError;
@@ -117,14 +114,18 @@ impl FeatureLevels {
     /// that level yet.
     pub(crate) fn rejection(
         &self,
-        state: &RwLock<State>,
+        cx: &Context<'_, impl Disk, impl Outbox>,
         level: u16,
         is_replaying: bool,
     ) -> Option<protocol::Error> {
-        if self.reached < level && state.read().level() < level {
+        if self.reached < level && cx.state.read().level() < level {
             if is_replaying {
                 let message =
                     "this node has just started and does not know the cluster's feature level yet";
+                return Some(protocol::Error::not_done(ErrorCode::Unavailable, message));
+            }
+            if self.common_level(cx) >= level {
+                let message = "the cluster is raising its feature level";
                 return Some(protocol::Error::not_done(ErrorCode::Unavailable, message));
             }
             let message = "a member runs a release that does not support this request; upgrade \
@@ -182,12 +183,18 @@ mod tests {
         assert_eq!(levels.common_level(&node.cx()), FIRST_LEVEL);
     }
 
+    /// Regression: a new cluster returned `UpgradePending` until it had applied its first raise, so
+    /// the first command of a script could fail.
     #[test]
-    fn missing_level_is_retryable_only_during_replay() {
-        let (state, levels) = (RwLock::new(State::new()), FeatureLevels::new());
-        let code = |level, is_replaying| Some(levels.rejection(&state, level, is_replaying)?.code);
-        assert_eq!(code(FIRST_LEVEL, false), None);
-        assert_eq!(code(SUPPORTED_LEVEL, true), Some(ErrorCode::Unavailable));
-        assert_eq!(code(SUPPORTED_LEVEL, false), Some(ErrorCode::UpgradePending));
+    fn missing_level_is_retryable_during_replay_or_if_all_members_support_it() {
+        let (mut node, levels) = (Fixture::follower(), FeatureLevels::new());
+        let code = |node: &mut Fixture, level, is_replaying| {
+            Some(levels.rejection(&node.cx(), level, is_replaying)?.code)
+        };
+        assert_eq!(code(&mut node, SUPPORTED_LEVEL, false), Some(ErrorCode::Unavailable));
+        node.peers.lost(NodeId(3), LINK);
+        assert_eq!(code(&mut node, FIRST_LEVEL, false), None);
+        assert_eq!(code(&mut node, SUPPORTED_LEVEL, true), Some(ErrorCode::Unavailable));
+        assert_eq!(code(&mut node, SUPPORTED_LEVEL, false), Some(ErrorCode::UpgradePending));
     }
 }

@@ -117,8 +117,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Decides whether to accept a command of `bytes` bytes. Returns the error for the client, or
     /// `None` if the command is accepted.
     fn rejection(&mut self, bytes: usize, need: SpaceNeed, level: u16) -> Option<protocol::Error> {
-        let check_level = || self.levels.rejection(&self.state, level, self.applier.is_replaying());
-        let rejection = self.proposer.rejection(&context!(self), bytes, need, check_level);
+        let cx = context!(self);
+        let check_level = || self.levels.rejection(&cx, level, self.applier.is_replaying());
+        let rejection = self.proposer.rejection(&cx, bytes, need, check_level);
         rejection.or_else(|| self.memory.rejection(need))
     }
 
