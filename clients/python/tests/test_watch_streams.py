@@ -48,12 +48,23 @@ class WatchNode(Node):
         self.is_down = False
         """Whether the node closes every new connection."""
         self.requests: list[Any] = []
-        self.streams: dict[tuple[socket.socket, int], ChangePosition] = {}
-        self.polls: dict[tuple[socket.socket, int], ChangePosition] = {}
+        self._streams: dict[tuple[socket.socket, int], ChangePosition] = {}
+        self._polls: dict[tuple[socket.socket, int], ChangePosition] = {}
         self._events: list[Event] = []
         self._open: set[socket.socket] = set()
         self._lock = threading.RLock()
         super().__init__(lambda _: None)
+
+    @property
+    def streams(self) -> list[tuple[socket.socket, int]]:
+        """The open streams. The lock hides the moment between a reply and the registration of its stream."""
+        with self._lock:
+            return list(self._streams)
+
+    @property
+    def polls(self) -> list[tuple[socket.socket, int]]:
+        with self._lock:
+            return list(self._polls)
 
     def write(self, value: bytes = b"") -> int:
         with self._lock:
@@ -67,9 +78,14 @@ class WatchNode(Node):
 
     def end_streams(self, code: Code) -> None:
         with self._lock:
-            for key in self.streams:
+            for key in self._streams:
                 self._send(key, m.Error(code, m.Certainty.NOT_DONE, "ended"))
-            self.streams.clear()
+            self._streams.clear()
+
+    def forget_streams(self) -> None:
+        """Drops the streams without telling the client."""
+        with self._lock:
+            self._streams.clear()
 
     def disconnect(self) -> None:
         for connection in list(self._open):
@@ -90,7 +106,7 @@ class WatchNode(Node):
                             self._handle((connection, request_id), request)
         with self._lock, connection:
             self._open.discard(connection)
-            for watches in (self.streams, self.polls):
+            for watches in (self._streams, self._polls):
                 for key in [key for key in watches if key[0] is connection]:
                     del watches[key]
 
@@ -99,16 +115,16 @@ class WatchNode(Node):
         if isinstance(request, m.Hello):
             self._send(key, WELCOME._replace(version=self.version))
         elif isinstance(request, m.Watch) and request.wait and request.after:
-            self.polls[key] = request.after
+            self._polls[key] = request.after
         elif isinstance(request, m.Watch):
             self._send(key, self._read(request.after))
         elif isinstance(request, m.WatchOpen):
             reply = self._read(request.watch.after)
             self._send(key, reply)
             if isinstance(reply, m.Events):
-                self.streams[key] = reply.upto
+                self._streams[key] = reply.upto
         elif isinstance(request, m.WatchCancel):
-            self.streams.pop((key[0], request.stream), None)
+            self._streams.pop((key[0], request.stream), None)
             self._send(key, m.WatchCanceled())
         elif isinstance(request, m.WatchProgress):
             busy = m.Error(Code.TOO_MANY_REQUESTS, m.Certainty.NOT_DONE, "busy")
@@ -126,12 +142,12 @@ class WatchNode(Node):
         return m.Events(ChangePosition(events[0].revision if events[1:] else self.revision), len(events) > 1, events[:1])
 
     def _push(self) -> None:
-        for watches in (self.streams, self.polls):
+        for watches in (self._streams, self._polls):
             for key in list(watches):
                 while key in watches and self._events and self._events[-1].revision > watches[key].revision:
                     reply = self._read(watches.pop(key))
                     self._send(key, reply)
-                    if watches is self.streams and isinstance(reply, m.Events):
+                    if watches is self._streams and isinstance(reply, m.Events):
                         watches[key] = reply.upto
 
     def _send(self, key: tuple[socket.socket, int], message: Any) -> None:
@@ -255,7 +271,7 @@ class ThreadStreams(unittest.TestCase):
     def test_silent_stream_on_a_live_connection_is_replaced(self) -> None:
         with mock.patch.object(_watches, "STREAM_SILENCE_SECONDS", 1 - TIMEOUT):
             watcher = self.watch()
-            self.node.streams.clear()
+            self.node.forget_streams()
             self.assert_delivers(watcher)
 
     def test_idle_watcher_outlasts_its_timeout_and_a_reconnect(self) -> None:
