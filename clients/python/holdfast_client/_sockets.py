@@ -71,6 +71,11 @@ def _resolve(host: str, port: int, until: float) -> list[tuple[str, int]]:
     return [place[:2] for *_, place in found]
 
 
+def _is_socket_timeout(problem: OSError) -> bool:
+    """Whether the error looks like a socket's timeout. The type is not enough: since Python 3.10, it is `TimeoutError`."""
+    return isinstance(problem, socket.timeout) and str(problem).endswith("timed out")
+
+
 class Connection:
     """A socket and its protocol state. Not thread-safe."""
 
@@ -177,7 +182,7 @@ class Connection:
         except OSError as problem:
             if problem.errno is not None:
                 state.end(str(problem), code_of(problem))
-            elif not isinstance(problem, socket.timeout) or now() - began < seconds - TIMER_SLACK_SECONDS:
+            elif not _is_socket_timeout(problem) or now() - began < seconds - TIMER_SLACK_SECONDS:
                 raise  # This error is not from the socket. It may be a `TimeoutError` from a signal handler.
 
 

@@ -10,6 +10,7 @@ import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Callable
+from unittest import mock
 
 from interrupting import interrupt_at
 from support import TIMEOUT, cluster, wait_for
@@ -54,14 +55,24 @@ class Interrupts(unittest.TestCase):
 
     def test_timeout_error_from_a_signal_handler_reaches_the_caller(self) -> None:
         # Regression: TimeoutError is an OSError, so the client took it for a network error and went on waiting.
+        # Without pings, the socket's own timeout is far away, so even an error with the same text is recognized.
+        with mock.patch("holdfast_client._protocol.PING_SECONDS", 2 * TIMEOUT):
+            self.check_timeout_error("limited", "the task timed out")
+
+    def test_timeout_error_from_a_signal_handler_reaches_the_caller_when_a_ping_is_due(self) -> None:
+        # Regression: the client discarded the error if the socket's own timeout was about to expire.
+        with mock.patch("holdfast_client._sockets.TIMER_SLACK_SECONDS", float("inf")):
+            self.check_timeout_error("limited late", "time limit exceeded")
+
+    def check_timeout_error(self, name: str, message: str) -> None:
         def time_out(*_: object) -> None:
-            raise TimeoutError("time limit exceeded")
+            raise TimeoutError(message)
 
         def interrupt() -> None:
-            wait_for(lambda: self.client.lock_state("limited").waiters, "the acquire to queue")
+            wait_for(lambda: self.client.lock_state(name).waiters, "the acquire to queue")
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGALRM)
 
         self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, time_out))
-        with self.client.lock("limited", ttl=600), ThreadPoolExecutor(1) as pool:
+        with self.client.lock(name, ttl=600), ThreadPoolExecutor(1) as pool:
             pool.submit(interrupt)
-            self.assertRaisesRegex(TimeoutError, "time limit", self.client.lock("limited", ttl=600).acquire, timeout=TIMEOUT)
+            self.assertRaisesRegex(TimeoutError, message, self.client.lock(name, ttl=600).acquire, timeout=TIMEOUT)
