@@ -33,6 +33,7 @@ class Node:
         """Set when the node has closed a connection, which it does after responding to a put if `hangs_up` is set."""
         self.hangs_up = False
         self.reads_slowly = False
+        self.received_bytes = 0
         self.dead_connections = 0
         """The node ignores all requests on its first `dead_connections` connections, as if a firewall had dropped them."""
         self.dropped: list[Any] = []
@@ -62,6 +63,7 @@ class Node:
         reader, unanswered = FrameReader(1 << 24), []
         with connection, suppress(ConnectionError):
             while data := connection.recv(16 * 1024):
+                self.received_bytes += len(data)
                 if self.reads_slowly:
                     time.sleep(0.015)  # Simulates a slow network.
                 for request_id, request in reader.receive(data):

@@ -14,7 +14,11 @@ import sys
 import tempfile
 import time
 import unittest
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import SimpleNamespace
 from typing import Any, Callable
+from unittest import mock
 
 PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 ROOT = os.path.dirname(os.path.dirname(PACKAGE))
@@ -27,10 +31,11 @@ logging.getLogger("asyncio").setLevel(logging.ERROR)
 
 sys.path.insert(0, PACKAGE)
 
-from holdfast_client import _locks, _protocol
+from holdfast_client import _core, _locks, _platform, _protocol, _sockets, _streams
 
 # Lengthen the client's timeouts. These tests never hang a node, so a silent node is only short of CPU time.
-_protocol.DEAD_SECONDS = TIMEOUT
+_protocol.DEAD_SECONDS = _core.DISCOVERY_SECONDS = TIMEOUT
+vars(_sockets)["CONNECT_SECONDS"] = vars(_streams)["CONNECT_SECONDS"] = TIMEOUT
 _locks.REPLY_GRACE_SECONDS = _locks.OPEN_SECONDS_MIN = TIMEOUT
 
 
@@ -41,6 +46,16 @@ def wait_for(condition: Callable[[], object], what: str) -> None:
         if time.monotonic() > deadline:
             raise AssertionError(f"timed out waiting for {what}")
         time.sleep(0.002)
+
+
+@contextmanager
+def client_clock(elapsed: Callable[[float], float]) -> Iterator[None]:
+    """Replaces the clock of all clients. `elapsed` maps the real seconds since the start of the block to the simulated seconds."""
+    began, real_began = _platform.now(), time.monotonic()
+    clock = SimpleNamespace(monotonic=lambda: began + elapsed(time.monotonic() - real_began))
+    # Socket timeouts run in real time, so they can fire early by this clock.
+    with mock.patch.object(_sockets, "TIMER_SLACK_SECONDS", float("inf")), mock.patch.object(_platform, "time", clock):
+        yield
 
 
 def missing(what: str) -> Exception:
@@ -65,7 +80,9 @@ def program_environment() -> dict[str, str]:
 class Cluster:
     """Three nodes on a loopback address derived from the process ID, so that concurrent test runs do not collide."""
 
-    def __init__(self) -> None:
+    def __init__(self, port: int, election_timeout_ms: int) -> None:
+        self._port = port
+        self._election_timeout_ms = election_timeout_ms
         self.program = os.environ.get("HOLDFAST") or os.path.join(ROOT, "target", "debug", "holdfast")
         if not os.path.exists(self.program):
             raise SystemExit(f"{self.program} is not there: build it with `cargo build`, or name another one in HOLDFAST")
@@ -78,17 +95,16 @@ class Cluster:
             self.start(node)
 
     def endpoint(self, node: int) -> str:
-        return f"{self.address}:{19500 + node}"
+        return f"{self.address}:{self._port + node}"
 
     @property
     def endpoints(self) -> list[str]:
         return [self.endpoint(node) for node in (1, 2, 3)]
 
     def start(self, node: int) -> None:
-        peers = ",".join(f"{peer}={self.address}:{19510 + peer}" for peer in (1, 2, 3))
+        peers = ",".join(f"{peer}={self.address}:{self._port + 10 + peer}" for peer in (1, 2, 3))
         serve = [self.program, "serve", "--id", str(node), "--peers", peers, "--listen", self.endpoint(node)]
-        # A long election timeout avoids leader changes on a busy machine, which would leave writes with unknown outcomes.
-        serve += ["--data", f"{self.data}/{node}", "--election-timeout-ms", "700"]
+        serve += ["--data", f"{self.data}/{node}", "--election-timeout-ms", str(self._election_timeout_ms)]
         with open(f"{self.data}/log{node}", "a") as log:
             self.nodes[node] = subprocess.Popen(serve, stdout=log, stderr=log)
 
@@ -102,6 +118,12 @@ class Cluster:
         while len(leaders) != 1 or None in leaders:
             leaders = {node.get("leader") for node in self.cli("status") if node["reachable"]}
         return int(leaders.pop())
+
+    def wait_until_ready(self) -> None:
+        """Waits until the cluster accepts writes and all three nodes know the leader."""
+        command = [self.program, "status", "--ready", "--timeout", f"{TIMEOUT:.0f}s", "--endpoints", ",".join(self.endpoints)]
+        subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+        wait_for(lambda: sum(bool(node.get("leader")) for node in self.cli("status")) == 3, "all nodes to join")
 
     def cli(self, *arguments: str) -> Any:
         """Runs a CLI command and returns its parsed JSON output."""
@@ -117,7 +139,23 @@ class Cluster:
 
 @functools.cache
 def cluster() -> Cluster:
-    """The cluster that all tests share. It is stopped at exit."""
-    started = Cluster()
+    """The cluster that most tests share. They must not stop its nodes."""
+    # A stall of the machine must not change the leader, which would leave writes with unknown outcomes.
+    return _start_cluster(19500, election_timeout_ms=10_000)
+
+
+@functools.cache
+def failover_cluster() -> Cluster:
+    """The cluster for tests that stop nodes. Its leader can change at any time, so writes that must succeed need a session."""
+    return _start_cluster(19540, election_timeout_ms=700)
+
+
+def _start_cluster(port: int, election_timeout_ms: int) -> Cluster:
+    started = Cluster(port, election_timeout_ms)
+    try:
+        started.wait_until_ready()
+    except BaseException:
+        started.stop()
+        raise
     atexit.register(started.stop)
     return started

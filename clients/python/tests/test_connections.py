@@ -10,11 +10,12 @@ import threading
 import unittest
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Any, Callable, Optional
 from unittest import mock
 
 from fake_node import GOT, Node
-from support import TIMEOUT, cluster
+from support import TIMEOUT, client_clock, cluster
 
 from holdfast_client import Client, Item, KeyRange, OutcomeUnknown, Unavailable, aio
 from holdfast_client import _messages as m
@@ -33,19 +34,20 @@ def on_tasks(endpoints: list[str], method: str, *arguments: Any, timeout: float 
     return asyncio.run(call())
 
 
+@contextmanager
+def quick_failure_detection() -> Iterator[None]:
+    """Shortens the liveness timeouts. A stall of the machine can then break a healthy connection, which the test must tolerate."""
+    with mock.patch.multiple("holdfast_client._protocol", PING_SECONDS=0.05, DEAD_SECONDS=0.5):
+        yield
+
+
 class Connections(unittest.TestCase):
     def node(self, answer: Callable[[Any], Any]) -> Node:
         node = Node(answer)
         self.addCleanup(node.close)
         return node
 
-    def setUp(self) -> None:
-        # Shorten the timeouts, so that detecting a silent node does not take seconds.
-        for name, seconds in (("PING_SECONDS", 0.05), ("DEAD_SECONDS", 0.5)):
-            patch = mock.patch(f"holdfast_client._protocol.{name}", seconds)
-            patch.start()
-            self.addCleanup(patch.stop)
-
+    @quick_failure_detection()
     def test_silent_node_makes_a_read_fail_over_and_a_write_unknown(self) -> None:
         silent, healthy = self.node(lambda request: None), self.node(lambda request: GOT if isinstance(request, m.Get) else None)
         for call in (on_threads, on_tasks):
@@ -54,12 +56,13 @@ class Connections(unittest.TestCase):
                 with self.assertRaisesRegex(OutcomeUnknown, "unresponsive for"):
                     call([silent.endpoint, healthy.endpoint], "put", "city", "Bonn")
 
+    @mock.patch("holdfast_client._protocol.PING_SECONDS", 0.01)
     def test_slow_node_that_answers_pings_is_not_abandoned(self) -> None:
         for call in (on_threads, on_tasks):
             pings = itertools.count(1)
 
             def answer(request: Any, pings: Iterator[int] = pings) -> Any:
-                # Respond to the put long after the client would have given up on a silent node.
+                # Respond to the put after five pings. The client sends a further ping only if a pong has ended the previous probe.
                 if isinstance(request, m.Ping):
                     return m.Pong() if next(pings) < 5 else (m.Pong(), m.PutDone(9))
                 return None
@@ -67,11 +70,17 @@ class Connections(unittest.TestCase):
             with self.subTest(call.__name__):
                 self.assertEqual(call([self.node(answer).endpoint], "put", "city", "Bonn"), 9)
 
+    @quick_failure_detection()
     def test_large_value_on_a_slow_network_does_not_break_the_connection(self) -> None:
         node = self.node(lambda request: m.PutDone(9) if isinstance(request, m.Put) else m.Pong())
         node.reads_slowly = True
+
+        def elapsed(real: float) -> float:
+            # Each MiB takes 1 s, even if the machine stalls. Real time counts only after `TIMEOUT`, so that a stuck call ends.
+            return node.received_bytes / (1 << 20) + max(0.0, real - TIMEOUT)
+
         for call in (on_threads, on_tasks):
-            with self.subTest(call.__name__):
+            with self.subTest(call.__name__), client_clock(elapsed):
                 self.assertEqual(call([node.endpoint], "put", "city", b"x" * (1 << 20)), 9)
 
     def test_error_names_the_unreachable_node(self) -> None:
@@ -147,10 +156,11 @@ class Connections(unittest.TestCase):
 
         node = self.node(answer)
         with Client(node.endpoint, timeout=TIMEOUT) as client:
-            with mock.patch("holdfast_client._protocol.DEAD_SECONDS", TIMEOUT), ThreadPoolExecutor(8) as pool:
+            with ThreadPoolExecutor(8) as pool:
                 list(pool.map(lambda _: client.put("a", "b"), range(8)))
             node.dead_connections = node.connections
-            self.assertEqual(client.get("city"), GOT.item)
+            with quick_failure_detection():
+                self.assertEqual(client.get("city"), GOT.item)
         self.assertLessEqual(sum(isinstance(request, m.Get) for request in node.dropped), 1)
 
     def test_asyncio_connection_that_timed_out_in_silence_is_not_reused(self) -> None:
@@ -165,7 +175,8 @@ class Connections(unittest.TestCase):
                     await client.get("city", timeout=0.2)
                 self.assertEqual(await client.get("city"), GOT.item)
 
-        with mock.patch("holdfast_client._protocol.DEAD_SECONDS", 2 * TIMEOUT):
+        # Send no pings, because a late pong would count as a sign of life.
+        with mock.patch("holdfast_client._protocol.PING_SECONDS", 2 * TIMEOUT):
             asyncio.run(read())
 
 

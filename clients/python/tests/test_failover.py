@@ -7,7 +7,7 @@ import threading
 import unittest
 from typing import Callable
 
-from support import TIMEOUT, cluster
+from support import TIMEOUT, failover_cluster
 
 from holdfast_client import Client, KeyRange, OutcomeUnknown, State, aio
 
@@ -18,20 +18,21 @@ WRITES = 20
 
 class Failover(unittest.TestCase):
     def setUp(self) -> None:
-        self.client = Client(cluster().endpoints, timeout=TIMEOUT)
+        self.client = Client(failover_cluster().endpoints, timeout=TIMEOUT)
         self.addCleanup(self.client.close)
-        self.client.delete(KeyRange.all())
+        with self.client.session(ttl=TIMEOUT) as session:
+            session.delete(KeyRange.all())
 
     def kill_leader(self) -> None:
-        leader = cluster().leader()
-        cluster().kill(leader)
-        self.addCleanup(cluster().start, leader)
+        leader = failover_cluster().leader()
+        failover_cluster().kill(leader)
+        self.addCleanup(failover_cluster().start, leader)
 
     def stop_leader(self) -> None:
-        leader = cluster().leader()
-        cluster().nodes[leader].terminate()
-        cluster().nodes[leader].wait()
-        self.addCleanup(cluster().start, leader)
+        leader = failover_cluster().leader()
+        failover_cluster().nodes[leader].terminate()
+        failover_cluster().nodes[leader].wait()
+        self.addCleanup(failover_cluster().start, leader)
 
     def write_while(self, leader_ends: Callable[[], None], write: Callable[[str], None]) -> None:
         """Runs writer threads with distinct keys, and stops the leader while they are writing."""
@@ -67,7 +68,6 @@ class Failover(unittest.TestCase):
     def test_writes_without_a_session_report_their_certainty(self) -> None:
         for leader_ends in (self.kill_leader, self.stop_leader):
             with self.subTest(leader_ends.__name__):
-                self.client.delete(KeyRange.all())
                 self.check_certainty(leader_ends)
                 self.doCleanups()
                 self.setUp()
@@ -124,11 +124,11 @@ class Failover(unittest.TestCase):
             if state is State.LOST:
                 lost.set()
 
-        session = self.client.session(ttl=2)
+        session = self.client.session(ttl=5)
         session.on_change(note)
         for node in (1, 2):
-            cluster().kill(node)
-            self.addCleanup(cluster().start, node)
+            failover_cluster().kill(node)
+            self.addCleanup(failover_cluster().start, node)
         self.assertTrue(session.wait(State.LOST, timeout=TIMEOUT))
         self.assertTrue(lost.wait(TIMEOUT))
         self.assertIs(states[-1], State.LOST)
@@ -136,12 +136,11 @@ class Failover(unittest.TestCase):
 
 class TaskFailover(unittest.IsolatedAsyncioTestCase):
     async def test_session_writes_apply_exactly_once(self) -> None:
-        async with aio.Client(cluster().endpoints, timeout=TIMEOUT) as client:
-            await client.delete(KeyRange.all())
-            async with await client.session(ttl=TIMEOUT) as session:
-                writes = [asyncio.create_task(session.add("sum")) for _ in range(200)]
-                await writes[50]
-                leader = cluster().leader()
-                cluster().kill(leader)
-                self.addCleanup(cluster().start, leader)
-                self.assertEqual(sorted(await asyncio.gather(*writes)), list(range(1, 201)))
+        async with aio.Client(failover_cluster().endpoints, timeout=TIMEOUT) as client, await client.session(ttl=TIMEOUT) as session:
+            await session.delete(KeyRange.all())
+            writes = [asyncio.create_task(session.add("sum")) for _ in range(200)]
+            await writes[50]
+            leader = failover_cluster().leader()
+            failover_cluster().kill(leader)
+            self.addCleanup(failover_cluster().start, leader)
+            self.assertEqual(sorted(await asyncio.gather(*writes)), list(range(1, 201)))

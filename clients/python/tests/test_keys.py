@@ -31,9 +31,10 @@ class Keys(unittest.TestCase):
         watcher = self.client.watch("seen")
         begun = time.time()
         self.client.put("seen", "yes", ttl=1)
-        item = self.client.get("seen")
+        # Read the item from its event, because the key may expire before a get arrives.
+        item = next(watcher).item
         self.assertTrue(item and item.expires and begun + 0.9 < item.expires < time.time() + 1.1)
-        self.assertEqual([event.item is None for _, event in zip(range(2), watcher)], [False, True])
+        self.assertIsNone(next(watcher).item)
 
     def test_compare_and_set_writes_only_on_a_match(self) -> None:
         self.assertTrue(self.client.compare_and_set("seat", None, "alice"))

@@ -80,7 +80,7 @@ class Locks(unittest.TestCase):
         self.assertEqual([self.holders(name) for name in ("from", "to")], [0, 0])
 
     def test_lock_delay_blocks_acquires_after_the_holder_expires(self) -> None:
-        dying = self.client.session(ttl=1)
+        dying = self.client.session(ttl=5)
         self.assertTrue(dying.lock("oven", delay=TIMEOUT).acquire())
         dying._state.reason = "keep-alives have stopped"
         while self.holders("oven"):

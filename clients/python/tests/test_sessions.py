@@ -172,8 +172,8 @@ class Sessions(unittest.TestCase):
         self.client.delete(KeyRange.all())
 
     def test_session_writes_and_can_be_closed(self) -> None:
-        with self.client.session(ttl=5, label="a test") as session:
-            self.assertEqual((session.state, session.ttl), (State.SAFE, 5))
+        with self.client.session(ttl=50, label="a test") as session:
+            self.assertEqual((session.state, session.ttl), (State.SAFE, 50))
             session.put("city", "Bonn")
             self.assertEqual(session.add("visits"), 1)
             draft = session.draft()
@@ -185,8 +185,8 @@ class Sessions(unittest.TestCase):
         self.assertEqual([item.value for _, item in self.client.range(KeyRange.all())], [b"Bonn", b"2"])
 
     def test_session_outlives_its_time_to_live(self) -> None:
-        with self.client.session(ttl=3) as session:
-            self.assertFalse(session.wait(State.LOST, timeout=3.5))
+        with self.client.session(ttl=6) as session:
+            self.assertFalse(session.wait(State.LOST, timeout=6.5))
             session.put("a", "1")
 
     def test_lock_excludes_and_passes_on_with_a_higher_token(self) -> None:
@@ -261,7 +261,7 @@ class TaskSessions(unittest.IsolatedAsyncioTestCase):
         self.addAsyncCleanup(self.client.close)
 
     async def test_session_and_locks(self) -> None:
-        async with await self.client.session(ttl=5) as session:
+        async with await self.client.session(ttl=TIMEOUT) as session:
             await session.put("city", "Bonn")
             async with session.lock("job") as lock:
                 self.assertFalse(await self.client.lock("job").acquire(timeout=0))

@@ -6,7 +6,7 @@ import threading
 import unittest
 from typing import Callable
 
-from support import TIMEOUT, cluster
+from support import TIMEOUT, client_clock, cluster
 
 from holdfast_client import (
     Add,
@@ -165,10 +165,17 @@ class Transactions(unittest.TestCase):
                 self.assertTrue(draft.commit())
 
     def test_optimistic_txn_that_keeps_conflicting_times_out(self) -> None:
-        draft = self.client.draft(timeout=0.3)
-        with self.assertRaises(ConditionFailed):
-            while True:
-                draft.get("a")
-                self.client.put("a", "again")
-                draft.put("b", "never")
-                self.assertFalse(draft.commit())
+        draft, skipped = self.client.draft(timeout=TIMEOUT / 2), 0.0
+
+        def commit_after_a_conflict() -> bool:
+            draft.get("a")
+            self.client.put("a", "again")
+            draft.put("b", "never")
+            return draft.commit()
+
+        # Skip time instead of using a short timeout, which would also apply to each request.
+        with client_clock(lambda real: real + skipped):
+            for _ in range(2):
+                self.assertFalse(commit_after_a_conflict())
+                skipped += TIMEOUT / 4
+            self.assertRaises(ConditionFailed, commit_after_a_conflict)

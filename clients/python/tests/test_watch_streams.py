@@ -6,7 +6,6 @@ import asyncio
 import inspect
 import socket
 import threading
-import time
 import unittest
 from contextlib import suppress
 from typing import Any, Optional
@@ -14,7 +13,7 @@ from unittest import mock
 
 from fake_node import DEFAULT_RESPONSES, WELCOME, Node
 from forking import Child
-from support import TIMEOUT, wait_for
+from support import TIMEOUT, client_clock, wait_for
 
 from holdfast_client import (
     ChangePosition,
@@ -88,21 +87,27 @@ class WatchNode(Node):
             self._streams.clear()
 
     def disconnect(self) -> None:
-        for connection in list(self._open):
-            with suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
+        """Ends all connections and their watches atomically, so that a client cannot move a watch to another old connection."""
+        with self._lock:
+            for connection in self._open:
+                with suppress(OSError):
+                    connection.shutdown(socket.SHUT_RDWR)
+            self._open.clear()
+            self._streams.clear()
+            self._polls.clear()
 
     def _serve(self, connection: socket.socket, number: int) -> None:
-        if self.is_down:
-            connection.close()
-            return
+        with self._lock:
+            if self.is_down:
+                connection.close()
+                return
+            self._open.add(connection)
         reader = FrameReader(1 << 24)
-        self._open.add(connection)
         with suppress(OSError):
             while data := connection.recv(16 * 1024):
                 for request_id, request in reader.receive(data):
-                    if number > self.dead_connections:
-                        with self._lock:
+                    with self._lock:
+                        if number > self.dead_connections and connection in self._open:
                             self._handle((connection, request_id), request)
         with self._lock, connection:
             self._open.discard(connection)
@@ -173,10 +178,10 @@ class ThreadStreams(unittest.TestCase):
 
     def watch(self, **options: Any) -> Any:
         """Opens a watch, waits until the fake node has registered it, and returns the watcher."""
-        known = len(self.node.streams) + len(self.node.polls)
+        known = {*self.node.streams, *self.node.polls}
         watcher = self.done(self.client.watch("k", **options))
         self.assertEqual(self.done(watcher.next(timeout=0.01)), [])
-        wait_for(lambda: len(self.node.streams) + len(self.node.polls) > known, "the watch")
+        wait_for(lambda: {*self.node.streams, *self.node.polls} - known, "the watch")
         wait_for(lambda: self.node.version < 4 or watcher._state._receiver.subscription, "the first frame")
         return watcher
 
@@ -238,6 +243,7 @@ class ThreadStreams(unittest.TestCase):
             written.append(self.node.write(MEBIBYTE))
             self.assertEqual(self.collect(other, 1), written[-1:])
         wait_for(lambda: len(self.node.streams) == 1, "the cancellation")
+        wait_for(lambda: watcher._state._receiver.is_done, "the end of the receiver")
         self.assertEqual(len(watcher._state.ready), BUFFER_BYTES_MAX // len(MEBIBYTE))
         self.assertEqual(self.collect(watcher, 12), written)
         self.assert_delivers(watcher)
@@ -262,10 +268,12 @@ class ThreadStreams(unittest.TestCase):
         self.assertRaisesRegex(HoldfastError, "closed", lambda: self.done(watcher.next()))
 
     def test_silent_connection_is_replaced(self) -> None:
-        watcher = self.watch()
+        # Shorten the timeout first, because a ping that is already in flight keeps its timer.
         with mock.patch.object(_protocol, "DEAD_SECONDS", 0.2):
+            watcher = self.watch()
+            opens = self.node.count(m.WatchOpen)
             self.node.dead_connections = self.node.connections
-            wait_for(lambda: self.node.count(m.WatchOpen) > 1, "the new stream")
+            wait_for(lambda: self.node.count(m.WatchOpen) > opens, "the new stream")
         self.assert_delivers(watcher)
 
     def test_silent_stream_on_a_live_connection_is_replaced(self) -> None:
@@ -279,12 +287,11 @@ class ThreadStreams(unittest.TestCase):
             with self.subTest(version=version):
                 self.node.version = version
                 self.node.disconnect()
-                wait_for(lambda: not self.node.streams, "the end of the previous stream")
-                watcher = self.watch(timeout=1.0)
+                watcher = self.watch(timeout=TIMEOUT / 2)
                 receiver = watcher._state._receiver
-                time.sleep(1.2)
-                self.node.disconnect()
-                self.assert_delivers(watcher)
+                with client_clock(lambda real: real + TIMEOUT / 2 + 1):
+                    self.node.disconnect()
+                    self.assert_delivers(watcher)
                 self.assertIsNone(receiver.error)
                 self.done(watcher.close())
 
@@ -293,12 +300,16 @@ class ThreadStreams(unittest.TestCase):
         for version in (4, 3):
             with self.subTest(version=version):
                 self.node.version = version
-                watcher = self.watch(timeout=1.0)
+                watcher = self.watch()
+                # Shorten the timeout only after the setup. The event ends the long poll, which still has the old deadline.
+                watcher._state._timeout = 1.0
+                revision = self.node.write()
+                self.assertEqual(self.collect(watcher, 1), [revision])
                 self.node.is_down = True
                 self.node.disconnect()
                 try:
                     with self.assertRaisesRegex(Unavailable, "timed out after 1 s"):
-                        self.done(watcher.next(timeout=5.0))
+                        self.done(watcher.next(timeout=TIMEOUT / 2))
                     self.assertIsNotNone(watcher._state._receiver.error)
                 finally:
                     self.done(watcher.close())
@@ -309,7 +320,6 @@ class ThreadStreams(unittest.TestCase):
             with self.subTest(version=version):
                 self.node.version = version
                 self.node.disconnect()
-                wait_for(lambda: not self.node.streams, "the end of the previous stream")
                 watcher, requests = self.watch(), self.node.count(m.WatchProgress)
                 written = [self.node.write(), self.node.write()]
                 self.node.revision += 10

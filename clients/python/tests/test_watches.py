@@ -11,7 +11,7 @@ from typing import Optional
 
 from fake_node import Node
 from script import BROKEN, REFUSED, Answer, Script, advance
-from support import TIMEOUT, cluster, wait_for
+from support import TIMEOUT, cluster, failover_cluster, wait_for
 
 from holdfast_client import ChangePosition, Client, Compacted, Event, EventKind, HoldfastError, Item, KeyRange, Put, Unavailable, aio
 from holdfast_client import _messages as m
@@ -215,6 +215,12 @@ class Watches(unittest.TestCase):
         self.client.commit_offset("index", 0)
         self.assertEqual(self.client.readers(), [])
 
+
+class WatchFailover(unittest.TestCase):
+    def setUp(self) -> None:
+        self.client = Client(failover_cluster().endpoints, timeout=TIMEOUT)
+        self.addCleanup(self.client.close)
+
     def test_no_event_is_lost_or_doubled_when_the_leader_is_killed(self) -> None:
         count, told = 100, threading.Semaphore(0)
         watcher = self.client.watch(KeyRange.prefix("n/"))
@@ -233,9 +239,9 @@ class Watches(unittest.TestCase):
             for number in range(count):
                 if number == count // 2:
                     self.assertTrue(told.acquire(timeout=TIMEOUT))
-                    leader = cluster().leader()
-                    cluster().kill(leader)
-                    self.addCleanup(cluster().start, leader)
+                    leader = failover_cluster().leader()
+                    failover_cluster().kill(leader)
+                    self.addCleanup(failover_cluster().start, leader)
                 key = b"n/%03d" % number
                 written.append((session.transaction([Put(key, "")]).revision, key))
         watching.join(TIMEOUT)
