@@ -24,6 +24,8 @@ class Driver:
         self._calls: dict[int, asyncio.Future[Json]] = {}
         self._delays: list[tuple[float, float]] = []
         """When each probe was answered, and how late."""
+        self._probe_due = float("inf")
+        """When the current probe should be answered."""
         self._reading = asyncio.ensure_future(self._read())
         self._probing = asyncio.ensure_future(self._probe())
 
@@ -47,7 +49,8 @@ class Driver:
 
     def delay_max(self, since: float) -> float:
         """The longest time in seconds for which the driver or the runner was not scheduled."""
-        return max((delay for at, delay in self._delays if at >= since), default=0.0)
+        # Include the current probe, because a scenario can fail right after a stall, before the probe has recorded the stall.
+        return max([0.0, time.monotonic() - self._probe_due, *(delay for at, delay in self._delays if at >= since)])
 
     async def stop(self) -> None:
         self._probing.cancel()
@@ -72,7 +75,7 @@ class Driver:
     async def _probe(self) -> None:
         await self.call({"do": "ping"})  # Starting up is not a stall.
         while True:
-            due = time.monotonic() + PROBE_SECONDS
+            self._probe_due = time.monotonic() + PROBE_SECONDS
             await asyncio.sleep(PROBE_SECONDS)
             await self.call({"do": "ping"})
-            self._delays.append((time.monotonic(), time.monotonic() - due))
+            self._delays.append((time.monotonic(), time.monotonic() - self._probe_due))

@@ -173,6 +173,8 @@ class Proxy:
         if fault not in ("reset", "silence"):
             raise ValueError(f"unknown fault: {fault}")
         connection.is_silent = True
+        for request in connection.unanswered.values():
+            self._measure(request)
         connection.unanswered.clear()
         connection.streams.clear()
         if fault == "reset":
