@@ -28,6 +28,13 @@ impl<'a, V> Range<'a, V> {
     pub(super) fn new(root: &'a Node<V>, ranks: ops::Range<u64>) -> Range<'a, V> {
         Range { root, ranks, front: Side::of(&[], &[]), back: Side::of(&[], &[]) }
     }
+
+    /// Drops the first `count` items, without visiting them.
+    #[must_use]
+    pub fn skipping(self, count: u64) -> Range<'a, V> {
+        let ops::Range { start, end } = self.ranks;
+        Range::new(self.root, start.saturating_add(count).min(end)..end)
+    }
 }
 
 impl<'a, V> Iterator for Range<'a, V> {

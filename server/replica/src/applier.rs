@@ -1,7 +1,7 @@
 //! Applies committed entries to the state. Some commands compare against stored values, as a
 //! compare-and-set does. Their entry waits until those values are loaded from disk.
 //!
-//! An entry that deletes many keys is applied over several event-loop iterations (turns), so that
+//! An entry with too much work for one event-loop iteration (turn) is applied over several, so that
 //! it does not delay messages, ticks and reads. A partly applied entry has no external effect: no
 //! reply, state hash, checkpoint or report to the Raft core.
 

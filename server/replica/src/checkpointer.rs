@@ -365,8 +365,13 @@ impl Checkpointer {
             && (!conditions.is_replaying || cx.engine.space_level() != SpaceLevel::Plenty)
             && self.is_due(cx.engine, cx.now)
             && conditions.applied.index.0 > newest_checkpoint(cx.engine)
-            && !cx.state.read().is_within_entry()
+            && is_settled(&cx.state.read())
     }
+}
+
+/// Whether the state is between two entries, and has purged its last large delete.
+fn is_settled(state: &State) -> bool {
+    !state.is_within_entry() && state.unpurged() == 0
 }
 
 /// The index of the newest checkpoint; 0 without one.

@@ -1,7 +1,8 @@
 //! History retention.
 //!
 //! The leader proposes a command that sets the oldest readable revision. Each node then frees the
-//! older changes in steps, and finishes before its next checkpoint.
+//! older changes in steps, and finishes before its next checkpoint. It purges the keys of a large
+//! delete in the same way.
 //!
 //! History that etcd clients have hidden is compacted like history that exceeds a limit: paged
 //! reads and change feed consumers can hold it back.
@@ -12,7 +13,7 @@ use engine::SpaceLevel;
 use engine::disk::Disk;
 use parking_lot::RwLock;
 use raft::{Lane, Micros};
-use state::{CREDENTIAL_LEVEL, Command, Retention, State};
+use state::{ApplyBudget, CREDENTIAL_LEVEL, Command, Retention, State};
 
 use self::revision_pins::RevisionPins;
 use crate::context::Context;
@@ -28,10 +29,17 @@ const CHECK_INTERVAL_US: u64 = 1_000_000;
 
 /// Minimum number of compacted changes freed per event-loop turn: a few hundredths of a millisecond
 /// of work.
-const TURN_CHANGES: u64 = 512;
+const TURN_CHANGES_MIN: u64 = 512;
+/// Maximum number of compacted changes freed per event-loop turn. It is about the number of the
+/// smallest puts that one turn can apply.
+const TURN_CHANGES_MAX: u64 = 16_384;
 /// Each event-loop turn frees at least this fraction (1/N) of the compacted changes that are still
 /// in memory. Freeing thus keeps up with heavy write load.
 const TURN_BACKLOG_DIVISOR: u64 = 16;
+
+/// The purge of a large delete takes this fraction (1/N) of a turn's apply budget: about half a
+/// millisecond of work.
+const PURGE_BUDGET_DIVISOR: u64 = 8;
 
 /// Limits on the history that is retained.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,8 +77,8 @@ pub(crate) struct Compactor {
     /// The revision below which etcd's `Compact` call had hidden the history from etcd clients, as
     /// of the leader's last check.
     hidden_below: u64,
-    /// Whether all compacted changes have been freed.
-    is_trimmed: bool,
+    /// Whether deleted keys or compacted changes were left to reclaim in the last event-loop turn.
+    is_busy: bool,
 }
 
 impl Compactor {
@@ -78,7 +86,7 @@ impl Compactor {
     /// is low, or when a client requests it.
     pub(crate) fn new(limits: Option<HistoryLimits>) -> Compactor {
         let pins = RevisionPins::default();
-        Compactor { limits, pins, next_check: Micros(0), hidden_below: 0, is_trimmed: true }
+        Compactor { limits, pins, next_check: Micros(0), hidden_below: 0, is_busy: false }
     }
 
     /// Prevents the compaction of `revision` for a while, because a client is reading it page by
@@ -89,7 +97,7 @@ impl Compactor {
 
     /// Whether compacted changes remain to be freed.
     pub(crate) fn is_busy(&self) -> bool {
-        !self.is_trimmed
+        self.is_busy
     }
 
     /// Tells the leader the oldest revision that this node's clients are reading page by page. The
@@ -163,12 +171,19 @@ impl Compactor {
         revision.map(|revision| Command::Compact { revision, by_leader: true })
     }
 
-    /// Frees some of the compacted changes.
-    pub(crate) fn trim(&mut self, state: &RwLock<State>) {
-        let left = state.read().untrimmed();
-        self.is_trimmed = left == 0;
-        if left > 0 {
-            state.write().trim(TURN_CHANGES.max(left / TURN_BACKLOG_DIVISOR));
+    /// Purges some of the keys of a large delete, and frees some of the compacted changes. `budget`
+    /// is the work that applying entries may do in one event-loop turn.
+    pub(crate) fn reclaim(&mut self, state: &RwLock<State>, budget: &ApplyBudget) {
+        let (unpurged, untrimmed) = {
+            let state = state.read();
+            (state.unpurged(), state.untrimmed())
+        };
+        self.is_busy = unpurged > 0 || untrimmed > 0;
+        if self.is_busy {
+            let mut state = state.write();
+            state.purge(budget.keys_max().div_ceil(PURGE_BUDGET_DIVISOR));
+            state
+                .trim((untrimmed / TURN_BACKLOG_DIVISOR).clamp(TURN_CHANGES_MIN, TURN_CHANGES_MAX));
         }
     }
 }

@@ -351,6 +351,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             refuses_data: cluster_space_level(&self.raft, &self.engine) != SpaceLevel::Plenty
                 || (self.memory.is_full() && self.raft.role() == RoleKind::Leader),
             lock_waiters: self.state.read().lock_waits() as u64,
+            unpurged_keys: self.state.read().unpurged(),
             leases: self.state.read().leases_count() as u64,
             lease_counters: self.deadlines.lease_counters(),
             checks: self.checks(),

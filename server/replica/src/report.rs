@@ -33,6 +33,8 @@ pub struct Report {
     pub refuses_data: bool,
     /// The number of queued lock acquires.
     pub lock_waiters: u64,
+    /// The number of keys that a large delete has removed, and that are not purged yet.
+    pub unpurged_keys: u64,
     /// The number of live leases.
     pub leases: u64,
     /// The counts of lease grants, renewals and ends on this node.

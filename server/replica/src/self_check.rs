@@ -108,9 +108,10 @@ pub(crate) struct SelfCheck {
 }
 
 impl SelfCheck {
-    /// Records the state hash after the entry at `index`, if one is due.
+    /// Records the state hash after the entry at `index`, if one is due. None is recorded while a
+    /// large delete is being purged, because computing it would visit the unpurged keys.
     pub(crate) fn applied(&mut self, index: LogIndex, state: &State) {
-        if !index.0.is_multiple_of(HASH_INTERVAL_ENTRIES) {
+        if !index.0.is_multiple_of(HASH_INTERVAL_ENTRIES) || state.unpurged() > 0 {
             return;
         }
         if self.hashes.len() == HASHES_MAX {
@@ -136,7 +137,8 @@ impl SelfCheck {
     /// until this node has applied that index.
     fn take_due_hash(&mut self, applied: LogIndex) -> Option<(LogIndex, u128)> {
         let index = self.requested.take_if(|requested| *requested <= applied)?;
-        // The hash may be missing: the index may be too old, or a snapshot may have skipped it.
+        // The hash may be missing: the index may be too old, or a snapshot or a purge may have
+        // skipped it.
         Some((index, self.hash_at(index)?))
     }
 

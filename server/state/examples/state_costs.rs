@@ -163,24 +163,18 @@ fn run_all(
     ns / count
 }
 
-/// Deletes all keys with one command. The command is applied in steps with a limited number of keys
-/// each, as on a node.
+/// Deletes all keys with one command, and purges them.
 fn delete_all(state: &mut State, count: u32) {
     let payload = entry(&[CommandRef::DeleteRange { start: b"", end: None }]);
     let index = state.applied_index() + 1;
     let source =
         EntrySource { payload: &payload, place: Location::new(0, 0), loaded: &LoadedValues::new() };
-    let (started, mut longest_us, mut outcomes) = (Clock::start(), 0, Vec::new());
-    loop {
-        let (turn, mut budget) = (Clock::start(), ApplyBudget::new(BUDGET_KEYS));
-        let progress = state.apply_step(index, &source, &mut budget, &mut outcomes);
-        longest_us = longest_us.max(turn.now().0);
-        if progress.expect("the entry is valid") == Progress::Whole {
-            break;
-        }
-    }
-    let ns = per(started, count);
-    eprintln!("range delete, per key: {ns} ns; longest step {longest_us} us");
+    let (started, mut budget) = (Clock::start(), ApplyBudget::new(BUDGET_KEYS));
+    let progress = state.apply_step(index, &source, &mut budget, &mut Vec::new());
+    assert_eq!(progress, Ok(Progress::Whole));
+    let (commit_us, started) = (started.now().0, Clock::start());
+    state.purge(u64::MAX);
+    eprintln!("range delete: {commit_us} us; purge, per key: {} ns", per(started, count));
 }
 
 /// Puts `keys`, which are concatenated and have `length` bytes each. Returns the mean time per put

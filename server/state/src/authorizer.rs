@@ -76,7 +76,7 @@ impl<'a> Authorizer<'a> {
     fn lease_denial(&self, access_control: &AccessControl, user: u64, id: i64) -> Option<Denial> {
         let session = self.sessions.leases.session_of(id)?;
         let permits = |permission| access_control.permits(user, &permission);
-        let mut keys = self.store.keys.expiry_index().keys_of_session(session);
+        let mut keys = self.store.keys.of_session(session);
         let is_allowed = permits(Permission::keys(Verb::Write, &[0], Some(RESERVED_KEYS)))
             || keys.all(|key| permits(Permission::key(Verb::Write, key)));
         (!is_allowed).then_some(Denial::Keys(Verb::Write))

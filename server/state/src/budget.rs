@@ -2,9 +2,10 @@
 //! readers nor the rest of the node.
 //!
 //! Applying may pause between two commands, and within a delete of a range, of expired keys or of a
-//! session's ephemeral keys. Such a delete proceeds, a few keys at a time, on a copy-on-write clone
-//! of the store. Readers see the store as it was before the delete until the last key is deleted;
-//! then the clone replaces the store. A transaction with a large delete runs on a clone as a whole.
+//! session's ephemeral keys. Most large deletes are [deferred](crate::deferred_delete) instead. The
+//! others proceed, a few keys at a time, on a copy-on-write clone of the store. Readers see the
+//! store as it was before the delete until the last key is deleted; then the clone replaces the
+//! store. A transaction with a large delete and other writes runs on a clone as a whole.
 
 use engine::Location;
 

@@ -7,15 +7,17 @@
 //! - Revisions never decrease along the list, so the changes of one revision are adjacent.
 //! - Every chunk except the last is full.
 //! - A change contains the item before and after, so it can be read without other changes.
+//! - A reserved position has its revision and the empty key, which no lookup matches.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use engine::tree::{Key, allocation_bytes, key_heap_bytes};
 use protocol::ChangePosition;
 use triomphe::Arc;
 
 use crate::heap_size::collection_bytes;
-use crate::item::{Item, ItemRef, hash_key};
+use crate::item::Item;
 
 /// The number of changes per chunk of the change list. Cloning the list copies one pointer per
 /// chunk. The first append after a clone copies the last chunk.
@@ -38,30 +40,14 @@ pub(crate) struct Change {
 // `CHUNK_CHANGES` is chosen for 128-byte changes.
 const _: () = assert!(size_of::<Change>() == 128);
 
-/// A borrowed view of a put or delete.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ChangeRef<'a> {
-    /// The revision of the change.
-    pub revision: u64,
-    /// The key that changed.
-    pub key: &'a [u8],
-    /// The previous item, or `None` if the key did not exist.
-    pub before: Option<ItemRef<'a>>,
-    /// The new item, or `None` if the key was deleted.
-    pub after: Option<ItemRef<'a>>,
-}
-
 impl Change {
-    pub(crate) fn to_ref(&self) -> ChangeRef<'_> {
-        fn held(item: &Item) -> Option<ItemRef<'_>> {
-            (!item.is_absent()).then(|| item.to_ref())
-        }
-        ChangeRef {
-            revision: self.revision(),
-            key: self.key.as_slice(),
-            before: held(&self.before),
-            after: held(&self.after),
-        }
+    /// Creates the content of a reserved position, which a purge replaces with a delete.
+    fn reserved(revision: u64) -> Change {
+        Change { key: Key::new(b""), before: Item::absent(0, 0), after: Item::absent(revision, 0) }
+    }
+
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.after.is_absent() && self.before.is_absent()
     }
 
     pub(crate) fn revision(&self) -> u64 {
@@ -97,58 +83,17 @@ pub(crate) struct Changes {
     end: u64,
 }
 
-/// An immutable part of the list of puts and deletes, which can be read without locking the state.
-///
-/// The slice shares the list's memory, and stays valid when its changes are compacted. The log
-/// locations of its values may become invalid.
+/// A run of consecutive changes that shares the list's memory.
 #[derive(Clone, Debug, Default)]
-pub struct ChangeSlice {
+pub(crate) struct SharedChanges {
     chunks: Vec<Arc<Vec<Change>>>,
-    /// The number of changes in the first chunk that precede the slice.
+    /// The number of changes in the first chunk that precede the run.
     offset: usize,
     len: usize,
-    start: ChangePosition,
-    end: ChangePosition,
-    revision: u64,
 }
 
-impl ChangeSlice {
-    /// Creates a slice without changes, at the state's `revision`.
-    pub(crate) fn empty(revision: u64) -> ChangeSlice {
-        let position = revision.into();
-        ChangeSlice { start: position, end: position, revision, ..ChangeSlice::default() }
-    }
-
-    /// The position just before the slice's first change.
-    pub fn start(&self) -> ChangePosition {
-        self.start
-    }
-
-    /// The position just after the slice's last change.
-    pub fn end(&self) -> ChangePosition {
-        self.end
-    }
-
-    /// The revision of the state that the slice was taken from.
-    pub fn revision(&self) -> u64 {
-        self.revision
-    }
-
-    /// Iterates over the changes, in order.
-    pub fn iter(&self) -> impl Iterator<Item = ChangeRef<'_>> {
-        self.changes().map(Change::to_ref)
-    }
-
-    /// Iterates over the amounts, modulo 2^128, that the changes added to the state hash.
-    pub fn hash_differences(&self) -> impl Iterator<Item = u128> {
-        self.changes().map(|Change { key, before, after }| {
-            let key = hash_key(key.as_slice());
-            let hash = |item: &Item| if item.is_absent() { 0 } else { item.hash(key) };
-            hash(after).wrapping_sub(hash(before))
-        })
-    }
-
-    fn changes(&self) -> impl Iterator<Item = &Change> {
+impl SharedChanges {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Change> {
         let changes = self.chunks.iter().flat_map(|chunk| chunk.iter());
         changes.skip(self.offset).take(self.len)
     }
@@ -162,30 +107,13 @@ impl Changes {
         self.first_of(revision).saturating_add(after.changes).min(next_revision)
     }
 
-    /// Returns a slice of at most `len_max` changes. It begins after `start` and contains no change
-    /// newer than `revision`.
-    pub(crate) fn slice(
-        &self,
-        start: ChangePosition,
-        revision: u64,
-        len_max: usize,
-    ) -> ChangeSlice {
-        let first = self.first_after(start);
-        let available = self.first_of(revision + 1).saturating_sub(first);
-        let len = usize::try_from(available).unwrap_or(usize::MAX).min(len_max);
-        let number = first + len as u64;
-        let end = match self.get(number).filter(|_| (len as u64) < available) {
-            Some(next) => ChangePosition {
-                revision: next.revision() - 1,
-                changes: number - self.first_of(next.revision()),
-            },
-            None => revision.into(),
-        };
+    /// Returns the `len` changes from the number `first` on.
+    pub(crate) fn share(&self, first: u64, len: usize) -> SharedChanges {
         let (chunk, offset) = self.locate(first);
         let count = if len == 0 { 0 } else { (offset + len).div_ceil(CHUNK_CHANGES) };
         let chunks = self.chunks.iter().skip(chunk).take(count);
         let chunks = chunks.map(|chunk| Arc::clone(&chunk.changes)).collect();
-        ChangeSlice { chunks, offset, len, start, end: end.max(start), revision }
+        SharedChanges { chunks, offset, len }
     }
 
     pub(crate) fn first(&self) -> u64 {
@@ -216,6 +144,22 @@ impl Changes {
         let last = self.chunks.back_mut().expect("the last chunk has free space");
         Arc::make_mut(&mut last.changes).push(change);
         self.end += 1;
+    }
+
+    /// Appends `count` reserved positions for `revision`, and returns their numbers. Full chunks of
+    /// them share one allocation until they are filled.
+    pub(crate) fn reserve(&mut self, revision: u64, count: u64) -> Range<u64> {
+        let numbers = self.end..self.end + count;
+        let full_chunk = Arc::new(vec![Change::reserved(revision); CHUNK_CHANGES]);
+        while self.end < numbers.end {
+            if self.locate(self.end).1 == 0 && numbers.end - self.end >= CHUNK_CHANGES as u64 {
+                self.chunks.push_back(Chunk { revision, changes: Arc::clone(&full_chunk) });
+                self.end += CHUNK_CHANGES as u64;
+            } else {
+                self.push(Change::reserved(revision));
+            }
+        }
+        numbers
     }
 
     /// Drops the oldest change.

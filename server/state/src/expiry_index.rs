@@ -61,21 +61,27 @@ impl ExpiryIndex {
         self.0.range(&start, end.as_deref()).map(|(index_key, ())| split_index_key(index_key))
     }
 
-    /// Iterates over the ephemeral keys of a session, in key order.
-    pub(crate) fn keys_of_session(&self, session: u64) -> impl Iterator<Item = &[u8]> {
-        self.range(Expiry::Session(session), Expiry::Session(session)).map(|(_, key)| key)
+    /// Iterates over the ephemeral keys of a session in key order, without the first `skipped` ones.
+    pub(crate) fn keys_of_session(
+        &self,
+        session: u64,
+        skipped: u64,
+    ) -> impl Iterator<Item = &[u8]> {
+        let (start, end) = index_range(Expiry::Session(session), Expiry::Session(session));
+        let index_keys = self.0.range(&start, end.as_deref()).skipping(skipped);
+        index_keys.map(|(index_key, ())| split_index_key(index_key).1)
+    }
+
+    /// Counts the ephemeral keys of a session in `start..end`; an end of `None` is unbounded.
+    pub(crate) fn count_of_session(&self, session: u64, start: &[u8], end: Option<&[u8]>) -> u64 {
+        let expiry = Expiry::Session(session);
+        let end = end.map(|end| index_key(expiry.to_word(), end)).or(index_range(expiry, expiry).1);
+        self.0.count(&index_key(expiry.to_word(), start), end.as_deref())
     }
 
     pub(crate) fn count(&self, first: Expiry, last: Expiry) -> u64 {
         let (start, end) = index_range(first, last);
         self.0.count(&start, end.as_deref())
-    }
-
-    /// Returns the earliest cluster time at which a key's TTL ends.
-    pub(crate) fn first_time(&self) -> Option<u64> {
-        let (first, last) = (Expiry::Time(0), Expiry::from_word(u64::MAX));
-        let (Expiry::Time(ms), _) = self.range(first, last).next()? else { return None };
-        Some(ms)
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {

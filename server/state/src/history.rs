@@ -14,6 +14,7 @@
 //! - `superseded` totals the values that a change in the list has overwritten or deleted.
 
 use std::collections::VecDeque;
+use std::ops;
 
 use engine::tree::{Key, Range, Tree};
 use protocol::ChangePosition;
@@ -236,6 +237,26 @@ impl History {
 
     /// Appends a change.
     pub(crate) fn add(&mut self, key: Key, before: Option<Item>, after: Item) {
+        let change = self.register(key, before, after);
+        self.changes.push(change);
+    }
+
+    /// Reserves positions for the `count` deletes of `revision`, and returns their numbers.
+    pub(crate) fn reserve(&mut self, revision: u64, count: u64) -> ops::Range<u64> {
+        self.changes.reserve(revision, count)
+    }
+
+    /// Records a delete at its reserved position.
+    pub(crate) fn fill(&mut self, number: u64, key: Key, before: Item, after: Item) {
+        let change = self.register(key, Some(before), after);
+        let reserved = self.change_mut(number).expect("reserved positions are not trimmed");
+        assert!(reserved.is_reserved(), "a position is filled only once");
+        *reserved = change;
+    }
+
+    /// Updates the tombstones and the totals for a change, and returns the change.
+    #[inline]
+    fn register(&mut self, key: Key, before: Option<Item>, after: Item) -> Change {
         let before = match before {
             Some(item) => {
                 self.superseded.add(key.as_slice(), &item);
@@ -249,7 +270,7 @@ impl History {
         let change = Change { key, before, after };
         self.encoded_bytes += record_size::change_bytes_max(&change);
         self.heap_bytes += change.heap_bytes();
-        self.changes.push(change);
+        change
     }
 
     /// Removes the last change and its effects on the history. Returns the key and its previous
@@ -336,8 +357,11 @@ impl History {
             {
                 self.tombstones.remove(first.key.as_slice());
             }
-            self.encoded_bytes -= record_size::change_bytes_max(first);
-            self.heap_bytes -= first.heap_bytes();
+            // A position stays reserved if memory corruption has kept the purge from filling it.
+            if !first.is_reserved() {
+                self.encoded_bytes -= record_size::change_bytes_max(first);
+                self.heap_bytes -= first.heap_bytes();
+            }
             self.changes.drop_first();
         }
         while self.meta_runs.get(1).is_some_and(|second| second.revision <= self.kept_from) {

@@ -1,11 +1,16 @@
 //! The index of current keys, with incrementally maintained totals.
+//!
+//! The index may also store the unpurged keys of a [deferred delete](crate::deferred_delete). Reads
+//! skip them, except those whose name says "stored". The size totals include them, because they
+//! still take memory and log space.
 
-use std::mem;
+use std::{mem, ops};
 
 use engine::Location;
 use engine::tree::{self, Hint, Key, Range, Tree};
 use protocol::Expiry;
 
+use crate::deferred_delete::{DeferredDelete, Indexes, Unpurged};
 use crate::deferred_drop::DeferredDrop;
 use crate::expiry_index::ExpiryIndex;
 use crate::hash::ItemHash;
@@ -43,6 +48,20 @@ impl DeleteSet<'_> {
     /// Selects the keys whose TTL has passed at `now_ms`.
     pub(crate) fn expired(now_ms: u64) -> Self {
         DeleteSet::Expiring(Expiry::Time(0), Expiry::Time(now_ms))
+    }
+
+    /// Returns the set as the keys of a deferred delete. Returns `None` for expired keys, which
+    /// the leader deletes in batches instead.
+    pub(crate) fn to_unpurged(self) -> Option<Unpurged> {
+        match self {
+            DeleteSet::Range(start, end) => {
+                Some(Unpurged::Range { start: start.to_vec(), end: end.map(<[u8]>::to_vec) })
+            }
+            DeleteSet::Expiring(first @ Expiry::Session(session), last) if first == last => {
+                Some(Unpurged::Session(session))
+            }
+            DeleteSet::Expiring(..) => None,
+        }
     }
 }
 
@@ -186,6 +205,7 @@ pub(crate) struct Keys {
     totals: Totals,
     pass: Pass,
     expiry_index: ExpiryIndex,
+    deferred: Option<Box<DeferredDelete>>,
 }
 
 impl Keys {
@@ -194,16 +214,18 @@ impl Keys {
     }
 
     pub(crate) fn len(&self) -> u64 {
-        self.tree.len()
+        self.tree.len() - self.unpurged_count()
     }
 
+    /// Returns the sum of the items' hashes. Visits the unpurged keys.
     pub(crate) fn sum(&self) -> u128 {
-        self.totals.hash
+        let hash = |(key, item): (&[u8], Option<&Item>)| Some(item?.hash(hash_key(key)));
+        self.unpurged_from(0).filter_map(hash).fold(self.totals.hash, u128::wrapping_sub)
     }
 
     pub(crate) fn recompute_sum(&self) -> u128 {
         let hash = |(key, item): (&[u8], &Item)| item.hash(hash_key(key));
-        self.tree.iter().map(hash).fold(0, u128::wrapping_add)
+        self.range(b"", None).map(hash).fold(0, u128::wrapping_add)
     }
 
     /// Continues the memory self-check, which recomputes the hashes of about `keys_max` more keys;
@@ -285,15 +307,12 @@ impl Keys {
 
     /// Returns a copy-on-write clone of the index in constant time.
     pub(crate) fn view(&self) -> Tree<Item> {
+        assert!(self.deferred.is_none(), "a view must not contain unpurged keys");
         self.tree.clone()
     }
 
     pub(crate) fn warm(&self, keys: &[&[u8]]) -> Vec<Hint> {
         self.tree.prefetch(keys)
-    }
-
-    pub(crate) fn expiry_index(&self) -> &ExpiryIndex {
-        &self.expiry_index
     }
 
     pub(crate) fn expiry_index_mut(&mut self) -> &mut ExpiryIndex {
@@ -305,31 +324,74 @@ impl Keys {
     }
 
     pub(crate) fn item(&self, key: &[u8]) -> Option<&Item> {
-        self.tree.get(key)
+        self.tree.get(key).filter(|item| !self.is_unpurged(key, item))
     }
 
     /// Returns the item of a key, with the index's own copy of the key for sharing.
     pub(crate) fn entry(&self, key: &[u8]) -> Option<(&Key, &Item)> {
-        self.tree.get_entry(key)
+        self.tree.get_entry(key).filter(|(_, item)| !self.is_unpurged(key, item))
     }
 
-    pub(crate) fn item_hinted(&self, key: &[u8], hint: Hint) -> Option<&Item> {
+    pub(crate) fn stored_item(&self, key: &[u8], hint: Hint) -> Option<&Item> {
         self.tree.get_hinted(key, hint)
     }
 
     /// Returns the revision of the key's last modification, or 0 if the key does not exist.
     pub(crate) fn mod_revision(&self, key: &[u8]) -> u64 {
-        self.tree.get(key).map_or(0, |item| item.mod_revision)
+        self.item(key).map_or(0, |item| item.mod_revision)
     }
 
     pub(crate) fn count(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
-        self.tree.count(start, end)
+        let unpurged = self.deferred().map_or(0, |it| it.keys.count(self.indexes(), start, end));
+        self.tree.count(start, end).saturating_sub(unpurged)
     }
 
-    pub(crate) fn range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, Item> {
+    pub(crate) fn range<'a>(
+        &'a self,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a Item)> + use<'a> {
+        // An unpurged range is skipped as a whole, and the keys of a session one by one.
+        let (before_end, after_start) = match self.deferred().map(|deferred| &deferred.keys) {
+            Some(Unpurged::Range { start: gap_start, end: gap_end }) => (
+                Some(end.map_or(&**gap_start, |end| end.min(gap_start))),
+                gap_end.as_deref().map(|gap_end| gap_end.max(start)),
+            ),
+            Some(Unpurged::Session(_)) | None => (end, None),
+        };
+        let after = after_start.map(|start| self.tree.range(start, end));
+        let stored = self.tree.range(start, before_end).chain(after.into_iter().flatten());
+        stored.filter(|(key, item)| !self.is_unpurged(key, item))
+    }
+
+    pub(crate) fn stored_range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, Item> {
         self.tree.range(start, end)
     }
 
+    /// Iterates over the keys whose expiry is in `first..=last`, ordered by expiry and then by key.
+    pub(crate) fn expiring(
+        &self,
+        first: Expiry,
+        last: Expiry,
+    ) -> impl Iterator<Item = (Expiry, &[u8])> {
+        self.expiry_index.range(first, last).filter(|(expiry, key)| {
+            self.deferred().is_none_or(|deferred| !deferred.keys.contains(key, *expiry))
+        })
+    }
+
+    /// Iterates over the ephemeral keys of a session, in key order.
+    pub(crate) fn of_session(&self, session: u64) -> impl Iterator<Item = &[u8]> {
+        self.expiring(Expiry::Session(session), Expiry::Session(session)).map(|(_, key)| key)
+    }
+
+    /// Returns the earliest cluster time at which a key's TTL ends.
+    pub(crate) fn first_expiry_ms(&self) -> Option<u64> {
+        let mut keys = self.expiring(Expiry::Time(0), Expiry::from_word(u64::MAX));
+        let (Expiry::Time(ms), _) = keys.next()? else { return None };
+        Some(ms)
+    }
+
+    /// Counts the keys that `delete_set` selects. A count by expiry includes unpurged keys.
     pub(crate) fn count_delete_set(&self, delete_set: DeleteSet<'_>) -> u64 {
         match delete_set {
             DeleteSet::Range(start, end) => self.count(start, end),
@@ -345,9 +407,7 @@ impl Keys {
                 let keys = self.range(start, end).take(keys_max);
                 keys.map(|(key, item)| (Expiry::from_word(item.end), key)).collect()
             }
-            DeleteSet::Expiring(first, last) => {
-                self.expiry_index.range(first, last).take(keys_max).collect()
-            }
+            DeleteSet::Expiring(first, last) => self.expiring(first, last).take(keys_max).collect(),
         }
     }
 
@@ -359,6 +419,7 @@ impl Keys {
         at: (u64, u64),
         value: NewValue<'_>,
     ) -> (Key, Option<Item>, Item) {
+        debug_assert!(!self.blocks_write(key), "a write must wait until its key is purged");
         let (stored, item) = self.tree.get_entry_mut(key, hint).unzip();
         let stored = stored.map_or_else(|| Key::new(key), Key::clone);
         let after = Item::set(item.as_deref(), at, value);
@@ -390,10 +451,87 @@ impl Keys {
 
     /// Removes a key. Returns the stored key and its item.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(Key, Item)> {
+        if self.blocks_write(key) { None } else { self.remove_stored(key) }
+    }
+
+    fn remove_stored(&mut self, key: &[u8]) -> Option<(Key, Item)> {
         let (stored, item) = self.tree.remove_entry(key)?;
         self.pass.changed(key, self.totals.replace(key, Some(&item), None));
         update_expiry(&mut self.expiry_index, key, item.end, 0);
         Some((stored, item))
+    }
+}
+
+/// The deferred delete.
+impl Keys {
+    pub(crate) fn deferred(&self) -> Option<&DeferredDelete> {
+        self.deferred.as_deref()
+    }
+
+    /// Hides the keys of a delete until they are purged.
+    pub(crate) fn defer(&mut self, delete: DeferredDelete) {
+        assert!(self.deferred.is_none(), "the previous delete must be purged first");
+        assert!(!delete.changes.is_empty(), "an empty delete has nothing to purge");
+        self.deferred = Some(Box::new(delete));
+    }
+
+    pub(crate) fn indexes(&self) -> Indexes<'_> {
+        (&self.tree, &self.expiry_index)
+    }
+
+    pub(crate) fn unpurged_count(&self) -> u64 {
+        self.deferred().map_or(0, |deferred| deferred.changes.end - deferred.changes.start)
+    }
+
+    /// Returns whether a stored item has been deleted, and only waits for the purge.
+    #[inline]
+    pub(crate) fn is_unpurged(&self, key: &[u8], item: &Item) -> bool {
+        self.deferred().is_some_and(|it| it.keys.contains(key, Expiry::from_word(item.end)))
+    }
+
+    /// Returns whether the key must not be written before the purge has passed it.
+    #[inline]
+    pub(crate) fn blocks_write(&self, key: &[u8]) -> bool {
+        self.deferred().is_some_and(|deferred| {
+            let end = self.tree.get(key).map_or(0, |item| item.end);
+            deferred.keys.contains(key, Expiry::from_word(end))
+        })
+    }
+
+    /// Iterates over the unpurged keys whose reserved changes have at least the number `first`.
+    pub(crate) fn unpurged_from(&self, first: u64) -> impl Iterator<Item = (&[u8], Option<&Item>)> {
+        let keys = self.deferred().map(|DeferredDelete { keys, changes, .. }| {
+            keys.iter(self.indexes(), first.saturating_sub(changes.start))
+        });
+        keys.into_iter().flatten()
+    }
+
+    /// Removes the first `keys_max` unpurged keys from the index. Passes each to `record`, after the
+    /// number of its reserved change.
+    pub(crate) fn purge(&mut self, keys_max: u64, mut record: impl FnMut(u64, Key, Item)) {
+        let Some(mut deferred) = self.deferred.take() else { return };
+        let ops::Range { start, end } = deferred.changes;
+        let numbers = start..end.min(start.saturating_add(keys_max));
+        let keys = numbers.clone().zip(deferred.keys.iter(self.indexes(), 0));
+        let keys: SelectedKeys = keys.map(|(_, (key, _))| (Expiry::Never, key)).collect();
+        for (number, (_, key)) in numbers.clone().zip(keys.iter()) {
+            // After memory corruption, a key of the expiry index may have a different expiry. It was
+            // never hidden, so it stays, and its reserved change remains empty.
+            if let Unpurged::Session(session) = deferred.keys
+                && let expiry = Expiry::Session(session).to_word()
+                && self.tree.get(key).is_none_or(|item| item.end != expiry)
+            {
+                self.expiry_index.remove(expiry, key);
+                continue;
+            }
+            let (key, item) = self.remove_stored(key).expect("the key was selected above");
+            record(number, key, item);
+        }
+        if let Some((_, last)) = keys.iter().last() {
+            deferred.keys.advance_past(last);
+        }
+        deferred.changes.start = numbers.end;
+        self.deferred = Some(deferred).filter(|deferred| !deferred.changes.is_empty());
     }
 }
 
@@ -481,7 +619,8 @@ impl KeysBuilder {
     /// Returns the keys, and how many of them were modified at or after `recent_from`.
     pub(crate) fn finish(self) -> (Keys, u64) {
         let KeysBuilder { tree, totals, expiry_index, recent, .. } = self;
-        (Keys { tree: tree.finish(), totals, pass: Pass::default(), expiry_index }, recent)
+        let (tree, pass) = (tree.finish(), Pass::default());
+        (Keys { tree, totals, pass, expiry_index, deferred: None }, recent)
     }
 }
 

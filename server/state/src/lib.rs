@@ -17,12 +17,14 @@
 mod authorizer;
 mod budget;
 pub mod bytes_reader;
+mod change_reader;
 mod changes;
 mod command;
 mod compare;
 #[doc(hidden)]
 pub mod compat;
 mod consumers;
+mod deferred_delete;
 mod deferred_drop;
 mod entry;
 mod expiry_index;
@@ -55,7 +57,7 @@ mod transaction;
 mod value;
 
 pub use budget::{ApplyBudget, Progress};
-pub use changes::{ChangeRef, ChangeSlice};
+pub use change_reader::{ChangeRef, ChangeSlice};
 pub use command::{
     COMMAND_ALIGN_BYTES, CONSUMER_NAME_BYTES_MAX, Command, CommandError, CommandRef, Expect,
     ExpectRef, KEY_BYTES_MAX, LockTerms, NUMBER_MAX, Origin, SESSION_TTL_MS_MAX,

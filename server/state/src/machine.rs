@@ -19,6 +19,7 @@ mod apply;
 mod execute;
 mod import;
 mod memory;
+mod purge;
 mod read;
 mod reclaim;
 mod verify;

@@ -305,8 +305,8 @@ impl Restorer {
             0 => {}
             count => return Err(RestoreError::Queued { count }),
         }
-        let (expiry_index, sessions) = (self.store.keys.expiry_index(), &self.sessions);
-        let owned = expiry_index.range(Expiry::Session(1), Expiry::Session(u64::MAX >> 1));
+        let (keys, sessions) = (&self.store.keys, &self.sessions);
+        let owned = keys.expiring(Expiry::Session(1), Expiry::Session(u64::MAX >> 1));
         for (end, _) in owned {
             if let Expiry::Session(session) = end
                 && sessions.view(session).is_none()

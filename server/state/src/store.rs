@@ -1,11 +1,11 @@
-//! The versioned key-value store. [`Edit`] is the only way to modify keys, except in an import.
+//! The versioned key-value store. [`Edit`] is the only way to modify keys, except in an import and
+//! in a [deferred delete](crate::deferred_delete).
 //!
 //! Invariants:
 //! - The revision increases by one for each [`Edit`] that changes a key. Only a revision bump
 //!   or an import increases it otherwise.
 //! - The first feature level keeps no history, so that its state matches that of the first release.
 
-use crate::changes::ChangeSlice;
 use std::sync::{Arc, OnceLock};
 use std::{iter, mem};
 
@@ -13,7 +13,8 @@ use engine::Location;
 use engine::tree::{Hint, Key};
 use protocol::{ChangePosition, Expiry};
 
-use crate::changes::Change;
+use crate::change_reader::{self, ChangeRef, ChangeSlice};
+use crate::deferred_delete::{DeferredDelete, Unpurged};
 use crate::deferred_drop::DeferredDrop;
 use crate::history::{History, MetaRun, RevisionMeta};
 use crate::item::{Item, ItemRef, NewValue};
@@ -202,15 +203,14 @@ impl Store {
     pub(crate) fn changes_after(
         &self,
         after: ChangePosition,
-    ) -> Result<impl Iterator<Item = &Change>, RevisionError> {
+    ) -> Result<impl Iterator<Item = ChangeRef<'_>>, RevisionError> {
         let revision = after.revision.saturating_add(1);
         let history = self.history.as_ref().ok_or(RevisionError::NoHistory)?;
         let oldest = history.kept_from();
         if revision.max(FIRST_REVISION + 1) < oldest {
             return Err(RevisionError::Compacted { revision, oldest });
         }
-        let changes = history.changes();
-        Ok(changes.from(changes.first_after(after)))
+        Ok(change_reader::changes_after(history.changes(), &self.keys, after))
     }
 
     /// Returns at most `len_max` retained changes. They follow the position `after`, and none is
@@ -224,7 +224,7 @@ impl Store {
         let Some(history) = &self.history else { return ChangeSlice::empty(revision) };
         let is_retained = self.changes_after(after).is_ok();
         let start = if is_retained { after } else { (history.kept_from() - 1).into() };
-        history.changes().slice(start, revision, len_max)
+        ChangeSlice::new((history.changes(), &self.keys), start, revision, len_max)
     }
 
     /// Returns the oldest revision that can be read.
@@ -236,7 +236,8 @@ impl Store {
     ///
     /// Requires: the revision is readable.
     pub(crate) fn get_at(&self, key: &[u8], hint: Hint, revision: u64) -> Option<ItemRef<'_>> {
-        let newest = self.keys.item_hinted(key, hint);
+        let stored = self.keys.stored_item(key, hint);
+        let newest = stored.filter(|item| !self.is_deleted_at(key, item, revision.into()));
         match &self.history {
             Some(history) if revision < self.revision => {
                 history.as_of(key, newest, revision.into()).0
@@ -252,17 +253,26 @@ impl Store {
         key: &'a [u8],
         before: u64,
     ) -> impl Iterator<Item = (u64, Option<ItemRef<'a>>)> {
-        let newest = self.keys.item(key);
+        let newest = self.keys.stored_item(key, Hint::NONE);
+        let is_unpurged = newest.is_some_and(|item| self.keys.is_unpurged(key, item));
+        let deleted = self.keys.deferred().filter(|_| is_unpurged).map(|it| it.revision);
+        let mut deleted = deleted.filter(|revision| before == 0 || *revision < before);
         let versions: Box<dyn Iterator<Item = &'a Item> + 'a> = match &self.history {
+            // The stored item of an unpurged key is unreadable once the floor reaches the delete.
+            Some(history) if deleted.is_some_and(|revision| revision <= history.floor()) => {
+                deleted.take_if(|revision| *revision < history.kept_from());
+                Box::new(iter::empty())
+            }
             Some(history) => Box::new(history.versions(key, newest, before)),
             None => Box::new(
                 newest.into_iter().filter(move |item| before == 0 || item.mod_revision < before),
             ),
         };
         let mut later = 0;
-        versions
+        let versions = versions
             .filter(move |item| mem::replace(&mut later, item.mod_revision) != item.mod_revision)
-            .map(|item| (item.mod_revision, (!item.is_absent()).then(|| item.to_ref())))
+            .map(|item| (item.mod_revision, (!item.is_absent()).then(|| item.to_ref())));
+        deleted.map(|revision| (revision, None)).into_iter().chain(versions)
     }
 
     /// See [`State::scan_at`](super::State::scan_at).
@@ -274,9 +284,9 @@ impl Store {
         order: Order,
         at: ChangePosition,
     ) -> Box<dyn Iterator<Item = ScannedKey<'a>> + 'a> {
-        let newest = self.keys.range(start, end);
         let history = self.history.as_ref().filter(|_| at.revision < self.revision);
         let Some(history) = history else {
+            let newest = self.keys.range(start, end);
             let newest =
                 newest.map(|(key, item)| ScannedKey { key, item: Some(item.to_ref()), cost: 0 });
             return match order {
@@ -284,9 +294,10 @@ impl Store {
                 Order::Descending => Box::new(newest.rev()),
             };
         };
-        let newest = newest.map(|(key, item)| (key, Some(item)));
+        let newest = self.keys.stored_range(start, end).map(|(key, item)| (key, Some(item)));
         let tombstones = history.tombstones(start, end).map(|(key, _)| (key, None));
         let as_of = move |(key, newest): (&'a [u8], Option<&'a Item>)| {
+            let newest = newest.filter(|item| !self.is_deleted_at(key, item, at));
             let (item, cost) = history.as_of(key, newest, at);
             ScannedKey { key, item: item.map(Item::to_ref), cost }
         };
@@ -296,6 +307,59 @@ impl Store {
                 Box::new(merged(newest.rev(), tombstones.rev(), |a, b| a > b).map(as_of))
             }
         }
+    }
+
+    /// Returns whether `item` is unpurged, and its delete is at or before the position `at`.
+    #[inline]
+    fn is_deleted_at(&self, key: &[u8], item: &Item, at: ChangePosition) -> bool {
+        let Some((deferred, history)) = self.keys.deferred().zip(self.history.as_ref()) else {
+            return false;
+        };
+        let number =
+            || deferred.changes.start + deferred.keys.count(self.keys.indexes(), b"", Some(key));
+        let is_within = at.revision + 1 == deferred.revision && at.changes > 0;
+        self.keys.is_unpurged(key, item)
+            && (at.revision >= deferred.revision
+                || is_within && number() < history.changes().first_after(at))
+    }
+
+    /// Returns whether [`Store::defer_delete`] accepts a set of keys, once the previous deferred
+    /// delete is purged.
+    pub(crate) fn can_defer(&self, delete_set: DeleteSet<'_>) -> bool {
+        let reserved = |keys: Unpurged| keys.count(self.keys.indexes(), RESERVED_KEYS, None);
+        self.history.is_some() && delete_set.to_unpurged().map(reserved) == Some(0)
+    }
+
+    /// Commits the delete of a set of keys as one revision, without visiting them. Returns their
+    /// number.
+    ///
+    /// Requires: [`Store::can_defer`], the set is not empty, and no key is unpurged.
+    pub(crate) fn defer_delete(&mut self, delete_set: DeleteSet<'_>, meta: RevisionMeta) -> u64 {
+        let (revision, count) = (self.revision + 1, self.keys.count_delete_set(delete_set));
+        let keys = delete_set.to_unpurged().expect("the set can be deferred");
+        let history = self.history.as_mut().expect("a deferred delete requires history");
+        let changes = history.reserve(revision, count);
+        self.keys.defer(DeferredDelete { revision, count, keys, changes });
+        self.resume(meta, count).finish();
+        count
+    }
+
+    /// Moves up to `keys_max` keys of the deferred delete from the index to the history.
+    pub(crate) fn purge(&mut self, keys_max: u64) {
+        let Some((deferred, history)) = self.keys.deferred().zip(self.history.as_mut()) else {
+            return;
+        };
+        let (revision, first) = (deferred.revision, deferred.changes.end - deferred.count);
+        self.keys.purge(keys_max, |number, key, before| {
+            history.fill(number, key, before, Item::absent(revision, sub_revision(number - first)));
+        });
+    }
+
+    /// Frees up to `changes_max` compacted changes, but no reserved position.
+    pub(crate) fn trim(&mut self, changes_max: u64) {
+        let Some(history) = &mut self.history else { return };
+        let first_reserved = self.keys.deferred().map_or(u64::MAX, |it| it.changes.start);
+        history.trim(changes_max.min(first_reserved - history.changes().first()));
     }
 
     /// Converts the store into parts that are freed in steps, because dropping a large store at
@@ -446,9 +510,14 @@ impl Edit<'_> {
     }
 
     fn next_position(&self) -> (u64, u64) {
-        // The position of a change within its revision is stored modulo 65,536; see `VersionWord`.
-        (self.revision(), self.changes & 0xFFFF)
+        (self.revision(), sub_revision(self.changes))
     }
+}
+
+/// Converts the position of a change within its revision to the stored form, which is modulo
+/// 65,536; see `VersionWord`.
+fn sub_revision(position: u64) -> u64 {
+    position & 0xFFFF
 }
 
 type Entry<'a> = (&'a [u8], Option<&'a Item>);

@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use crate::budget::{ApplyBudget, Progress};
 use crate::command::ExpectRef;
 use crate::compare::{compares, count_in_ranges};
+use crate::history::RevisionMeta;
 use crate::item::{Item, NewValue};
 use crate::keys::{DeleteSet, Keys};
 use crate::lock::Locks;
@@ -75,7 +76,7 @@ struct Execution<'s, 'e> {
     keys_left: u64,
 }
 
-impl Transaction<'_> {
+impl<'s> Transaction<'s> {
     /// Evaluates all `if` conditions, and charges the keys that they visit to `budget`.
     pub(crate) fn plan(
         self,
@@ -108,6 +109,43 @@ impl Transaction<'_> {
                 edit.undo();
                 failed.outcome(revision)
             }
+        }
+    }
+
+    /// Returns the keys of the last operation, if it is a delete without a key limit and no other
+    /// operation writes.
+    pub(crate) fn sole_delete(self) -> Option<DeleteSet<'s>> {
+        let mut rest = self.operations.walk().map(|placed| placed.operation).skip_while(|it| {
+            matches!(
+                it,
+                Operation::If { .. }
+                    | Operation::Condition(_)
+                    | Operation::LeaseCondition { .. }
+                    | Operation::Require { .. }
+                    | Operation::CheckRead { .. }
+            )
+        });
+        let Operation::DeleteUnlimited { start, end } = rest.next()? else { return None };
+        rest.next().is_none().then_some(DeleteSet::Range(start, end))
+    }
+
+    /// Executes a transaction whose [sole delete](Transaction::sole_delete) selects `keys`, and
+    /// defers that delete.
+    pub(crate) fn defer(
+        self,
+        store: &mut Store,
+        (keys, meta): (DeleteSet<'_>, RevisionMeta),
+        mut plan: TransactionPlan,
+        budget: &mut ApplyBudget,
+    ) -> Outcome {
+        // A pass that may delete no key changes nothing, and pauses if it reaches the delete.
+        match self.run(&mut store.edit(meta), &mut plan, 0, budget) {
+            Ok(Progress::Part) => {
+                store.defer_delete(keys, meta);
+                plan.outcome(store.revision, true)
+            }
+            Ok(Progress::Whole) => plan.outcome(store.revision, false),
+            Err(failed) => failed.outcome(store.revision),
         }
     }
 

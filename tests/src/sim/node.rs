@@ -851,8 +851,8 @@ impl Node {
         let Phase::Serving { replica, .. } = &process.phase else { return };
         let cost_us = if self.random.chance(self.plan.hiccup_ppm) && !ctx.faults_stopped {
             self.random.skewed(&(100..=50_000))
-        } else if replica.state().read().is_within_entry() {
-            // The replica applies a large entry over several iterations. Make each iteration long
+        } else if is_within_large_delete(&replica.state().read()) {
+            // The replica spreads a large delete over several iterations. Make each iteration long
             // enough for other requests to interleave.
             self.random.below(PARTIAL_APPLY_US_MAX) + 1
         } else {
@@ -976,6 +976,10 @@ impl Node {
         ctx.fault_budget.durable(self.id, durable_seq);
         ctx.observe(view, raft);
     }
+}
+
+fn is_within_large_delete(state: &State) -> bool {
+    state.is_within_entry() || state.unpurged() > 0
 }
 
 /// Passes a node's state machine to the cluster time checker and the watch checker.

@@ -444,6 +444,13 @@ pub(crate) const METRICS: &[Metric] = &[
         read: |snapshot| from_report(snapshot, |report| report.status.sessions),
     },
     Metric {
+        name: "holdfast_unpurged_keys",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Keys of a large delete that this node has yet to purge. A write to one of them waits",
+        read: |snapshot| from_report(snapshot, |report| report.unpurged_keys),
+    },
+    Metric {
         name: "holdfast_locks",
         kind: Kind::Gauge,
         labels: &[],

@@ -168,10 +168,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         );
     }
 
-    /// Runs one step each of freeing compacted history, checkpointing and garbage collection.
+    /// Runs one step each of reclaiming deleted keys and compacted history, checkpointing and garbage collection.
     /// Called once per event-loop turn.
     fn maintain_storage(&mut self) {
-        self.compactor.trim(&self.state);
+        self.compactor.reclaim(&self.state, self.applier.budget());
         let conditions = self.checkpoint_conditions();
         let streamed = self.checkpointer.step(&mut context!(self), conditions, &mut self.counters);
         if streamed == Streamed::Corrupt {

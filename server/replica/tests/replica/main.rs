@@ -6,6 +6,7 @@ mod compares;
 mod corruption;
 mod expiry;
 mod forwarding;
+mod large_deletes;
 mod levels;
 mod memory;
 mod payloads;

@@ -65,7 +65,8 @@ impl State {
 
     /// Returns true if the entry's range deletes, TTL expiries and session ends would delete more
     /// keys than the budget allows in one step of applying the entry. Inside transactions, only the
-    /// deletes without a key limit are counted.
+    /// deletes without a key limit are counted. Also returns true if one of the entry's commands
+    /// would wait for the purge of an earlier delete.
     pub fn exceeds_budget(&self, payload: &[u8], budget: &ApplyBudget) -> bool {
         let delete_set = EntryReader::delete_set(payload, self.time_ms, &self.sessions.leases)
             .chain(EntryReader::unlimited_deletes(payload));
@@ -74,7 +75,9 @@ impl State {
             0 => 0,
             keys_max => keys_max.min(self.expiring_keys(self.time_ms.max(time_of(payload)))),
         };
+        let waits = |entry: EntryReader<'_>| entry.commands().any(|it| self.waits_for_purge(&it));
         !budget.covers(keys + expired)
+            || !budget.covers(self.unpurged()) && EntryReader::open(payload).is_ok_and(waits)
     }
 
     /// Applies one entry. `place` is the location of its payload in this node's log.

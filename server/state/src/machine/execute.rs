@@ -54,6 +54,7 @@ impl State {
         source: &EntrySource<'_>,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
+        self.purge_while(budget, |state| state.waits_for_purge(decoded))?;
         if decoded.command.is_deduplicated() {
             return self.execute_once(decoded, hints, source, budget);
         }
@@ -282,6 +283,13 @@ impl State {
                 budget.spend(deleted);
                 return Some(deleted);
             }
+            None if self.unpurged() > 0 => {
+                self.purge_while(budget, |_| true)?;
+                return self.remove_first(delete_set, keys_max, meta, budget);
+            }
+            None if keys_max == u64::MAX && self.store.can_defer(delete_set) => {
+                return Some(self.store.defer_delete(delete_set, meta));
+            }
             None => Box::new(IncrementalDelete::of(&self.store)),
         };
         incremental_delete.resume(meta, delete_set, keys_max, budget);
@@ -315,7 +323,22 @@ impl State {
                 Ok(plan) if plan.fits(budget) => {
                     return Some(transaction.execute(self.store.edit(meta), plan, budget));
                 }
-                Ok(plan) => (plan, Box::new(IncrementalDelete::of(&self.store))),
+                Ok(_) if self.unpurged() > 0 => {
+                    self.purge_while(budget, |_| true)?;
+                    return self.transact(operations, meta, source, budget);
+                }
+                Ok(plan) => {
+                    let deferred = transaction.sole_delete().filter(|it| self.store.can_defer(*it));
+                    if let Some(keys) = deferred {
+                        return Some(transaction.defer(
+                            &mut self.store,
+                            (keys, meta),
+                            plan,
+                            budget,
+                        ));
+                    }
+                    (plan, Box::new(IncrementalDelete::of(&self.store)))
+                }
             },
         };
         match copy.edit(meta, |edit| transaction.resume(edit, &mut plan, budget)) {

@@ -1,14 +1,13 @@
 //! Reads of the state: keys at any retained revision, changes, consumers, sessions, locks and
 //! access control. No method here modifies the state.
 
-use crate::changes::ChangeSlice;
 use std::sync::Arc;
 
 use engine::tree::Hint;
 use protocol::{ChangePosition, Expiry};
 
 use super::State;
-use crate::changes::{Change, ChangeRef};
+use crate::change_reader::{ChangeRef, ChangeSlice};
 use crate::history::{History, HistoryExtent, RevisionMeta};
 use crate::item::{Item, ItemRef};
 use crate::keys::DeleteSet;
@@ -161,7 +160,7 @@ impl State {
         &self,
         after: ChangePosition,
     ) -> Result<impl Iterator<Item = ChangeRef<'_>>, RevisionError> {
-        Ok(self.store.changes_after(after)?.map(Change::to_ref))
+        self.store.changes_after(after)
     }
 
     /// Returns up to `len_max` changes after a position, as a slice that outlives the borrow of the
@@ -202,12 +201,12 @@ impl State {
     /// Returns the earliest cluster time at which an [`Expire`](crate::Command::Expire) has work to
     /// do: a key's TTL or a lock delay ends.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        let (key, lock) =
-            (self.store.keys.expiry_index().first_time(), self.locks.next_delay_end_ms());
+        let (key, lock) = (self.store.keys.first_expiry_ms(), self.locks.next_delay_end_ms());
         key.into_iter().chain(lock).min()
     }
 
     /// Counts the keys whose TTL ends at or before the cluster time `ms`, without visiting them.
+    /// The count includes [unpurged](State::unpurged) keys.
     pub fn expiring_keys(&self, ms: u64) -> u64 {
         self.store.keys.count_delete_set(DeleteSet::expired(ms))
     }
@@ -266,7 +265,7 @@ impl State {
 
     /// Iterates over the keys of the lease with this session number, in key order.
     pub fn lease_keys(&self, session: u64) -> impl Iterator<Item = &[u8]> {
-        self.store.keys.expiry_index().keys_of_session(session)
+        self.store.keys.of_session(session)
     }
 
     /// Iterates over the locks from the name `start` on, with their holders and waiters.

@@ -62,11 +62,22 @@ impl State {
     }
 
     /// Frees the memory of up to `changes_max` compacted changes. Neither reads nor the state hash
-    /// depend on how many have been freed.
+    /// depend on how many have been freed. The deletes of [unpurged](State::unpurged) keys and all later
+    /// changes stay.
     pub fn trim(&mut self, changes_max: u64) {
-        if let Some(history) = &mut self.store.history {
-            history.trim(changes_max);
-        }
+        self.store.trim(changes_max);
+    }
+
+    /// Returns the number of keys that a large delete has hidden, and that [`State::purge`] has not
+    /// yet moved to the history.
+    pub fn unpurged(&self) -> u64 {
+        self.store.keys.unpurged_count()
+    }
+
+    /// Moves up to `keys_max` deleted keys from the index to the history. Neither reads nor the
+    /// state hash depend on how many have been moved.
+    pub fn purge(&mut self, keys_max: u64) {
+        self.store.purge(keys_max);
     }
 
     /// Takes the old key-value store that is left over after a large delete, so that the caller can

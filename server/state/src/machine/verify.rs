@@ -27,7 +27,7 @@ pub(super) struct Check {
 impl State {
     /// Returns the state hash, which is equal on replicas that have applied the same entries. It
     /// excludes the applied index and the history. The hash is maintained incrementally, so the
-    /// call is cheap.
+    /// call is cheap unless many keys are [unpurged](State::unpurged).
     pub fn hash(&self) -> u128 {
         self.hash_items().wrapping_add(self.hash_scalars())
     }
@@ -44,7 +44,9 @@ impl State {
     /// Returns a hash of the history, which [`State::hash`] excludes. It is equal on replicas that
     /// have applied the same entries. Visits every retained change.
     pub fn hash_history(&self) -> u128 {
-        self.store.history.as_ref().map_or(0, History::hash)
+        let mut store = self.store.clone();
+        store.purge(u64::MAX);
+        store.history.as_ref().map_or(0, History::hash)
     }
 
     /// Returns the contribution of the keys to the state hash. Subtracting the
@@ -105,9 +107,10 @@ impl State {
     /// Flips one bit of one item without updating the hash, as faulty memory would. Returns `false`
     /// if no suitable item exists.
     pub fn flip(&mut self, flip: BitFlip, choice: usize) -> bool {
-        if self.is_within_entry() {
+        if self.is_within_entry() || self.unpurged() > 0 {
             // A partially applied entry may be deleting keys in a copy-on-write clone of the store,
-            // and the bit flip would reach only one of the two copies.
+            // and the bit flip would reach only one of the two copies. The purge of a key would
+            // move the bit flip to the history, which the state hash does not cover.
             return false;
         }
         match flip {

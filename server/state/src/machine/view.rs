@@ -13,8 +13,8 @@ impl State {
     /// Opens a view at the current applied index. A view is a point-in-time copy of the state, used
     /// to write a checkpoint. It uses memory only for data that changes while it is open.
     ///
-    /// Requires: no view is open, all compacted changes are [freed](State::untrimmed), and no entry
-    /// is [partially applied](State::is_within_entry).
+    /// Requires: no view is open, no key is [unpurged](State::unpurged), all compacted changes are
+    /// [freed](State::untrimmed), and no entry is [partially applied](State::is_within_entry).
     pub fn view_begin(&mut self) {
         assert!(self.view.is_none(), "only one view may be open");
         assert!(!self.is_within_entry(), "a view cannot start within an entry");

@@ -179,9 +179,11 @@ impl Node {
     }
 }
 
-/// Frees all compacted changes, as a replica does before it takes a checkpoint.
+/// Purges all deleted keys and frees all compacted changes, as a replica does before it takes a
+/// checkpoint.
 pub(crate) fn trim(state: &mut State) {
-    while state.untrimmed() > 0 {
+    while state.unpurged() + state.untrimmed() > 0 {
+        state.purge(2);
         state.trim(3);
     }
 }

@@ -46,6 +46,7 @@ fn check(seed: u64, spread: Spread, entries: usize, counts: &mut OutcomeCounts) 
     for _ in 0..entries {
         count(counts, &trial.step());
     }
+    *counts.entry((false, "Unpurged".to_owned())).or_default() += trial.unpurged_entries;
     trial.finish();
 }
 
@@ -87,6 +88,7 @@ fn random_histories_give_the_models_outcomes_and_survive_snapshots() {
         "SessionUnknown",
         "Transaction",
         "TransactionUndone",
+        "Unpurged",
     ];
     for (is_late, name) in own.map(|name| (false, name)).into_iter().chain(resolved) {
         let times = counts.get(&(is_late, name.to_owned())).copied().unwrap_or_default();

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use protocol::Expiry;
+use protocol::{ChangePosition, Expiry};
 use state::{
-    Applied, CheckStatus, Claim, EXPIRY_BATCH_LEVEL, HISTORY_LEVEL, ItemRef, LEASE_LEVEL, Order,
-    Restorer, RevisionError, ViewProgress,
+    Applied, ChangeRef, CheckStatus, Claim, EXPIRY_BATCH_LEVEL, HISTORY_LEVEL, ItemRef,
+    LEASE_LEVEL, Order, Restorer, RevisionError, ViewProgress,
 };
 
 use crate::budgets;
@@ -27,6 +27,8 @@ pub(crate) struct Trial {
     sizes: Random,
     /// The hash of the node's keys after each entry, by revision.
     key_hashes: BTreeMap<u64, u128>,
+    /// The number of entries after which the replica had unpurged keys.
+    pub(crate) unpurged_entries: usize,
 }
 
 /// A checkpoint that is written piece by piece while further entries are applied.
@@ -46,6 +48,7 @@ impl Trial {
             view: None,
             sizes: Random::new(1),
             key_hashes: BTreeMap::new(),
+            unpurged_entries: 0,
         }
     }
 
@@ -74,6 +77,7 @@ impl Trial {
                 assert_eq!(budgets::apply(replica, &commands, &model.steps, sizes), expected);
             }
         }
+        self.check_unpurged();
         assert_eq!(self.replica.state.hash(), self.node.state.hash());
         assert_eq!(self.replica.state.hash_history(), self.node.state.hash_history());
         self.check();
@@ -90,6 +94,24 @@ impl Trial {
         for node in [&mut self.node, &mut self.replica] {
             node.raise(level);
         }
+    }
+
+    /// Checks that the replica's reads do not depend on its unpurged keys, and then reclaims a
+    /// little, so that a purge spans several entries.
+    fn check_unpurged(&mut self) {
+        let Trial { replica, model, sizes, .. } = self;
+        if replica.state.unpurged() == 0 {
+            return;
+        }
+        self.unpurged_entries += 1;
+        assert_same(replica, model);
+        assert_same_leases(replica, model);
+        assert_same_past(replica, model, sizes);
+        assert_changes_replay(replica, model, sizes);
+        assert_same_at_random_position(replica, &self.node, sizes);
+        budgets::relocate_random_value(replica, sizes);
+        replica.state.purge(sizes.below(3) / 2);
+        replica.state.trim(sizes.below(20));
     }
 
     /// Checks that the replica can derive a past hash of the keys. Uses the oldest readable
@@ -151,6 +173,11 @@ fn assert_same(node: &Node, model: &Model) {
         keys.push((Bytes::copy_from_slice(key), to_model(node, key, &item)));
     });
     assert!(keys.iter().map(|(key, item)| (key, item)).eq(&model.keys));
+    assert_eq!(state.keys(), keys.len());
+    if let Some((middle, _)) = keys.get(keys.len() / 2) {
+        assert_eq!(state.count(b"", Some(middle)), keys.len() as u64 / 2);
+        assert_eq!(state.count(middle, None), keys.len().div_ceil(2) as u64);
+    }
     let times = model.keys.values().filter_map(|item| match item.end {
         Expiry::Time(ms) => Some(ms),
         Expiry::Never | Expiry::Session(_) => None,
@@ -241,6 +268,31 @@ fn assert_same_past(node: &Node, model: &Model, random: &mut Random) {
     let mut expected = model.versions(key);
     expected.retain(|(at, _)| before == 0 || *at < before && before > floor);
     assert!(versions.iter().map(|(at, item)| (*at, item.as_ref())).eq(expected), "before {before}");
+}
+
+/// Checks that two nodes give the same scan, changes and slice at a position within a revision.
+fn assert_same_at_random_position(node: &Node, other: &Node, random: &mut Random) {
+    let (newest, oldest) = (node.state.revision(), node.state.oldest_revision());
+    let revision = newest - random.below(4).min(newest - oldest);
+    let changes = if revision < newest { random.below(6) } else { 0 };
+    let Ok(later) = other.state.changes_after(revision.into()) else { return };
+    let changes = changes.min(later.take_while(|it| it.revision == revision + 1).count() as u64);
+    let (at, len_max) = (ChangePosition { revision, changes }, random.below_usize(8));
+    let read = |node: &Node| {
+        let item = |key: &[u8], item: Option<ItemRef<'_>>| {
+            (key.to_vec(), item.map(|item| to_model(node, key, &item)))
+        };
+        let change = |it: ChangeRef<'_>| (it.revision, item(it.key, it.before), it.after.is_some());
+        let scan = node.state.scan_at((b"", None), Order::Ascending, at);
+        let scan = scan.filter(|it| it.item.is_some()).map(|it| item(it.key, it.item));
+        let slice = node.state.change_slice(at, len_max);
+        (
+            scan.collect::<Vec<_>>(),
+            node.state.changes_after(at).unwrap().map(change).collect::<Vec<_>>(),
+            (slice.iter().map(change).collect::<Vec<_>>(), slice.end()),
+        )
+    };
+    assert_eq!(read(node), read(other), "{at:?}");
 }
 
 /// Checks that replaying the changes from any retained revision reproduces every later state.
