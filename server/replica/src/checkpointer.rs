@@ -4,20 +4,23 @@
 //! a frozen image of the state at one applied index. The file is opened only once that index is
 //! durable in the local log, so a checkpoint is never ahead of the log.
 //!
-//! A checkpoint that is not urgent is rate-limited; see [`RateLimiter`].
+//! A checkpoint that is not urgent is rate-limited; see [`RateLimiter`]. Members take such
+//! checkpoints in turn; see [`Rotation`].
 
 use engine::disk::Disk;
 use engine::{CheckpointOrigin, Engine, Position, SpaceLevel, ValueSlots};
-use raft::{LogId, Micros, SnapshotMeta};
+use raft::{LogId, Membership, Micros, NodeId, SnapshotMeta};
 use state::{DeferredDrop, State, ViewProgress};
 
 use self::limiter::RateLimiter;
+use self::rotation::Rotation;
 use crate::checkpoint_body::encode_head;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::report::Counters;
 
 mod limiter;
+mod rotation;
 
 /// Backoff after a failed checkpoint. The usual cause is a full disk, so an immediate retry would
 /// fail too.
@@ -77,6 +80,7 @@ pub(crate) struct Conditions {
 #[derive(Debug)]
 pub(crate) struct Checkpointer {
     interval_bytes: u64,
+    rotation: Rotation,
     phase: Phase,
     is_requested: bool,
     /// Whether a checkpoint is needed to free disk space.
@@ -101,6 +105,7 @@ impl Checkpointer {
         let (buffer, deferred) = (Vec::new(), Vec::new());
         Checkpointer {
             interval_bytes,
+            rotation: Rotation::default(),
             phase,
             is_requested: false,
             needs_space: false,
@@ -126,6 +131,11 @@ impl Checkpointer {
     /// checkpoint is due, and lifts the rate limit.
     pub(crate) fn request_last(&mut self) {
         self.is_last_requested = true;
+    }
+
+    /// Sets this node's turn among the members, after the membership has changed.
+    pub(crate) fn set_members(&mut self, node: NodeId, membership: &Membership) {
+        self.rotation.set_members(node, membership);
     }
 
     /// Withdraws the request for a final checkpoint. Called when the shutdown proceeds and no
@@ -159,12 +169,16 @@ impl Checkpointer {
     /// threshold grows with the checkpoint size, so that a checkpoint costs less than the log
     /// replay that it saves.
     fn due_bytes<D: Disk>(&self, engine: &Engine<D>) -> u64 {
-        let last_bytes = engine.checkpoints().first().map_or(0, |info| info.body_bytes);
         if self.is_last_requested {
-            (self.interval_bytes / LAST_INTERVAL_DIVISOR).max(last_bytes)
+            (self.interval_bytes / LAST_INTERVAL_DIVISOR).max(last_body_bytes(engine))
         } else {
-            self.interval_bytes.max(last_bytes.saturating_mul(2))
+            self.rotation.due_bytes(self.period_bytes(engine))
         }
+    }
+
+    /// Returns the bytes of log between two regular checkpoints of this node.
+    fn period_bytes<D: Disk>(&self, engine: &Engine<D>) -> u64 {
+        self.interval_bytes.max(last_body_bytes(engine).saturating_mul(2))
     }
 
     /// Whether a checkpoint is due by log size, on request, or to free space.
@@ -192,8 +206,9 @@ impl Checkpointer {
         state.trim(u64::MAX);
         let bytes = state.view_bytes_estimate();
         let began = (now, engine.log_bytes_since_checkpoint());
-        self.limiter =
-            (!self.is_urgent()).then(|| RateLimiter::new(bytes, began, self.due_bytes(engine)));
+        let turn_bytes = self.rotation.turn_bytes(self.period_bytes(engine));
+        self.limiter = (!self.is_urgent()).then(|| RateLimiter::new(bytes, began, turn_bytes));
+        self.rotation.began(self.is_urgent());
         self.is_requested = false;
         self.needs_space = false;
         self.is_last_requested = false;
@@ -372,6 +387,11 @@ impl Checkpointer {
 /// Whether the state is between two entries, and has purged its last large delete.
 fn is_settled(state: &State) -> bool {
     !state.is_within_entry() && state.unpurged() == 0
+}
+
+/// The size of the state in the newest checkpoint; 0 without one.
+fn last_body_bytes(engine: &Engine<impl Disk>) -> u64 {
+    engine.checkpoints().first().map_or(0, |info| info.body_bytes)
 }
 
 /// The index of the newest checkpoint; 0 without one.

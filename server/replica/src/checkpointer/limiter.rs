@@ -1,7 +1,7 @@
 //! Rate limit for checkpoints that are not urgent.
 //!
-//! A checkpoint is written slowly enough not to delay requests, but finishes before the next one is
-//! due. It also finishes within seconds, because data that changes during a checkpoint is held in
+//! A checkpoint is written slowly enough not to delay requests, but finishes before the next
+//! member's is due. It also finishes within seconds, because data that changes during a checkpoint is held in
 //! memory twice.
 
 use raft::Micros;
@@ -20,7 +20,7 @@ pub(super) struct RateLimiter {
     began: Micros,
     /// The log size when the checkpoint began.
     log_bytes: u64,
-    /// The log growth after which the next checkpoint is due.
+    /// The log growth after which the next member's checkpoint is due.
     interval_bytes: u64,
     streamed_bytes: u64,
 }

@@ -156,6 +156,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     pub(super) fn publish_members(&mut self) -> Result<(), ReplicaError> {
         let is_removed =
             members::publish(&mut context!(self), self.applier.index(), self.recovery.admitted())?;
+        self.checkpointer.set_members(self.raft.id(), self.raft.membership());
         if is_removed {
             self.begin_shutdown();
         }
