@@ -145,11 +145,8 @@ impl Node {
         if !is_set("HOLDFAST_CHECKPOINT_INTERVAL_BYTES") {
             command.args(["--checkpoint-interval-bytes", "256MiB"]);
         }
-        if let Some(bytes) = plan.memory_bytes_max().filter(|_| !is_set("HOLDFAST_MEMORY_MAX")) {
-            command.args(["--memory-max", &bytes.to_string()]);
-        }
-        if !is_set("HOLDFAST_CACHE_BYTES_MAX") {
-            command.args(["--cache-bytes-max", &plan.cache_bytes_max().to_string()]);
+        if !is_set("HOLDFAST_MEMORY_MAX") {
+            command.args(["--memory-max", &format!("{}%", plan.memory_percent())]);
         }
         // Use small log files only for a new data directory without custom size settings. An
         // existing directory keeps its file size, and a custom value size limit may need larger

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 
 use ctl::outcome::{Exit, Failure};
-use node::config::{IoBackend, MEMORY_BYTES_MIN, default_memory_limits};
+use node::config::IoBackend;
 
 use super::Options;
 
@@ -36,15 +36,9 @@ impl Plan {
         1..=self.nodes
     }
 
-    /// Each node's part of the memory; `None` if the size of the memory is unknown.
-    pub(super) fn memory_bytes_max(&self) -> Option<u64> {
-        let bytes = Some(default_memory_limits().limit_bytes).filter(|bytes| *bytes < u64::MAX)?;
-        Some((bytes / self.nodes as u64).max(MEMORY_BYTES_MIN))
-    }
-
-    /// Each node's part of the default memory budget, which bounds its caches.
-    pub(super) fn cache_bytes_max(&self) -> u64 {
-        default_memory_limits().budget_bytes / self.nodes as u64
+    /// Each node's share of the default memory limits.
+    pub(super) fn memory_percent(&self) -> usize {
+        100 / self.nodes
     }
 
     /// A node's client address.

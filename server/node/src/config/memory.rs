@@ -1,12 +1,13 @@
 //! Derives the memory budget and the default history limits from the system's memory.
 
 use replica::{HistoryLimits, MemoryLimits};
+use support::units::parse_bytes;
 
 use super::MIB;
 use crate::system_memory::{cgroup_memory_limit, machine_memory};
 
 /// The smallest value of `--memory-max`.
-pub const MEMORY_BYTES_MIN: u64 = 256 << 20;
+const MEMORY_BYTES_MIN: u64 = 256 << 20;
 
 /// The budget of a node that cannot determine the size of the memory.
 const FALLBACK_BUDGET_BYTES: u64 = 1 << 30;
@@ -24,6 +25,30 @@ pub fn default_memory_limits() -> MemoryLimits {
     limits_for(machine_memory(), cgroup_memory_limit())
 }
 
+/// Parses `--memory-max`: a size, which is a strict limit, or a percentage of the default limits.
+pub(super) fn parse_memory_limits(text: &str) -> Result<MemoryLimits, String> {
+    let limits = match text.strip_suffix('%') {
+        Some(percent) => {
+            let percent = percent.parse().ok().filter(|percent| (1..=100).contains(percent));
+            percent.map(|percent| share_of(default_memory_limits(), percent))
+        }
+        None => {
+            parse_bytes(text).ok().filter(|it| *it >= MEMORY_BYTES_MIN).map(MemoryLimits::strict)
+        }
+    };
+    limits.ok_or_else(|| "a size of at least 256MiB, or a percentage from 1% to 100%".to_owned())
+}
+
+/// Scales the budget and the limit. An unknown limit stays unknown.
+fn share_of(limits: MemoryLimits, percent: u64) -> MemoryLimits {
+    let share = |bytes: u64| match bytes {
+        u64::MAX => bytes,
+        bytes => (bytes / MIB * percent / 100 * MIB).max(bytes.min(MEMORY_BYTES_MIN)),
+    };
+    let (budget_bytes, limit_bytes) = (share(limits.budget_bytes), share(limits.limit_bytes));
+    MemoryLimits { budget_bytes, limit_bytes, ..limits }
+}
+
 /// The budget is three quarters of a cgroup's limit, which is meant for this node, and at most half
 /// of the machine, which other processes share.
 fn limits_for(machine: Option<u64>, cgroup: Option<u64>) -> MemoryLimits {
@@ -38,21 +63,19 @@ pub(crate) fn log_cache_bytes(limits: MemoryLimits, bytes_max: u64) -> u64 {
     bytes_max.min(limits.budget_bytes / LOG_CACHE_DIVISOR / MIB * MIB)
 }
 
-/// Returns the most changes that a node with `memory_bytes` of memory retains by default. This
-/// limits the history only below 1 GiB, where a checkpoint needs the memory for its copy of the index.
-pub(super) fn affordable_changes(memory_bytes: u64) -> u64 {
-    (memory_bytes.saturating_sub(MEMORY_BYTES_MIN) / (3 * CHANGE_BYTES)).max(CHANGES_MIN)
-}
-
-/// Sizes the history for a node with `memory_bytes` of memory, which is `u64::MAX` if unknown.
-/// Replaced values stay on disk, and may total `memory_bytes`, which allows 2 KiB per change.
-pub(super) fn history_limits_for(memory_bytes: u64) -> HistoryLimits {
-    let least = HistoryLimits::default();
-    if memory_bytes == u64::MAX {
-        return least;
-    }
-    let changes = least.changes.max(memory_bytes / HISTORY_DIVISOR / CHANGE_BYTES);
-    HistoryLimits { changes, value_bytes: least.value_bytes.max(memory_bytes), ..least }
+/// Returns the default history limits of a node with `memory_bytes` of memory, which is `u64::MAX`
+/// if unknown.
+///
+/// The limits grow with the memory only for etcd clients, which need a long history. Replaced values
+/// stay on disk, and may then total `memory_bytes`. Below 1 GiB the history shrinks, because a
+/// checkpoint needs the memory for its copy of the index.
+pub(super) fn history_limits_for(memory_bytes: u64, serves_etcd: bool) -> HistoryLimits {
+    let usual = HistoryLimits { keeps_newest: serves_etcd, ..HistoryLimits::default() };
+    let scale_bytes = if serves_etcd && memory_bytes < u64::MAX { memory_bytes } else { 0 };
+    let wanted = usual.changes.max(scale_bytes / HISTORY_DIVISOR / CHANGE_BYTES);
+    let affordable = memory_bytes.saturating_sub(MEMORY_BYTES_MIN) / (3 * CHANGE_BYTES);
+    let changes = wanted.min(affordable.max(CHANGES_MIN));
+    HistoryLimits { changes, value_bytes: usual.value_bytes.max(scale_bytes), ..usual }
 }
 
 #[cfg(test)]
@@ -71,24 +94,37 @@ mod tests {
         assert_eq!(gib(None, None), (1, u64::MAX >> 30));
     }
 
+    /// Regression: `dev` gave its nodes strict limits, which rejected data that fit in memory.
+    #[test]
+    fn percentage_scales_the_default_limits_and_is_not_strict() {
+        let mib = |limits: MemoryLimits| (limits.budget_bytes >> 20, limits.limit_bytes >> 20);
+        assert_eq!(mib(share_of(limits_for(Some(16 << 30), None), 25)), (2_048, 4_096));
+        assert_eq!(mib(share_of(limits_for(Some(1 << 30), None), 1)), (256, 256));
+        assert_eq!(share_of(limits_for(None, None), 50).limit_bytes, u64::MAX);
+        assert!(!parse_memory_limits("33%").unwrap().is_strict);
+        for invalid in ["0%", "101%", "-1%", "%", "1.5%", "255MiB"] {
+            assert!(parse_memory_limits(invalid).is_err(), "{invalid}");
+        }
+    }
+
     /// Regression: a node in a cgroup of 512 MiB was killed during a checkpoint.
     #[test]
     fn small_node_keeps_less_history_and_log_data() {
-        let changes = [256 << 20, 512 << 20].map(affordable_changes);
+        let changes = [256 << 20, 512 << 20].map(|bytes| history_limits_for(bytes, true).changes);
         assert_eq!(changes, [100_000, 349_525]);
-        assert!(affordable_changes(1 << 30) >= HistoryLimits::default().changes);
         let cache = |bytes| log_cache_bytes(MemoryLimits::strict(bytes), 64 << 20) >> 20;
         assert_eq!([384 << 20, 8 << 30].map(cache), [12, 64]);
     }
 
     #[test]
-    fn history_limits_grow_with_memory_and_have_a_minimum() {
-        for memory_bytes in [0, 1 << 30, u64::MAX] {
-            assert_eq!(history_limits_for(memory_bytes), HistoryLimits::default());
+    fn history_limits_grow_with_memory_only_for_etcd_clients() {
+        for (bytes, serves_etcd) in [(1 << 30, true), (u64::MAX, true), (20 << 30, false)] {
+            let usual = HistoryLimits { keeps_newest: serves_etcd, ..HistoryLimits::default() };
+            assert_eq!(history_limits_for(bytes, serves_etcd), usual);
         }
         // With 20 GiB, the history must hold ten minutes of a Kubernetes cluster with 100,000
         // nodes: 15,300 writes/s and 20 MB/s.
-        let limits = history_limits_for(20 << 30);
+        let limits = history_limits_for(20 << 30, true);
         assert!(limits.changes >= 600 * 15_300 && limits.value_bytes >= 600 * 20_000_000);
     }
 }

@@ -15,8 +15,7 @@ use support::units::{parse_bytes, parse_duration};
 
 use super::etcd::{EtcdConfig, EtcdTlsFiles};
 use super::memory::{
-    MEMORY_BYTES_MIN, affordable_changes, default_memory_limits, history_limits_for,
-    log_cache_bytes,
+    default_memory_limits, history_limits_for, log_cache_bytes, parse_memory_limits,
 };
 use super::tls_files::TlsFiles;
 use super::{FRAME_SLACK_BYTES, IoBackend, LogFormat, MIB, NODES_MAX, NodeConfig};
@@ -88,7 +87,7 @@ pub(super) struct Draft {
     value_bytes_max: Option<usize>,
     history_changes_max: Option<u64>,
     history_bytes_max: Option<u64>,
-    memory_bytes_max: Option<u64>,
+    memory: Option<MemoryLimits>,
     recent_bytes_max: Option<usize>,
     cache_bytes_max: Option<usize>,
     client_bytes_max: Option<u64>,
@@ -146,7 +145,7 @@ impl Default for Draft {
             value_bytes_max: None,
             history_changes_max: None,
             history_bytes_max: None,
-            memory_bytes_max: None,
+            memory: None,
             recent_bytes_max: None,
             cache_bytes_max: None,
             client_bytes_max: None,
@@ -204,15 +203,11 @@ impl Draft {
         config.value_bytes_max = self.value_bytes_max.unwrap_or(default_value_bytes_max(&config));
         let (changes, value_bytes) = (self.history_changes_max, self.history_bytes_max);
         if let Some(limits) = &mut config.history {
-            // Scale the default history limits with the memory only if the etcd port is enabled,
-            // because only etcd clients need such a long history.
             let serves_etcd = config.etcd.listen.is_some();
-            let default =
-                if serves_etcd { history_limits_for(config.memory.limit_bytes) } else { *limits };
+            let default = history_limits_for(config.memory.limit_bytes, serves_etcd);
             let quota = Some(config.space_bytes_max).filter(|quota| *quota > 0).unwrap_or(u64::MAX);
-            limits.keeps_newest = serves_etcd;
-            limits.changes = changes
-                .unwrap_or(default.changes.min(affordable_changes(config.memory.limit_bytes)));
+            limits.keeps_newest = default.keeps_newest;
+            limits.changes = changes.unwrap_or(default.changes);
             limits.value_bytes = value_bytes.unwrap_or(default.value_bytes.min(quota / 4));
         } else if changes.or(value_bytes).is_some() {
             conflicts.push(
@@ -227,8 +222,9 @@ impl Draft {
     /// Resolves the memory budget and the limits of its parts.
     fn resolve_memory(&mut self, conflicts: &mut Vec<String>) {
         let config = &mut self.config;
-        config.memory =
-            self.memory_bytes_max.map_or_else(default_memory_limits, MemoryLimits::strict);
+        config.memory = self.memory.unwrap_or_else(default_memory_limits);
+        let strict_bytes =
+            if config.memory.is_strict { config.memory.limit_bytes } else { u64::MAX };
         let budget = usize::try_from(config.memory.budget_bytes).unwrap_or(usize::MAX);
         config.cache_bytes_max = self.cache_bytes_max.unwrap_or(budget);
         if config.cache_bytes_max > budget {
@@ -238,16 +234,15 @@ impl Draft {
         let recent = log_cache_bytes(config.memory, config.recent_bytes_max as u64);
         let recent = usize::try_from(recent).expect("at most the default size");
         config.recent_bytes_max = self.recent_bytes_max.unwrap_or(recent);
-        if self.memory_bytes_max.is_some_and(|bytes| config.recent_bytes_max as u64 > bytes / 2) {
+        if config.recent_bytes_max as u64 > strict_bytes / 2 {
             conflicts.push(
                 "--recent-bytes-max exceeds half of --memory-max: remove it, because this cache \
                  does not shrink when memory is short"
                     .to_owned(),
             );
         }
-        let share = self.memory_bytes_max.map_or(u64::MAX, |bytes| bytes / 4);
         config.client_bytes_max =
-            self.client_bytes_max.unwrap_or(config.client_bytes_max.min(share));
+            self.client_bytes_max.unwrap_or(config.client_bytes_max.min(strict_bytes / 4));
     }
 }
 
@@ -464,19 +459,12 @@ const GENERAL: &[Setting] = &[
     },
     Setting {
         flag: "memory-max",
-        value_name: "SIZE",
-        help: "Memory limit for keys, history, caches and clients, at least 256MiB. Near the limit, \
-               the node first shrinks its caches, then compacts history, and then rejects new data \
-               [default: the machine's memory or the cgroup limit; the caches stop growing at 1/2 \
-               or 3/4 of it]",
-        set: |draft, text| {
-            let bytes = parse_bytes(text)?;
-            if bytes < MEMORY_BYTES_MIN {
-                return Err("a size of at least 256MiB".to_owned());
-            }
-            draft.memory_bytes_max = Some(bytes);
-            Ok(())
-        },
+        value_name: "SIZE|N%",
+        help: "Memory limit for keys, history, caches and clients: at least 256MiB, or a percentage \
+               of the default. Near the limit, the node first shrinks its caches, then compacts \
+               history, and then rejects new data [default: the machine's memory or the cgroup \
+               limit; the caches stop growing at 1/2 or 3/4 of it]",
+        set: |draft, text| parse_memory_limits(text).map(|limits| draft.memory = Some(limits)),
     },
     Setting {
         flag: "history",
