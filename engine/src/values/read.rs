@@ -62,14 +62,16 @@ impl Reader {
     /// Returns the value if it is in a recent log write (without copying) or in a cache. A
     /// copy that fails verification counts as absent, so that the caller reads from disk.
     pub fn recent(&self, wanted: &ValueRequest) -> Option<Bytes> {
-        let bytes = match self.lookup(wanted.location, wanted.bytes()) {
-            Found::InFrame(cached) => cached.frame.slice(cached.start, wanted.bytes()),
-            Found::InCache(bytes) => Bytes::copy_from_slice(&bytes),
-            Found::Nothing => {
-                Bytes::copy_from_slice(self.segments.read().get(wanted.location, wanted.bytes())?)
-            }
+        let (location, length) = (wanted.location, wanted.bytes());
+        let found = match self.lookup(location, length) {
+            Found::InFrame(cached) => Some(cached.frame.slice(cached.start, length)),
+            Found::InCache(bytes) => Some(Bytes::copy_from_slice(&bytes)),
+            Found::Nothing => None,
         };
-        wanted.verify(&bytes).ok()
+        // Try the segment cache last, because a recent log write needs no copy.
+        let in_segment = || self.segments.read().get(location, length).map(Bytes::copy_from_slice);
+        let verified = |bytes: Bytes| wanted.verify(&bytes).ok();
+        found.and_then(verified).or_else(|| in_segment().and_then(verified))
     }
 
     /// Like [`Reader::recent`], but lends the value to `take` without copying it.
