@@ -1,12 +1,13 @@
 //! Benchmarks the state machine: applying entries of 64 puts over 100,000 keys, streaming a view (a
 //! frozen copy of the state), and restoring a snapshot. Entries are applied with and without
-//! sessions or an open view.
+//! sessions or an open view. A delete of all keys is measured in two parts: its commit and its purge.
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use engine::Location;
 use state::{
-    Command, EntryBuilder, LoadedValues, Origin, Restorer, State, ViewProgress, encode_command,
+    ApplyBudget, Command, EntryBuilder, EntrySource, LoadedValues, Origin, Progress, Restorer,
+    SUPPORTED_LEVEL, State, ViewProgress, encode_command, encode_raise,
 };
 use std::hint::black_box;
 
@@ -127,6 +128,34 @@ fn session_origin(number: u64) -> Origin {
     }
 }
 
+fn deleting(criterion: &mut Criterion) {
+    let mut full = full_state();
+    apply(&mut full, &encode_raise(1, SUPPORTED_LEVEL));
+    let (mut builder, mut encoded) = (EntryBuilder::new(), BytesMut::new());
+    let delete = Command::DeleteRange { start: Bytes::new(), end: None };
+    encode_command(Origin::NONE, &delete, &mut encoded);
+    builder.begin(1);
+    builder.push(&encoded);
+    let (payload, loaded) = (builder.finish(), LoadedValues::new());
+    let source = EntrySource { payload: &payload, place: Location::new(0, 0), loaded: &loaded };
+    let commit = |mut state: State| {
+        let (index, mut budget) = (state.applied_index() + 1, ApplyBudget::new(4_096));
+        let progress = state.apply_step(index, &source, &mut budget, &mut Vec::new());
+        assert_eq!(progress, Ok(Progress::Whole));
+        state
+    };
+    let mut group = criterion.benchmark_group("large_delete");
+    group.throughput(Throughput::Elements(KEYS)).sample_size(10);
+    group.bench_function("commit", |bencher| {
+        bencher.iter_batched(|| full.clone(), commit, BatchSize::PerIteration);
+    });
+    group.bench_function("purge", |bencher| {
+        let purge = |state: &mut State| state.purge(KEYS);
+        bencher.iter_batched_ref(|| commit(full.clone()), purge, BatchSize::PerIteration);
+    });
+    group.finish();
+}
+
 fn encoding(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("encode");
     group.throughput(Throughput::Elements(1));
@@ -178,5 +207,5 @@ fn snapshots(criterion: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, applying, encoding, snapshots);
+criterion_group!(benches, applying, deleting, encoding, snapshots);
 criterion_main!(benches);

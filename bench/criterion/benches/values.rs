@@ -1,7 +1,7 @@
 //! Benchmarks reading 1 KiB values by their location in the log.
 //!
-//! One case reads from the in-memory cache of recent writes. The others read from disk, in batches
-//! of 1, 32 or 1,000 scattered values, or of 1,000 adjacent values as in a scan.
+//! Two cases read from memory: from the recent writes, and from the segment cache. The others read
+//! from disk, in batches of 1, 32 or 1,000 scattered values, or of 1,000 adjacent values as in a scan.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -18,6 +18,7 @@ const VALUE_BYTES: usize = 1024;
 const VALUES_PER_ENTRY: usize = 64;
 /// Number of log entries to write. Their total size exceeds the engine's in-memory cache.
 const ENTRIES: u64 = 2_000;
+const CACHE_BYTES: usize = 1 << 30;
 
 struct Store {
     engine: Engine<AnyDisk>,
@@ -37,7 +38,7 @@ impl Store {
         let dir =
             tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the directory is writable");
         let (disk, _) = open_disk(dir.path(), Backend::Auto).expect("some backend works");
-        let options = Options { seed: [1, 2], ..Options::default() };
+        let options = Options { seed: [1, 2], cache_bytes_max: CACHE_BYTES, ..Options::default() };
         let identity = Identity { node: 1, incarnation: 1, log_id: 1 };
         let opened = open(disk, Path::new("bench"), options, identity).expect("a new directory");
         let (values, events) = (Vec::new(), Vec::new());
@@ -78,6 +79,18 @@ impl Store {
         if self.events.is_empty() {
             self.engine.wait(Some(Duration::from_millis(10)));
         }
+    }
+
+    /// Loads the sealed log files into the segment cache, and returns the older half of the values.
+    fn cache_older_half(&mut self) -> Vec<ValueRequest> {
+        let (old, reader) = (self.values[..self.values.len() / 2].to_vec(), self.engine.reader());
+        let slot_bytes = Options::default().slot_bytes;
+        while !old.iter().all(|wanted| reader.has(wanted)) {
+            assert!(self.started.elapsed() < Duration::from_mins(10), "the cache does not fill");
+            self.engine.resize_caches(CACHE_BYTES as u64, &|_| slot_bytes);
+            self.turn();
+        }
+        old
     }
 
     fn read(&mut self, wanted: Vec<ValueRequest>) {
@@ -130,6 +143,14 @@ fn bench_values(criterion: &mut Criterion) {
             next = (next + 104_729) % (store.values.len() / 2);
             let wanted = store.values[next..next + 1_000].to_vec();
             store.read(wanted);
+        });
+    });
+    let old = store.cache_older_half();
+    group.throughput(Throughput::Elements(1));
+    group.bench_function("segment-cache", |bencher| {
+        bencher.iter(|| {
+            next = (next + 7_919) % old.len();
+            assert!(reader.has(&old[next]));
         });
     });
     group.finish();

@@ -110,10 +110,13 @@ impl Holdfast {
 
     /// Number of checkpoints that a node has completed since it started.
     pub fn checkpoints(&self, node: usize) -> Result<u64, Error> {
-        let count =
-            read_metric(self.launcher.metrics[node], r#"holdfast_checkpoints_total{result="ok"}"#);
+        self.metric(node, r#"holdfast_checkpoints_total{result="ok"}"#)
+    }
+
+    /// The current value of one series of a node's metrics.
+    pub fn metric(&self, node: usize, series: &str) -> Result<u64, Error> {
         let name = self.launcher.program.display().to_string();
-        count.map_err(|error| Error::Program {
+        read_metric(self.launcher.metrics[node], series).map_err(|error| Error::Program {
             name,
             problem: format!("cannot read metrics: {error}"),
         })

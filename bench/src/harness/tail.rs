@@ -43,7 +43,7 @@ pub struct TailOptions {
         long,
         value_name = "NAME,…",
         value_delimiter = ',',
-        default_value = "checkpoint,snapshot,compaction,expiry,transfer,failover"
+        default_value = "checkpoint,snapshot,compaction,expiry,delete,transfer,failover"
     )]
     event: Vec<Event>,
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use client::Client;
-use protocol::{KEY_TTL_MS_MIN, Operation};
+use protocol::{KEY_TTL_MS_MIN, KeyRange, Operation};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
@@ -49,9 +49,13 @@ const BURST_NS: u64 = 500_000_000;
 const BURSTS_MAX: u64 = 1_200;
 
 const EXPIRING_PREFIX: &str = "bench/expiring/";
-/// Number of expiring keys written per transaction.
-const EXPIRING_BATCH: u64 = 2_000;
+/// Number of additional keys written per transaction.
+const BATCH_KEYS: u64 = 2_000;
 const EXPIRING_US: u64 = 10;
+
+const DELETED_PREFIX: &str = "bench/deleted/";
+const DELETED_KEYS: u64 = 1_000_000;
+const PURGE_POLL: Duration = Duration::from_millis(100);
 
 /// The background work or failure that occurs during a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
@@ -67,6 +71,8 @@ pub enum Event {
     Compaction,
     /// An additional --keys keys expire together
     Expiry,
+    /// One request deletes a million additional keys
+    Delete,
     /// The leader transfers leadership
     Transfer,
     /// The leader is killed
@@ -79,7 +85,9 @@ impl Event {
         match self {
             Event::Checkpoint | Event::Snapshot => &BUSY_FLAGS,
             Event::Compaction => &KEEP_HISTORY_FLAGS,
-            Event::Nothing | Event::Expiry | Event::Transfer | Event::Failover => &QUIET_FLAGS,
+            Event::Nothing | Event::Expiry | Event::Delete | Event::Transfer | Event::Failover => {
+                &QUIET_FLAGS
+            }
         }
     }
 
@@ -93,6 +101,7 @@ impl Event {
             }
             Event::Compaction => "the entire history is compacted in one step",
             Event::Expiry => "additional keys, as many as the existing ones, expire simultaneously",
+            Event::Delete => "one request deletes a million additional keys",
             Event::Transfer => "the leader transfers leadership to another node",
             Event::Failover => "the leader is killed",
         };
@@ -148,6 +157,7 @@ impl Scenario {
             Event::Snapshot => self.make_follower_lag(),
             Event::Compaction => self.burst(),
             Event::Expiry => self.write_expiring(lead),
+            Event::Delete => self.write_keys_to_delete(),
         }
     }
 
@@ -158,6 +168,7 @@ impl Scenario {
             Event::Snapshot => self.restart_lagging_follower(),
             Event::Compaction => self.compact(),
             Event::Expiry => self.wait_for_expiry(),
+            Event::Delete => self.delete(),
             Event::Transfer => {
                 self.runtime.block_on(self.client.transfer(None))?;
                 self.wait_for_another_leader()
@@ -225,14 +236,32 @@ impl Scenario {
     fn write_expiring(&self, lead: Duration) -> Result<(), Error> {
         let (clock, ttl_min) = (Clock::start(), Duration::from_millis(KEY_TTL_MS_MIN));
         let due = Duration::from_micros(self.keys * EXPIRING_US) + lead.max(ttl_min);
-        for batch in 0..self.keys.div_ceil(EXPIRING_BATCH) {
+        for batch in 0..self.keys.div_ceil(BATCH_KEYS) {
             let ttl = due.saturating_sub(clock.elapsed()).max(ttl_min);
-            let indices = batch * EXPIRING_BATCH..self.keys.min((batch + 1) * EXPIRING_BATCH);
+            let indices = batch * BATCH_KEYS..self.keys.min((batch + 1) * BATCH_KEYS);
             let put =
                 |index| Operation::put_for(ttl.into(), format!("{EXPIRING_PREFIX}{index}"), "");
             self.runtime.block_on(self.client.transaction(indices.map(put)))?;
         }
         pause(due.saturating_sub(clock.elapsed() + lead));
+        Ok(())
+    }
+
+    fn write_keys_to_delete(&self) -> Result<(), Error> {
+        for batch in 0..DELETED_KEYS / BATCH_KEYS {
+            let indices = batch * BATCH_KEYS..(batch + 1) * BATCH_KEYS;
+            let put = |index| Operation::put(format!("{DELETED_PREFIX}{index}"), "");
+            self.runtime.block_on(self.client.transaction(indices.map(put)))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the keys, and waits until the leader has purged them.
+    fn delete(&self) -> Result<(), Error> {
+        self.runtime.block_on(self.client.delete_range(KeyRange::prefix(DELETED_PREFIX)))?;
+        while self.cluster.metric(self.leader, "holdfast_unpurged_keys")? > 0 {
+            pause(PURGE_POLL);
+        }
         Ok(())
     }
 
