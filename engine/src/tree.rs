@@ -26,6 +26,7 @@
 
 mod allocation;
 mod build;
+mod compact_key;
 mod deferred_drop;
 mod fences;
 mod heads;
@@ -47,8 +48,9 @@ mod tests;
 
 pub use allocation::allocation_bytes;
 pub use build::{Builder, Run};
+pub use compact_key::{CompactKey, KeyBytes};
 pub use deferred_drop::DeferredDrop;
-pub use key::{Key, key_heap_bytes};
+pub use key::{Key, StoredKey};
 pub use prefetch::Hint;
 pub use range::Range;
 
@@ -62,27 +64,29 @@ use std::hint::black_box;
 use std::mem;
 
 /// An ordered map from byte keys to values. A clone is an O(1) view that later changes do not
-/// affect.
+/// affect. The key type is [`Key`], or [`CompactKey`] for many long keys with common prefixes.
 #[derive(Clone)]
-pub struct Tree<V> {
-    root: Node<V>,
+pub struct Tree<V, K = Key> {
+    root: Node<V, K>,
     len: u64,
-    /// The sum of [`key_heap_bytes`] over all keys.
+    /// The sum of [`StoredKey::heap_bytes`] over all keys.
     key_bytes: u64,
 }
 
-impl<V> Default for Tree<V> {
-    fn default() -> Tree<V> {
+impl<V, K: StoredKey> Default for Tree<V, K> {
+    fn default() -> Tree<V, K> {
         Tree { root: Leaf::EMPTY.into(), len: 0, key_bytes: 0 }
     }
 }
 
-impl<V: Clone> Tree<V> {
-    /// Creates an empty tree.
+impl<V> Tree<V> {
+    /// Creates an empty tree with the default key type.
     pub fn new() -> Tree<V> {
         Tree::default()
     }
+}
 
+impl<V: Clone, K: StoredKey> Tree<V, K> {
     /// Returns the number of keys.
     pub fn len(&self) -> u64 {
         self.len
@@ -99,7 +103,7 @@ impl<V: Clone> Tree<V> {
     }
 
     /// Like [`Tree::get`], but also returns the stored key, which the caller can share.
-    pub fn get_entry(&self, key: &[u8]) -> Option<(&Key, &V)> {
+    pub fn get_entry(&self, key: &[u8]) -> Option<(&K, &V)> {
         self.root.get(key).map(|item| (&item.key, &item.value))
     }
 
@@ -130,7 +134,7 @@ impl<V: Clone> Tree<V> {
     }
 
     /// Like [`Tree::get_mut_hinted`], but also returns the stored key, which the caller can share.
-    pub fn get_entry_mut(&mut self, key: &[u8], hint: Hint) -> Option<(&Key, &mut V)> {
+    pub fn get_entry_mut(&mut self, key: &[u8], hint: Hint) -> Option<(&K, &mut V)> {
         let hinted = hint.0.filter(|path| self.root.follow(path, key).is_some());
         let path = hinted.or_else(|| self.root.find(key))?;
         Some(self.root.entry_mut(&path))
@@ -149,13 +153,19 @@ impl<V: Clone> Tree<V> {
     ///
     /// Requires: the key is absent.
     pub fn add(&mut self, key: &[u8], value: V) {
-        self.add_shared(Key::new(key), value);
+        self.add_shared(&self.new_key(key), value);
     }
 
-    /// Like [`Tree::add`], but stores `key` instead of copying it.
-    pub fn add_shared(&mut self, key: Key, value: V) {
-        self.key_bytes += key_heap_bytes(&key);
-        if let Some(split) = self.root.insert(Fences::NONE, key, value) {
+    /// Creates an absent key for [`Tree::add_shared`]. It may share memory with its neighbors.
+    pub fn new_key(&self, key: &[u8]) -> K {
+        K::beside(key, || self.root.neighbors(key))
+    }
+
+    /// Like [`Tree::add`], but stores a clone of `key`, which shares its memory.
+    pub fn add_shared(&mut self, key: &K, value: V) {
+        self.key_bytes += key.heap_bytes();
+        let item = Item { key: key.clone(), value };
+        if let Some(split) = self.root.insert(Fences::NONE, &key.contiguous(), item) {
             self.root.grow(split);
         }
         self.len += 1;
@@ -167,24 +177,24 @@ impl<V: Clone> Tree<V> {
     }
 
     /// Like [`Tree::remove`], but also returns the stored key.
-    pub fn remove_entry(&mut self, key: &[u8]) -> Option<(Key, V)> {
+    pub fn remove_entry(&mut self, key: &[u8]) -> Option<(K, V)> {
         let path = self.root.find(key)?;
         let Item { key, value } = self.root.remove(Fences::NONE, &path, 0);
         self.root.shrink();
         self.len -= 1;
-        self.key_bytes -= key_heap_bytes(&key);
+        self.key_bytes -= key.heap_bytes();
         Some((key, value))
     }
 
     /// Returns a double-ended iterator over the keys in `start..end`, in order. It is empty if
     /// `end <= start`.
-    pub fn range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, V> {
+    pub fn range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, V, K> {
         let first = self.root.rank(start);
         Range::new(&self.root, first..self.rank_of_end(end).max(first))
     }
 
     /// Returns an iterator over all keys and values, in key order.
-    pub fn iter(&self) -> Range<'_, V> {
+    pub fn iter(&self) -> Range<'_, V, K> {
         Range::new(&self.root, 0..self.len)
     }
 
@@ -195,7 +205,7 @@ impl<V: Clone> Tree<V> {
 
     /// Consumes the tree so that its nodes can be freed incrementally. Dropping a large tree in one
     /// step is slow.
-    pub fn dismantle(self) -> DeferredDrop<V> {
+    pub fn dismantle(self) -> DeferredDrop<V, K> {
         DeferredDrop::new(self.root)
     }
 
@@ -204,11 +214,11 @@ impl<V: Clone> Tree<V> {
     }
 }
 
-impl<'a, V: Clone> IntoIterator for &'a Tree<V> {
-    type Item = (&'a [u8], &'a V);
-    type IntoIter = Range<'a, V>;
+impl<'a, V: Clone, K: StoredKey> IntoIterator for &'a Tree<V, K> {
+    type Item = (&'a K::Borrowed, &'a V);
+    type IntoIter = Range<'a, V, K>;
 
-    fn into_iter(self) -> Range<'a, V> {
+    fn into_iter(self) -> Range<'a, V, K> {
         self.iter()
     }
 }

@@ -3,56 +3,58 @@
 use super::Tree;
 use super::fences::Fences;
 use super::heads::FANOUT;
-use super::key::{Key, key_heap_bytes};
+use super::key::{Key, StoredKey};
 use super::node::Node;
 use super::node::inner::Inner;
 use super::node::leaf::{ITEMS_MAX, Item, Leaf};
 
 /// A sorted run of leaves that can be passed to a [`Builder`]. Runs can be built on other threads,
 /// from keys in ascending order.
-pub struct Run<V> {
-    leaves: Vec<Node<V>>,
+pub struct Run<V, K = Key> {
+    leaves: Vec<Node<V, K>>,
     /// For each leaf, the separator key that bounds it from above.
     separators: Vec<Key>,
     /// The items that are not yet part of a finished leaf. Empty only if the whole run is empty.
-    open: Vec<Item<V>>,
-    /// The sum of [`key_heap_bytes`] over all keys.
+    open: Vec<Item<V, K>>,
+    /// The sum of [`StoredKey::heap_bytes`] over all keys.
     key_bytes: u64,
 }
 
 /// Builds a tree from ascending keys.
-pub struct Builder<V> {
-    run: Run<V>,
+pub struct Builder<V, K = Key> {
+    run: Run<V, K>,
 }
 
-impl<V> Default for Run<V> {
-    fn default() -> Run<V> {
+impl<V, K: StoredKey> Default for Run<V, K> {
+    fn default() -> Run<V, K> {
         Run { leaves: Vec::new(), separators: Vec::new(), open: Vec::new(), key_bytes: 0 }
     }
 }
 
 impl<V> Run<V> {
-    /// Creates an empty run.
+    /// Creates an empty run with the default key type.
     pub fn new() -> Run<V> {
         Run::default()
     }
+}
 
+impl<V, K: StoredKey> Run<V, K> {
     /// Appends a key.
     ///
     /// Requires: `key` is greater than all previous keys.
     pub fn push(&mut self, key: &[u8], value: V) {
-        if let Some(last) = self.open.last() {
-            let last = last.key.as_slice();
-            assert!(last < key, "keys must ascend");
-            if self.open.len() == ITEMS_MAX {
-                self.close(Key::between(last, key));
-            }
+        let last = self.open.last().map(|item| &item.key);
+        assert!(last.is_none_or(|last| last.compare(key).is_lt()), "keys must ascend");
+        let stored = K::beside(key, || last);
+        if let Some(last) = last.filter(|_| self.open.len() == ITEMS_MAX) {
+            let separator = Key::between(&last.contiguous(), key);
+            self.close(separator);
         }
         if self.open.is_empty() {
             self.open.reserve_exact(ITEMS_MAX);
         }
-        self.open.push(Item { key: Key::new(key), value });
-        self.key_bytes += key_heap_bytes(key);
+        self.key_bytes += stored.heap_bytes();
+        self.open.push(Item { key: stored, value });
     }
 
     /// Turns the pending items into a leaf that `separator` bounds from above.
@@ -65,21 +67,22 @@ impl<V> Run<V> {
     }
 
     /// Turns the pending items into the rightmost leaf.
-    fn close_last(&mut self) -> Leaf<V> {
+    fn close_last(&mut self) -> Leaf<V, K> {
         let mut items = std::mem::take(&mut self.open);
         items.shrink_to_fit();
         Leaf::new(items, Fences { low: self.separators.last(), high: None })
     }
 
-    fn append(&mut self, mut next: Run<V>) {
+    fn append(&mut self, mut next: Run<V, K>) {
         let (Some(last), Some(first)) = (self.open.last(), next.first()) else {
             if self.open.is_empty() {
                 *self = next;
             }
             return;
         };
-        assert!(last.key.as_slice() < first, "runs must ascend");
-        self.close(Key::between(last.key.as_slice(), first));
+        assert!(last.key.compare(&first.contiguous()).is_lt(), "runs must ascend");
+        let separator = Key::between(&last.key.contiguous(), &first.contiguous());
+        self.close(separator);
         if let Some(leaf) = next.leaves.first_mut() {
             let fences = Fences { low: self.separators.last(), high: next.separators.first() };
             leaf.unshared_leaf_mut().set_fences(fences);
@@ -90,24 +93,26 @@ impl<V> Run<V> {
         self.key_bytes += next.key_bytes;
     }
 
-    fn first(&self) -> Option<&[u8]> {
+    fn first(&self) -> Option<&K> {
         let items = self.leaves.first().map_or(&self.open[..], |leaf| leaf.leaf().items());
-        items.first().map(|item| item.key.as_slice())
+        items.first().map(|item| &item.key)
     }
 }
 
-impl<V> Default for Builder<V> {
-    fn default() -> Builder<V> {
+impl<V, K: StoredKey> Default for Builder<V, K> {
+    fn default() -> Builder<V, K> {
         Builder { run: Run::default() }
     }
 }
 
-impl<V: Clone> Builder<V> {
-    /// Creates an empty builder.
+impl<V> Builder<V> {
+    /// Creates an empty builder with the default key type.
     pub fn new() -> Builder<V> {
         Builder::default()
     }
+}
 
+impl<V: Clone, K: StoredKey> Builder<V, K> {
     /// Appends a key.
     ///
     /// Requires: `key` is greater than all previous keys.
@@ -118,12 +123,12 @@ impl<V: Clone> Builder<V> {
     /// Appends the leaves of `run` without rebuilding them.
     ///
     /// Requires: the run's keys are greater than all previous keys.
-    pub fn push_run(&mut self, run: Run<V>) {
+    pub fn push_run(&mut self, run: Run<V, K>) {
         self.run.append(run);
     }
 
     /// Builds the inner nodes and returns the tree.
-    pub fn finish(mut self) -> Tree<V> {
+    pub fn finish(mut self) -> Tree<V, K> {
         let last = self.run.close_last();
         let Run { leaves: mut level, mut separators, key_bytes, .. } = self.run;
         level.push(last.into());
@@ -137,7 +142,10 @@ impl<V: Clone> Builder<V> {
 
 /// Builds the next tree level above `children`. Uses as few parents as possible, and spreads the
 /// children evenly among them. Returns the parents and the separators between them.
-fn parents<V>(children: Vec<Node<V>>, separators: Vec<Key>) -> (Vec<Node<V>>, Vec<Key>) {
+fn parents<V, K: StoredKey>(
+    children: Vec<Node<V, K>>,
+    separators: Vec<Key>,
+) -> (Vec<Node<V, K>>, Vec<Key>) {
     let total = children.len();
     let parents_count = total.div_ceil(FANOUT);
     let mut parents = Vec::with_capacity(parents_count);

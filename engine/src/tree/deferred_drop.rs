@@ -1,18 +1,19 @@
 //! Frees a tree incrementally, a bounded number of nodes at a time.
 
+use super::key::{Key, StoredKey};
 use super::node::{Kind, Node, touch_ref_counts};
 
 /// The nodes of a tree that have yet to be freed; see [`super::Tree::dismantle`].
 ///
 /// Dropping this value frees all remaining nodes immediately.
-pub struct DeferredDrop<V> {
+pub struct DeferredDrop<V, K = Key> {
     /// The stack of nodes to release. For each tree level, it holds the children of at most one
     /// node.
-    nodes: Vec<Node<V>>,
+    nodes: Vec<Node<V, K>>,
 }
 
-impl<V> DeferredDrop<V> {
-    pub(super) fn new(root: Node<V>) -> DeferredDrop<V> {
+impl<V, K: StoredKey> DeferredDrop<V, K> {
+    pub(super) fn new(root: Node<V, K>) -> DeferredDrop<V, K> {
         DeferredDrop { nodes: vec![root] }
     }
 

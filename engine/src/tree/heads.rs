@@ -3,7 +3,7 @@
 //! nearly every comparison in a search.
 
 use super::fences::Fences;
-use super::key::Keyed;
+use super::key::{Keyed, StoredKey, common_prefix};
 use std::cmp::Ordering;
 
 /// The maximum number of children of an inner node. This is also the capacity of a node's array of
@@ -48,11 +48,12 @@ impl Heads {
             return heads;
         };
         let between = fences.shared_bytes();
-        let shared = between.unwrap_or_else(|| first.key().shared_bytes(last.key()));
+        let shared = between
+            .unwrap_or_else(|| common_prefix(&first.key().contiguous(), &last.key().contiguous()));
         heads.fenced = between.is_some();
         heads.skip = u16::try_from(shared).unwrap_or(u16::MAX);
         for (stored, item) in heads.lines.as_flattened_mut().iter_mut().zip(sorted) {
-            *stored = head(item.key().as_slice(), heads.skip.into());
+            *stored = head(&item.key().contiguous(), heads.skip.into());
         }
         heads
     }
@@ -78,7 +79,7 @@ impl Heads {
         // Clamp it to the item count: unused positions hold `VACANT`, which would also match a head
         // of four 0xFF bytes.
         let end = sorted.len().min(below + equal.count());
-        match sorted[below..end].binary_search_by(|item| item.key().as_slice().cmp(key)) {
+        match sorted[below..end].binary_search_by(|item| item.key().compare(key)) {
             Ok(at) => Ok(below + at),
             Err(at) => Err(below + at),
         }
@@ -87,7 +88,7 @@ impl Heads {
     /// Updates the search array after a key was inserted at `sorted[at]`, by adding that key's
     /// 4-byte head.
     pub(super) fn insert<T: Keyed>(&mut self, at: usize, sorted: &[T], fences: Fences<'_>) {
-        let key = sorted[at].key().as_slice();
+        let key = &*sorted[at].key().contiguous();
         let other = sorted.get(usize::from(at == 0));
         if !self.fenced && other.is_none_or(|other| self.compare_prefix(other, key).is_ne()) {
             *self = Heads::of(sorted, fences);
@@ -135,20 +136,21 @@ impl Heads {
     /// supplies that prefix.
     fn compare_prefix<T: Keyed>(&self, own: &T, key: &[u8]) -> Ordering {
         let skip = usize::from(self.skip);
-        key.get(..skip).unwrap_or(key).cmp(&own.key().as_slice()[..skip])
+        key.get(..skip).unwrap_or(key).cmp(&own.key().contiguous()[..skip])
     }
 
     #[cfg(test)]
     pub(super) fn check<T: Keyed>(&self, sorted: &[T], fences: Fences<'_>) {
         let skip = usize::from(self.skip);
-        assert!(sorted.is_sorted_by(|a, b| a.key().as_slice() < b.key().as_slice()));
+        assert!(sorted.is_sorted_by(|a, b| a.key().compare(&b.key().contiguous()).is_lt()));
         assert!(!self.fenced || skip <= fences.shared_bytes().unwrap_or(0));
         for (at, stored) in self.lines.as_flattened().iter().enumerate() {
-            let expected = sorted.get(at).map_or(VACANT, |item| head(item.key().as_slice(), skip));
+            let expected =
+                sorted.get(at).map_or(VACANT, |item| head(&item.key().contiguous(), skip));
             assert_eq!(*stored, expected);
         }
         for item in sorted {
-            let key = item.key().as_slice();
+            let key = &*item.key().contiguous();
             assert!(self.compare_prefix(&sorted[0], key).is_eq());
             assert!(fences.low.is_none_or(|low| low.as_slice() <= key));
             assert!(fences.high.is_none_or(|high| key < high.as_slice()));

@@ -1,5 +1,6 @@
-//! The key type stored in nodes. Short keys are inline, so comparing them follows no pointer. Long
-//! keys are reference-counted, so trees, their views and the tree's users share one allocation.
+//! What a tree needs from its keys, and the default key type, whose bytes are contiguous. Short keys
+//! are inline, so comparing them follows no pointer. Long keys are reference-counted, so trees, their
+//! views and the tree's users share one allocation.
 
 use std::cmp::Ordering;
 use std::ops::Deref;
@@ -9,8 +10,40 @@ use triomphe::Arc;
 use super::allocation::allocation_bytes;
 
 /// The maximum length of an inline key: 32 bytes minus the enum tag and the length.
-const SHORT_BYTES_MAX: usize = 30;
+pub(super) const SHORT_BYTES_MAX: usize = 30;
 const _: () = assert!(size_of::<Key>() == 32);
+
+/// The representation of the keys in a tree's leaves.
+pub trait StoredKey: Clone + 'static {
+    /// The form in which scans lend a key.
+    type Borrowed: ?Sized;
+
+    /// Creates a key. It may share memory with `neighbors`, the keys next to it in the tree.
+    fn beside<'a, I>(bytes: &[u8], neighbors: impl FnOnce() -> I) -> Self
+    where
+        I: IntoIterator<Item = &'a Self>;
+
+    /// Lends the key to a scan.
+    fn borrowed(&self) -> &Self::Borrowed;
+
+    /// Returns the bytes of a scanned key, which may require a copy.
+    fn bytes_of(key: &Self::Borrowed) -> impl Deref<Target = [u8]>;
+
+    /// Returns the bytes of the key, which may require a copy.
+    #[inline]
+    fn contiguous(&self) -> impl Deref<Target = [u8]> {
+        Self::bytes_of(self.borrowed())
+    }
+
+    /// Compares the bytes of the key with `other`.
+    fn compare(&self, other: &[u8]) -> Ordering;
+
+    /// Estimates the heap bytes of the key. The result is the same for all of its clones.
+    fn heap_bytes(&self) -> u64;
+
+    /// Loads the key into the CPU cache, and returns an arbitrary number; see [`super::touch`].
+    fn touch(&self) -> usize;
+}
 
 /// An owned, immutable key. Cloning it never allocates.
 #[derive(Clone, Debug)]
@@ -47,21 +80,53 @@ impl Key {
         common_prefix(self.as_slice(), other.as_slice())
     }
 
-    /// Prefetches the key by reading both ends of its inline part.
-    #[inline]
-    pub(super) fn touch(&self) -> usize {
-        match &self.0 {
-            Repr::Short(_, bytes) => bytes[SHORT_BYTES_MAX - 1].into(),
-            Repr::Long(bytes) => bytes.len(),
-        }
-    }
-
     /// Returns the bytes of the key.
     #[inline]
     pub fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Repr::Short(length, bytes) => &bytes[..usize::from(*length)],
             Repr::Long(bytes) => bytes,
+        }
+    }
+}
+
+impl StoredKey for Key {
+    type Borrowed = [u8];
+
+    fn beside<'a, I>(bytes: &[u8], _: impl FnOnce() -> I) -> Key
+    where
+        I: IntoIterator<Item = &'a Key>,
+    {
+        Key::new(bytes)
+    }
+
+    #[inline]
+    fn borrowed(&self) -> &[u8] {
+        self.as_slice()
+    }
+
+    #[inline]
+    fn bytes_of(key: &[u8]) -> impl Deref<Target = [u8]> {
+        key
+    }
+
+    #[inline]
+    fn compare(&self, other: &[u8]) -> Ordering {
+        self.as_slice().cmp(other)
+    }
+
+    #[inline]
+    fn heap_bytes(&self) -> u64 {
+        let Repr::Long(bytes) = &self.0 else { return 0 };
+        allocation_bytes(size_of::<usize>() + bytes.len())
+    }
+
+    /// Reads both ends of the inline part.
+    #[inline]
+    fn touch(&self) -> usize {
+        match &self.0 {
+            Repr::Short(_, bytes) => bytes[SHORT_BYTES_MAX - 1].into(),
+            Repr::Long(bytes) => bytes.len(),
         }
     }
 }
@@ -123,25 +188,22 @@ fn ordered_word(bytes: &[u8; SHORT_BYTES_MAX], place: usize) -> u64 {
     u64::from_be_bytes(*word)
 }
 
-/// Returns the heap bytes of a [`Key`] with these bytes, including its reference count. Returns 0
-/// for an inline key.
-#[inline]
-pub fn key_heap_bytes(key: &[u8]) -> u64 {
-    if key.len() <= SHORT_BYTES_MAX { 0 } else { allocation_bytes(size_of::<usize>() + key.len()) }
-}
-
 /// An element that is ordered by a key.
 pub(super) trait Keyed {
-    fn key(&self) -> &Key;
+    type Key: StoredKey;
+
+    fn key(&self) -> &Self::Key;
 }
 
 impl Keyed for Key {
+    type Key = Key;
+
     fn key(&self) -> &Key {
         self
     }
 }
 
-fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 

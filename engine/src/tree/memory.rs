@@ -1,12 +1,13 @@
 //! Estimates of heap usage, for the node's memory budget.
 
 use super::Tree;
+use super::key::StoredKey;
 use super::node::leaf::Item;
 
 /// The bytes per key for its share of a leaf's header, the inner nodes and allocator overhead.
 const NODE_SHARE_BYTES: usize = 16;
 
-impl<V> Tree<V> {
+impl<V, K: StoredKey> Tree<V, K> {
     /// Estimates the heap bytes of the nodes and keys, in constant time. Excludes the heap that
     /// values own, and old nodes that only a view retains.
     pub fn memory_bytes(&self) -> u64 {
@@ -15,7 +16,7 @@ impl<V> Tree<V> {
 
     /// Estimates the heap bytes of the nodes, assuming that leaves are 8/9 full.
     pub fn node_bytes(&self) -> u64 {
-        self.len * (size_of::<Item<V>>() * 9 / 8 + NODE_SHARE_BYTES) as u64
+        self.len * (size_of::<Item<V, K>>() * 9 / 8 + NODE_SHARE_BYTES) as u64
     }
 
     /// Returns the heap bytes of the keys that are too long to be stored inline.

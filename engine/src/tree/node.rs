@@ -7,7 +7,7 @@ use self::inner::Inner;
 use self::leaf::{ITEMS_MAX, Item, Leaf};
 use super::fences::Fences;
 use super::heads::FANOUT;
-use super::key::Key;
+use super::key::{Key, StoredKey};
 use super::touch;
 use triomphe::{Arc, UniqueArc};
 
@@ -26,16 +26,16 @@ const HEIGHT_MAX: usize = 16;
 
 /// A shared pointer to a node. There are no weak references, so one load shows whether the node is
 /// shared.
-pub(super) struct Node<V>(Arc<Kind<V>>);
+pub(super) struct Node<V, K>(Arc<Kind<V, K>>);
 
 /// The content of a tree node: an inner node or a leaf. One pointer type serves both, so a parent's
 /// child list fills few cache lines. Both variants have their search array (`Heads`) at the same
 /// offset, so the array can be loaded before the variant is known.
 #[derive(Clone)]
 #[repr(C)]
-pub(super) enum Kind<V> {
-    Inner(Inner<V>),
-    Leaf(Leaf<V>),
+pub(super) enum Kind<V, K> {
+    Inner(Inner<V, K>),
+    Leaf(Leaf<V, K>),
 }
 
 /// The child index to follow at each level, ending with the item index in the leaf.
@@ -57,39 +57,39 @@ impl Path {
     }
 }
 
-impl<V> Clone for Node<V> {
-    fn clone(&self) -> Node<V> {
+impl<V, K> Clone for Node<V, K> {
+    fn clone(&self) -> Node<V, K> {
         Node(Arc::clone(&self.0))
     }
 }
 
-impl<V> From<Leaf<V>> for Node<V> {
-    fn from(leaf: Leaf<V>) -> Node<V> {
+impl<V, K: StoredKey> From<Leaf<V, K>> for Node<V, K> {
+    fn from(leaf: Leaf<V, K>) -> Node<V, K> {
         Node(Arc::new(Kind::Leaf(leaf)))
     }
 }
 
-impl<V> From<Inner<V>> for Node<V> {
-    fn from(inner: Inner<V>) -> Node<V> {
+impl<V, K: StoredKey> From<Inner<V, K>> for Node<V, K> {
+    fn from(inner: Inner<V, K>) -> Node<V, K> {
         Node(Arc::new(Kind::Inner(inner)))
     }
 }
 
-impl<V> Node<V> {
+impl<V, K: StoredKey> Node<V, K> {
     #[inline]
-    pub(super) fn kind(&self) -> &Kind<V> {
+    pub(super) fn kind(&self) -> &Kind<V, K> {
         &self.0
     }
 
     /// Returns the node's content if this is the last reference to it.
-    pub(super) fn into_unshared(self) -> Option<Kind<V>> {
+    pub(super) fn into_unshared(self) -> Option<Kind<V, K>> {
         Arc::into_unique(self.0).map(UniqueArc::into_inner)
     }
 
     /// Returns the leaf for modification, without copying.
     ///
     /// Requires: the node is an unshared leaf.
-    pub(super) fn unshared_leaf_mut(&mut self) -> &mut Leaf<V> {
+    pub(super) fn unshared_leaf_mut(&mut self) -> &mut Leaf<V, K> {
         match Arc::get_mut(&mut self.0) {
             Some(Kind::Leaf(leaf)) => leaf,
             _ => unreachable!("a newly built leaf is not shared"),
@@ -100,7 +100,7 @@ impl<V> Node<V> {
     ///
     /// Requires: the node is a leaf.
     #[inline]
-    pub(super) fn leaf(&self) -> &Leaf<V> {
+    pub(super) fn leaf(&self) -> &Leaf<V, K> {
         match self.kind() {
             Kind::Leaf(leaf) => leaf,
             Kind::Inner(_) => unreachable!("all leaves have the same depth"),
@@ -141,7 +141,7 @@ impl<V> Node<V> {
             }
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Item<V>> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Item<V, K>> {
         let mut node = self;
         loop {
             match node.kind() {
@@ -151,6 +151,19 @@ impl<V> Node<V> {
                 }
             }
         }
+    }
+
+    /// Iterates over the keys on both sides of the position of an absent key, within its leaf.
+    pub(super) fn neighbors<'a>(
+        &'a self,
+        key: &[u8],
+    ) -> impl Iterator<Item = &'a K> + use<'a, V, K> {
+        let mut node = self;
+        while let Kind::Inner(inner) = node.kind() {
+            node = &inner.children()[inner.route(key)];
+        }
+        let at = node.leaf().search(key).unwrap_or_else(|at| at);
+        node.leaf().items().iter().skip(at.saturating_sub(1)).take(2).map(|item| &item.key)
     }
 
     /// Returns the path to `key`, if it is present.
@@ -182,7 +195,7 @@ impl<V> Node<V> {
                 Kind::Inner(inner) => node = inner.children().get(at)?,
                 Kind::Leaf(leaf) => {
                     let item = leaf.items().get(at)?;
-                    return (item.key.as_slice() == key).then_some(&item.value);
+                    return (item.key.compare(key).is_eq()).then_some(&item.value);
                 }
             }
         }
@@ -209,7 +222,7 @@ impl<V> Node<V> {
 
     /// Makes the tree one level taller after the root has split. The new root has two children: the
     /// old root and the node that was split off.
-    pub(super) fn grow(&mut self, (separator, right): (Key, Node<V>)) {
+    pub(super) fn grow(&mut self, (separator, right): (Key, Node<V, K>)) {
         let left = self.clone();
         *self = Inner::new(vec![separator], vec![left, right], Fences::NONE).into();
     }
@@ -245,16 +258,16 @@ impl<V> Node<V> {
     }
 }
 
-impl<V: Clone> Node<V> {
+impl<V: Clone, K: StoredKey> Node<V, K> {
     /// Returns the node's content for modification, copying it first if it is shared.
-    fn kind_mut(&mut self) -> &mut Kind<V> {
+    fn kind_mut(&mut self) -> &mut Kind<V, K> {
         Arc::make_mut(&mut self.0)
     }
 
     /// Returns the leaf for modification, copying it first if it is shared.
     ///
     /// Requires: the node is a leaf.
-    pub(super) fn leaf_mut(&mut self) -> &mut Leaf<V> {
+    pub(super) fn leaf_mut(&mut self) -> &mut Leaf<V, K> {
         match self.kind_mut() {
             Kind::Leaf(leaf) => leaf,
             Kind::Inner(_) => unreachable!("all leaves have the same depth"),
@@ -264,7 +277,7 @@ impl<V: Clone> Node<V> {
     /// Returns the key and the mutable value at the end of `path`, and copies the shared nodes
     /// along the path. Checking the reference counts is cheap, because the preceding search has
     /// loaded these nodes into the CPU cache.
-    pub(super) fn entry_mut(&mut self, path: &Path) -> (&Key, &mut V) {
+    pub(super) fn entry_mut(&mut self, path: &Path) -> (&K, &mut V) {
         let mut node = self;
         for at in path.0 {
             match node.kind_mut() {
@@ -275,24 +288,24 @@ impl<V: Clone> Node<V> {
         unreachable!("a path ends in a leaf");
     }
 
-    /// Inserts a key. If the node overflows, splits it and returns the separator and the new right
+    /// Inserts an item, whose key has the bytes `key`. If the node overflows, splits it and returns the separator and the new right
     /// node.
     ///
     /// Requires: the key is absent.
     pub(super) fn insert(
         &mut self,
         fences: Fences<'_>,
-        key: Key,
-        value: V,
-    ) -> Option<(Key, Node<V>)> {
+        key: &[u8],
+        item: Item<V, K>,
+    ) -> Option<(Key, Node<V, K>)> {
         match self.kind_mut() {
-            Kind::Inner(inner) => inner.insert(fences, key, value).map(into_node),
-            Kind::Leaf(leaf) => leaf.insert(fences, key, value).map(into_node),
+            Kind::Inner(inner) => inner.insert(fences, key, item).map(into_node),
+            Kind::Leaf(leaf) => leaf.insert(fences, key, item).map(into_node),
         }
     }
 
     /// Removes the item at the end of `path`. This node is at depth `level`.
-    pub(super) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> Item<V> {
+    pub(super) fn remove(&mut self, fences: Fences<'_>, path: &Path, level: usize) -> Item<V, K> {
         match self.kind_mut() {
             Kind::Inner(inner) => inner.remove(fences, path, level),
             Kind::Leaf(leaf) => leaf.remove(path.at(level)),
@@ -304,9 +317,9 @@ impl<V: Clone> Node<V> {
     pub(super) fn join(
         &mut self,
         separator: Key,
-        right: Node<V>,
+        right: Node<V, K>,
         fences: Fences<'_>,
-    ) -> Option<(Key, Node<V>)> {
+    ) -> Option<(Key, Node<V, K>)> {
         match (self.kind_mut(), Arc::unwrap_or_clone(right.0)) {
             (Kind::Inner(left), Kind::Inner(right)) => {
                 left.join(separator, right, fences).map(into_node)
@@ -317,13 +330,15 @@ impl<V: Clone> Node<V> {
     }
 }
 
-fn into_node<V>((separator, node): (Key, impl Into<Node<V>>)) -> (Key, Node<V>) {
+fn into_node<V, K: StoredKey>(
+    (separator, node): (Key, impl Into<Node<V, K>>),
+) -> (Key, Node<V, K>) {
     (separator, node.into())
 }
 
 /// Prefetches the reference counts of `nodes` before they are all updated. Plain loads overlap,
 /// whereas atomic updates are serialized.
-pub(super) fn touch_ref_counts<V>(nodes: &[Node<V>]) {
+pub(super) fn touch_ref_counts<V, K>(nodes: &[Node<V, K>]) {
     touch(nodes.iter().map(|node| Arc::strong_count(&node.0)));
 }
 

@@ -3,6 +3,7 @@
 //! Safe Rust has no prefetch instruction, so this module reads one word of each cache line and
 //! discards the sum.
 
+use super::key::StoredKey;
 use super::node::{Kind, Node, Path};
 use super::touch;
 
@@ -20,7 +21,7 @@ impl Hint {
     pub const NONE: Hint = Hint(None);
 }
 
-pub(super) fn prefetch<V>(root: &Node<V>, keys: &[&[u8]]) -> Vec<Hint> {
+pub(super) fn prefetch<V, K: StoredKey>(root: &Node<V, K>, keys: &[&[u8]]) -> Vec<Hint> {
     let mut hints = Vec::with_capacity(keys.len());
     for keys in keys.chunks(GROUP) {
         let (mut nodes, mut paths) = ([root; GROUP], [Path::FIRST; GROUP]);
@@ -42,7 +43,12 @@ pub(super) fn prefetch<V>(root: &Node<V>, keys: &[&[u8]]) -> Vec<Hint> {
 }
 
 /// Descends one level for each key. Returns false if the nodes are leaves.
-fn descend<V>(nodes: &mut [&Node<V>], keys: &[&[u8]], paths: &mut [Path], level: usize) -> bool {
+fn descend<V, K: StoredKey>(
+    nodes: &mut [&Node<V, K>],
+    keys: &[&[u8]],
+    paths: &mut [Path],
+    level: usize,
+) -> bool {
     for ((node, key), path) in nodes.iter_mut().zip(keys).zip(paths) {
         let Kind::Inner(inner) = node.kind() else {
             return false;

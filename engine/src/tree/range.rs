@@ -4,48 +4,49 @@
 //! when the two ranks meet, without comparing keys. When one end of the scan runs out of sibling
 //! leaves, it finds the next leaf by rank.
 
+use super::key::{Key, StoredKey};
 use super::node::leaf::Item;
 use super::node::{Kind, Node};
 use std::{ops, slice};
 
 /// The items of a range in ascending order; see [`super::Tree::range`].
-pub struct Range<'a, V> {
-    root: &'a Node<V>,
+pub struct Range<'a, V, K = Key> {
+    root: &'a Node<V, K>,
     /// The ranks (positions in the tree's key order) of the items not yet returned.
     ranks: ops::Range<u64>,
-    front: Side<'a, V>,
-    back: Side<'a, V>,
+    front: Side<'a, V, K>,
+    back: Side<'a, V, K>,
 }
 
 /// The state of one end of a range scan: the remaining items of the current leaf, and the sibling
 /// leaves to visit next.
-struct Side<'a, V> {
-    items: slice::Iter<'a, Item<V>>,
-    leaves: slice::Iter<'a, Node<V>>,
+struct Side<'a, V, K> {
+    items: slice::Iter<'a, Item<V, K>>,
+    leaves: slice::Iter<'a, Node<V, K>>,
 }
 
-impl<'a, V> Range<'a, V> {
-    pub(super) fn new(root: &'a Node<V>, ranks: ops::Range<u64>) -> Range<'a, V> {
+impl<'a, V, K: StoredKey> Range<'a, V, K> {
+    pub(super) fn new(root: &'a Node<V, K>, ranks: ops::Range<u64>) -> Range<'a, V, K> {
         Range { root, ranks, front: Side::of(&[], &[]), back: Side::of(&[], &[]) }
     }
 
     /// Drops the first `count` items, without visiting them.
     #[must_use]
-    pub fn skipping(self, count: u64) -> Range<'a, V> {
+    pub fn skipping(self, count: u64) -> Range<'a, V, K> {
         let ops::Range { start, end } = self.ranks;
         Range::new(self.root, start.saturating_add(count).min(end)..end)
     }
 }
 
-impl<'a, V> Iterator for Range<'a, V> {
-    type Item = (&'a [u8], &'a V);
+impl<'a, V, K: StoredKey> Iterator for Range<'a, V, K> {
+    type Item = (&'a K::Borrowed, &'a V);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let rank = self.ranks.next()?;
         loop {
             if let Some(item) = self.front.items.next() {
-                return Some((item.key.as_slice(), &item.value));
+                return Some((item.key.borrowed(), &item.value));
             }
             match self.front.leaves.next() {
                 Some(leaf) => self.front.items = leaf.leaf().items().iter(),
@@ -59,13 +60,13 @@ impl<'a, V> Iterator for Range<'a, V> {
     }
 }
 
-impl<V> DoubleEndedIterator for Range<'_, V> {
+impl<V, K: StoredKey> DoubleEndedIterator for Range<'_, V, K> {
     #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
         let rank = self.ranks.next_back()?;
         loop {
             if let Some(item) = self.back.items.next_back() {
-                return Some((item.key.as_slice(), &item.value));
+                return Some((item.key.borrowed(), &item.value));
             }
             match self.back.leaves.next_back() {
                 Some(leaf) => self.back.items = leaf.leaf().items().iter(),
@@ -75,23 +76,23 @@ impl<V> DoubleEndedIterator for Range<'_, V> {
     }
 }
 
-impl<'a, V> Side<'a, V> {
-    fn of(items: &'a [Item<V>], leaves: &'a [Node<V>]) -> Side<'a, V> {
+impl<'a, V, K: StoredKey> Side<'a, V, K> {
+    fn of(items: &'a [Item<V, K>], leaves: &'a [Node<V, K>]) -> Side<'a, V, K> {
         Side { items: items.iter(), leaves: leaves.iter() }
     }
 }
 
 /// The leaf and index of the item with a given rank, that is, a given position in key order.
-struct Cursor<'a, V> {
+struct Cursor<'a, V, K> {
     /// The children of the leaf's parent. Empty if the leaf is the root.
-    siblings: &'a [Node<V>],
+    siblings: &'a [Node<V, K>],
     leaf_at: usize,
-    items: &'a [Item<V>],
+    items: &'a [Item<V, K>],
     item_at: usize,
 }
 
-impl<'a, V> Cursor<'a, V> {
-    fn of(root: &'a Node<V>, rank: u64) -> Cursor<'a, V> {
+impl<'a, V, K: StoredKey> Cursor<'a, V, K> {
+    fn of(root: &'a Node<V, K>, rank: u64) -> Cursor<'a, V, K> {
         let (mut node, mut rank) = (root, rank);
         let (mut siblings, mut leaf_at) = (&[][..], 0);
         while let Kind::Inner(inner) = node.kind() {
@@ -107,12 +108,12 @@ impl<'a, V> Cursor<'a, V> {
         Cursor { siblings, leaf_at, items: node.leaf().items(), item_at }
     }
 
-    fn and_after(self) -> Side<'a, V> {
+    fn and_after(self) -> Side<'a, V, K> {
         let leaves = self.siblings.get(self.leaf_at + 1..).unwrap_or_default();
         Side::of(&self.items[self.item_at..], leaves)
     }
 
-    fn and_before(self) -> Side<'a, V> {
+    fn and_before(self) -> Side<'a, V, K> {
         Side::of(&self.items[..=self.item_at], &self.siblings[..self.leaf_at])
     }
 }

@@ -358,7 +358,7 @@ fn builder_rejects_unsorted_runs() {
     builder.push_run(run);
 }
 
-fn leaves<V>(node: &Node<V>) -> usize {
+fn leaves<V>(node: &Node<V, Key>) -> usize {
     match node.kind() {
         Kind::Inner(inner) => inner.children().iter().map(leaves).sum(),
         Kind::Leaf(_) => 1,

@@ -14,7 +14,9 @@ use protocol::{
 };
 use state::bytes_reader::length_u32;
 use state::mutant::{self, Mutant};
-use state::{ItemRef as StoredItem, LockView, Order, RevisionError, ScannedKey, State, ValueRef};
+use state::{
+    CompactKey, ItemRef as StoredItem, LockView, Order, RevisionError, ScannedKey, State, ValueRef,
+};
 
 use crate::lease::LeaseQuery;
 use crate::sink::ReplySink;
@@ -312,7 +314,7 @@ impl View<'_> {
             let mut cost = 0;
             for scanned in self.state.scan_at((start, end), Order::Ascending, revision.into()) {
                 if cost > STEP_COST_MAX {
-                    let range = KeyRange { start: Bytes::copy_from_slice(scanned.key), ..range };
+                    let range = KeyRange { start: scanned.key.to_vec().into(), ..range };
                     return Ok(QueryStep::Unfinished(Query::Count(Count {
                         range,
                         revision,
@@ -389,12 +391,12 @@ fn scan_step(
         if *cost > STEP_COST_MAX
             && let Some(last) = last
         {
-            return ScanEnd::CostLimit(<[u8]>::to_vec(last));
+            return ScanEnd::CostLimit(CompactKey::to_vec(last));
         }
         let matches_filter =
             |item: &StoredItem<'_>| scan.filter.contains(item.create_revision, item.mod_revision);
         match item.filter(matches_filter) {
-            Some(item) if !take(key, item) => return ScanEnd::Full,
+            Some(item) if !take(&key.bytes(), item) => return ScanEnd::Full,
             Some(_) => *cost += key_cost,
             None => *cost += key_cost.max(1),
         }

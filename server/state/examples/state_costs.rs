@@ -2,7 +2,8 @@
 //! the log.
 //!
 //! Run `cargo run --release -p holdfast-state --example state_costs -- 1000000 60`. The arguments
-//! are the number of keys and their length in bytes (default 24, at least 14). The program creates
+//! are the number of keys and their length in bytes (default 24, at least 14). A third argument
+//! limits how many long keys have a common prefix (default: all). The program creates
 //! the keys and overwrites each in random order, first without history and then with it. It then
 //! deletes all keys with one command. It opens as many sessions, acquires one lock in each, and
 //! expires them all. Finally, it puts the keys with a TTL and expires them in batches. Each
@@ -42,11 +43,12 @@ fn main() {
     let length = env::args()
         .nth(2)
         .map_or(24, |n| n.parse().expect("the second argument is the key length in bytes"));
+    let group = env::args().nth(3).map_or(count, |n| n.parse().expect("the third is a count"));
     assert!(length >= KEY_BYTES_MIN, "keys need at least {KEY_BYTES_MIN} bytes, not {length}");
     // Nothing large is freed before the measurement, because the allocator would reuse its pages.
     let numbers = shuffled(count);
     let mut keys = Vec::with_capacity(numbers.len() * length);
-    keys.extend(numbers.iter().flat_map(|number| key(*number, length)));
+    keys.extend(numbers.iter().flat_map(|number| grouped_key(*number, length, group)));
     let mut state = State::new();
     let before = resident_bytes();
     let put_ns = put_all(&mut state, &keys, length);
@@ -229,6 +231,14 @@ fn shuffled(count: u32) -> Vec<u32> {
 
 fn key(number: u32, length: usize) -> Vec<u8> {
     format!("key-{number:0digits$}", digits = length - "key-".len()).into_bytes()
+}
+
+/// Like [`key`], but a long key starts with the number of its group of `group` keys.
+fn grouped_key(number: u32, length: usize, group: u32) -> Vec<u8> {
+    match length.checked_sub(KEY_BYTES_MIN).filter(|rest| *rest >= KEY_BYTES_MIN) {
+        Some(rest) => [key(number / group, KEY_BYTES_MIN), key(number, rest)].concat(),
+        None => key(number, length),
+    }
 }
 
 fn resident_bytes() -> u64 {

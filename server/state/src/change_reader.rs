@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use engine::tree::CompactKey;
 use protocol::ChangePosition;
 
 use crate::changes::{Change, Changes, SharedChanges};
@@ -15,7 +16,7 @@ pub struct ChangeRef<'a> {
     /// The revision of the change.
     pub revision: u64,
     /// The key that changed.
-    pub key: &'a [u8],
+    pub key: &'a CompactKey,
     /// The previous item, or `None` if the key did not exist.
     pub before: Option<ItemRef<'a>>,
     /// The new item, or `None` if the key was deleted.
@@ -41,7 +42,7 @@ pub struct ChangeSlice {
 /// A put or delete with the items as they are stored.
 struct Resolved<'a> {
     revision: u64,
-    key: &'a [u8],
+    key: &'a CompactKey,
     before: Option<&'a Item>,
     after: Option<&'a Item>,
 }
@@ -112,7 +113,7 @@ impl ChangeSlice {
     /// Iterates over the amounts, modulo 2^128, that the changes added to the state hash.
     pub fn hash_differences(&self) -> impl Iterator<Item = u128> {
         self.resolved().map(|Resolved { key, before, after, .. }| {
-            let key = hash_key(key);
+            let key = hash_key(&key.bytes());
             let hash = |item: Option<&Item>| item.map_or(0, |item| item.hash(key));
             hash(after).wrapping_sub(hash(before))
         })
@@ -155,7 +156,10 @@ fn resolve<'a>(
     changes.map(move |change| {
         let present = |item: &'a Item| (!item.is_absent()).then_some(item);
         let deleted = unpurged.as_mut().filter(|_| change.is_reserved()).and_then(Iterator::next);
-        let (key, before) = deleted.unwrap_or_else(|| (&change.key, present(&change.before)));
+        let (key, before) = match deleted.flatten() {
+            Some((key, item)) => (key, Some(item)),
+            None => (&change.key, present(&change.before)),
+        };
         Resolved { revision: change.revision(), key, before, after: present(&change.after) }
     })
 }

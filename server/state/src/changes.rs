@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use engine::tree::{Key, allocation_bytes, key_heap_bytes};
+use engine::tree::{CompactKey, StoredKey, allocation_bytes};
 use protocol::ChangePosition;
 use triomphe::Arc;
 
@@ -29,8 +29,8 @@ const CHUNK_CHANGES: usize = 255;
 /// A put or delete of one key.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
-    /// The key. A long key shares its allocation with the index or the key's tombstone.
-    pub(crate) key: Key,
+    /// The key. A long key shares its prefix with the index or the key's tombstone.
+    pub(crate) key: CompactKey,
     /// The previous item; a tombstone if the key did not exist.
     pub(crate) before: Item,
     /// The new item; a tombstone for a delete. Its `mod_revision` is the revision of the change.
@@ -43,7 +43,11 @@ const _: () = assert!(size_of::<Change>() == 128);
 impl Change {
     /// Creates the content of a reserved position, which a purge replaces with a delete.
     fn reserved(revision: u64) -> Change {
-        Change { key: Key::new(b""), before: Item::absent(0, 0), after: Item::absent(revision, 0) }
+        Change {
+            key: CompactKey::new(b""),
+            before: Item::absent(0, 0),
+            after: Item::absent(revision, 0),
+        }
     }
 
     pub(crate) fn is_reserved(&self) -> bool {
@@ -57,7 +61,7 @@ impl Change {
     /// Returns the heap bytes that this change removed from the index and still retains: the
     /// previous value and, for a delete, the key.
     pub(crate) fn heap_bytes(&self) -> u64 {
-        let key_bytes = if self.after.is_absent() { key_heap_bytes(&self.key) } else { 0 };
+        let key_bytes = if self.after.is_absent() { self.key.heap_bytes() } else { 0 };
         key_bytes + self.before.value.heap_bytes()
     }
 }
@@ -243,7 +247,7 @@ impl Changes {
         while number < end && self.begins_before(number, item.mod_revision) {
             let change = self.get(number).filter(|change| change.revision() == item.mod_revision);
             match change {
-                Some(change) if change.key.as_slice() == key => found = Some(number),
+                Some(change) if change.key == *key => found = Some(number),
                 Some(_) => {}
                 None => break,
             }

@@ -45,7 +45,7 @@ fn add_values_to_load(
     requests: &mut Vec<ValueRequest>,
 ) {
     for condition in command.conditions() {
-        let mut add = |key, item: &Item, relation, other| {
+        let mut add = |key: &[u8], item: &Item, relation, other| {
             let is_needed = needs_bytes(item, (relation, other));
             requests.extend(is_needed.then(|| item.to_ref().value_request(key)).flatten());
         };
@@ -54,7 +54,8 @@ fn add_values_to_load(
                 keys.item(key).into_iter().for_each(|item| add(key, item, relation, value));
             }
             Condition::Values { start, end, relation, value } if ranges == Ranges::With => {
-                keys.range(start, end).for_each(|(key, item)| add(key, item, relation, value));
+                keys.range(start, end)
+                    .for_each(|(key, item)| add(&key.bytes(), item, relation, value));
             }
             Condition::Values { .. } | Condition::Number { .. } | Condition::Holds { .. } => {}
         }

@@ -13,11 +13,11 @@
 
 use std::ops;
 
-use engine::tree::Tree;
+use engine::tree::CompactKey;
 use protocol::Expiry;
 
 use crate::expiry_index::ExpiryIndex;
-use crate::item::Item;
+use crate::item::{Item, ItemTree};
 use crate::mutant::{self, Mutant};
 
 /// The keys that a deferred delete has not purged yet.
@@ -41,7 +41,7 @@ pub(crate) struct DeferredDelete {
 }
 
 /// The key index and the expiry index, both including the unpurged keys.
-pub(crate) type Indexes<'a> = (&'a Tree<Item>, &'a ExpiryIndex);
+pub(crate) type Indexes<'a> = (&'a ItemTree, &'a ExpiryIndex);
 
 impl Unpurged {
     /// Returns whether the key, whose expiry is `expiry`, is one of these keys.
@@ -70,21 +70,21 @@ impl Unpurged {
         }
     }
 
-    /// Iterates over the keys in key order, without the first `skipped` ones.
+    /// Iterates over the keys in key order, without the first `skipped` ones. Yields `None` for a key
+    /// that memory corruption has left only in the expiry index.
     pub(crate) fn iter<'a>(
         &self,
         (tree, expiry_index): Indexes<'a>,
         skipped: u64,
-    ) -> Box<dyn Iterator<Item = (&'a [u8], Option<&'a Item>)> + Send + 'a> {
+    ) -> Box<dyn Iterator<Item = Option<(&'a CompactKey, &'a Item)>> + Send + 'a> {
         match self {
             Unpurged::Range { start, end } => {
                 let items = tree.range(start, end.as_deref()).skipping(skipped);
-                Box::new(items.map(|(key, item)| (key, Some(item))))
+                Box::new(items.map(Some))
             }
-            // After memory corruption, a key of the expiry index may be missing from the key index.
             Unpurged::Session(session) => {
                 let keys = expiry_index.keys_of_session(*session, skipped);
-                Box::new(keys.map(|key| (key, tree.get(key))))
+                Box::new(keys.map(|key| tree.get_entry(key)))
             }
         }
     }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use engine::tree::Tree;
+use engine::tree::{StoredKey, Tree};
 
 use crate::changes::Changes;
 
@@ -22,7 +22,11 @@ impl fmt::Debug for DeferredDrop {
 }
 
 impl DeferredDrop {
-    pub(crate) fn with<V: Clone + Send + Sync + 'static>(mut self, tree: Tree<V>) -> DeferredDrop {
+    pub(crate) fn with<V, K>(mut self, tree: Tree<V, K>) -> DeferredDrop
+    where
+        V: Clone + Send + Sync + 'static,
+        K: StoredKey + Send + Sync,
+    {
         let mut nodes = tree.dismantle();
         self.0.push(Box::new(move |nodes_max| nodes.release_nodes(nodes_max)));
         self

@@ -16,12 +16,12 @@
 use std::collections::VecDeque;
 use std::ops;
 
-use engine::tree::{Key, Range, Tree};
+use engine::tree::{CompactKey, Range};
 use protocol::ChangePosition;
 
 use crate::changes::{Change, Changes};
 use crate::heap_size::collection_bytes;
-use crate::item::{Item, hash_key};
+use crate::item::{Item, ItemTree, hash_key};
 use crate::keys::SlotBytes;
 use crate::mutant::{self, Mutant};
 use crate::record_size;
@@ -42,7 +42,7 @@ pub(crate) struct History {
 }
 
 /// Tombstones of deleted keys.
-pub(crate) type Tombstones = Tree<Item>;
+pub(crate) type Tombstones = ItemTree;
 
 /// The resolution of revision timestamps. Consecutive revisions by the same user within this
 /// interval share one timestamp.
@@ -105,18 +105,18 @@ struct Superseded {
 }
 
 impl Superseded {
-    fn add(&mut self, key: &[u8], item: &Item) {
+    fn add(&mut self, key: &CompactKey, item: &Item) {
         if let Some(location) = item.location() {
-            let bytes = item.footprint(key);
+            let bytes = item.footprint(key.len());
             self.slots.add(location, bytes);
             self.slot_bytes += bytes;
             self.located_bytes += record_size::located_bytes(item.value.bytes());
         }
     }
 
-    fn subtract(&mut self, key: &[u8], item: &Item) {
+    fn subtract(&mut self, key: &CompactKey, item: &Item) {
         if let Some(location) = item.location() {
-            let bytes = item.footprint(key);
+            let bytes = item.footprint(key.len());
             self.slots.subtract(location, bytes);
             self.slot_bytes -= bytes;
             self.located_bytes -= record_size::located_bytes(item.value.bytes());
@@ -136,7 +136,7 @@ impl History {
             kept_from,
             first_kept: 0,
             changes: Changes::default(),
-            tombstones: Tombstones::new(),
+            tombstones: Tombstones::default(),
             meta_runs: MetaRuns::new(),
             superseded: Superseded::default(),
             encoded_bytes: 0,
@@ -166,7 +166,7 @@ impl History {
     /// Computes a hash of all readable changes.
     pub(crate) fn hash(&self) -> u128 {
         let changes = self.changes.from(self.first_kept);
-        let hash = |change: &Change| change.after.hash(hash_key(change.key.as_slice()));
+        let hash = |change: &Change| change.after.hash(hash_key(&change.key.bytes()));
         changes.map(hash).fold(0, u128::wrapping_add)
     }
 
@@ -236,7 +236,7 @@ impl History {
     }
 
     /// Appends a change.
-    pub(crate) fn add(&mut self, key: Key, before: Option<Item>, after: Item) {
+    pub(crate) fn add(&mut self, key: CompactKey, before: Option<Item>, after: Item) {
         let change = self.register(key, before, after);
         self.changes.push(change);
     }
@@ -247,7 +247,7 @@ impl History {
     }
 
     /// Records a delete at its reserved position.
-    pub(crate) fn fill(&mut self, number: u64, key: Key, before: Item, after: Item) {
+    pub(crate) fn fill(&mut self, number: u64, key: CompactKey, before: Item, after: Item) {
         let change = self.register(key, Some(before), after);
         let reserved = self.change_mut(number).expect("reserved positions are not trimmed");
         assert!(reserved.is_reserved(), "a position is filled only once");
@@ -256,16 +256,16 @@ impl History {
 
     /// Updates the tombstones and the totals for a change, and returns the change.
     #[inline]
-    fn register(&mut self, key: Key, before: Option<Item>, after: Item) -> Change {
+    fn register(&mut self, key: CompactKey, before: Option<Item>, after: Item) -> Change {
         let before = match before {
             Some(item) => {
-                self.superseded.add(key.as_slice(), &item);
+                self.superseded.add(&key, &item);
                 item
             }
             None => self.take_tombstone(&key),
         };
         if after.is_absent() {
-            self.tombstones.add_shared(key.clone(), after.clone());
+            self.tombstones.add_shared(&key, after.clone());
         }
         let change = Change { key, before, after };
         self.encoded_bytes += record_size::change_bytes_max(&change);
@@ -275,29 +275,29 @@ impl History {
 
     /// Removes the last change and its effects on the history. Returns the key and its previous
     /// item.
-    pub(crate) fn undo(&mut self) -> (Key, Option<Item>) {
+    pub(crate) fn undo(&mut self) -> (CompactKey, Option<Item>) {
         let change = self.changes.pop();
         self.encoded_bytes -= record_size::change_bytes_max(&change);
         self.heap_bytes -= change.heap_bytes();
         let Change { key, before, after } = change;
         if after.is_absent() {
-            self.tombstones.remove(key.as_slice());
+            self.tombstones.remove(&key.bytes());
         }
         if !before.is_absent() {
-            self.superseded.subtract(key.as_slice(), &before);
+            self.superseded.subtract(&key, &before);
             return (key, Some(before));
         }
         if before.mod_revision > 0 {
-            self.tombstones.add_shared(key.clone(), before);
+            self.tombstones.add_shared(&key, before);
         }
         (key, None)
     }
 
     /// Removes and returns the tombstone of a key that is being created. If the key's deletion has
     /// been compacted, the key is treated as if it had never existed.
-    fn take_tombstone(&mut self, key: &Key) -> Item {
+    fn take_tombstone(&mut self, key: &CompactKey) -> Item {
         let tombstones =
-            if self.tombstones.is_empty() { None } else { self.tombstones.remove(key.as_slice()) };
+            if self.tombstones.is_empty() { None } else { self.tombstones.remove(&key.bytes()) };
         tombstones
             .filter(|tombstones| tombstones.mod_revision >= self.kept_from)
             .unwrap_or_else(|| Item::absent(0, 0))
@@ -347,15 +347,15 @@ impl History {
             let first =
                 self.changes.get(self.changes.first()).expect("an untrimmed change is in the list");
             if !first.before.is_absent() {
-                self.superseded.subtract(first.key.as_slice(), &first.before);
+                self.superseded.subtract(&first.key, &first.before);
             }
             if first.after.is_absent()
                 && self
                     .tombstones
-                    .get(first.key.as_slice())
+                    .get(&first.key.bytes())
                     .is_some_and(|tombstones| tombstones.is_same_version(&first.after))
             {
-                self.tombstones.remove(first.key.as_slice());
+                self.tombstones.remove(&first.key.bytes());
             }
             // A position stays reserved if memory corruption has kept the purge from filling it.
             if !first.is_reserved() {
@@ -420,7 +420,7 @@ impl History {
         }
         let later = self.changes.from(end);
         for (visited_count, later) in (2..).zip(later) {
-            if later.key.as_slice() == key {
+            if later.key == *key {
                 return (Some(&later.before), 2 * visited_count);
             }
             let earlier = versions.next();
@@ -458,7 +458,11 @@ impl History {
 
     /// Iterates over the tombstones in a range: all absent keys that were deleted since the oldest
     /// readable revision, and possibly older ones.
-    pub(crate) fn tombstones<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, Item> {
+    pub(crate) fn tombstones<'a>(
+        &'a self,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> Range<'a, Item, CompactKey> {
         self.tombstones.range(start, end)
     }
 }

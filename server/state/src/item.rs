@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use engine::tree::{CompactKey, Tree};
 use engine::{Location, ValueRequest, value_footprint};
 use protocol::Expiry;
 
@@ -17,6 +18,9 @@ use crate::value::{Digest, Stored, ValueRef};
 /// The maximum length of a value that is stored inline in the index. Including overhead, such a
 /// value needs no more memory than a location.
 pub const INLINE_BYTES_MAX: usize = 64;
+
+/// Items by key, as the key index and the tombstones store them.
+pub(crate) type ItemTree = Tree<Item, CompactKey>;
 
 /// The values that were loaded for an entry's comparisons, by location.
 pub type LoadedValues = BTreeMap<Location, Bytes>;
@@ -218,8 +222,8 @@ impl Item {
     }
 
     /// Returns the bytes that the key and value occupy in their log file.
-    pub(crate) fn footprint(&self, key: &[u8]) -> u64 {
-        value_footprint(key.len(), self.value.bytes() as usize) as u64
+    pub(crate) fn footprint(&self, key_bytes: usize) -> u64 {
+        value_footprint(key_bytes, self.value.bytes() as usize) as u64
     }
 
     /// Returns true if the value has the same length and checksum as `expected`. The caller must

@@ -4,17 +4,18 @@
 //! skip them, except those whose name says "stored". The size totals include them, because they
 //! still take memory and log space.
 
-use std::{mem, ops};
+use std::mem;
+use std::ops::{self, Deref};
 
 use engine::Location;
-use engine::tree::{self, Hint, Key, Range, Tree};
+use engine::tree::{self, CompactKey, Hint, Range};
 use protocol::Expiry;
 
 use crate::deferred_delete::{DeferredDelete, Indexes, Unpurged};
 use crate::deferred_drop::DeferredDrop;
 use crate::expiry_index::ExpiryIndex;
 use crate::hash::ItemHash;
-use crate::item::{Item, NewValue, hash_key};
+use crate::item::{Item, ItemTree, NewValue, hash_key};
 use crate::record_size;
 #[cfg(any(test, feature = "simulated"))]
 use crate::self_check::BitFlip;
@@ -48,6 +49,13 @@ impl DeleteSet<'_> {
     /// Selects the keys whose TTL has passed at `now_ms`.
     pub(crate) fn expired(now_ms: u64) -> Self {
         DeleteSet::Expiring(Expiry::Time(0), Expiry::Time(now_ms))
+    }
+
+    fn of_unpurged(keys: &Unpurged) -> DeleteSet<'_> {
+        match keys {
+            Unpurged::Range { start, end } => DeleteSet::Range(start, end.as_deref()),
+            Unpurged::Session(session) => DeleteSet::of_session(*session),
+        }
     }
 
     /// Returns the set as the keys of a deferred delete. Returns `None` for expired keys, which
@@ -87,11 +95,11 @@ impl SelectedKeys {
     }
 }
 
-impl<'a> FromIterator<(Expiry, &'a [u8])> for SelectedKeys {
-    fn from_iter<I: IntoIterator<Item = (Expiry, &'a [u8])>>(keys: I) -> SelectedKeys {
+impl<K: Deref<Target = [u8]>> FromIterator<(Expiry, K)> for SelectedKeys {
+    fn from_iter<I: IntoIterator<Item = (Expiry, K)>>(keys: I) -> SelectedKeys {
         let mut selected = SelectedKeys::default();
         for (end, key) in keys {
-            selected.bytes.extend_from_slice(key);
+            selected.bytes.extend_from_slice(&key);
             selected.keys.push((end, key.len()));
         }
         selected
@@ -160,7 +168,7 @@ impl Totals {
         self.inline_bytes += item.value.heap_bytes();
         if let Some(location) = item.location() {
             self.located_bytes += record_size::located_bytes(item.value.bytes());
-            self.live.add(location, item.footprint(key));
+            self.live.add(location, item.footprint(key.len()));
         }
     }
 
@@ -170,7 +178,7 @@ impl Totals {
         self.inline_bytes -= item.value.heap_bytes();
         if let Some(location) = item.location() {
             self.located_bytes -= record_size::located_bytes(item.value.bytes());
-            self.live.subtract(location, item.footprint(key));
+            self.live.subtract(location, item.footprint(key.len()));
         }
     }
 
@@ -201,7 +209,7 @@ impl Totals {
 /// progress of the background check for memory corruption.
 #[derive(Clone)]
 pub(crate) struct Keys {
-    tree: Tree<Item>,
+    tree: ItemTree,
     totals: Totals,
     pass: Pass,
     expiry_index: ExpiryIndex,
@@ -219,13 +227,11 @@ impl Keys {
 
     /// Returns the sum of the items' hashes. Visits the unpurged keys.
     pub(crate) fn sum(&self) -> u128 {
-        let hash = |(key, item): (&[u8], Option<&Item>)| Some(item?.hash(hash_key(key)));
-        self.unpurged_from(0).filter_map(hash).fold(self.totals.hash, u128::wrapping_sub)
+        self.unpurged_from(0).flatten().map(hash_of).fold(self.totals.hash, u128::wrapping_sub)
     }
 
     pub(crate) fn recompute_sum(&self) -> u128 {
-        let hash = |(key, item): (&[u8], &Item)| item.hash(hash_key(key));
-        self.range(b"", None).map(hash).fold(0, u128::wrapping_add)
+        self.range(b"", None).map(hash_of).fold(0, u128::wrapping_add)
     }
 
     /// Continues the memory self-check, which recomputes the hashes of about `keys_max` more keys;
@@ -233,7 +239,7 @@ impl Keys {
     pub(crate) fn check(&mut self, keys_max: usize) -> CheckStatus {
         let weigh =
             |key: &[u8], item: &Item| item.is_valid().then(|| (item.hash(hash_key(key)), 1));
-        let items = self.tree.range(self.pass.next(), None);
+        let items = self.tree.range(self.pass.next(), None).map(|(key, item)| (key.bytes(), item));
         self.pass.advance((self.totals.hash, keys_max), items, weigh)
     }
 
@@ -298,7 +304,7 @@ impl Keys {
             return None;
         }
         let item = self.tree.get_mut(key).expect("the lookup above found it");
-        let bytes = item.footprint(key);
+        let bytes = item.footprint(key.len());
         item.value.set_storage(ValueRef::At(to));
         self.totals.live.subtract(from, bytes);
         self.totals.live.add(to, bytes);
@@ -306,7 +312,7 @@ impl Keys {
     }
 
     /// Returns a copy-on-write clone of the index in constant time.
-    pub(crate) fn view(&self) -> Tree<Item> {
+    pub(crate) fn view(&self) -> ItemTree {
         assert!(self.deferred.is_none(), "a view must not contain unpurged keys");
         self.tree.clone()
     }
@@ -328,7 +334,7 @@ impl Keys {
     }
 
     /// Returns the item of a key, with the index's own copy of the key for sharing.
-    pub(crate) fn entry(&self, key: &[u8]) -> Option<(&Key, &Item)> {
+    pub(crate) fn entry(&self, key: &[u8]) -> Option<(&CompactKey, &Item)> {
         self.tree.get_entry(key).filter(|(_, item)| !self.is_unpurged(key, item))
     }
 
@@ -350,7 +356,7 @@ impl Keys {
         &'a self,
         start: &[u8],
         end: Option<&[u8]>,
-    ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a Item)> + use<'a> {
+    ) -> impl DoubleEndedIterator<Item = (&'a CompactKey, &'a Item)> + use<'a> {
         // An unpurged range is skipped as a whole, and the keys of a session one by one.
         let (before_end, after_start) = match self.deferred().map(|deferred| &deferred.keys) {
             Some(Unpurged::Range { start: gap_start, end: gap_end }) => (
@@ -361,10 +367,15 @@ impl Keys {
         };
         let after = after_start.map(|start| self.tree.range(start, end));
         let stored = self.tree.range(start, before_end).chain(after.into_iter().flatten());
-        stored.filter(|(key, item)| !self.is_unpurged(key, item))
+        stored
+            .filter(|(key, item)| self.deferred.is_none() || !self.is_unpurged(&key.bytes(), item))
     }
 
-    pub(crate) fn stored_range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Range<'a, Item> {
+    pub(crate) fn stored_range<'a>(
+        &'a self,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> Range<'a, Item, CompactKey> {
         self.tree.range(start, end)
     }
 
@@ -405,7 +416,7 @@ impl Keys {
         match delete_set {
             DeleteSet::Range(start, end) => {
                 let keys = self.range(start, end).take(keys_max);
-                keys.map(|(key, item)| (Expiry::from_word(item.end), key)).collect()
+                keys.map(|(key, item)| (Expiry::from_word(item.end), key.bytes())).collect()
             }
             DeleteSet::Expiring(first, last) => self.expiring(first, last).take(keys_max).collect(),
         }
@@ -418,23 +429,29 @@ impl Keys {
         (key, hint): (&[u8], Hint),
         at: (u64, u64),
         value: NewValue<'_>,
-    ) -> (Key, Option<Item>, Item) {
+    ) -> (CompactKey, Option<Item>, Item) {
         debug_assert!(!self.blocks_write(key), "a write must wait until its key is purged");
-        let (stored, item) = self.tree.get_entry_mut(key, hint).unzip();
-        let stored = stored.map_or_else(|| Key::new(key), Key::clone);
-        let after = Item::set(item.as_deref(), at, value);
-        self.pass.changed(key, self.totals.replace(key, item.as_deref(), Some(&after)));
-        let end = item.as_ref().map_or(0, |item| item.end);
-        update_expiry(&mut self.expiry_index, key, end, after.end);
-        if let Some(item) = item {
-            return (stored, Some(mem::replace(item, after.clone())), after);
+        let found = self.tree.get_entry_mut(key, hint);
+        let before = found.as_ref().map(|(_, item)| &**item);
+        let after = Item::set(before, at, value);
+        self.pass.changed(key, self.totals.replace(key, before, Some(&after)));
+        update_expiry(&mut self.expiry_index, key, before.map_or(0, |item| item.end), after.end);
+        if let Some((stored, item)) = found {
+            return (stored.clone(), Some(mem::replace(item, after.clone())), after);
         }
-        self.tree.add_shared(stored.clone(), after.clone());
+        let stored = self.tree.new_key(key);
+        self.tree.add_shared(&stored, after.clone());
         (stored, None, after)
     }
 
+    /// Returns a copy of `key` that shares memory with the index.
+    pub(crate) fn shared_key(&self, key: &[u8]) -> CompactKey {
+        self.tree.get_entry(key).map_or_else(|| self.tree.new_key(key), |(key, _)| key.clone())
+    }
+
     /// Sets a key to a complete item; `None` removes the key, which must exist.
-    pub(crate) fn replace(&mut self, key: &Key, new: Option<Item>) {
+    pub(crate) fn replace(&mut self, stored: &CompactKey, new: Option<Item>) {
+        let key = &*stored.bytes();
         let Some(new) = new else {
             self.remove(key).expect("the key exists");
             return;
@@ -445,16 +462,16 @@ impl Keys {
         update_expiry(&mut self.expiry_index, key, end, new.end);
         match item {
             Some(item) => *item = new,
-            None => self.tree.add_shared(key.clone(), new),
+            None => self.tree.add_shared(stored, new),
         }
     }
 
     /// Removes a key. Returns the stored key and its item.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(Key, Item)> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(CompactKey, Item)> {
         if self.blocks_write(key) { None } else { self.remove_stored(key) }
     }
 
-    fn remove_stored(&mut self, key: &[u8]) -> Option<(Key, Item)> {
+    fn remove_stored(&mut self, key: &[u8]) -> Option<(CompactKey, Item)> {
         let (stored, item) = self.tree.remove_entry(key)?;
         self.pass.changed(key, self.totals.replace(key, Some(&item), None));
         update_expiry(&mut self.expiry_index, key, item.end, 0);
@@ -499,7 +516,10 @@ impl Keys {
     }
 
     /// Iterates over the unpurged keys whose reserved changes have at least the number `first`.
-    pub(crate) fn unpurged_from(&self, first: u64) -> impl Iterator<Item = (&[u8], Option<&Item>)> {
+    pub(crate) fn unpurged_from(
+        &self,
+        first: u64,
+    ) -> impl Iterator<Item = Option<(&CompactKey, &Item)>> {
         let keys = self.deferred().map(|DeferredDelete { keys, changes, .. }| {
             keys.iter(self.indexes(), first.saturating_sub(changes.start))
         });
@@ -508,12 +528,12 @@ impl Keys {
 
     /// Removes the first `keys_max` unpurged keys from the index. Passes each to `record`, after the
     /// number of its reserved change.
-    pub(crate) fn purge(&mut self, keys_max: u64, mut record: impl FnMut(u64, Key, Item)) {
+    pub(crate) fn purge(&mut self, keys_max: u64, mut record: impl FnMut(u64, CompactKey, Item)) {
+        // Take the delete out, so that its keys are visible to the selection below.
         let Some(mut deferred) = self.deferred.take() else { return };
         let ops::Range { start, end } = deferred.changes;
         let numbers = start..end.min(start.saturating_add(keys_max));
-        let keys = numbers.clone().zip(deferred.keys.iter(self.indexes(), 0));
-        let keys: SelectedKeys = keys.map(|(_, (key, _))| (Expiry::Never, key)).collect();
+        let keys = self.delete_set(DeleteSet::of_unpurged(&deferred.keys), numbers.end - start);
         for (number, (_, key)) in numbers.clone().zip(keys.iter()) {
             // After memory corruption, a key of the expiry index may have a different expiry. It was
             // never hidden, so it stays, and its reserved change remains empty.
@@ -535,6 +555,10 @@ impl Keys {
     }
 }
 
+fn hash_of((key, item): (&CompactKey, &Item)) -> u128 {
+    item.hash(hash_key(&key.bytes()))
+}
+
 /// Updates the expiry index when a key's encoded expiry changes. 0 means that the key never expires
 /// or does not exist.
 #[inline]
@@ -552,7 +576,7 @@ fn update_expiry(expiry_index: &mut ExpiryIndex, key: &[u8], before: u64, after:
 
 /// Builds [`Keys`] from items in ascending key order.
 pub(crate) struct KeysBuilder {
-    tree: tree::Builder<Item>,
+    tree: tree::Builder<Item, CompactKey>,
     totals: Totals,
     expiry_index: ExpiryIndex,
     count: u64,
@@ -630,7 +654,7 @@ pub(crate) struct NotAscending;
 
 /// A chunk of consecutive keys that can be built on any thread.
 pub(crate) struct KeysChunk {
-    run: tree::Run<Item>,
+    run: tree::Run<Item, CompactKey>,
     totals: Totals,
     /// The chunk's expiring keys, each with its encoded expiry.
     expiry_index: Vec<(Box<[u8]>, u64)>,
@@ -648,7 +672,7 @@ pub(crate) struct KeysChunk {
 impl KeysChunk {
     pub(crate) fn new(first_key: u64, recent_from: u64) -> KeysChunk {
         KeysChunk {
-            run: tree::Run::new(),
+            run: tree::Run::default(),
             totals: Totals::default(),
             expiry_index: Vec::new(),
             first_key,

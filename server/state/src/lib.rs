@@ -65,6 +65,7 @@ pub use command::{
 };
 pub use consumers::CONSUMERS_MAX;
 pub use deferred_drop::DeferredDrop;
+pub use engine::tree::CompactKey;
 pub use entry::{
     COMMAND_HEADER_BYTES, Compaction, DecodedCommand, ENTRY_HEADER_BYTES, ENTRY_VERSION,
     EntryBuilder, EntryError, EntryReader, NewItem, encode_command, encode_command_ref,

@@ -15,6 +15,7 @@ mod range_set;
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::sync::Arc;
 
 pub use credential::Credential;
@@ -148,15 +149,19 @@ impl AccessControl {
 
     /// Returns true if access control is enforced, given the reserved keys that store users and
     /// roles. Equivalent to [`AccessControl::is_enforced`], but does not build the table.
-    pub(crate) fn is_enforced_by<'a, I: Iterator<Item = &'a [u8]>>(keys: impl Fn() -> I) -> bool {
-        let records = || keys().filter_map(Record::of);
+    pub(crate) fn is_enforced_by<I>(keys: impl Fn() -> I) -> bool
+    where
+        I: Iterator<Item: Deref<Target = [u8]>>,
+    {
+        let has = |is_it: &dyn Fn(Record<'_>) -> bool| {
+            keys().any(|key| Record::of(&key).is_some_and(is_it))
+        };
         let is_admin = |record: Record<'_>| {
             matches!(record, Record::Member { user, role: ADMIN_ROLE }
-                if records().any(|other| matches!(other, Record::User(name) if name == user)))
+                if has(&|other| matches!(other, Record::User(name) if name == user)))
         };
-        records().any(|record| matches!(record, Record::User(_)))
-            && (!records().any(|record| matches!(record, Record::Preparation))
-                || records().any(is_admin))
+        has(&|record| matches!(record, Record::User(_)))
+            && (!has(&|record| matches!(record, Record::Preparation)) || has(&is_admin))
     }
 
     /// Returns the ID of the user with this name.

@@ -29,7 +29,7 @@ pub(crate) fn item_bytes(key: usize, item: &Item) -> u64 {
 /// precede it. The bound does not depend on where the values are stored.
 pub(crate) fn change_bytes_max(change: &Change) -> u64 {
     const PREFIXES_BYTES: usize = 3 * PREFIX_BYTES + REVISION_META_BYTES_MAX;
-    let key = change.key.as_slice().len();
+    let key = change.key.len();
     let bytes = |item: &Item| match item.value.bytes() as usize {
         bytes if bytes > INLINE_BYTES_MAX => ITEM_HEADER_BYTES + key + LOCATION_BYTES,
         bytes => ITEM_HEADER_BYTES + key + bytes,

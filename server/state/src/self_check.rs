@@ -10,6 +10,7 @@
 //! can detect a wrong scalar, and no command's outcome depends on history.
 
 use std::mem;
+use std::ops::Deref;
 
 use engine::tree::Tree;
 
@@ -56,15 +57,16 @@ impl Pass {
     /// internally inconsistent. `total` is the incrementally maintained sum.
     ///
     /// Requires: `weight_max` is not 0.
-    pub(crate) fn advance<'a, I>(
+    pub(crate) fn advance<I>(
         &mut self,
         (total, weight_max): (u128, usize),
-        items: impl Iterator<Item = (&'a [u8], I)>,
+        items: impl Iterator<Item = (impl Deref<Target = [u8]>, I)>,
         weigh: impl Fn(&[u8], I) -> Option<(u128, usize)>,
     ) -> CheckStatus {
         assert!(weight_max > 0, "a step must verify at least one item");
         let mut weight = 0;
         for (key, item) in items {
+            let key = &*key;
             if weight >= weight_max {
                 // Require the pass to advance in key order, because a corrupt key could otherwise
                 // make it loop forever.

@@ -15,11 +15,11 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::ops::ControlFlow;
 
-use engine::tree::Tree;
+use engine::tree::{StoredKey, Tree};
 
 use crate::consumers::Consumers;
 use crate::deferred_drop::DeferredDrop;
-use crate::item::{Item, hash_key};
+use crate::item::{ItemTree, hash_key};
 use crate::lease::Lease;
 use crate::lock::{Lock, Locks, hash_with_claims};
 use crate::metadata::Metadata;
@@ -56,7 +56,7 @@ pub(crate) struct View {
     sessions: Tree<Session>,
     leases: Tree<Lease>,
     locks: Tree<Lock>,
-    keys: Tree<Item>,
+    keys: ItemTree,
     changes: ChangesView,
     /// The log files (slots) that hold the checkpoint's large values.
     slots: Vec<u32>,
@@ -250,15 +250,16 @@ impl View {
 /// Calls `emit` for each item of `tree`, starting at `next_key`. If `emit` returns `false`, stores
 /// the resume position in `next_key` and returns `Break`. At the end of the tree, clears `next_key`
 /// and returns `Continue`.
-fn stream<V: Clone>(
-    tree: &Tree<V>,
+fn stream<V: Clone, K: StoredKey>(
+    tree: &Tree<V, K>,
     next_key: &mut Vec<u8>,
     mut emit: impl FnMut(&[u8], &V) -> bool,
 ) -> ControlFlow<()> {
-    let last = tree.range(next_key, None).find(|(key, item)| !emit(key, item));
+    let mut items = tree.range(next_key, None).map(|(key, item)| (K::bytes_of(key), item));
+    let last = items.find(|(key, item)| !emit(key, item));
     next_key.clear();
     let Some((key, _)) = last else { return ControlFlow::Continue(()) };
-    next_key.extend_from_slice(key);
+    next_key.extend_from_slice(&key);
     next_key.push(0);
     ControlFlow::Break(())
 }

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::{iter, mem};
 
 use engine::Location;
-use engine::tree::{Hint, Key};
+use engine::tree::{CompactKey, Hint};
 use protocol::{ChangePosition, Expiry};
 
 use crate::change_reader::{self, ChangeRef, ChangeSlice};
@@ -54,7 +54,7 @@ pub enum Order {
 #[derive(Clone, Copy, Debug)]
 pub struct ScannedKey<'a> {
     /// The visited key.
-    pub key: &'a [u8],
+    pub key: &'a CompactKey,
     /// The item at the scanned revision, or `None` if the key was absent.
     pub item: Option<ItemRef<'a>>,
     /// The number of versions and changes visited to find the item; 0 in a scan of the current
@@ -99,19 +99,21 @@ impl Store {
     /// users and roles has changed.
     pub(crate) fn access_control(&self) -> &Arc<AccessControl> {
         self.access_control.table.get_or_init(|| {
-            let reserved = || self.keys.range(RESERVED_KEYS, None);
-            let access_control =
-                AccessControl::of(reserved().map(|(key, item)| (key, item.create_revision)));
-            Arc::new(
-                access_control
-                    .with_credentials(reserved().map(|(key, item)| (key, item.mod_revision))),
-            )
+            let items = self.keys.range(RESERVED_KEYS, None);
+            let reserved: Vec<_> = items.map(|(key, item)| (key.to_vec(), item)).collect();
+            let revisions = |of: fn(&Item) -> u64| {
+                reserved.iter().map(move |(key, item)| (key.as_slice(), of(item)))
+            };
+            let access_control = AccessControl::of(revisions(|item| item.create_revision));
+            Arc::new(access_control.with_credentials(revisions(|item| item.mod_revision)))
         })
     }
 
     /// Returns whether access control is enforced, without rebuilding the table.
     pub(crate) fn enforces_access_control(&self) -> bool {
-        AccessControl::is_enforced_by(|| self.keys.range(RESERVED_KEYS, None).map(|(key, _)| key))
+        AccessControl::is_enforced_by(|| {
+            self.keys.range(RESERVED_KEYS, None).map(|(key, _)| key.bytes())
+        })
     }
 
     /// Returns the number of writes to the reserved keys, which store users and roles, since this
@@ -145,7 +147,7 @@ impl Store {
     pub(crate) fn overwrite(&mut self, key: &[u8], item: Option<Item>) {
         self.invalidate_if_reserved(key);
         if item.is_some() || self.keys.item(key).is_some() {
-            self.keys.replace(&Key::new(key), item);
+            self.keys.replace(&self.keys.shared_key(key), item);
         }
         if let Some(history) = &mut self.history {
             history.forget_tombstone(key);
@@ -296,9 +298,10 @@ impl Store {
         };
         let newest = self.keys.stored_range(start, end).map(|(key, item)| (key, Some(item)));
         let tombstones = history.tombstones(start, end).map(|(key, _)| (key, None));
-        let as_of = move |(key, newest): (&'a [u8], Option<&'a Item>)| {
-            let newest = newest.filter(|item| !self.is_deleted_at(key, item, at));
-            let (item, cost) = history.as_of(key, newest, at);
+        let as_of = move |(key, newest): Entry<'a>| {
+            let bytes = key.bytes();
+            let newest = newest.filter(|item| !self.is_deleted_at(&bytes, item, at));
+            let (item, cost) = history.as_of(&bytes, newest, at);
             ScannedKey { key, item: item.map(Item::to_ref), cost }
         };
         match order {
@@ -424,12 +427,12 @@ impl Edit<'_> {
 
     /// Deletes a key and returns its expiry, or `None` if the key did not exist.
     fn delete_returning_expiry(&mut self, key: &[u8]) -> Option<Expiry> {
-        let (key, before) = self.store.keys.remove(key)?;
+        let (stored, before) = self.store.keys.remove(key)?;
         let end = Expiry::from_word(before.end);
-        self.store.invalidate_if_reserved(&key);
+        self.store.invalidate_if_reserved(key);
         let (revision, place) = self.next_position();
         if let Some(history) = &mut self.store.history {
-            history.add(key, Some(before), Item::absent(revision, place));
+            history.add(stored, Some(before), Item::absent(revision, place));
         }
         self.changes += 1;
         Some(end)
@@ -520,7 +523,7 @@ fn sub_revision(position: u64) -> u64 {
     position & 0xFFFF
 }
 
-type Entry<'a> = (&'a [u8], Option<&'a Item>);
+type Entry<'a> = (&'a CompactKey, Option<&'a Item>);
 
 /// Merges two sorted iterators with disjoint keys.
 fn merged<'a>(
@@ -530,7 +533,9 @@ fn merged<'a>(
 ) -> impl Iterator<Item = Entry<'a>> {
     let (mut a, mut b) = (a.peekable(), b.peekable());
     iter::from_fn(move || match (a.peek(), b.peek()) {
-        (Some((first, _)), Some((second, _))) if comes_first(second, first) => b.next(),
+        (Some((first, _)), Some((second, _))) if comes_first(&second.bytes(), &first.bytes()) => {
+            b.next()
+        }
         (Some(_), _) => a.next(),
         (None, _) => b.next(),
     })

@@ -280,8 +280,8 @@ fn holds(
         Condition::Values { start, end, relation, value } => {
             let count = keys.count(start, end);
             visited.add(count)?;
-            let is_met = |(key, item)| compares(key, item, (relation, value), source);
-            count > 0 && keys.range(start, end).all(is_met)
+            let is_met = |key: &[u8], item| compares(key, item, (relation, value), source);
+            count > 0 && keys.range(start, end).all(|(key, item)| is_met(&key.bytes(), item))
         }
         Condition::Number { start, end, property, relation, number } => {
             visited.add(keys.count(start, end))?;

@@ -149,7 +149,7 @@ impl WatchChecker {
             let change = Change {
                 revision: change.revision,
                 time_ms: state.revision_meta(change.revision).ms,
-                key: Bytes::copy_from_slice(change.key),
+                key: Bytes::copy_from_slice(&change.key.bytes()),
                 before: change.before.map(KeyVersion::stored),
                 after: change.after.map(KeyVersion::stored),
             };

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::tree::fences::Fences;
 use crate::tree::heads::{FANOUT, Heads};
-use crate::tree::key::Key;
+use crate::tree::key::{Key, StoredKey};
 
 /// The number of siblings on each side that are checked for free space before a full leaf is split.
 const SIBLING_DISTANCE_MAX: usize = 6;
@@ -16,16 +16,16 @@ const FREE_ITEMS_MIN: u64 = 4;
 /// An inner node of the B+tree. Each separator is greater than all keys in the child to its left,
 /// and less than or equal to all keys in the child to its right.
 #[repr(C)]
-pub(in crate::tree) struct Inner<V> {
+pub(in crate::tree) struct Inner<V, K> {
     heads: Heads,
     separators: Vec<Key>,
-    children: Vec<Node<V>>,
+    children: Vec<Node<V, K>>,
     /// The number of keys in each child's subtree.
     counts: Vec<u64>,
 }
 
-impl<V> Clone for Inner<V> {
-    fn clone(&self) -> Inner<V> {
+impl<V, K> Clone for Inner<V, K> {
+    fn clone(&self) -> Inner<V, K> {
         touch_ref_counts(&self.children);
         Inner {
             heads: self.heads.clone(),
@@ -36,18 +36,18 @@ impl<V> Clone for Inner<V> {
     }
 }
 
-impl<V> Inner<V> {
+impl<V, K: StoredKey> Inner<V, K> {
     pub(in crate::tree) fn new(
         separators: Vec<Key>,
-        children: Vec<Node<V>>,
+        children: Vec<Node<V, K>>,
         fences: Fences<'_>,
-    ) -> Inner<V> {
+    ) -> Inner<V, K> {
         assert!(children.len() == separators.len() + 1);
         let counts = children.iter().map(Node::count).collect();
         Inner { heads: Heads::of(&separators, fences), separators, children, counts }
     }
 
-    pub(in crate::tree) fn children(&self) -> &[Node<V>] {
+    pub(in crate::tree) fn children(&self) -> &[Node<V, K>] {
         &self.children
     }
 
@@ -62,11 +62,11 @@ impl<V> Inner<V> {
         self.heads.touch()
     }
 
-    pub(in crate::tree) fn into_children(self) -> Vec<Node<V>> {
+    pub(in crate::tree) fn into_children(self) -> Vec<Node<V, K>> {
         self.children
     }
 
-    pub(in crate::tree) fn child_mut(&mut self, at: usize) -> &mut Node<V> {
+    pub(in crate::tree) fn child_mut(&mut self, at: usize) -> &mut Node<V, K> {
         &mut self.children[at]
     }
 
@@ -77,7 +77,7 @@ impl<V> Inner<V> {
     }
 
     /// Splits off the children from `at` on. Returns the separator and the new right node.
-    fn split(&mut self, at: usize, fences: Fences<'_>) -> (Key, Inner<V>) {
+    fn split(&mut self, at: usize, fences: Fences<'_>) -> (Key, Inner<V, K>) {
         let children = self.children.split_off(at);
         let separators = self.separators.split_off(at);
         let separator = self.separators.pop().expect("a separator precedes the split point");
@@ -91,7 +91,12 @@ impl<V> Inner<V> {
 
     /// Handles a split of child `at`: inserts the new right node and its separator after that
     /// child.
-    fn insert_split(&mut self, at: usize, (separator, node): (Key, Node<V>), fences: Fences<'_>) {
+    fn insert_split(
+        &mut self,
+        at: usize,
+        (separator, node): (Key, Node<V, K>),
+        fences: Fences<'_>,
+    ) {
         let count = node.count();
         self.counts[at] -= count;
         insert_with_linear_growth(&mut self.counts, at + 1, count);
@@ -107,21 +112,21 @@ impl<V> Inner<V> {
     }
 }
 
-impl<V: Clone> Inner<V> {
+impl<V: Clone, K: StoredKey> Inner<V, K> {
     /// Inserts an absent key into the subtree. If this node overflows, splits it and returns the
     /// separator and the new right node.
     pub(in crate::tree) fn insert(
         &mut self,
         fences: Fences<'_>,
-        key: Key,
-        value: V,
-    ) -> Option<(Key, Inner<V>)> {
-        let mut at = self.route(&key);
+        key: &[u8],
+        item: Item<V, K>,
+    ) -> Option<(Key, Inner<V, K>)> {
+        let mut at = self.route(key);
         if self.children[at].is_full_leaf() && self.shift_to_sibling(at, fences) {
-            at = self.route(&key);
+            at = self.route(key);
         }
         self.counts[at] += 1;
-        let split = self.children[at].insert(fences.of_child(&self.separators, at), key, value)?;
+        let split = self.children[at].insert(fences.of_child(&self.separators, at), key, item)?;
         self.insert_split(at, split, fences);
         if self.children.len() <= FANOUT {
             return None;
@@ -140,7 +145,7 @@ impl<V: Clone> Inner<V> {
         fences: Fences<'_>,
         path: &Path,
         level: usize,
-    ) -> Item<V> {
+    ) -> Item<V, K> {
         let at = path.at(level);
         self.counts[at] -= 1;
         let item = self.children[at].remove(fences.of_child(&self.separators, at), path, level + 1);
@@ -155,9 +160,9 @@ impl<V: Clone> Inner<V> {
     pub(in crate::tree) fn join(
         &mut self,
         separator: Key,
-        mut right: Inner<V>,
+        mut right: Inner<V, K>,
         fences: Fences<'_>,
-    ) -> Option<(Key, Inner<V>)> {
+    ) -> Option<(Key, Inner<V, K>)> {
         self.separators.reserve_exact(1 + right.separators.len());
         self.separators.push(separator);
         self.separators.append(&mut right.separators);
@@ -222,7 +227,7 @@ impl<V: Clone> Inner<V> {
 }
 
 #[cfg(test)]
-impl<V> Inner<V> {
+impl<V, K: StoredKey> Inner<V, K> {
     pub(in crate::tree) fn check(&self, fences: Fences<'_>) {
         self.heads.check(&self.separators, fences);
         assert!(self.children.len() == self.separators.len() + 1);

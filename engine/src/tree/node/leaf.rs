@@ -3,7 +3,7 @@
 use super::{GROWTH, WIDTH_JOINED_MAX};
 use crate::tree::fences::Fences;
 use crate::tree::heads::{FANOUT, Heads};
-use crate::tree::key::{Key, Keyed};
+use crate::tree::key::{Key, Keyed, StoredKey};
 
 /// The capacity of a leaf. With 48-byte values, the items take just under 4 KiB, a size that
 /// allocators serve without waste. A capacity of 64 wasted 25%.
@@ -11,36 +11,38 @@ pub(in crate::tree) const ITEMS_MAX: usize = 51;
 const _: () = assert!(WIDTH_JOINED_MAX < ITEMS_MAX && ITEMS_MAX <= FANOUT);
 
 #[derive(Clone)]
-pub(in crate::tree) struct Item<V> {
-    pub(in crate::tree) key: Key,
+pub(in crate::tree) struct Item<V, K> {
+    pub(in crate::tree) key: K,
     pub(in crate::tree) value: V,
 }
 
-impl<V> Keyed for Item<V> {
-    fn key(&self) -> &Key {
+impl<V, K: StoredKey> Keyed for Item<V, K> {
+    type Key = K;
+
+    fn key(&self) -> &K {
         &self.key
     }
 }
 
 #[derive(Clone)]
 #[repr(C)]
-pub(in crate::tree) struct Leaf<V> {
+pub(in crate::tree) struct Leaf<V, K> {
     heads: Heads,
-    items: Vec<Item<V>>,
+    items: Vec<Item<V, K>>,
 }
 
-impl<V> Leaf<V> {
-    pub(in crate::tree) const EMPTY: Leaf<V> = Leaf { heads: Heads::EMPTY, items: Vec::new() };
+impl<V, K: StoredKey> Leaf<V, K> {
+    pub(in crate::tree) const EMPTY: Leaf<V, K> = Leaf { heads: Heads::EMPTY, items: Vec::new() };
 
     /// Creates a leaf.
     ///
     /// Requires: `items` is sorted, within the key bounds `fences`, and at most `ITEMS_MAX` long.
-    pub(in crate::tree) fn new(items: Vec<Item<V>>, fences: Fences<'_>) -> Leaf<V> {
+    pub(in crate::tree) fn new(items: Vec<Item<V, K>>, fences: Fences<'_>) -> Leaf<V, K> {
         debug_assert!(items.len() <= ITEMS_MAX);
         Leaf { heads: Heads::of(&items, fences), items }
     }
 
-    pub(in crate::tree) fn items(&self) -> &[Item<V>] {
+    pub(in crate::tree) fn items(&self) -> &[Item<V, K>] {
         &self.items
     }
 
@@ -70,7 +72,7 @@ impl<V> Leaf<V> {
         self.items.iter().skip(at).take(2).fold(0, |sum, item| sum ^ item.key.touch())
     }
 
-    pub(in crate::tree) fn entry_mut(&mut self, at: usize) -> (&Key, &mut V) {
+    pub(in crate::tree) fn entry_mut(&mut self, at: usize) -> (&K, &mut V) {
         let Item { key, value } = &mut self.items[at];
         (key, value)
     }
@@ -82,11 +84,10 @@ impl<V> Leaf<V> {
     pub(in crate::tree) fn insert(
         &mut self,
         fences: Fences<'_>,
-        key: Key,
-        value: V,
-    ) -> Option<(Key, Leaf<V>)> {
-        let at = self.search(&key).expect_err("the key is absent");
-        let item = Item { key, value };
+        key: &[u8],
+        item: Item<V, K>,
+    ) -> Option<(Key, Leaf<V, K>)> {
+        let at = self.search(key).expect_err("the key is absent");
         if self.items.len() < ITEMS_MAX {
             self.reserve(1);
             self.items.insert(at, item);
@@ -105,7 +106,7 @@ impl<V> Leaf<V> {
         Some((self.separate(&mut right, fences), right))
     }
 
-    pub(in crate::tree) fn remove(&mut self, at: usize) -> Item<V> {
+    pub(in crate::tree) fn remove(&mut self, at: usize) -> Item<V, K> {
         self.heads.remove(at);
         let item = self.items.remove(at);
         if self.items.len() + GROWTH < self.items.capacity() * 2 / 3 {
@@ -121,9 +122,9 @@ impl<V> Leaf<V> {
     /// sibling.
     pub(in crate::tree) fn join(
         &mut self,
-        mut right: Leaf<V>,
+        mut right: Leaf<V, K>,
         fences: Fences<'_>,
-    ) -> Option<(Key, Leaf<V>)> {
+    ) -> Option<(Key, Leaf<V, K>)> {
         let width = self.items.len() + right.items.len();
         if width > WIDTH_JOINED_MAX {
             return Some((self.redistribute(&mut right, width / 2, fences), right));
@@ -140,7 +141,7 @@ impl<V> Leaf<V> {
     /// Requires: neither leaf ends up empty or overfull, and `fences` encloses both.
     pub(in crate::tree) fn redistribute(
         &mut self,
-        right: &mut Leaf<V>,
+        right: &mut Leaf<V, K>,
         width: usize,
         fences: Fences<'_>,
     ) -> Key {
@@ -161,9 +162,9 @@ impl<V> Leaf<V> {
 
     /// Computes the separator between this leaf and its right sibling, and rebuilds the search
     /// arrays of both. The key bounds `fences` enclose both leaves.
-    fn separate(&mut self, right: &mut Leaf<V>, fences: Fences<'_>) -> Key {
+    fn separate(&mut self, right: &mut Leaf<V, K>, fences: Fences<'_>) -> Key {
         let last = self.items.last().expect("a leaf with a sibling has an item");
-        let separator = Key::between(last.key.as_slice(), right.items[0].key.as_slice());
+        let separator = Key::between(&last.key.contiguous(), &right.items[0].key.contiguous());
         let (below, above) = fences.split(&separator);
         self.set_fences(below);
         right.set_fences(above);

@@ -120,7 +120,7 @@ impl ValueRepair {
             }
             let is_in_slots =
                 |value: &ValueRequest| self.scanned_slots.contains(&value.location.slot());
-            if let Some(value) = item.value_request(key).filter(is_in_slots) {
+            if let Some(value) = item.value_request(&key.bytes()).filter(is_in_slots) {
                 bytes += u64::from(value.value_bytes);
                 wanted.push(value);
             }

@@ -171,8 +171,8 @@ impl Nodes {
                 ValueRef::At(_) => Bytes::new(),
             };
             let history = [item.create_revision, item.mod_revision, item.version];
-            let located = item.value_request(key);
-            items.push((Bytes::copy_from_slice(key), value, history, located.is_some()));
+            let located = item.value_request(&key.bytes());
+            items.push((Bytes::copy_from_slice(&key.bytes()), value, history, located.is_some()));
             wanted.extend(located);
         }
         let reply_to = self.reply_to();

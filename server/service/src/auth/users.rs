@@ -122,7 +122,7 @@ impl Users {
             return Err(self.identity.deny("read users and roles"));
         }
         let records = state.scan(RESERVED_KEYS, None).map(|(key, item)| {
-            let [key, value] = [key, inline_value(&item)].map(Bytes::copy_from_slice);
+            let [key, value] = [&*key.bytes(), inline_value(&item)].map(Bytes::copy_from_slice);
             (key, value, item.mod_revision)
         });
         Ok(Catalog::new(records))

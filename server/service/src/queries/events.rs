@@ -5,7 +5,6 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use protocol::{ChangePosition, Event, EventsReply, Response, Watch};
 use state::mutant::{self, Mutant};
 use state::{ChangeRef, ItemRef, RevisionError, State};
@@ -46,7 +45,7 @@ fn changes_after(
 }
 
 fn is_watched(watch: &Watch, change: &ChangeRef<'_>) -> bool {
-    watch.kind.includes(change.after.is_some()) && watch.range.contains(change.key)
+    watch.kind.includes(change.after.is_some()) && watch.range.contains(&change.key.bytes())
 }
 
 /// Returns the name of the user who made `revision`. A deleted user is shown by ID, and the name is
@@ -68,7 +67,7 @@ fn event_bytes(state: &State, watch: &Watch, change: &ChangeRef<'_>) -> usize {
     let previous = change.before.filter(|_| watch.previous);
     let user = user_of(state, change.revision);
     EventsReply::event_bytes(
-        (change.key, &user),
+        (&change.key.bytes(), &user),
         [change.after, previous].map(|item| item.map(value_bytes)),
     )
 }
@@ -184,7 +183,10 @@ impl View<'_> {
             return change;
         }
         let preceding = self.state.readable(change.revision - 1).ok();
-        ChangeRef { before: preceding.and_then(|at| self.state.get_at(change.key, at)), ..change }
+        ChangeRef {
+            before: preceding.and_then(|at| self.state.get_at(&change.key.bytes(), at)),
+            ..change
+        }
     }
 
     fn build_event(
@@ -198,7 +200,7 @@ impl View<'_> {
             let mut item = if watch.keys_only {
                 View::add_item_without_value(&stored, page)
             } else {
-                self.add_item(change.key, &stored, page)
+                self.add_item(&change.key.bytes(), &stored, page)
             };
             if is_local {
                 item.session = self.state.lease_id(stored.end).cast_unsigned();
@@ -209,7 +211,7 @@ impl View<'_> {
             revision: change.revision,
             time_ms: self.state.revision_meta(change.revision).ms,
             user: user_of(self.state, change.revision).into(),
-            key: Bytes::copy_from_slice(change.key),
+            key: change.key.to_vec().into(),
             item: change.after.map(&mut add_item),
             previous: change.before.filter(|_| watch.previous).map(&mut add_item),
         }

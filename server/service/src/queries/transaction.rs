@@ -153,8 +153,9 @@ impl<'v, I: Iterator<Item = ChangeRef<'v>>> TxnReplyBuilder<'v, I> {
             // Attribute all consecutive deletions in this range to this operation. A later delete
             // operation can remove a key in the range only after a put has recreated it.
             Operation::Delete(range) => {
-                let is_in_range =
-                    |change: &ChangeRef<'_>| change.after.is_none() && range.contains(change.key);
+                let is_in_range = |change: &ChangeRef<'_>| {
+                    change.after.is_none() && range.contains(&change.key.bytes())
+                };
                 let mut deleted = 0;
                 while self.next_change_if(is_in_range).is_some() {
                     deleted += 1;

@@ -154,7 +154,7 @@ impl Registry {
                 waiter.matched.revision < change.revision
                     && waiter.kind.includes(change.after.is_some())
             };
-            self.waiters.take_containing(change.key, is_concerned, &mut concerned);
+            self.waiters.take_containing(&change.key.bytes(), is_concerned, &mut concerned);
             for waiter in concerned.drain(..) {
                 let matched = waiter.matched.max((change.revision - 1).into());
                 self.wake(waiter, matched, WakeReason::Changed { until });

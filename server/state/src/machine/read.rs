@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use engine::tree::Hint;
+use engine::tree::{CompactKey, Hint};
 use protocol::{ChangePosition, Expiry};
 
 use super::State;
@@ -75,7 +75,7 @@ impl State {
             if count >= limit || (count > 0 && bytes > bytes_max) {
                 return true;
             }
-            f(key, item);
+            f(&key.bytes(), item);
         }
         false
     }
@@ -85,7 +85,7 @@ impl State {
         &'a self,
         start: &[u8],
         end: Option<&[u8]>,
-    ) -> impl Iterator<Item = (&'a [u8], ItemRef<'a>)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a CompactKey, ItemRef<'a>)> + use<'a> {
         self.store.keys.range(start, end).map(|(key, item)| (key, item.to_ref()))
     }
 

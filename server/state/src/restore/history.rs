@@ -4,7 +4,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use engine::tree::Key;
+use engine::tree::{CompactKey, Key, StoredKey};
 use hashbrown::HashTable;
 
 use crate::history::{History, MetaRun, RevisionMeta};
@@ -123,15 +123,15 @@ impl HistoryBuilder {
     fn record_change(
         &mut self,
         keys: &Keys,
-        key: &Key,
+        key: &[u8],
         number: u64,
-    ) -> (Key, Option<u64>, Option<u64>) {
-        let (hash, changes) = (self.hasher.hash_one(key.as_slice()), self.history.changes());
+    ) -> (CompactKey, Option<u64>, Option<u64>) {
+        let (hash, changes) = (self.hasher.hash_one(key), self.history.changes());
         let is_it = |seen: &ChangedKey| {
             seen.hash == hash && changes.get(seen.last).is_some_and(|last| last.key == *key)
         };
         if let Some(seen) = self.seen.find_mut(hash, is_it) {
-            let shared = changes.get(seen.last).map_or(key, |last| &last.key).clone();
+            let shared = changes.get(seen.last).expect("the lookup compared its key").key.clone();
             return (shared, Some(std::mem::replace(&mut seen.last, number)), seen.newest_revision);
         }
         let (stored, newest) = keys.entry(key).unzip();
@@ -139,7 +139,9 @@ impl HistoryBuilder {
         self.seen.insert_unique(hash, ChangedKey { hash, last: number, newest_revision }, |seen| {
             seen.hash
         });
-        (stored.unwrap_or(key).clone(), None, newest_revision)
+        // The keys of a range delete follow each other, and can share a prefix.
+        let deleted = || CompactKey::beside(key, || changes.last().map(|last| &last.key));
+        (stored.map_or_else(deleted, CompactKey::clone), None, newest_revision)
     }
 
     /// Checks that the next change is in order, and returns its number in the change list. `after`

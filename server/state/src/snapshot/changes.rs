@@ -3,12 +3,10 @@
 use std::mem;
 use std::ops::ControlFlow;
 
-use engine::tree::Tree;
-
 use super::records::{self, Framing, Kind};
 use crate::changes::{Change, Changes};
 use crate::history::{History, MetaRun, MetaRuns};
-use crate::item::Item;
+use crate::item::{Item, ItemTree};
 
 /// A point-in-time copy of the history that is being written to a checkpoint. It also tracks how
 /// much has been written.
@@ -91,7 +89,7 @@ impl ChangesView {
     /// Encodes changes until `out` reaches `limit`. Returns `Continue` after the last change.
     pub(super) fn stream(
         &mut self,
-        keys: &Tree<Item>,
+        keys: &ItemTree,
         limit: usize,
         out: &mut Vec<u8>,
     ) -> ControlFlow<()> {
@@ -113,10 +111,9 @@ impl ChangesView {
             let is_first = mem::replace(&mut self.last_revision, revision) != revision;
             let is_only = is_first && changes.peek().is_none_or(|next| next.revision() != revision);
             let is_newest = || {
-                let key = change.key.as_slice();
                 let is_it = |item: &Item| item.is_same_version(&change.after);
                 self.latest.contains(revision - self.kept_from)
-                    && (is_only || keys.get(key).is_some_and(is_it))
+                    && (is_only || keys.get(&change.key.bytes()).is_some_and(is_it))
             };
             encode_change(change, self.kept_from, is_newest, out);
             self.next += 1;
@@ -134,7 +131,7 @@ fn encode_change(
     out: &mut Vec<u8>,
 ) {
     let Change { key, before, after } = change;
-    let key = key.as_slice();
+    let key = &*key.bytes();
     if !before.is_absent() && before.mod_revision < kept_from {
         Framing::Prefixed.put(Kind::Previous, out, |out| records::encode_item(key, before, out));
     }

@@ -65,7 +65,8 @@ fn matching_step(node: &Node, steps: &[Step]) -> usize {
 
 /// Relocates a random value, as the garbage collector does.
 pub(crate) fn relocate_random_value(node: &mut Node, random: &mut Random) {
-    let long = node.state.scan(b"", None).filter_map(|(key, item)| item.value_request(key));
+    let long =
+        node.state.scan(b"", None).filter_map(|(key, item)| item.value_request(&key.bytes()));
     let long = long.collect::<Vec<_>>();
     if long.is_empty() {
         return;

@@ -102,7 +102,7 @@ fn batch_larger_than_the_budget_is_applied_atomically_in_steps() {
         run(node, &(0..30).map(put).collect::<Vec<_>>());
     }
     let keys = whole.state.scan(b"", None);
-    let keys = keys.map(|(key, item)| (key.to_vec().into(), to_model(&whole, key, &item)));
+    let keys = keys.map(|(key, item)| (key.to_vec().into(), to_model(&whole, &key.bytes(), &item)));
     let before = [(whole.state.revision(), keys.collect())];
     let batch = [(Origin::NONE, Command::ExpireBatch { keys_max: 17 })];
     let outcomes = budgets::apply(&mut stepped, &batch, &before, &mut Random::new(1));

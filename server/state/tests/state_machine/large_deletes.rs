@@ -93,7 +93,7 @@ fn deferred_delete_is_atomic_for_readers() {
         assert!(
             slice
                 .iter()
-                .map(|change| change.key)
+                .map(|change| change.key.to_vec())
                 .eq((400..800).map(|n| n.to_string().into_bytes()))
         );
     }

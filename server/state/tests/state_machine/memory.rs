@@ -23,7 +23,7 @@ fn put_keys(node: &mut Node, count: u64) {
 fn assert_one_allocation(state: &State) {
     let changes = state.changes_after(1.into()).unwrap().map(|change| change.key);
     let keys = changes.chain(state.scan(b"", None).map(|(key, _)| key));
-    let addresses: Vec<_> = keys.map(<[u8]>::as_ptr).collect();
+    let addresses: Vec<_> = keys.map(|key| key.parts().0.as_ptr()).collect();
     assert!(addresses.len() >= 3 && addresses.iter().all(|address| *address == addresses[0]));
 }
 
@@ -51,7 +51,7 @@ fn retained_change_of_a_long_key_is_estimated_at_130_bytes() {
     let before = node.state.memory_bytes();
     put_keys(&mut node, 1_020);
     let after = node.state.memory_bytes();
-    assert_eq!((before.keys, after.keys), (186 * 1_020, 186 * 1_020));
+    assert_eq!((before.keys / 1_020, after.keys), (122, before.keys));
     assert!((128..=130).contains(&((after.history - before.history) / 1_020)));
 }
 

@@ -292,8 +292,8 @@ fn state_between_two_changes_of_a_revision_can_be_read() {
         let keys = node.state.scan_at((b"", None), Order::Ascending, at);
         let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
         let keys = keys.filter_map(|seen| {
-            let value = node.value_in(seen.key, &seen.item?);
-            Some(text(Bytes::copy_from_slice(seen.key)) + &text(value))
+            let value = node.value_in(&seen.key.bytes(), &seen.item?);
+            Some(text(Bytes::copy_from_slice(&seen.key.bytes())) + &text(value))
         });
         keys.collect::<String>()
     };

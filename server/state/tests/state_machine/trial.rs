@@ -249,7 +249,10 @@ fn assert_same_past(node: &Node, model: &Model, random: &mut Random) {
     for order in [Order::Ascending, Order::Descending] {
         let items = state.scan_at((b"", None), order, revision.into());
         let items = items.filter_map(|seen| {
-            Some((Bytes::copy_from_slice(seen.key), to_model(node, seen.key, &seen.item?)))
+            Some((
+                Bytes::copy_from_slice(&seen.key.bytes()),
+                to_model(node, &seen.key.bytes(), &seen.item?),
+            ))
         });
         let mut items: Vec<_> = items.collect();
         if order == Order::Descending {
@@ -282,9 +285,10 @@ fn assert_same_at_random_position(node: &Node, other: &Node, random: &mut Random
         let item = |key: &[u8], item: Option<ItemRef<'_>>| {
             (key.to_vec(), item.map(|item| to_model(node, key, &item)))
         };
-        let change = |it: ChangeRef<'_>| (it.revision, item(it.key, it.before), it.after.is_some());
+        let change =
+            |it: ChangeRef<'_>| (it.revision, item(&it.key.bytes(), it.before), it.after.is_some());
         let scan = node.state.scan_at((b"", None), Order::Ascending, at);
-        let scan = scan.filter(|it| it.item.is_some()).map(|it| item(it.key, it.item));
+        let scan = scan.filter(|it| it.item.is_some()).map(|it| item(&it.key.bytes(), it.item));
         let slice = node.state.change_slice(at, len_max);
         (
             scan.collect::<Vec<_>>(),
@@ -309,10 +313,10 @@ fn assert_changes_replay(node: &Node, model: &Model, random: &mut Random) {
             assert_eq!(change.revision, at + 1);
             at = change.revision;
         }
-        let key = Bytes::copy_from_slice(change.key);
-        let before = change.before.map(|item| to_model(node, change.key, &item));
+        let key = Bytes::copy_from_slice(&change.key.bytes());
+        let before = change.before.map(|item| to_model(node, &change.key.bytes(), &item));
         assert_eq!(keys.get(&key), before.as_ref());
-        match change.after.map(|item| to_model(node, change.key, &item)) {
+        match change.after.map(|item| to_model(node, &change.key.bytes(), &item)) {
             Some(item) => keys.insert(key, item),
             None => keys.remove(&key),
         };

@@ -78,7 +78,7 @@ impl Counter {
             }
             *cost += usize::from(number.is_multiple_of(CHANGES_PER_KEY));
             let difference = i64::from(change.before.is_some()) - i64::from(change.after.is_some());
-            if difference != 0 && self.range.contains(change.key) {
+            if difference != 0 && self.range.contains(&change.key.bytes()) {
                 self.count += difference;
             }
             if self.at.revision + 1 != change.revision {
