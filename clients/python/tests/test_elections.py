@@ -197,6 +197,6 @@ class TaskElections(unittest.IsolatedAsyncioTestCase):
             for task in (waiting, leading):
                 task.cancel()
             await asyncio.wait([waiting, leading])
-            self.assertIsNone(await client.get("boss"))
+            self.assertIsNone(await client.get("elections/boss"))
             while [lock async for lock in client.locks("boss")]:
                 pass
