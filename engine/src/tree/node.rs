@@ -288,8 +288,8 @@ impl<V: Clone, K: StoredKey> Node<V, K> {
         unreachable!("a path ends in a leaf");
     }
 
-    /// Inserts an item, whose key has the bytes `key`. If the node overflows, splits it and returns the separator and the new right
-    /// node.
+    /// Inserts an item, whose key has the bytes `key`. If the node overflows, splits it and returns
+    /// the separator and the new right node.
     ///
     /// Requires: the key is absent.
     pub(super) fn insert(

@@ -54,7 +54,7 @@ pub(crate) async fn defragment(
 }
 
 pub(crate) async fn hash(call: Call, _: HashRequest) -> Result<HashResponse, Status> {
-    let (hash, revision) = administrator(&call).await?.hash_state();
+    let (hash, revision) = administrator(&call).await?.hash_state().await?;
     Ok(HashResponse { header: call.header(revision), hash: fold(hash) })
 }
 

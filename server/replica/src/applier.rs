@@ -167,6 +167,11 @@ impl Applier {
         Ok(progress != Progress::Part)
     }
 
+    /// Purges deleted keys if the entry `payload` must wait for that, and returns whether it must.
+    pub(crate) fn purge_before(&mut self, state: &mut State, payload: &[u8]) -> bool {
+        state.purge_before(payload, &mut self.budget)
+    }
+
     /// Records that the next entry is completely applied.
     pub(crate) fn advance(&mut self, entry: LogId) {
         debug_assert_eq!(entry.index, self.applied.index.next(), "entries are applied in order");

@@ -33,6 +33,10 @@ const TURN_BYTES_MAX: usize = 128 << 10;
 /// few tenths of a millisecond.
 const TURN_NODES_MAX: usize = 64;
 
+/// A checkpoint frees all compacted changes when it starts, so it waits until at most this many are
+/// left: a few milliseconds of work.
+const UNTRIMMED_CHANGES_MAX: u64 = 16_384;
+
 /// At shutdown, the checkpoint interval is divided by this number to decide whether a final
 /// checkpoint is due. A still shorter interval would retain so little log that a slightly lagging
 /// peer would need a snapshot.
@@ -133,7 +137,7 @@ impl Checkpointer {
         self.is_last_requested = true;
     }
 
-    /// Sets this node's turn among the members, after the membership has changed.
+    /// Sets this node's rank among the members, after the membership has changed.
     pub(crate) fn set_members(&mut self, node: NodeId, membership: &Membership) {
         self.rotation.set_members(node, membership);
     }
@@ -201,13 +205,13 @@ impl Checkpointer {
     ) {
         assert!(matches!(self.phase, Phase::Idle));
         assert_eq!(state.applied_index(), meta.last.index.0);
-        // Free all remaining compacted history before the checkpoint. This is cheap, because every
-        // event-loop turn has already freed a part.
+        // Free all remaining compacted history before the checkpoint. Little is left, unless the
+        // checkpoint is overdue.
         state.trim(u64::MAX);
         let bytes = state.view_bytes_estimate();
         let began = (now, engine.log_bytes_since_checkpoint());
-        let turn_bytes = self.rotation.turn_bytes(self.period_bytes(engine));
-        self.limiter = (!self.is_urgent()).then(|| RateLimiter::new(bytes, began, turn_bytes));
+        let share_bytes = self.rotation.share_bytes(self.period_bytes(engine));
+        self.limiter = (!self.is_urgent()).then(|| RateLimiter::new(bytes, began, share_bytes));
         self.rotation.began(self.is_urgent());
         self.is_requested = false;
         self.needs_space = false;
@@ -366,7 +370,7 @@ impl Checkpointer {
         cx: &Context<'_, impl Disk, impl Outbox>,
         conditions: Conditions,
     ) -> bool {
-        let is_next = self.is_last_requested && self.should_start(cx, conditions);
+        let is_next = self.is_last_requested && self.is_wanted(cx, conditions);
         (is_next || !matches!(self.phase, Phase::Idle)) && !cx.engine.is_stuck()
     }
 
@@ -376,17 +380,26 @@ impl Checkpointer {
         cx: &Context<'_, impl Disk, impl Outbox>,
         conditions: Conditions,
     ) -> bool {
+        if !self.is_wanted(cx, conditions) {
+            return false;
+        }
+        let state = cx.state.read();
+        let is_overdue = || {
+            self.needs_space
+                || cx.engine.log_bytes_since_checkpoint() / 2 >= self.period_bytes(cx.engine)
+        };
+        !state.is_within_entry()
+            && state.unpurged() == 0
+            && (state.untrimmed() <= UNTRIMMED_CHANGES_MAX || is_overdue())
+    }
+
+    /// Whether a checkpoint is due, and at most the state's incremental work delays it.
+    fn is_wanted(&self, cx: &Context<'_, impl Disk, impl Outbox>, conditions: Conditions) -> bool {
         !conditions.is_blocked
             && (!conditions.is_replaying || cx.engine.space_level() != SpaceLevel::Plenty)
             && self.is_due(cx.engine, cx.now)
             && conditions.applied.index.0 > newest_checkpoint(cx.engine)
-            && is_settled(&cx.state.read())
     }
-}
-
-/// Whether the state is between two entries, and has purged its last large delete.
-fn is_settled(state: &State) -> bool {
-    !state.is_within_entry() && state.unpurged() == 0
 }
 
 /// The size of the state in the newest checkpoint; 0 without one.

@@ -95,7 +95,7 @@ impl Compactor {
         self.pins.note(revision);
     }
 
-    /// Whether compacted changes remain to be freed.
+    /// Whether deleted keys or compacted changes remain to be reclaimed.
     pub(crate) fn is_busy(&self) -> bool {
         self.is_busy
     }
@@ -171,8 +171,8 @@ impl Compactor {
         revision.map(|revision| Command::Compact { revision, by_leader: true })
     }
 
-    /// Purges some of the keys of a large delete, and frees some of the compacted changes. `budget`
-    /// is the work that applying entries may do in one event-loop turn.
+    /// Purges some of the keys of a large delete, and frees some of the compacted changes. The step
+    /// is sized by the full `budget` of a turn, whatever applying entries has spent of it.
     pub(crate) fn reclaim(&mut self, state: &RwLock<State>, budget: &ApplyBudget) {
         let (unpurged, untrimmed) = {
             let state = state.read();

@@ -73,9 +73,13 @@ impl KeyExpiry {
             self.in_flight = previous;
             return None;
         }
+        let state = cx.state.read();
+        // An expiry would wait for the purge of a large delete, and all later writes with it.
+        if state.unpurged() > 0 {
+            return None;
+        }
         let ttl_keys_expected = previous.and_then(|round| round.ttl_keys_left);
         self.next_check = Micros(cx.now.0 + CHECK_INTERVAL_US);
-        let state = cx.state.read();
         let now_ms = timestamp_ms.max(state.time_ms());
         state.next_expiry_ms().filter(|ms| *ms <= now_ms)?;
         let index = cx.raft.last_index().next();

@@ -10,7 +10,8 @@
 //!   retained, so a watch may start there. `first_kept` is the number of the first such change,
 //!   which may not exist yet.
 //! - `tombstones` has a tombstone for every absent key that was deleted since `kept_from`, and
-//!   possibly some older ones. A key that exists has no tombstone.
+//!   possibly some older ones. A key that exists, or that a
+//!   [deferred delete](crate::deferred_delete) has not purged yet, has no tombstone.
 //! - `superseded` totals the values that a change in the list has overwritten or deleted.
 
 use std::collections::VecDeque;

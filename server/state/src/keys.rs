@@ -357,18 +357,28 @@ impl Keys {
         start: &[u8],
         end: Option<&[u8]>,
     ) -> impl DoubleEndedIterator<Item = (&'a CompactKey, &'a Item)> + use<'a> {
-        // An unpurged range is skipped as a whole, and the keys of a session one by one.
-        let (before_end, after_start) = match self.deferred().map(|deferred| &deferred.keys) {
+        self.scan(start, end).filter_map(|(key, item)| Some((key, item?)))
+    }
+
+    /// Like [`Keys::range`], but takes constant time per step. It skips an unpurged range as a
+    /// whole, and yields the unpurged keys of a session without an item.
+    pub(crate) fn scan<'a>(
+        &'a self,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> impl DoubleEndedIterator<Item = (&'a CompactKey, Option<&'a Item>)> + use<'a> {
+        let (before_end, after_start, ended) = match self.deferred().map(|it| &it.keys) {
             Some(Unpurged::Range { start: gap_start, end: gap_end }) => (
                 Some(end.map_or(&**gap_start, |end| end.min(gap_start))),
                 gap_end.as_deref().map(|gap_end| gap_end.max(start)),
+                None,
             ),
-            Some(Unpurged::Session(_)) | None => (end, None),
+            Some(Unpurged::Session(id)) => (end, None, Some(Expiry::Session(*id).to_word())),
+            None => (end, None, None),
         };
         let after = after_start.map(|start| self.tree.range(start, end));
         let stored = self.tree.range(start, before_end).chain(after.into_iter().flatten());
-        stored
-            .filter(|(key, item)| self.deferred.is_none() || !self.is_unpurged(&key.bytes(), item))
+        stored.map(move |(key, item)| (key, (Some(item.end) != ended).then_some(item)))
     }
 
     pub(crate) fn stored_range<'a>(
@@ -512,6 +522,13 @@ impl Keys {
         self.deferred().is_some_and(|deferred| {
             let end = self.tree.get(key).map_or(0, |item| item.end);
             deferred.keys.contains(key, Expiry::from_word(end))
+        })
+    }
+
+    /// Returns whether a scan of the range would have to skip unpurged keys one by one.
+    pub(crate) fn slows_scan(&self, start: &[u8], end: Option<&[u8]>) -> bool {
+        self.deferred().is_some_and(|DeferredDelete { keys, .. }| {
+            matches!(keys, Unpurged::Session(_)) && keys.count(self.indexes(), start, end) > 0
         })
     }
 

@@ -57,8 +57,8 @@ pub struct ScannedKey<'a> {
     pub key: &'a CompactKey,
     /// The item at the scanned revision, or `None` if the key was absent.
     pub item: Option<ItemRef<'a>>,
-    /// The number of versions and changes visited to find the item; 0 in a scan of the current
-    /// revision.
+    /// The number of versions and changes visited to find the item. In a scan of the current
+    /// revision, it is 1 for an absent key and 0 otherwise.
     pub cost: usize,
 }
 
@@ -288,9 +288,11 @@ impl Store {
     ) -> Box<dyn Iterator<Item = ScannedKey<'a>> + 'a> {
         let history = self.history.as_ref().filter(|_| at.revision < self.revision);
         let Some(history) = history else {
-            let newest = self.keys.range(start, end);
-            let newest =
-                newest.map(|(key, item)| ScannedKey { key, item: Some(item.to_ref()), cost: 0 });
+            let newest = self.keys.scan(start, end).map(|(key, item)| ScannedKey {
+                key,
+                item: item.map(Item::to_ref),
+                cost: item.is_none().into(),
+            });
             return match order {
                 Order::Ascending => Box::new(newest),
                 Order::Descending => Box::new(newest.rev()),

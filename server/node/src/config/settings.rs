@@ -461,9 +461,10 @@ const GENERAL: &[Setting] = &[
         flag: "memory-max",
         value_name: "SIZE|N%",
         help: "Memory limit for keys, history, caches and clients: at least 256MiB, or a percentage \
-               of the default. Near the limit, the node first shrinks its caches, then compacts \
-               history, and then rejects new data [default: the machine's memory or the cgroup \
-               limit; the caches stop growing at 1/2 or 3/4 of it]",
+               of the default, which applies only while the system is short of memory. Near the \
+               limit, the node first shrinks its caches, then compacts history, and then rejects \
+               new data [default: the machine's memory or the cgroup limit; the caches \
+               stop growing at 1/2 or 3/4 of it]",
         set: |draft, text| parse_memory_limits(text).map(|limits| draft.memory = Some(limits)),
     },
     Setting {

@@ -1,8 +1,8 @@
 //! Rate limit for checkpoints that are not urgent.
 //!
 //! A checkpoint is written slowly enough not to delay requests, but finishes before the next
-//! member's is due. It also finishes within seconds, because data that changes during a checkpoint is held in
-//! memory twice.
+//! member's is due. It also finishes within seconds, because data that changes during a checkpoint
+//! is held in memory twice.
 
 use raft::Micros;
 
@@ -21,7 +21,7 @@ pub(super) struct RateLimiter {
     /// The log size when the checkpoint began.
     log_bytes: u64,
     /// The log growth after which the next member's checkpoint is due.
-    interval_bytes: u64,
+    share_bytes: u64,
     streamed_bytes: u64,
 }
 
@@ -31,9 +31,9 @@ impl RateLimiter {
     pub(super) fn new(
         bytes: u64,
         (began, log_bytes): (Micros, u64),
-        interval_bytes: u64,
+        share_bytes: u64,
     ) -> RateLimiter {
-        RateLimiter { bytes, began, log_bytes, interval_bytes, streamed_bytes: 0 }
+        RateLimiter { bytes, began, log_bytes, share_bytes, streamed_bytes: 0 }
     }
 
     pub(super) fn streamed(&mut self, bytes: usize) {
@@ -48,7 +48,7 @@ impl RateLimiter {
         };
         let passed_us = now.0 - self.began.0;
         let by_time = share(passed_us, STREAMING_US_MAX).max((passed_us * BYTES_PER_US_MIN).into());
-        let by_log = share(log_bytes.saturating_sub(self.log_bytes), self.interval_bytes);
+        let by_log = share(log_bytes.saturating_sub(self.log_bytes), self.share_bytes);
         u128::from(self.streamed_bytes) > by_time + by_log
     }
 }
@@ -57,11 +57,11 @@ impl RateLimiter {
 mod tests {
     use super::*;
 
-    const INTERVAL_BYTES: u64 = 1 << 30;
+    const SHARE_BYTES: u64 = 1 << 30;
 
     /// Returns the milliseconds needed to stream `bytes` while the log grows at the given rate.
     fn streaming_ms(bytes: u64, log_bytes_per_ms: u64) -> u64 {
-        let mut limiter = RateLimiter::new(bytes, (Micros(7), 11), INTERVAL_BYTES);
+        let mut limiter = RateLimiter::new(bytes, (Micros(7), 11), SHARE_BYTES);
         let is_done = |ms: &u64| {
             while !limiter.is_ahead(Micros(7 + ms * 1000), 11 + ms * log_bytes_per_ms) {
                 limiter.streamed(4 << 10);
@@ -86,7 +86,7 @@ mod tests {
     fn checkpoint_finishes_before_the_next_is_due() {
         for log_bytes_per_ms in [1 << 18, 1 << 20, 1 << 24] {
             let ms = streaming_ms(200 << 20, log_bytes_per_ms);
-            assert!((1..=INTERVAL_BYTES / log_bytes_per_ms).contains(&ms), "{ms} ms");
+            assert!((1..=SHARE_BYTES / log_bytes_per_ms).contains(&ms), "{ms} ms");
         }
     }
 }

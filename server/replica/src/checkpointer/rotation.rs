@@ -13,11 +13,11 @@
 //! ```
 //!
 //! The members exchange no messages about checkpoints. An urgent checkpoint, or the restart of a
-//! single member, moves that member's turn to an arbitrary point.
+//! single member, moves that member's offset to an arbitrary point.
 
 use raft::{Membership, NodeId};
 
-/// This node's turn in the rotation of checkpoints.
+/// This node's place in the rotation of checkpoints.
 #[derive(Debug)]
 pub(super) struct Rotation {
     rank: u64,
@@ -41,12 +41,12 @@ impl Rotation {
 
     /// Returns the bytes of log after which the next checkpoint is due, given the full interval.
     pub(super) fn due_bytes(&self, interval_bytes: u64) -> u64 {
-        let later_turns = if self.is_first { self.members - 1 - self.rank } else { 0 };
-        interval_bytes - later_turns * self.turn_bytes(interval_bytes)
+        let later_shares = if self.is_first { self.members - 1 - self.rank } else { 0 };
+        interval_bytes - later_shares * self.share_bytes(interval_bytes)
     }
 
-    /// Returns the bytes of log between the turns of two consecutive members.
-    pub(super) fn turn_bytes(&self, interval_bytes: u64) -> u64 {
+    /// Returns the bytes of log between the checkpoints of two consecutive members.
+    pub(super) fn share_bytes(&self, interval_bytes: u64) -> u64 {
         interval_bytes / self.members
     }
 

@@ -81,6 +81,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         payload: &[u8],
     ) -> Result<bool, ReplicaError> {
         if batch.kind() == Kind::Normal {
+            if self.applier.purge_before(state, payload) {
+                return Ok(false);
+            }
             let Some(place) = self.engine.location(index.0) else { return Ok(false) };
             let loaded = self.values.loaded(&mut self.engine, state, index.0, payload);
             let loaded = loaded.map_err(|source| ReplicaError::Value { index: index.0, source })?;

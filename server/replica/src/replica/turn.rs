@@ -168,8 +168,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         );
     }
 
-    /// Runs one step each of reclaiming deleted keys and compacted history, checkpointing and garbage collection.
-    /// Called once per event-loop turn.
+    /// Runs one step each of reclaiming deleted keys and compacted history, checkpointing and
+    /// garbage collection. Called once per event-loop turn.
     fn maintain_storage(&mut self) {
         self.compactor.reclaim(&self.state, self.applier.budget());
         let conditions = self.checkpoint_conditions();

@@ -1,5 +1,8 @@
 //! A large delete commits at once, and every node purges its keys between other work.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 use bytes::Bytes;
 use protocol::Operation;
 use replica::Answer;
@@ -10,15 +13,14 @@ use crate::cluster::Cluster;
 const KEYS: u64 = 1_000;
 
 fn key(number: u64) -> String {
-    format!("range/{number:03}")
+    format!("range/{number:04}")
 }
 
 fn unpurged(cluster: &mut Cluster, id: u64) -> u64 {
     cluster.node(id).state().read().unpurged()
 }
 
-/// Returns a cluster that has just acknowledged the delete of `KEYS` keys, and its leader.
-fn after_delete() -> (Cluster, u64) {
+fn cluster() -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::led();
     (1..=3).for_each(|id| cluster.node(id).remove_in_portions_of(8));
     let level = |cluster: &mut Cluster| cluster.node(leader).state().read().level();
@@ -29,8 +31,18 @@ fn after_delete() -> (Cluster, u64) {
         let request = cluster.propose(leader, Origin::NONE, &fill);
         cluster.answer(leader, request);
     }
-    let delete = Command::DeleteRange { start: "range/".into(), end: Some("range0".into()) };
-    let request = cluster.propose(leader, Origin::NONE, &delete);
+    (cluster, leader)
+}
+
+fn propose_delete(cluster: &mut Cluster, leader: u64, numbers: Range<u64>) -> u64 {
+    let (start, end) = (key(numbers.start).into(), Some(key(numbers.end).into()));
+    cluster.propose(leader, Origin::NONE, &Command::DeleteRange { start, end })
+}
+
+/// Returns a cluster that has just acknowledged the delete of `KEYS` keys, and its leader.
+fn after_delete() -> (Cluster, u64) {
+    let (mut cluster, leader) = cluster();
+    let request = propose_delete(&mut cluster, leader, 0..KEYS);
     let answer = cluster.answer(leader, request);
     assert!(matches!(answer, Answer::Outcome(Outcome::Deleted { deleted: KEYS, .. })));
     (cluster, leader)
@@ -55,7 +67,10 @@ fn put_that_waits_for_the_purge_is_announced_only_after_it_is_applied() {
     let put = Command::Put { key: key(KEYS - 1).into(), value: Bytes::new() };
     let request = cluster.propose(leader, Origin::NONE, &put);
     (0..50).for_each(|_| cluster.step());
-    let is_waiting = |cluster: &mut Cluster, id| cluster.node(id).state().read().is_within_entry();
+    let is_waiting = |cluster: &mut Cluster, id| {
+        let applied = cluster.node(id).state().read().applied_index();
+        cluster.node(id).raft().commit_index().0 > applied
+    };
     assert!((1..=3).all(|id| is_waiting(&mut cluster, id) == (id == leader)));
     assert!(matches!(cluster.answer(leader, request), Answer::Outcome(Outcome::Put { .. })));
 }
@@ -74,4 +89,25 @@ fn node_that_restarts_during_the_purge_shows_none_of_the_keys() {
     cluster.run_until(|it| (hashes(it, follower).0 == hashes(it, leader).0).then_some(()));
     assert_eq!(hashes(&mut cluster, follower), hashes(&mut cluster, leader));
     assert_eq!(cluster.node(follower).state().read().keys(), 0);
+}
+
+/// Regression: each delete began in the step that ended the previous purge, so no checkpoint could
+/// start.
+#[test]
+fn state_can_be_checkpointed_between_consecutive_large_deletes() {
+    let (mut cluster, leader) = cluster();
+    for first in (0..KEYS).step_by(200) {
+        propose_delete(&mut cluster, leader, first..first + 200);
+        cluster.step();
+    }
+    let mut keys_when_settled = BTreeSet::new();
+    cluster.run_until(|cluster| {
+        let state = cluster.node(leader).state();
+        let state = state.read();
+        if state.unpurged() == 0 && !state.is_within_entry() {
+            keys_when_settled.insert(state.keys());
+        }
+        keys_when_settled.contains(&0).then_some(())
+    });
+    assert!([200, 400, 600].iter().all(|keys| keys_when_settled.contains(keys)));
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use protocol::{Certainty, Error, ErrorCode, MemberChange, MemberRole, MemberStatus, PeerState};
 use raft::{LEARNERS_MAX, NodeId, VOTERS_MAX};
 use replica::{Answer, Input, MembersRequest};
+use state::State;
 use state::{Credential, MetadataChange, MetadataKey, MetadataKind};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
@@ -225,34 +226,29 @@ impl Administrator {
     /// Waits until this node has freed the compacted history. No defragmentation needs to be
     /// started, because the log's garbage collection reclaims disk space continuously.
     pub async fn finish_compaction(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + TIMEOUT;
-        while self.service.replica.state.read().untrimmed() > 0 {
-            if Instant::now() >= deadline {
-                return Err(timed_out(Certainty::NotDone));
-            }
-            sleep(POLL).await;
-        }
-        Ok(())
+        self.poll_state(|state| (state.untrimmed() == 0).then_some(())).await
     }
 
     /// Returns the hash of this node's whole state, and the revision of that state. The hash is
-    /// equal on nodes that have applied the same log entries.
-    pub fn hash_state(&self) -> (u128, u64) {
-        let state = self.service.replica.state.read();
-        (state.hash(), state.revision())
+    /// equal on nodes that have applied the same log entries. The call waits for the purge of a large
+    /// delete, because it would otherwise visit the unpurged keys under the state lock.
+    pub async fn hash_state(&self) -> Result<(u128, u64), Error> {
+        self.poll_state(|state| (state.unpurged() == 0).then(|| (state.hash(), state.revision())))
+            .await
     }
 
     /// Hashes all keys at a revision that etcd clients can read; 0 selects the current revision.
     /// The cost is proportional to the number of later changes, which are processed without the
-    /// state lock.
+    /// state lock. Like [`Self::hash_state`], the call waits for the purge of a large delete.
     pub async fn hash_keys(&self, revision: u64) -> Result<KeysHash, Error> {
-        let (mut keys, later) = {
-            let state = self.service.replica.state.read();
+        let read = |state: &State| {
             let revision = state.visible(revision).map_err(|error| revision_error(&error))?;
             let hidden_below = state.hidden_below();
             let keys = KeysHash { hash: state.hash_keys(), revision, hidden_below };
-            (keys, state.change_slice(revision.into(), usize::MAX))
+            Ok::<_, Error>((keys, state.change_slice(revision.into(), usize::MAX)))
         };
+        let (mut keys, later) =
+            self.poll_state(|state| (state.unpurged() == 0).then(|| read(state))).await??;
         for (count, difference) in later.hash_differences().enumerate() {
             keys.hash = keys.hash.wrapping_sub(difference);
             if (count + 1) % HASHED_CHANGES == 0 {
@@ -260,6 +256,20 @@ impl Administrator {
             }
         }
         Ok(keys)
+    }
+
+    /// Polls this node's state until `look` returns a value.
+    async fn poll_state<T>(&self, look: impl Fn(&State) -> Option<T>) -> Result<T, Error> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            if let Some(found) = look(&self.service.replica.state.read()) {
+                return Ok(found);
+            }
+            if Instant::now() >= deadline {
+                return Err(timed_out(Certainty::NotDone));
+            }
+            sleep(POLL).await;
+        }
     }
 
     fn cluster(&self) -> Cluster<'_> {

@@ -531,6 +531,7 @@ impl State {
     /// Advances the revision, fencing token and session ID counters after a restore. The new values
     /// exceed any that the original cluster could have issued after this state was saved.
     pub fn bump_revision(&mut self, unix_seconds: u64) {
+        self.purge(u64::MAX);
         for number in self.counters() {
             *number = bump_counter(*number, unix_seconds);
         }

@@ -62,8 +62,8 @@ impl State {
     }
 
     /// Frees the memory of up to `changes_max` compacted changes. Neither reads nor the state hash
-    /// depend on how many have been freed. The deletes of [unpurged](State::unpurged) keys and all later
-    /// changes stay.
+    /// depend on how many have been freed. The deletes of [unpurged](State::unpurged) keys and
+    /// all later changes stay.
     pub fn trim(&mut self, changes_max: u64) {
         self.store.trim(changes_max);
     }

@@ -1,9 +1,9 @@
 //! Deletes that exceed the budget of one step: deferred ones, and those applied to a clone.
 
-use protocol::ChangePosition;
+use protocol::{ChangePosition, Lifetime};
 use state::{
     ApplyBudget, Command, EntrySource, HISTORY_LEVEL, LEASE_LEVEL, LoadedValues, Operation,
-    OperationWriter, Origin, Outcome, Progress, State,
+    OperationWriter, Order, Origin, Outcome, Progress, State, encode_operations,
 };
 
 use crate::harness::*;
@@ -130,6 +130,20 @@ fn transaction_defers_its_delete_only_without_other_writes() {
     let node = filled(Some(LEASE_LEVEL), 500);
     assert_eq!(steps_of(&mut node.clone(), [transaction(&[delete(b"100")])]), [1]);
     assert_eq!(steps_of(&mut node.clone(), [transaction(&[delete(b"499"), delete(b"100")])]), [14]);
+}
+
+/// Regression: a scan or a delete skipped all hidden keys of a session in one step.
+#[test]
+fn hidden_keys_of_a_session_count_as_work() {
+    let mut node = filled(Some(HISTORY_LEVEL), 0);
+    let session = node.open(1);
+    let put = |at| protocol::Operation::put_for(Lifetime::Session(session), format!("{at:03}"), "");
+    let operations = encode_operations(&(0..300).map(put).collect::<Vec<_>>());
+    node.outcome(Origin::NONE, Command::Transaction { operations });
+    assert_eq!(steps_of(&mut node, [Command::SessionClose { session }]), [1]);
+    let scan = node.state.scan_at((b"", None), Order::Ascending, node.state.revision().into());
+    assert!(scan.map(|it| (it.item, it.cost)).eq(vec![(None, 1); 300]));
+    assert_eq!(steps_of(&mut node, [delete_from("300"), delete_from("100")]), [1, 10]);
 }
 
 /// An item stores the position of its change within the revision modulo 65,536.
