@@ -1,6 +1,7 @@
 //! [`State`], which combines the store, the sessions, the locks and the consumers.
 //!
-//! Its fields are private to this module. Each child module implements one group of its methods.
+//! Its fields are private to this module. Each child module but `purge` implements one group of its
+//! methods.
 
 use self::verify::Check;
 use crate::budget::{IncrementalDelete, PartialEntry};

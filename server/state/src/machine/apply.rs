@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use super::State;
 use super::execute::Hints;
+use super::purge::waits_for_purge;
 use crate::budget::{ApplyBudget, PartialEntry, Progress};
 use crate::bytes_reader::length_u32;
 use crate::command::Origin;
@@ -75,9 +76,23 @@ impl State {
             0 => 0,
             keys_max => keys_max.min(self.expiring_keys(self.time_ms.max(time_of(payload)))),
         };
-        let waits = |entry: EntryReader<'_>| entry.commands().any(|it| self.waits_for_purge(&it));
+        let waits =
+            |entry: EntryReader<'_>| entry.commands().any(|it| waits_for_purge(&self.store, &it));
         !budget.covers(keys + expired)
             || !budget.covers(self.unpurged()) && EntryReader::open(payload).is_ok_and(waits)
+    }
+
+    /// Does one step of the purge if the next entry would have to wait for it, and spends `budget`.
+    /// Returns whether it did. The state then stays between two entries when the purge ends, so
+    /// that a checkpoint can start even if large deletes follow each other.
+    pub fn purge_before(&mut self, payload: &[u8], budget: &mut ApplyBudget) -> bool {
+        let waits =
+            self.unpurged() > 0 && !self.is_within_entry() && self.exceeds_budget(payload, budget);
+        if waits {
+            self.purge(budget.keys_max());
+            budget.spend(budget.keys_max());
+        }
+        waits
     }
 
     /// Applies one entry. `place` is the location of its payload in this node's log.
@@ -160,6 +175,24 @@ impl State {
             return Vec::new();
         }
         self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>())
+    }
+
+    /// Does one step of the purge if `waits` holds. Returns `None` if it still holds afterwards.
+    #[inline]
+    pub(super) fn purge_while(
+        &mut self,
+        budget: &mut ApplyBudget,
+        waits: impl Fn(&State) -> bool,
+    ) -> Option<()> {
+        let must_wait = |state: &State| state.unpurged() > 0 && waits(state);
+        if !must_wait(self) {
+            return Some(());
+        }
+        // Ignore what is spent already, because planning a transaction may take a whole budget.
+        let keys = budget.keys_max().min(self.unpurged());
+        self.purge(keys);
+        budget.spend(keys);
+        (!must_wait(self)).then_some(())
     }
 
     /// Checks that the cluster's feature level permits the entry's commands, then applies the

@@ -7,6 +7,7 @@ use std::mem;
 use engine::tree::Hint;
 use protocol::ImportStep;
 
+use super::purge::waits_for_purge;
 use super::{State, import};
 use crate::authorizer::Authorizer;
 use crate::budget::{ApplyBudget, IncrementalDelete, Progress};
@@ -54,7 +55,7 @@ impl State {
         source: &EntrySource<'_>,
         budget: &mut ApplyBudget,
     ) -> Option<Outcome> {
-        self.purge_while(budget, |state| state.waits_for_purge(decoded))?;
+        self.purge_while(budget, |state| waits_for_purge(&state.store, decoded))?;
         if decoded.command.is_deduplicated() {
             return self.execute_once(decoded, hints, source, budget);
         }

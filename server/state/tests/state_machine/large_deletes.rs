@@ -135,7 +135,8 @@ fn transaction_defers_its_delete_only_without_other_writes() {
 /// Regression: a scan or a delete skipped all hidden keys of a session in one step.
 #[test]
 fn hidden_keys_of_a_session_count_as_work() {
-    let mut node = filled(Some(HISTORY_LEVEL), 0);
+    let mut node = Node::new();
+    node.raise(HISTORY_LEVEL);
     let session = node.open(1);
     let put = |at| protocol::Operation::put_for(Lifetime::Session(session), format!("{at:03}"), "");
     let operations = encode_operations(&(0..300).map(put).collect::<Vec<_>>());
