@@ -18,7 +18,8 @@ use crate::operation::Operation;
 use crate::store::Store;
 use crate::transaction::sequential_key;
 
-/// Returns whether the command must wait for the purge, unless only because it is large.
+/// Returns whether the command must wait for the purge. The wait of another large delete is decided
+/// during its execution, when its size is known.
 pub(super) fn waits_for_purge(store: &Store, decoded: &DecodedCommand<'_>) -> bool {
     let (keys, command) = (&store.keys, decoded.command);
     if let Some((key, value)) = command.change() {
