@@ -21,7 +21,7 @@ impl State {
         assert_eq!(self.untrimmed(), 0, "a view must not contain compacted changes");
         let State { store, consumers, metadata, sessions, locks, .. } = &*self;
         let view = View::new(
-            self.header(),
+            self.header(self.hash()),
             self.hash_items(),
             store,
             (consumers, metadata),
@@ -77,7 +77,8 @@ impl State {
         let sessions =
             self.sessions.table.iter().map(|(_, session)| records::session_bytes(session));
         let consumers = self.consumers.iter().map(|(name, _)| records::consumer_bytes(name));
-        let header = self.header();
+        // The hash does not affect the size, and computing it would visit the unpurged keys.
+        let header = self.header(0);
         let lock_bytes =
             |(name, lock): (&[u8], &Lock)| records::lock_bytes(header.framing(), name, lock);
         let locks = self.locks.table.iter().map(lock_bytes);
@@ -92,7 +93,7 @@ impl State {
         header.bytes() as u64 + others + self.store.keys.encoded_bytes()
     }
 
-    fn header(&self) -> Header {
+    fn header(&self, hash: u128) -> Header {
         let history = self.store.history.as_ref();
         Header {
             level: self.level,
@@ -112,7 +113,7 @@ impl State {
             },
             located_bytes: self.store.keys.located_bytes()
                 + history.map_or(0, History::located_bytes),
-            hash: self.hash(),
+            hash,
             hidden_below: self.store.hidden_below,
             history_bounds: history.map(|history| HistoryBounds {
                 floor: history.floor(),
