@@ -39,8 +39,11 @@ const HASHES_MAX: usize = 256;
 
 /// How often the leader starts a hash comparison.
 const ROUND_US: u64 = 1_000_000;
-/// How long a comparison of state hashes waits for a member's hash.
+/// How long a comparison of state hashes waits for a disconnected voter's hash.
 const ROUND_TIMEOUT_US: u64 = 5_000_000;
+/// How long a comparison waits while a connected voter has not reported. That voter may be purging
+/// a large delete or installing a snapshot, and can break the tie in a later comparison.
+const CONNECTED_TIMEOUT_US: u64 = 20_000_000;
 /// Maximum number of undecided hash comparisons. A lagging follower may have several.
 const ROUNDS_MAX: usize = 64;
 
@@ -276,7 +279,14 @@ impl SelfCheck {
     fn compare_hashes(&mut self, cx: &Context<'_, impl Disk, impl Outbox>) -> Option<Finding> {
         let (me, now, membership) = (cx.raft.id(), cx.now, cx.raft.membership());
         let verdicts = self.rounds.iter().rev().map(|(index, round)| {
-            let waits = now.0 < round.since.0 + ROUND_TIMEOUT_US;
+            let is_expected = |id: &NodeId| {
+                membership.is_voter(*id)
+                    && !round.hashes.contains_key(id)
+                    && cx.peers.link_supporting(*id, HISTORY_LEVEL).is_some()
+            };
+            let age_us = now.0 - round.since.0;
+            let waits = age_us < ROUND_TIMEOUT_US
+                || age_us < CONNECTED_TIMEOUT_US && cx.peers.linked().iter().any(is_expected);
             (*index, round.verdict(me, membership, waits))
         });
         let decided = verdicts.into_iter().find(|(_, verdict)| *verdict != Verdict::Open);
@@ -305,6 +315,7 @@ fn broadcast_hash(cx: &mut Context<'_, impl Disk, impl Outbox>, index: LogIndex,
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{Fixture, LINK};
 
     fn verdict(voters: u64, hashes: &[(u64, u128)], waits: bool) -> Verdict {
         let membership = Membership::of_voters((1..=voters).map(NodeId));
@@ -326,6 +337,22 @@ mod tests {
         );
         // Node 4 is not a voter, so its hash does not count toward a majority.
         assert_eq!(verdict(3, &[(1, 8), (2, 7), (4, 7)], true), Verdict::Open);
+    }
+
+    /// Regression: a voter that was purging a large delete reported no hash, so a healthy node
+    /// reloaded its state together with the node that had diverged.
+    #[test]
+    fn comparison_waits_longer_for_a_connected_voter() {
+        let (mut node, mut check) = (Fixture::follower(), SelfCheck::default());
+        check.record(LogIndex(64), NodeId(1), 7, Micros(0));
+        check.record(LogIndex(64), NodeId(2), 8, Micros(0));
+        let split = Some(Finding::Split(LogIndex(64)));
+        node.now = Micros(CONNECTED_TIMEOUT_US);
+        assert_eq!(check.compare_hashes(&node.cx()), split);
+        node.now = Micros(ROUND_TIMEOUT_US);
+        assert_eq!(check.compare_hashes(&node.cx()), None);
+        node.peers.lost(NodeId(3), LINK);
+        assert_eq!(check.compare_hashes(&node.cx()), split);
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //! unaffected.
 
 use bytes::Bytes;
-use raft::LogIndex;
-use replica::{Answer, Finding, ReplicaError};
+use raft::{Link, LogIndex, NodeId};
+use replica::{Answer, Finding, Input, ReplicaError};
 use state::{BitFlip, Command, Origin, Outcome, Wait};
 
 use crate::cluster::Cluster;
@@ -122,6 +122,9 @@ fn two_differing_nodes_without_a_majority_both_reload() {
     let (mut cluster, leader) = filled();
     let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.cut_off(third);
+    for id in [leader, other] {
+        cluster.push(id, Input::PeerLost { peer: NodeId(third), link: Link(1) });
+    }
     flip(&mut cluster, other, BitFlip::Time);
     put(&mut cluster, leader, 64);
     for id in [leader, other] {
