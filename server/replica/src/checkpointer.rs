@@ -154,6 +154,15 @@ impl Checkpointer {
         self.streamable_bytes(engine, now) > 0 || !self.deferred.is_empty()
     }
 
+    /// Whether the next checkpoint should start as soon as the state allows it.
+    pub(crate) fn is_pressing<D: Disk>(&self, engine: &Engine<D>) -> bool {
+        self.is_urgent() || self.is_overdue(engine)
+    }
+
+    fn is_overdue<D: Disk>(&self, engine: &Engine<D>) -> bool {
+        self.needs_space || engine.log_bytes_since_checkpoint() / 2 >= self.period_bytes(engine)
+    }
+
     fn is_urgent(&self) -> bool {
         self.is_requested || self.needs_space || self.is_last_requested
     }
@@ -384,13 +393,9 @@ impl Checkpointer {
             return false;
         }
         let state = cx.state.read();
-        let is_overdue = || {
-            self.needs_space
-                || cx.engine.log_bytes_since_checkpoint() / 2 >= self.period_bytes(cx.engine)
-        };
         !state.is_within_entry()
             && state.unpurged() == 0
-            && (state.untrimmed() <= UNTRIMMED_CHANGES_MAX || is_overdue())
+            && (state.untrimmed() <= UNTRIMMED_CHANGES_MAX || self.is_overdue(cx.engine))
     }
 
     /// Whether a checkpoint is due, and at most the state's incremental work delays it.

@@ -1,8 +1,8 @@
 //! History retention.
 //!
 //! The leader proposes a command that sets the oldest readable revision. Each node then frees the
-//! older changes in steps, and finishes before its next checkpoint. It purges the keys of a large
-//! delete in the same way.
+//! older changes in steps, and finishes before its next checkpoint. It also purges the keys of a
+//! large delete in steps, at a limited rate unless other work is waiting for the purge.
 //!
 //! History that etcd clients have hidden is compacted like history that exceeds a limit: paged
 //! reads and change feed consumers can hold it back.
@@ -15,13 +15,16 @@ use parking_lot::RwLock;
 use raft::{Lane, Micros};
 use state::{ApplyBudget, CREDENTIAL_LEVEL, Command, Retention, State};
 
+use self::purge_limiter::PurgeLimiter;
 use self::revision_pins::RevisionPins;
+use crate::clock::TurnClock;
 use crate::context::Context;
 use crate::input::Outbox;
 use crate::memory::MemoryBudget;
 use crate::peer_message::{Forward, PeerMessage};
 use crate::space::cluster_space_level;
 
+mod purge_limiter;
 mod revision_pins;
 
 /// How often the leader checks the retention limits.
@@ -77,16 +80,23 @@ pub(crate) struct Compactor {
     /// The revision below which etcd's `Compact` call had hidden the history from etcd clients, as
     /// of the leader's last check.
     hidden_below: u64,
-    /// Whether deleted keys or compacted changes were left to reclaim in the last event-loop turn.
-    is_busy: bool,
+    /// When the next reclaim step is due; `None` if the last event-loop turn found nothing to do.
+    next_reclaim: Option<Micros>,
+    purge_limiter: PurgeLimiter,
 }
 
 impl Compactor {
     /// Creates a compactor. Without `limits`, history is compacted only when disk space or memory
     /// is low, or when a client requests it.
     pub(crate) fn new(limits: Option<HistoryLimits>) -> Compactor {
-        let pins = RevisionPins::default();
-        Compactor { limits, pins, next_check: Micros(0), hidden_below: 0, is_busy: false }
+        Compactor {
+            limits,
+            pins: RevisionPins::default(),
+            next_check: Micros(0),
+            hidden_below: 0,
+            next_reclaim: None,
+            purge_limiter: PurgeLimiter::default(),
+        }
     }
 
     /// Prevents the compaction of `revision` for a while, because a client is reading it page by
@@ -95,9 +105,14 @@ impl Compactor {
         self.pins.note(revision);
     }
 
-    /// Whether deleted keys or compacted changes remain to be reclaimed.
-    pub(crate) fn is_busy(&self) -> bool {
-        self.is_busy
+    /// Lifts the rate limit of the current purge, because a client waits for its end.
+    pub(crate) fn finish_purge(&mut self) {
+        self.purge_limiter.lift();
+    }
+
+    /// When [`Compactor::reclaim`] next has work, if deleted keys or compacted changes remain.
+    pub(crate) fn next_due(&self) -> Option<Micros> {
+        self.next_reclaim
     }
 
     /// Tells the leader the oldest revision that this node's clients are reading page by page. The
@@ -173,33 +188,97 @@ impl Compactor {
 
     /// Purges some of the keys of a large delete, and frees some of the compacted changes. The step
     /// is sized by the full `budget` of a turn, whatever applying entries has spent of it.
-    pub(crate) fn reclaim(&mut self, state: &RwLock<State>, budget: &ApplyBudget) {
-        let (unpurged, untrimmed) = {
-            let state = state.read();
-            (state.unpurged(), state.untrimmed())
-        };
-        self.is_busy = unpurged > 0 || untrimmed > 0;
-        if self.is_busy {
-            let mut state = state.write();
-            state.purge(budget.keys_max().div_ceil(PURGE_BUDGET_DIVISOR));
-            state
-                .trim((untrimmed / TURN_BACKLOG_DIVISOR).clamp(TURN_CHANGES_MIN, TURN_CHANGES_MAX));
+    ///
+    /// The purge ignores its rate limit if `is_urgent` returns `true`.
+    pub(crate) fn reclaim(
+        &mut self,
+        state: &RwLock<State>,
+        budget: &ApplyBudget,
+        clock: &TurnClock,
+        is_urgent: impl FnOnce() -> bool,
+    ) {
+        let (now, guard) = (clock.now(), state.read());
+        let (unpurged, untrimmed) = (guard.unpurged(), guard.untrimmed());
+        let is_limited = self.purge_limiter.applies(&guard, clock, is_urgent);
+        drop(guard);
+        if unpurged == 0 && untrimmed == 0 {
+            self.next_reclaim = None;
+            return;
         }
+        if is_limited && self.next_reclaim.is_some_and(|due| now < due) {
+            return;
+        }
+        let keys_max = budget.keys_max().div_ceil(PURGE_BUDGET_DIVISOR);
+        let pause_us =
+            if is_limited { keys_max.min(unpurged) * purge_limiter::US_PER_KEY } else { 0 };
+        self.next_reclaim = Some(Micros(now.0 + pause_us));
+        let mut state = state.write();
+        state.purge(keys_max);
+        state.trim((untrimmed / TURN_BACKLOG_DIVISOR).clamp(TURN_CHANGES_MIN, TURN_CHANGES_MAX));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
+    use bytes::{Bytes, BytesMut};
+    use engine::Location;
+    use protocol::{Lifetime, Operation};
     use raft::NodeId;
-    use state::{EntryBuilder, Origin, SUPPORTED_LEVEL, encode_command, encode_raise};
+    use state::{
+        EntryBuilder, EntrySource, LoadedValues, Origin, Progress, SUPPORTED_LEVEL, encode_command,
+        encode_operations, encode_raise,
+    };
 
+    use super::purge_limiter::{EXPIRY_DELAY_MS_MAX, QUIET_US, US_PER_KEY};
     use super::*;
     use crate::memory::MemoryLimits;
     use crate::testing::{Fixture, put_entry};
 
     fn unlimited() -> MemoryBudget {
         MemoryBudget::new(MemoryLimits::NONE)
+    }
+
+    fn entry_of(command: &Command) -> Bytes {
+        let (mut builder, mut encoded) = (EntryBuilder::new(), BytesMut::new());
+        encode_command(Origin::NONE, command, &mut encoded);
+        builder.begin(0);
+        builder.push(&encoded);
+        builder.finish()
+    }
+
+    /// Deletes 50 keys while another key expires at 5 ms. Then runs a reclaim step at each of the
+    /// `times`, and returns the number of purged keys.
+    fn purged_keys(times: &[u64], wall_ms: u64, is_urgent: bool) -> u64 {
+        let (mut node, budget) = (Fixture::leader(), ApplyBudget::new(PURGE_BUDGET_DIVISOR));
+        node.apply(&encode_raise(0, SUPPORTED_LEVEL));
+        let mut puts: Vec<_> = (0..50).map(|at| Operation::put(format!("z{at}"), "")).collect();
+        puts.push(Operation::put_for(Lifetime::Millis(5), "expiring", ""));
+        node.apply(&entry_of(&Command::Transaction { operations: encode_operations(&puts) }));
+        let payload = entry_of(&Command::DeleteRange { start: "z".into(), end: None });
+        let (place, loaded) = (Location::new(1, 1 << 19), LoadedValues::new());
+        let source = EntrySource { payload: &payload, place, loaded: &loaded };
+        let applied = node.state.write().apply_step(3, &source, &mut budget.clone(), &mut vec![]);
+        assert_eq!(applied.unwrap(), Progress::Whole);
+        let (mut compactor, mut clock) = (Compactor::new(None), TurnClock::new(Micros(1), 0));
+        for &now in times {
+            clock.begin_turn(Micros(now), wall_ms);
+            compactor.reclaim(&node.state, &budget, &clock, || is_urgent);
+        }
+        50 - node.state.read().unpurged()
+    }
+
+    #[test]
+    fn purge_is_rate_limited_unless_other_work_waits_for_it() {
+        let times = [0, 1, US_PER_KEY - 1, US_PER_KEY];
+        assert_eq!(purged_keys(&times, 4 + EXPIRY_DELAY_MS_MAX, false), 2);
+        assert_eq!(purged_keys(&times, 5 + EXPIRY_DELAY_MS_MAX, false), 4);
+        assert_eq!(purged_keys(&times, 0, true), 4);
+    }
+
+    #[test]
+    fn purge_runs_at_full_speed_while_no_entry_is_applied() {
+        assert_eq!(purged_keys(&[0, QUIET_US - 2, QUIET_US - 1], 0, false), 2);
+        assert_eq!(purged_keys(&[0, QUIET_US - 1, QUIET_US], 0, false), 3);
     }
 
     #[test]
@@ -242,11 +321,7 @@ mod tests {
     #[test]
     fn hidden_history_is_compacted_one_check_later_and_not_past_a_paged_read() {
         let (mut node, mut compactor) = (leader_with_history(), Compactor::new(None));
-        let (mut builder, mut command) = (EntryBuilder::new(), BytesMut::new());
-        encode_command(Origin::NONE, &Command::HideHistory { revision: 15 }, &mut command);
-        builder.begin(0);
-        builder.push(&command);
-        node.apply(&builder.finish());
+        node.apply(&entry_of(&Command::HideHistory { revision: 15 }));
         let mut check = |compactor: &mut Compactor| {
             node.now = Micros(node.now.0 + CHECK_INTERVAL_US);
             compactor.due_compaction(&node.cx(), 0, &unlimited())

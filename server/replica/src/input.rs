@@ -63,6 +63,8 @@ pub enum Input {
         /// The revision being read.
         revision: u64,
     },
+    /// A client waits for the purge of a large delete, which then ignores its rate limit.
+    FinishPurge,
     /// Kept for source compatibility: the service layer now runs watches. The replica answers at
     /// once with [`Answer::ReadOn`].
     #[doc(hidden)]

@@ -139,10 +139,17 @@ impl MemoryBudget {
     /// Returns how many of the `retained` changes may stay, if the state exceeds its maximum. The
     /// result leaves a quarter of the history's memory for the writes until the next compaction.
     pub(crate) fn changes_max(&self, retained: u64) -> Option<u64> {
-        let MemoryUsage { keys, history, other } = self.state;
-        let history_max = self.limits.state_bytes_max().saturating_sub(keys + other);
-        (self.is_enforced && history > history_max)
-            .then(|| history_max / 4 * 3 / history.div_ceil(retained.max(1)))
+        let change_bytes = self.state.history.div_ceil(retained.max(1));
+        self.is_history_too_large().then(|| self.history_bytes_max() / 4 * 3 / change_bytes)
+    }
+
+    /// Whether the history exceeds the memory that the rest of the state leaves for it.
+    pub(crate) fn is_history_too_large(&self) -> bool {
+        self.is_enforced && self.state.history > self.history_bytes_max()
+    }
+
+    fn history_bytes_max(&self) -> u64 {
+        self.limits.state_bytes_max().saturating_sub(self.state.keys + self.state.other)
     }
 
     /// Returns the budget and its uses as named statistics.

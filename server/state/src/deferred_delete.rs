@@ -20,6 +20,20 @@ use crate::expiry_index::ExpiryIndex;
 use crate::item::{Item, ItemTree};
 use crate::mutant::{self, Mutant};
 
+#[cfg(feature = "simulated")]
+thread_local! {
+    /// Counts the unpurged keys that this thread has visited for state hashes and expiry times.
+    pub static UNPURGED_VISITS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
+/// Records that a caller visits unpurged keys one by one, so that tests can find such scans.
+#[inline]
+#[cfg_attr(not(feature = "simulated"), expect(unused_variables, reason = "only tests count"))]
+pub(crate) fn count_visits(keys: u64) {
+    #[cfg(feature = "simulated")]
+    UNPURGED_VISITS.set(UNPURGED_VISITS.get() + keys);
+}
+
 /// The keys that a deferred delete has not purged yet.
 #[derive(Clone, Debug)]
 pub(crate) enum Unpurged {

@@ -11,7 +11,7 @@ use engine::Location;
 use engine::tree::{self, CompactKey, Hint, Range};
 use protocol::Expiry;
 
-use crate::deferred_delete::{DeferredDelete, Indexes, Unpurged};
+use crate::deferred_delete::{DeferredDelete, Indexes, Unpurged, count_visits};
 use crate::deferred_drop::DeferredDrop;
 use crate::expiry_index::ExpiryIndex;
 use crate::hash::ItemHash;
@@ -227,6 +227,7 @@ impl Keys {
 
     /// Returns the sum of the items' hashes. Visits the unpurged keys.
     pub(crate) fn sum(&self) -> u128 {
+        count_visits(self.unpurged_count());
         self.unpurged_from(0).flatten().map(hash_of).fold(self.totals.hash, u128::wrapping_sub)
     }
 
@@ -396,7 +397,9 @@ impl Keys {
         last: Expiry,
     ) -> impl Iterator<Item = (Expiry, &[u8])> {
         self.expiry_index.range(first, last).filter(|(expiry, key)| {
-            self.deferred().is_none_or(|deferred| !deferred.keys.contains(key, *expiry))
+            let is_unpurged = self.deferred().is_some_and(|it| it.keys.contains(key, *expiry));
+            count_visits(is_unpurged.into());
+            !is_unpurged
         })
     }
 
@@ -519,9 +522,10 @@ impl Keys {
     /// Returns whether the key must not be written before the purge has passed it.
     #[inline]
     pub(crate) fn blocks_write(&self, key: &[u8]) -> bool {
-        self.deferred().is_some_and(|deferred| {
-            let end = self.tree.get(key).map_or(0, |item| item.end);
-            deferred.keys.contains(key, Expiry::from_word(end))
+        self.deferred().is_some_and(|DeferredDelete { keys, .. }| {
+            // Every put calls this before its key is prefetched, so avoid the lookup if possible.
+            let item = if let Unpurged::Session(_) = keys { self.tree.get(key) } else { None };
+            keys.contains(key, Expiry::from_word(item.map_or(0, |item| item.end)))
         })
     }
 

@@ -64,6 +64,8 @@ pub use command::{
     SESSION_TTL_MS_MIN, SESSION_WINDOW, VALUE_BYTES_MAX, Wait, encode_lock_names,
 };
 pub use consumers::CONSUMERS_MAX;
+#[cfg(feature = "simulated")]
+pub use deferred_delete::UNPURGED_VISITS;
 pub use deferred_drop::DeferredDrop;
 pub use engine::tree::CompactKey;
 pub use entry::{

@@ -1,5 +1,6 @@
 //! The order of work within a turn (one event-loop iteration), a Raft tick and a shutdown.
 
+use engine::SpaceLevel;
 use engine::disk::Disk;
 use protocol::Certainty;
 use raft::{LogIndex, Micros};
@@ -62,16 +63,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if self.has_work() {
             return self.now;
         }
-        let due = self.engine.next_due_us().map(Micros);
-        let next_tick = self.clock.next_tick();
-        due.map_or(next_tick, |due| due.min(next_tick))
+        let timers = [self.engine.next_due_us().map(Micros), self.compactor.next_due()];
+        timers.into_iter().flatten().fold(self.clock.next_tick(), Micros::min)
     }
 
     fn has_work(&self) -> bool {
         !self.events.is_empty()
             || self.applier.is_busy()
             || self.key_expiry.is_busy(self.applier.index(), self.now)
-            || self.compactor.is_busy()
             || self.checkpointer.is_busy(&self.engine, self.now)
             || self.engine.is_cleaning_busy()
             || self.snapshots.is_busy(&self.engine)
@@ -171,7 +170,14 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Runs one step each of reclaiming deleted keys and compacted history, checkpointing and
     /// garbage collection. Called once per event-loop turn.
     fn maintain_storage(&mut self) {
-        self.compactor.reclaim(&self.state, self.applier.budget());
+        let is_urgent = || {
+            self.checkpointer.is_pressing(&self.engine)
+                || self.memory.is_full()
+                || self.memory.is_history_too_large()
+                || self.engine.is_short_of_slots()
+                || self.engine.space_level() != SpaceLevel::Plenty
+        };
+        self.compactor.reclaim(&self.state, self.applier.budget(), &self.clock, is_urgent);
         let conditions = self.checkpoint_conditions();
         let streamed = self.checkpointer.step(&mut context!(self), conditions, &mut self.counters);
         if streamed == Streamed::Corrupt {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use protocol::Operation;
-use replica::Answer;
+use protocol::{Lifetime, Operation};
+use replica::{Answer, Input};
 use state::{Command, HISTORY_LEVEL, Origin, Outcome, encode_operations};
 
 use crate::cluster::Cluster;
@@ -26,7 +26,8 @@ fn cluster() -> (Cluster, u64) {
     let level = |cluster: &mut Cluster| cluster.node(leader).state().read().level();
     cluster.run_until(|cluster| (level(cluster) >= HISTORY_LEVEL).then_some(()));
     for first in (0..KEYS).step_by(100) {
-        let puts: Vec<_> = (first..first + 100).map(|at| Operation::put(key(at), "")).collect();
+        let put = |at| Operation::put_for(Lifetime::Millis(3_600_000), key(at), "");
+        let puts: Vec<_> = (first..first + 100).map(put).collect();
         let fill = Command::Transaction { operations: encode_operations(&puts) };
         let request = cluster.propose(leader, Origin::NONE, &fill);
         cluster.answer(leader, request);
@@ -58,6 +59,38 @@ fn writes_proceed_during_the_purge() {
     }
     assert!((1..=3).all(|id| unpurged(&mut cluster, id) > KEYS / 2));
     cluster.run_until(|cluster| (1..=3).all(|id| unpurged(cluster, id) == 0).then_some(()));
+}
+
+/// Regression: the estimate of the next checkpoint's size hashed all unpurged keys, which blocked
+/// the event loop.
+#[test]
+fn event_loop_does_not_scan_unpurged_keys() {
+    let (mut cluster, leader) = after_delete();
+    let value = Bytes::from(vec![7; 32 << 10]);
+    for _ in 0..20 {
+        let put = Command::Put { key: "other".into(), value: value.clone() };
+        let request = cluster.propose(leader, Origin::NONE, &put);
+        cluster.answer(leader, request);
+    }
+    (0..200).for_each(|_| cluster.step());
+    assert!(unpurged(&mut cluster, leader) > 0);
+    assert_eq!(state::UNPURGED_VISITS.get(), 0);
+}
+
+/// Regression: the purge took all CPU time that client writes left, so that the writes queued.
+#[test]
+fn node_rests_between_purge_steps_until_a_client_waits_for_the_purge() {
+    let (mut cluster, leader) = after_delete();
+    let rests = |cluster: &mut Cluster| {
+        let rests_after_step = |_: &u32| {
+            cluster.step();
+            !cluster.is_busy(leader)
+        };
+        (0..10).filter(rests_after_step).count()
+    };
+    assert!(rests(&mut cluster) > 0);
+    cluster.push(leader, Input::FinishPurge);
+    assert_eq!(rests(&mut cluster), 0);
 }
 
 /// A read waits for the commit index that the followers know, so an early commit would block reads.

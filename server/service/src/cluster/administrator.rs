@@ -258,7 +258,8 @@ impl Administrator {
         Ok(keys)
     }
 
-    /// Polls this node's state until `look` returns a value.
+    /// Polls this node's state until `look` returns a value. Meanwhile, the purge of a large delete
+    /// runs at full speed.
     async fn poll_state<T>(&self, look: impl Fn(&State) -> Option<T>) -> Result<T, Error> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -268,6 +269,7 @@ impl Administrator {
             if Instant::now() >= deadline {
                 return Err(timed_out(Certainty::NotDone));
             }
+            self.service.inbox.push(Input::FinishPurge);
             sleep(POLL).await;
         }
     }

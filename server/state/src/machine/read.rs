@@ -199,10 +199,17 @@ impl State {
     }
 
     /// Returns the earliest cluster time at which an [`Expire`](crate::Command::Expire) has work to
-    /// do: a key's TTL or a lock delay ends.
+    /// do: a key's TTL or a lock delay ends. Visits the [unpurged](State::unpurged) keys that expire
+    /// earlier.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let (key, lock) = (self.store.keys.first_expiry_ms(), self.locks.next_delay_end_ms());
         key.into_iter().chain(lock).min()
+    }
+
+    /// Returns whether a key's TTL or a lock delay ends at or before the cluster time `ms`, without
+    /// visiting any keys. [Unpurged](State::unpurged) keys count too.
+    pub fn has_expiry_by(&self, ms: u64) -> bool {
+        self.expiring_keys(ms) > 0 || self.locks.next_delay_end_ms().is_some_and(|end| end <= ms)
     }
 
     /// Counts the keys whose TTL ends at or before the cluster time `ms`, without visiting them.

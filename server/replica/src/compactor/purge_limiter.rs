@@ -1,0 +1,55 @@
+//! Rate limit for the purge of a large delete.
+//!
+//! The limit leaves CPU time for client writes. Checkpoints, key expiry, hash requests and the
+//! freeing of later history all wait for the purge, so the limit applies only while it helps.
+
+use raft::Micros;
+use state::State;
+
+use crate::clock::TurnClock;
+
+/// The interval between purge steps, per key of one step. Purging a key and freeing its change take
+/// about 2 µs.
+pub(super) const US_PER_KEY: u64 = 12;
+/// How long the limit may delay the expiry of keys and lock delays.
+pub(super) const EXPIRY_DELAY_MS_MAX: u64 = 1_000;
+/// The limit is lifted after this time without an applied entry. The node is then idle, or the
+/// leader holds back an entry that waits for the purge.
+pub(super) const QUIET_US: u64 = 50_000;
+
+/// Decides whether the purge is rate-limited.
+#[derive(Debug, Default)]
+pub(super) struct PurgeLimiter {
+    /// The applied index during the purge, and the time at which it was first seen.
+    applied: Option<(u64, Micros)>,
+    /// Whether a client waits for the end of the purge.
+    is_awaited: bool,
+}
+
+impl PurgeLimiter {
+    /// Lifts the limit until the current purge ends.
+    pub(super) fn lift(&mut self) {
+        self.is_awaited = true;
+    }
+
+    /// Returns whether keys remain to be purged at the limited rate. Must be called in every turn.
+    pub(super) fn applies(
+        &mut self,
+        state: &State,
+        clock: &TurnClock,
+        is_urgent: impl FnOnce() -> bool,
+    ) -> bool {
+        if state.unpurged() == 0 {
+            *self = PurgeLimiter::default();
+            return false;
+        }
+        let (index, now) = (state.applied_index(), clock.now());
+        let unchanged = self.applied.filter(|(seen, _)| *seen == index);
+        let (_, since) = *self.applied.insert(unchanged.unwrap_or((index, now)));
+        let overdue_ms = clock.timestamp_ms().saturating_sub(EXPIRY_DELAY_MS_MAX);
+        !self.is_awaited
+            && now.0 < since.0 + QUIET_US
+            && !is_urgent()
+            && !state.has_expiry_by(overdue_ms)
+    }
+}
