@@ -160,7 +160,12 @@ impl WatchStream {
             Output::Progress { revision, .. } => self.report_progress(revision),
             Output::Reply { result: Err(error), .. } => return self.create_failed(error),
             Output::WatchFailed { id, error } if error.code == ErrorCode::Compacted => {
-                self.compacted(id);
+                self.compacted(id, self.call.service().oldest_watch_start());
+            }
+            Output::WatchFailed { id, error }
+                if error.code == ErrorCode::TooManyRequests && self.is_oversized(id) =>
+            {
+                self.skip_oversized(id);
             }
             Output::WatchFailed { error, .. } | Output::Closed(error) => {
                 return Err(interrupted(error));
@@ -262,15 +267,33 @@ impl WatchStream {
 
     /// Ends a watch whose next events are compacted. As in etcd, the watch ID stays in use until
     /// the client cancels the watch, and the response header has no revision.
-    fn compacted(&mut self, op: u64) {
+    fn compacted(&mut self, op: u64, oldest_start: u64) {
         let Some(watch_id) = self.update_watcher(op, Watcher::end) else { return };
         if self.watchers.len() > WATCHERS_WITH_ENDED_MAX {
             self.watchers.remove(&op);
             self.ops.remove(&watch_id);
         }
-        let compact_revision = self.call.service().oldest_watch_start().cast_signed();
+        let compact_revision = oldest_start.cast_signed();
         let response = self.response(watch_id, 0);
         self.send(&WatchResponse { canceled: true, compact_revision, ..response });
+    }
+
+    /// Whether the incomplete revision of a watch takes more than half of the client memory.
+    fn is_oversized(&self, op: u64) -> bool {
+        let bytes = self.watchers.get(&op).map_or(0, Watcher::buffered_bytes);
+        bytes as u64 > self.call.service().client_bytes_max() / 2
+    }
+
+    /// Reports a revision that does not fit in memory as compacted, so that the client lists its
+    /// keys again. After any other error, the client would retry that revision forever.
+    fn skip_oversized(&mut self, op: u64) {
+        let revision = self.watchers[&op].revision();
+        tracing::warn!(
+            revision,
+            "canceled an etcd watch as compacted, because the events of one revision do not fit \
+             in the client memory; delete smaller ranges, or raise --client-bytes-max"
+        );
+        self.compacted(op, revision + 1);
     }
 
     fn deliver(&mut self, op: u64, page: &EventPage) {

@@ -167,6 +167,11 @@ impl Service {
         Reservation::new(&self.budget)
     }
 
+    /// The size of the client memory budget.
+    pub fn client_bytes_max(&self) -> u64 {
+        self.budget.bytes_max()
+    }
+
     /// The permits that let lightly loaded connections run on the replica's thread.
     pub fn inline_slots(&self) -> &InlineSlots {
         &self.inline_slots

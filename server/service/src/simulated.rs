@@ -54,7 +54,12 @@ impl Cluster {
 
     /// Starts `count` nodes, and runs them until all follow a leader and have enabled MVCC history.
     pub fn with_limits(count: u64, limits: Limits) -> Cluster {
-        let mut cluster = Cluster::before_election(count, limits);
+        Cluster::with_budget(count, limits, Budget::BYTES_MAX_DEFAULT)
+    }
+
+    /// Like [`Cluster::with_limits`], but with a client memory budget of `budget_bytes` per node.
+    pub fn with_budget(count: u64, limits: Limits, budget_bytes: u64) -> Cluster {
+        let mut cluster = Cluster::new(count, limits, budget_bytes);
         cluster.run_until(|cluster| {
             (1..=count).all(|id| cluster.service(id).has_history()).then_some(())
         });
@@ -63,7 +68,12 @@ impl Cluster {
 
     /// Starts `count` nodes that have not run yet.
     pub fn before_election(count: u64, limits: Limits) -> Cluster {
-        let nodes = (1..=count).map(|id| (id, start_node(id, count, limits))).collect();
+        Cluster::new(count, limits, Budget::BYTES_MAX_DEFAULT)
+    }
+
+    fn new(count: u64, limits: Limits, budget_bytes: u64) -> Cluster {
+        let start = |id| (id, start_node(id, count, limits, budget_bytes));
+        let nodes = (1..=count).map(start).collect();
         let (isolated, link) = (BTreeSet::new(), Link(0));
         let mut cluster = Cluster {
             nodes,
@@ -206,7 +216,12 @@ impl Cluster {
     }
 }
 
-fn start_node(id: u64, count: u64, limits: Limits) -> (Node<Network>, Arc<Service>) {
+fn start_node(
+    id: u64,
+    count: u64,
+    limits: Limits,
+    budget_bytes: u64,
+) -> (Node<Network>, Arc<Service>) {
     let clients = Arc::new(Clients::default());
     let (me, address, listed) = (member(id), String::new(), BTreeMap::new());
     let (local, membership) = (LocalNode { me, address, listed, joins: false }, charter(count));
@@ -217,7 +232,7 @@ fn start_node(id: u64, count: u64, limits: Limits) -> (Node<Network>, Arc<Servic
     let options = ServiceOptions {
         inbox: Arc::default(),
         clients,
-        budget: Arc::new(Budget::new(Budget::BYTES_MAX_DEFAULT)),
+        budget: Arc::new(Budget::new(budget_bytes)),
         gate,
         // In an async test, the test's runtime stands in for the replica's thread.
         inline_slots: Handle::try_current().map(InlineSlots::on).unwrap_or_default(),

@@ -87,14 +87,36 @@ pub(super) async fn serve(
             open.finish(sent.await.err().as_ref());
         }
         Err(status) => {
+            let status = resumable(route, status);
             open.finish(Some(&status));
             fail(responder, &status);
         }
     }
 }
 
+/// Rejects a call without reading its requests.
+pub(super) fn reject(
+    request: &Request<RecvStream>,
+    responder: SendResponse<Chunk>,
+    status: Status,
+) {
+    match routes::find(request.uri().path()) {
+        Ok(route) => fail(responder, &resumable(route, status)),
+        Err(unknown) => fail(responder, &unknown),
+    }
+}
+
+/// Reports overload on a watch or keep-alive stream as `Unavailable`. Clients resume such a stream
+/// after that code, whereas `ResourceExhausted` would cancel all of its watches for good.
+fn resumable(route: &Route, status: Status) -> Status {
+    if status == errors::TOO_MANY_REQUESTS && matches!(route.handler, Handler::Bidirectional(_)) {
+        return Status::new(Code::Unavailable, status.message().to_owned());
+    }
+    status
+}
+
 /// Ends a call with the error `status`, before any response has been sent.
-pub(super) fn fail(mut responder: SendResponse<Chunk>, status: &Status) {
+fn fail(mut responder: SendResponse<Chunk>, status: &Status) {
     let mut head = head();
     head.headers_mut().extend(trailers(Err(status)));
     responder.send_response(head, true).ok();
@@ -163,6 +185,7 @@ async fn send_stream(
         status = interruption(call) => Err(status),
         status = expiry(deadline) => Err(status),
     };
+    let result = result.map_err(|status| resumable(route, status));
     stream.send_trailers(trailers(result.as_ref().copied())).ok();
     result
 }

@@ -199,7 +199,7 @@ impl Task {
                 let served = serve_http(connection, request, responder);
                 self.calls.push(Box::pin(served.map(|_| drop(charge))));
             }
-            Err(status) if is_grpc => grpc::fail(responder, &status),
+            Err(status) if is_grpc => grpc::reject(&request, responder, status),
             Err(_) => responder.send_reset(h2::Reason::REFUSED_STREAM),
         }
     }

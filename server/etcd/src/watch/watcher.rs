@@ -83,6 +83,11 @@ impl Watcher {
         self.id
     }
 
+    /// The newest revision that the watch has seen, including an incomplete one.
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
+    }
+
     pub(super) fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
     }

@@ -61,6 +61,12 @@ impl Cluster {
         Cluster::serve(simulated::Cluster::with_limits(nodes, limits), nodes, options).await
     }
 
+    /// Starts one node with a client memory budget of `bytes`.
+    pub(crate) async fn with_budget(bytes: u64) -> Cluster {
+        let simulated = simulated::Cluster::with_budget(1, Limits::default(), bytes);
+        Cluster::serve(simulated, 1, Options::default()).await
+    }
+
     /// Starts a cluster that has not elected its first leader yet.
     pub(crate) async fn before_election(nodes: u64) -> Cluster {
         let simulated = simulated::Cluster::before_election(nodes, Limits::default());

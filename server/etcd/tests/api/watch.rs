@@ -375,6 +375,40 @@ async fn watches_can_be_created_while_another_reads_from_disk_under_memory_press
     }
 }
 
+/// Regression: a stream that was opened or resumed while the client memory was full ended with
+/// `ResourceExhausted`, after which Go clients cancel their watches for good.
+#[tokio::test]
+async fn full_client_memory_ends_a_stream_with_a_status_that_clients_retry() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    let mut running = Watches::with(&client, key("key")).await;
+    let mut others = cluster.leave_free(1, 0);
+    others.hold(usize::MAX / 2);
+    let retried = Status::new(Code::Unavailable, errors::TOO_MANY_REQUESTS.message().to_owned());
+    assert_eq!(Watches::open(&client).await.0.next().await, Err(retried.clone()));
+    let long = WatchCreateRequest { key: vec![b'k'; 100_000].into(), ..Default::default() };
+    running.send(RequestUnion::CreateRequest(long));
+    assert_eq!(running.0.next().await, Err(retried));
+}
+
+/// Regression: the stream ended with `Unavailable`, so the client retried the revision forever.
+#[tokio::test]
+async fn revision_that_exceeds_the_client_memory_is_reported_as_compacted() {
+    let cluster = Cluster::with_budget(4 << 20).await;
+    let client = cluster.client(1).await;
+    for number in 0..100 {
+        put(&client, format!("{number}"), vec![7; 60_000]).await;
+    }
+    let mut watches = Watches::with(&client, all_from(0)).await;
+    let deleted = delete_all(&client).await;
+    let response = watches.next().await;
+    assert!(response.canceled && response.events.is_empty());
+    assert_eq!(response.compact_revision, deleted + 1);
+    assert!(!watches.create(all_from(response.compact_revision)).await.canceled);
+    let next = put(&client, "key", "value").await;
+    assert_eq!(revisions(&watches.next().await.events), [next]);
+}
+
 /// Regression: a watch on a new cluster failed until the leader had enabled the history.
 #[tokio::test]
 async fn watch_on_a_new_cluster_waits_for_the_history() {
