@@ -189,7 +189,7 @@ fn costs_curves_and_tails_are_measured() {
     assert!(workdir.path("scale-nodes.svg").exists());
     let tails =
         workdir.report("tail --rounds 1 --percent 50 --work put:2x8@400 --value-bytes 4096");
-    assert_all_worked(&tails["rows"], 7);
+    assert_all_worked(&tails["rows"], 8);
 }
 
 /// The latency objectives depend on the machine, so this test checks only the results.
