@@ -72,14 +72,17 @@ impl ChangesView {
     /// Records the `mod_revision` of a current key. Must be called for every key before the changes
     /// are encoded.
     pub(super) fn pass_key(&mut self, item: &Item) {
-        // The number of retained changes bounds the number of retained revisions. A revision offset
-        // above this bound is corruption and must not cause a large allocation.
-        let revisions_max = self.changes.end() - self.changes.first();
-        if let Some(offset) = item.mod_revision.checked_sub(self.kept_from)
-            && offset <= revisions_max
-        {
+        if let Some(offset) = self.bitmap_offset(item.mod_revision) {
             self.latest.add(offset);
         }
+    }
+
+    /// Returns the position of a retained revision in the bitmap, which has at most one bit per
+    /// change. A revision beyond that follows a gap in a corrupt history, and must not cause a large
+    /// allocation.
+    fn bitmap_offset(&self, revision: u64) -> Option<u64> {
+        let offset_max = self.changes.end() - self.changes.first();
+        revision.checked_sub(self.kept_from).filter(|offset| *offset <= offset_max)
     }
 
     pub(super) fn into_changes(self) -> Changes {
@@ -112,8 +115,11 @@ impl ChangesView {
             let is_only = is_first && changes.peek().is_none_or(|next| next.revision() != revision);
             let is_newest = || {
                 let is_it = |item: &Item| item.is_same_version(&change.after);
-                self.latest.contains(revision - self.kept_from)
-                    && (is_only || keys.get(&change.key.bytes()).is_some_and(is_it))
+                let is_current = || keys.get(&change.key.bytes()).is_some_and(is_it);
+                match self.bitmap_offset(revision) {
+                    Some(offset) => self.latest.contains(offset) && (is_only || is_current()),
+                    None => is_current(),
+                }
             };
             encode_change(change, self.kept_from, is_newest, out);
             self.next += 1;
