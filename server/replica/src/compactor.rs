@@ -220,30 +220,20 @@ impl Compactor {
 
 #[cfg(test)]
 mod tests {
-    use bytes::{Bytes, BytesMut};
     use engine::Location;
     use protocol::{Lifetime, Operation};
     use raft::NodeId;
     use state::{
-        EntryBuilder, EntrySource, LoadedValues, Origin, Progress, SUPPORTED_LEVEL, encode_command,
-        encode_operations, encode_raise,
+        EntrySource, LoadedValues, Progress, SUPPORTED_LEVEL, encode_operations, encode_raise,
     };
 
     use super::purge_limiter::{EXPIRY_DELAY_MS_MAX, QUIET_US, US_PER_KEY};
     use super::*;
     use crate::memory::MemoryLimits;
-    use crate::testing::{Fixture, put_entry};
+    use crate::testing::{Fixture, entry_of, put_entry};
 
     fn unlimited() -> MemoryBudget {
         MemoryBudget::new(MemoryLimits::NONE)
-    }
-
-    fn entry_of(command: &Command) -> Bytes {
-        let (mut builder, mut encoded) = (EntryBuilder::new(), BytesMut::new());
-        encode_command(Origin::NONE, command, &mut encoded);
-        builder.begin(0);
-        builder.push(&encoded);
-        builder.finish()
     }
 
     /// Deletes 50 keys while another key expires at 5 ms. Then runs a reclaim step at each of the
@@ -253,8 +243,8 @@ mod tests {
         node.apply(&encode_raise(0, SUPPORTED_LEVEL));
         let mut puts: Vec<_> = (0..50).map(|at| Operation::put(format!("z{at}"), "")).collect();
         puts.push(Operation::put_for(Lifetime::Millis(5), "expiring", ""));
-        node.apply(&entry_of(&Command::Transaction { operations: encode_operations(&puts) }));
-        let payload = entry_of(&Command::DeleteRange { start: "z".into(), end: None });
+        node.apply(&entry_of(0, &Command::Transaction { operations: encode_operations(&puts) }));
+        let payload = entry_of(0, &Command::DeleteRange { start: "z".into(), end: None });
         let (place, loaded) = (Location::new(1, 1 << 19), LoadedValues::new());
         let source = EntrySource { payload: &payload, place, loaded: &loaded };
         let applied = node.state.write().apply_step(3, &source, &mut budget.clone(), &mut vec![]);
@@ -321,7 +311,7 @@ mod tests {
     #[test]
     fn hidden_history_is_compacted_one_check_later_and_not_past_a_paged_read() {
         let (mut node, mut compactor) = (leader_with_history(), Compactor::new(None));
-        node.apply(&entry_of(&Command::HideHistory { revision: 15 }));
+        node.apply(&entry_of(0, &Command::HideHistory { revision: 15 }));
         let mut check = |compactor: &mut Compactor| {
             node.now = Micros(node.now.0 + CHECK_INTERVAL_US);
             compactor.due_compaction(&node.cx(), 0, &unlimited())

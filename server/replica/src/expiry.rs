@@ -110,14 +110,11 @@ impl KeyExpiry {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
     use protocol::{Lifetime, Operation};
-    use state::{
-        EntryBuilder, LEASE_LEVEL, Origin, encode_command, encode_operations, encode_raise,
-    };
+    use state::{LEASE_LEVEL, encode_operations, encode_raise};
 
     use super::*;
-    use crate::testing::Fixture;
+    use crate::testing::{Fixture, entry_of};
 
     const BATCH: Command = Command::ExpireBatch { keys_max: 2 };
 
@@ -127,11 +124,7 @@ mod tests {
         node.apply(&encode_raise(0, level));
         let put = |number| Operation::put_for(Lifetime::Millis(5), format!("{number}"), "");
         let operations = encode_operations(&(0..10).map(put).collect::<Vec<_>>());
-        let (mut command, mut entry) = (BytesMut::new(), EntryBuilder::new());
-        encode_command(Origin::NONE, &Command::Transaction { operations }, &mut command);
-        entry.begin(0);
-        entry.push(&command);
-        node.apply(&entry.finish());
+        node.apply(&entry_of(0, &Command::Transaction { operations }));
         node
     }
 

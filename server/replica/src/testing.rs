@@ -9,7 +9,8 @@ use parking_lot::RwLock;
 use protocol::{Certainty, ErrorCode, LeaderHint};
 use raft::{Lane, Link, LogId, LogIndex, Message, Micros, NodeId, Raft, Ready, Stored, Term};
 use state::{
-    CommandRef, EntryBuilder, LoadedValues, Origin, SUPPORTED_LEVEL, State, encode_command_ref,
+    Command, CommandRef, EntryBuilder, LoadedValues, Origin, SUPPORTED_LEVEL, State,
+    encode_command, encode_command_ref,
 };
 
 use crate::context::Context;
@@ -158,5 +159,14 @@ pub(crate) fn put_entry() -> Bytes {
     let mut entry = EntryBuilder::new();
     entry.begin(0);
     entry.push(&put_command());
+    entry.finish()
+}
+
+/// An entry that holds one command, proposed at the cluster time `time_ms`.
+pub(crate) fn entry_of(time_ms: u64, command: &Command) -> Bytes {
+    let (mut entry, mut encoded) = (EntryBuilder::new(), BytesMut::new());
+    encode_command(Origin::NONE, command, &mut encoded);
+    entry.begin(time_ms);
+    entry.push(&encoded);
     entry.finish()
 }

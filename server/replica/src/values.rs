@@ -335,20 +335,12 @@ impl Values {
 mod tests {
     use std::path::Path;
 
-    use bytes::BytesMut;
     use engine::disk::simulated::{SimDisk, SimFaults};
     use engine::{Identity, Options};
-    use state::{Command, EntryBuilder, Expect, Origin, encode_command};
+    use state::{Command, Expect};
 
     use super::*;
-
-    fn entry(command: &Command) -> Bytes {
-        let (mut builder, mut encoded) = (EntryBuilder::new(), BytesMut::new());
-        encode_command(Origin::NONE, command, &mut encoded);
-        builder.begin(1);
-        builder.push(&encoded);
-        builder.finish()
-    }
+    use crate::testing::entry_of;
 
     #[test]
     fn clients_that_fetch_the_same_values_share_one_read() {
@@ -382,11 +374,11 @@ mod tests {
         let value = Bytes::from(vec![7; 1 << 20]);
         for index in 1..=40_u32 {
             let key = Bytes::from(index.to_le_bytes().to_vec());
-            let put = entry(&Command::Put { key: key.clone(), value: value.clone() });
+            let put = entry_of(1, &Command::Put { key: key.clone(), value: value.clone() });
             let place = Location::new(index, 1 << 16);
             state.apply(index.into(), &put, place, &LoadedValues::new(), &mut Vec::new()).unwrap();
             let expect = Expect::Value(value.clone());
-            let compare = entry(&Command::CompareAndSet { key, expect, value: None });
+            let compare = entry_of(1, &Command::CompareAndSet { key, expect, value: None });
             values.prefetch(&mut engine, &state, 40, &compare);
         }
         assert_eq!(values.reads.len(), 32);

@@ -127,12 +127,11 @@ impl LeaseTimers {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
     use engine::Location;
-    use state::{EntryBuilder, LEASE_LEVEL, LoadedValues, Origin, Outcome};
-    use state::{encode_command, encode_raise};
+    use state::{LEASE_LEVEL, LoadedValues, Outcome, encode_raise};
 
     use super::*;
+    use crate::testing::entry_of;
 
     const SECOND_US: u64 = 1_000_000;
 
@@ -152,11 +151,7 @@ mod tests {
         }
 
         fn apply(&mut self, seconds: u64, command: &Command) {
-            let (mut encoded, mut entry) = (BytesMut::new(), EntryBuilder::new());
-            encode_command(Origin::NONE, command, &mut encoded);
-            entry.begin(seconds * 1_000);
-            entry.push(&encoded);
-            self.apply_entry(seconds, &entry.finish());
+            self.apply_entry(seconds, &entry_of(seconds * 1_000, command));
         }
 
         fn apply_entry(&mut self, seconds: u64, payload: &[u8]) {
