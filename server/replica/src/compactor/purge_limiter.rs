@@ -1,7 +1,7 @@
 //! Rate limit for the purge of a large delete.
 //!
 //! The limit leaves CPU time for client writes. Checkpoints, key expiry, hash requests and the
-//! freeing of later history all wait for the purge, so the limit applies only while it helps.
+//! freeing of later history all wait for the purge, so the limit is lifted when they are urgent.
 
 use raft::Micros;
 use state::State;
