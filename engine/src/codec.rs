@@ -1,5 +1,4 @@
-//! Encodes and decodes the little-endian fields of fixed-size headers. Decoding checks every length
-//! and never panics.
+//! Encodes the little-endian fields of fixed-size headers, and computes their checksums.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -49,49 +48,6 @@ impl<'a> Writer<'a> {
     /// Fills the rest of the header with zeros.
     pub(crate) fn zeros(&mut self) {
         self.rest.fill(0);
-    }
-}
-
-/// Reads consecutive fields. Each method returns `None` if the input is too short.
-pub(crate) struct Reader<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> Reader<'a> {
-    pub(crate) fn new(bytes: &'a [u8]) -> Reader<'a> {
-        Reader { rest: bytes }
-    }
-
-    pub(crate) fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
-        let (field, rest) = self.rest.split_at_checked(count)?;
-        self.rest = rest;
-        Some(field)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (field, rest) = self.rest.split_first_chunk::<N>()?;
-        self.rest = rest;
-        Some(*field)
-    }
-
-    pub(crate) fn u8(&mut self) -> Option<u8> {
-        self.array().map(|[byte]| byte)
-    }
-
-    pub(crate) fn u16(&mut self) -> Option<u16> {
-        self.array().map(u16::from_le_bytes)
-    }
-
-    pub(crate) fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    pub(crate) fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    pub(crate) fn u128(&mut self) -> Option<u128> {
-        self.array().map(u128::from_le_bytes)
     }
 }
 

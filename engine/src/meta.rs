@@ -13,7 +13,8 @@
 use std::sync::Arc;
 
 use crate::buffer::AlignedBuf;
-use crate::codec::{Reader, Writer, crc};
+use crate::bytes_reader::Cursor;
+use crate::codec::{Writer, crc};
 use crate::damage::Check;
 use crate::disk::blocking::Blocking;
 use crate::disk::{Op, WriteBuf, WriteSync};
@@ -101,8 +102,8 @@ fn seal(file: &mut [u8]) {
 fn decode_once(file: &[u8]) -> Result<Meta, MetaError> {
     let damaged = |check| MetaError::Damaged(check);
     let (magic, checked) = file.split_at_checked(12).ok_or(damaged(Check::Length))?;
-    let mut reader = Reader::new(magic);
-    let magic = reader.bytes(8);
+    let mut reader = Cursor::new(magic);
+    let magic = reader.take(8);
     if reader.u32() != Some(crc(checked)) {
         return Err(damaged(Check::HeaderChecksum));
     }
@@ -139,7 +140,7 @@ pub(crate) fn decode(file: &[u8]) -> Result<Loaded, MetaError> {
 
 fn decode_fields(checked: &[u8]) -> Option<Result<Meta, MetaError>> {
     let (fields, rest) = checked.split_at_checked(META_HEADER_BYTES - 12)?;
-    let reader = &mut Reader::new(fields);
+    let reader = &mut Cursor::new(fields);
     let format = reader.u16()?;
     if (format, reader.u8()?, reader.u8()?) != (FORMAT_VERSION, ALIGN_SHIFT, CHECKSUM_CRC32_IEEE) {
         return Some(Err(MetaError::OtherVersion));

@@ -14,7 +14,8 @@
 
 #![deny(clippy::indexing_slicing)]
 
-use crate::codec::{Reader, Writer, crc};
+use crate::bytes_reader::Cursor;
+use crate::codec::{Writer, crc};
 use crate::damage::Check;
 use crate::format::{
     ALIGN_SHIFT, BLOCK_BYTES, CHECKPOINT_BLOCK_BODY_BYTES, CHECKPOINT_BLOCK_BYTES,
@@ -77,15 +78,15 @@ impl CheckpointHeader {
     ) -> Result<(CheckpointHeader, u32), Check> {
         let (block, _) = block.split_at_checked(CHECKPOINT_HEADER_BYTES).ok_or(Check::Length)?;
         let (magic, checked) = block.split_at_checked(12).ok_or(Check::Length)?;
-        let mut reader = Reader::new(magic);
-        if reader.bytes(8) != Some(&CHECKPOINT_MAGIC) {
+        let mut reader = Cursor::new(magic);
+        if reader.take(8) != Some(&CHECKPOINT_MAGIC) {
             return Err(Check::Magic);
         }
         let checksum = crc(checked);
         if reader.u32() != Some(checksum) {
             return Err(Check::HeaderChecksum);
         }
-        let mut reader = Reader::new(checked);
+        let mut reader = Cursor::new(checked);
         let version = (reader.u16(), reader.u8(), reader.u8());
         if version != (Some(FORMAT_VERSION), Some(ALIGN_SHIFT), Some(CHECKSUM_CRC32_IEEE)) {
             return Err(Check::Version);
@@ -104,7 +105,7 @@ impl CheckpointHeader {
         }
     }
 
-    fn decode_fields(reader: &mut Reader<'_>) -> Option<CheckpointHeader> {
+    fn decode_fields(reader: &mut Cursor<'_>) -> Option<CheckpointHeader> {
         let log_id = reader.u128()?;
         let node = reader.u64()?;
         let installed = match reader.u64()? {
@@ -168,7 +169,7 @@ pub(crate) fn encode_slots(slots: &[u32]) -> Vec<u8> {
 /// Decodes the `count` slot file numbers listed at the start of a checkpoint. Returns `None` if
 /// `table` is too short.
 pub(crate) fn decode_slots(table: &[u8], count: u32) -> Option<Vec<u32>> {
-    let mut reader = Reader::new(table);
+    let mut reader = Cursor::new(table);
     (0..count).map(|_| reader.u32()).collect()
 }
 
@@ -234,8 +235,8 @@ pub(crate) fn open_block(
 ) -> Result<(&[u8], u32), Check> {
     let content = block.get(..CHECKPOINT_BLOCK_HEADER_BYTES + bytes).ok_or(Check::Unreadable)?;
     let (magic, checked) = content.split_at_checked(8).ok_or(Check::Length)?;
-    let mut reader = Reader::new(magic);
-    if reader.bytes(4) != Some(&CHECKPOINT_BLOCK_MAGIC) {
+    let mut reader = Cursor::new(magic);
+    if reader.take(4) != Some(&CHECKPOINT_BLOCK_MAGIC) {
         return Err(Check::Magic);
     }
     let checksum = crc(checked);
@@ -244,7 +245,7 @@ pub(crate) fn open_block(
     }
     let (fields, body) =
         checked.split_at_checked(CHECKPOINT_BLOCK_HEADER_BYTES - 8).ok_or(Check::Length)?;
-    let mut reader = Reader::new(fields);
+    let mut reader = Cursor::new(fields);
     let place = (reader.u64(), reader.u64(), reader.u32().map(|length| length as usize));
     if place != (Some(salt), Some(number), Some(bytes)) {
         return Err(Check::Address);

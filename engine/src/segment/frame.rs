@@ -15,7 +15,8 @@
 use bytes::Bytes;
 use crc32fast::Hasher;
 
-use crate::codec::{Reader, Writer, crc};
+use crate::bytes_reader::Cursor;
+use crate::codec::{Writer, crc};
 use crate::damage::Check;
 use crate::format::{
     BLOCK_BYTES, FRAME_FLAG_REPLACES, FRAME_HEADER_BYTES, FRAME_KIND_DATA, FRAME_KIND_NOTE,
@@ -126,8 +127,8 @@ impl FrameHeader {
     pub(crate) fn decode(tag: LogTag, bytes: &[u8]) -> Result<(FrameHeader, u32), Check> {
         let (bytes, _) = bytes.split_at_checked(FRAME_HEADER_BYTES).ok_or(Check::Length)?;
         let (magic, checked) = bytes.split_at_checked(8).ok_or(Check::Length)?;
-        let mut reader = Reader::new(magic);
-        if reader.bytes(4) != Some(&FRAME_MAGIC) {
+        let mut reader = Cursor::new(magic);
+        if reader.take(4) != Some(&FRAME_MAGIC) {
             return Err(Check::Magic);
         }
         let checksum = reader.u32().ok_or(Check::Length)?;
@@ -138,7 +139,7 @@ impl FrameHeader {
     }
 
     fn decode_fields(bytes: &[u8]) -> Option<FrameHeader> {
-        let reader = &mut Reader::new(bytes);
+        let reader = &mut Cursor::new(bytes);
         let salt = reader.u64()?;
         let seq = reader.u64()?;
         let durable_seq = reader.u64()?;
@@ -207,7 +208,7 @@ fn indices(first_index: u64, last: Position) -> (u64, u64) {
     if first_index == 0 { (0, 0) } else { (first_index, last.index) }
 }
 
-fn position(reader: &mut Reader<'_>) -> Option<Position> {
+fn position(reader: &mut Cursor<'_>) -> Option<Position> {
     Some(Position { index: reader.u64()?, term: reader.u64()? })
 }
 
@@ -457,7 +458,7 @@ fn records_of(
 }
 
 fn decode_row(row: &[u8], start: usize) -> Option<(Record, u32)> {
-    let reader = &mut Reader::new(row);
+    let reader = &mut Cursor::new(row);
     let bytes = reader.u32()? as usize;
     let checksum = reader.u32()?;
     let at = position(reader)?;

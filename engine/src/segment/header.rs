@@ -10,7 +10,8 @@
 
 #![deny(clippy::indexing_slicing)]
 
-use crate::codec::{Reader, Writer, crc};
+use crate::bytes_reader::Cursor;
+use crate::codec::{Writer, crc};
 use crate::damage::Check;
 use crate::format::{
     ALIGN_SHIFT, BLOCK_BYTES, CHECKSUM_CRC32_IEEE, FORMAT_VERSION, NUMBER_MAX,
@@ -146,14 +147,14 @@ impl SegmentHeader {
 
     fn decode(block: &[u8]) -> Result<SegmentHeader, Check> {
         let (magic, checked) = block.split_at_checked(12).ok_or(Check::Length)?;
-        let mut reader = Reader::new(magic);
-        if reader.bytes(8) != Some(&SEGMENT_MAGIC) {
+        let mut reader = Cursor::new(magic);
+        if reader.take(8) != Some(&SEGMENT_MAGIC) {
             return Err(Check::Magic);
         }
         if reader.u32() != Some(crc_as_written(checked)) {
             return Err(Check::HeaderChecksum);
         }
-        let mut reader = Reader::new(checked);
+        let mut reader = Cursor::new(checked);
         let version = (reader.u16(), reader.u8(), reader.u8());
         if version != (Some(FORMAT_VERSION), Some(ALIGN_SHIFT), Some(CHECKSUM_CRC32_IEEE)) {
             return Err(Check::Version);
@@ -161,7 +162,7 @@ impl SegmentHeader {
         SegmentHeader::decode_fields(&mut reader).ok_or(Check::Kind)
     }
 
-    fn decode_fields(reader: &mut Reader<'_>) -> Option<SegmentHeader> {
+    fn decode_fields(reader: &mut Cursor<'_>) -> Option<SegmentHeader> {
         let log_id = reader.u128()?;
         let slot = reader.u32()?;
         let kind = SegmentKind::of(reader.u32()?)?;

@@ -10,7 +10,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::codec::{Reader, Writer};
+use crate::bytes_reader::Cursor;
+use crate::codec::Writer;
 use crate::damage::Check;
 use crate::format::{RECORD_ALIGN_BYTES, VALUE_HEADER_BYTES};
 
@@ -90,7 +91,7 @@ pub fn values_in(payload: &[u8]) -> impl Iterator<Item = Result<StoredValue<'_>,
 }
 
 fn split_value(bytes: &[u8], before: usize) -> Option<(StoredValue<'_>, &[u8])> {
-    let reader = &mut Reader::new(bytes);
+    let reader = &mut Cursor::new(bytes);
     let (key_bytes, value_bytes) = (reader.u32()? as usize, reader.u32()? as usize);
     let checksum = reader.u32()?;
     let (_, pair) = bytes.split_at_checked(VALUE_HEADER_BYTES)?;
