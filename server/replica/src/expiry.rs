@@ -14,7 +14,7 @@ use std::iter::{self, RepeatN};
 use engine::SpaceLevel;
 use engine::disk::Disk;
 use raft::{LogIndex, Micros};
-use state::{ApplyBudget, Command, EXPIRY_BATCH_LEVEL};
+use state::{ApplyBudget, Command, EXPIRY_BATCH_LEVEL, State};
 
 use crate::context::Context;
 use crate::input::Outbox;
@@ -37,6 +37,8 @@ pub(crate) struct KeyExpiry {
     next_round: Micros,
     /// When the first key expires, if a round may start then.
     first_expiry: Option<Micros>,
+    /// The applied index at the last call of [`State::next_expiry_ms`], and the call's result.
+    searched: Option<(u64, Option<u64>)>,
     in_flight: Option<Round>,
 }
 
@@ -89,7 +91,7 @@ impl KeyExpiry {
         }
         let ttl_keys_expected = previous.and_then(|round| round.ttl_keys_left);
         let now_ms = timestamp_ms.max(state.time_ms());
-        let wait_ms = state.next_expiry_ms()?.saturating_sub(now_ms);
+        let wait_ms = self.next_expiry_ms(&state)?.saturating_sub(now_ms);
         if wait_ms > 0 {
             self.first_expiry =
                 Some(Micros(wait_ms.saturating_mul(1_000).saturating_add(cx.now.0)));
@@ -119,6 +121,13 @@ impl KeyExpiry {
         self.in_flight = Some(Round { index, ttl_keys_left });
         let batches = usize::try_from(batches).expect("a round has few batches");
         Some(iter::repeat_n(Command::ExpireBatch { keys_max }, batches))
+    }
+
+    /// Searches the expiry index only if an entry has been applied since the last search.
+    fn next_expiry_ms(&mut self, state: &State) -> Option<u64> {
+        let applied = state.applied_index();
+        self.searched.take_if(|(index, _)| *index != applied);
+        self.searched.get_or_insert_with(|| (applied, state.next_expiry_ms())).1
     }
 }
 
@@ -157,6 +166,16 @@ mod tests {
         assert_eq!(expiry.next_due(), Some(node.now));
         assert_eq!(due(&mut expiry, &mut node, applied, 5), [BATCH]);
         assert_eq!(expiry.next_due(), None);
+    }
+
+    #[test]
+    fn new_key_with_a_shorter_ttl_moves_the_first_round_forward() {
+        let (mut node, mut expiry) = (leader(EXPIRY_BATCH_LEVEL), KeyExpiry::default());
+        let applied = node.raft.last_index();
+        assert_eq!(due(&mut expiry, &mut node, applied, 2), []);
+        let operations = encode_operations(&[Operation::put_for(Lifetime::Millis(2), "a", "")]);
+        node.apply(&entry_of(0, &Command::Transaction { operations }));
+        assert_eq!(due(&mut expiry, &mut node, applied, 2), [BATCH]);
     }
 
     #[test]
