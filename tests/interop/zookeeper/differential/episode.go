@@ -92,12 +92,32 @@ func (e *episode) step(s session) error {
 			break
 		}
 	}
-	batch = append(batch, barrier)
-	replies, err := e.exchange(s, batch...)
-	if err == nil && len(replies) < len(batch) {
-		return e.handshake(s, func(*credentials) {})
+	return e.pipeline(s, batch)
+}
+
+// pipeline sends a batch, and resumes the session if the servers close the connection. It waits
+// after a container with an ephemeral flag, which ZooKeeper treats as ephemeral until it commits.
+func (e *episode) pipeline(s session, batch []request) error {
+	for len(batch) > 0 {
+		count := len(batch)
+		if index := slices.IndexFunc(batch, isEphemeralContainer); index >= 0 {
+			count = index + 1
+		}
+		part := append(slices.Clone(batch[:count]), barrier)
+		replies, err := e.exchange(s, part...)
+		if err != nil {
+			return err
+		}
+		if len(replies) < len(part) {
+			return e.handshake(s, func(*credentials) {})
+		}
+		batch = batch[count:]
 	}
-	return err
+	return nil
+}
+
+func isEphemeralContainer(r request) bool {
+	return r.op == opCreateContainer && (r.fields[3] == int32(1) || r.fields[3] == int32(3))
 }
 
 func (e *episode) open(s session) error {
