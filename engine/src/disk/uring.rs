@@ -49,7 +49,7 @@ use files::Files;
 use in_flight::{InFlightOp, Next, RingContext};
 use setup::{NewRing, SetupFlags};
 
-const SUBMISSION_ENTRIES: u32 = 128;
+const SUBMISSION_ENTRIES: u32 = 256;
 
 /// The limits on in-flight I/O.
 const LIMITS: Limits = Limits {
@@ -57,7 +57,7 @@ const LIMITS: Limits = Limits {
         // The limit for log writes. In practice, the log's own limit on in-flight writes is reached
         // first.
         Limit::new(32, usize::MAX),
-        Limit::new(64, 1 << 20),
+        Limit::new(128, 1 << 20),
         // The limits of the bulk I/O classes, in order: growth, catch-up, garbage collection,
         // checkpoint, background, scrub.
         Limit::new(1, 512 << 10),
@@ -303,8 +303,10 @@ impl UringDisk {
         if self.broken.is_some() {
             return;
         }
-        self.fill();
+        // Reap first, so that queued operations replace the completed ones. The device then stays
+        // busy while the caller handles the completions.
         self.reap();
+        self.fill();
         if !self.is_kernel_needed() {
             return;
         }

@@ -235,3 +235,24 @@ fn durable_write_is_synced_where_dsync_is_untrusted() {
     assert_eq!(steps(DurableBy::Sync, WriteSync::Durable), Some(2));
     assert_eq!(steps(DurableBy::Sync, WriteSync::Deferred), Some(1));
 }
+
+/// Regression: a poll returned completions without starting the operations queued behind them, so
+/// the device was idle while the caller handled the completions.
+#[test]
+fn poll_replaces_completed_operations_with_queued_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(mut disk) = disk(dir.path()) else { return };
+    let file = create(&mut disk);
+    // The scrub class runs one operation at a time.
+    for tag in [1, 2] {
+        disk.submit(Class::Scrub, Tag(tag), Op::Sync { file });
+    }
+    disk.fill();
+    while disk.ring.completion().is_empty() {
+        disk.enter(WaitMode::UntilCompletion);
+    }
+    let mut out = Vec::new();
+    disk.poll(&mut out);
+    assert_eq!(out[0].tag, Tag(1));
+    assert!(disk.schedule.take_queued().is_empty());
+}
