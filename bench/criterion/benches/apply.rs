@@ -1,13 +1,16 @@
 //! Benchmarks the state machine: applying entries of 64 puts over 100,000 keys, streaming a view (a
 //! frozen copy of the state), and restoring a snapshot. Entries are applied with and without
 //! sessions or an open view. A delete of all keys is measured in two parts: its commit and its purge.
+//! The `kubernetes` group has conditional updates, and a list at a past revision.
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use engine::Location;
+use protocol::{Condition, Operation};
 use state::{
-    ApplyBudget, Command, EntryBuilder, EntrySource, LoadedValues, Origin, Progress, Restorer,
-    SUPPORTED_LEVEL, State, ViewProgress, encode_command, encode_raise,
+    ApplyBudget, Command, EntryBuilder, EntrySource, LoadedValues, Order, Origin, Progress,
+    Restorer, SUPPORTED_LEVEL, State, ViewProgress, encode_command, encode_operations,
+    encode_raise,
 };
 use std::hint::black_box;
 
@@ -22,14 +25,18 @@ fn key(number: u64) -> Bytes {
 }
 
 fn entry(first: u64, origin: impl Fn(u64) -> Origin) -> Bytes {
-    let mut builder = EntryBuilder::new();
-    let mut encoded = BytesMut::new();
-    builder.begin(first);
-    for number in first..first + COMMANDS_PER_ENTRY {
+    entry_of((first..first + COMMANDS_PER_ENTRY).map(|number| {
         let byte = u8::try_from(number % 251).expect("less than 251");
-        let command = Command::Put { key: key(number), value: vec![byte; VALUE_BYTES].into() };
+        (origin(number), Command::Put { key: key(number), value: vec![byte; VALUE_BYTES].into() })
+    }))
+}
+
+fn entry_of(commands: impl Iterator<Item = (Origin, Command)>) -> Bytes {
+    let (mut builder, mut encoded) = (EntryBuilder::new(), BytesMut::new());
+    builder.begin(1);
+    for (origin, command) in commands {
         encoded.clear();
-        encode_command(origin(number), &command, &mut encoded);
+        encode_command(origin, &command, &mut encoded);
         builder.push(&encoded);
     }
     builder.finish()
@@ -156,6 +163,32 @@ fn deleting(criterion: &mut Criterion) {
     group.finish();
 }
 
+fn kubernetes(criterion: &mut Criterion) {
+    let mut state = full_state();
+    apply(&mut state, &encode_raise(1, SUPPORTED_LEVEL));
+    let updates = entry_of((0..COMMANDS_PER_ENTRY).map(|number| {
+        let operations = encode_operations(&[Operation::If {
+            conditions: vec![Condition::exists(key(number))],
+            then: vec![Operation::put(key(number), vec![7; VALUE_BYTES])],
+            otherwise: Vec::new(),
+        }]);
+        (Origin::NONE, Command::Transaction { operations })
+    }));
+    let mut group = criterion.benchmark_group("kubernetes");
+    let revision = state.revision();
+    group.throughput(Throughput::Elements(COMMANDS_PER_ENTRY));
+    group.bench_function("conditional_update", |bencher| {
+        let mut state = state.clone();
+        bencher.iter(|| apply(&mut state, &updates));
+    });
+    apply(&mut state, &updates);
+    group.throughput(Throughput::Elements(KEYS));
+    group.bench_function("list_at_past_revision", |bencher| {
+        bencher.iter(|| state.scan_at((b"", None), Order::Ascending, revision.into()).count());
+    });
+    group.finish();
+}
+
 fn encoding(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("encode");
     group.throughput(Throughput::Elements(1));
@@ -207,5 +240,5 @@ fn snapshots(criterion: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, applying, deleting, encoding, snapshots);
+criterion_group!(benches, applying, deleting, kubernetes, encoding, snapshots);
 criterion_main!(benches);

@@ -407,6 +407,10 @@ impl History {
         at: ChangePosition,
     ) -> (Option<&'a Item>, usize) {
         let revision = at.revision + u64::from(mutant::is(Mutant::PastTooNew));
+        // Most keys of a paginated list have not changed since its revision.
+        if newest.is_some_and(|newest| newest.mod_revision <= revision) {
+            return (newest, 1);
+        }
         let end = self.changes.first_of(revision + 1) + at.changes;
         // Whether `item` was written at or before the position `at`. Within one revision, the order
         // is that of the change list.

@@ -285,12 +285,18 @@ fn holds(
             count > 0 && keys.range(start, end).all(|(key, item)| is_met(&key.bytes(), item))
         }
         Condition::Number { start, end, property, relation, number } => {
-            visited.add(keys.count(start, end))?;
             let number_of = |item: &Item| match property {
                 Property::Version => item.version_word.version(),
                 Property::CreateRevision => item.create_revision,
                 Property::ModRevision => item.mod_revision,
             };
+            // One lookup serves the usual condition on a single key; a range takes four.
+            if end.and_then(<[u8]>::split_last) == Some((&0, start)) {
+                let item = keys.item(start);
+                visited.add(item.is_some().into())?;
+                return Ok(relation.holds(&item.map_or(0, number_of), &number));
+            }
+            visited.add(keys.count(start, end))?;
             all_relate(keys.range(start, end).map(|(_, item)| number_of(item)), relation, &number)
         }
         Condition::Holds { lock, token } => locks.is_held(lock, token),

@@ -50,13 +50,16 @@ fn transaction_over_too_many_keys_is_aborted() {
     let all = [Operation::put("a", "1"), Operation::Delete(from(0))];
     let looks_twice = [Operation::Require(is_new(half)), Operation::Delete(from(half))];
     let chooses = [choose(is_new(0), Operation::put("a", "1"), Operation::put("a", "2"))];
-    for operations in [&all[..], &looks_twice, &chooses] {
+    let one_more = [Operation::Require(Condition::exists(key(0))), Operation::Delete(from(1))];
+    for operations in [&all[..], &looks_twice, &chooses, &one_more] {
         let why = AbortReason::TooManyKeys;
         let undone = Outcome::TransactionUndone { revision, operation: 0, why };
         assert_eq!(run(&mut node, operations), undone);
         assert_eq!(node.state.count(b"", None), TRANSACTION_KEYS_MAX + 1);
     }
-    let outcome = run(&mut node, &[Operation::Delete(from(1))]);
+    // A condition on an absent key visits nothing.
+    let outcome =
+        run(&mut node, &[Operation::Require(Condition::absent("a")), Operation::Delete(from(1))]);
     assert_eq!(
         outcome,
         Outcome::Transaction { revision: revision + 1, changed: true, branches: 0 }
