@@ -109,3 +109,8 @@ pub(crate) mod simulated {
         }
     }
 }
+
+/// Reads `words`, which loads their cache lines. Replaced by [`crate::tree::preload`].
+pub fn touch(words: impl Iterator<Item = usize>) {
+    std::hint::black_box(words.fold(0, usize::wrapping_add));
+}

@@ -43,7 +43,7 @@ mod tests;
 pub use allocation::allocation_bytes;
 pub use build::{Builder, Run};
 pub use compact_key::{CompactKey, KeyBytes};
-pub use cpu_cache::touch;
+pub use cpu_cache::{preload, preload_bytes};
 pub use deferred_drop::DeferredDrop;
 pub use entry::{Entry, Vacancy};
 pub use key::{Key, StoredKey};
@@ -51,7 +51,7 @@ pub use prefetch::Hint;
 pub use range::Range;
 
 #[doc(hidden)]
-pub use crate::compat::Remains;
+pub use crate::compat::{Remains, touch};
 
 use fences::Fences;
 use node::leaf::{Item, Leaf};

@@ -1,7 +1,7 @@
 //! Benchmarks the state machine's key index against a plain `BTreeMap`, with 24-byte keys and
 //! 48-byte values looked up in random order.
 //!
-//! The "warmed" cases prefetch the tree paths of 16 keys before updating them, as the state machine
+//! The "warmed" cases prefetch the tree paths of 64 keys before updating them, as the state machine
 //! does when it applies a batch.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ type Key = [u8; 24];
 type Value = [u64; 6];
 
 const SIZES: [(u64, &str); 3] = [(100_000, "100k"), (2_000_000, "2M"), (10_000_000, "10M")];
-const GROUP: usize = 16;
+const GROUP: usize = 64;
 const STEP_NODES: usize = 100;
 
 #[expect(clippy::disallowed_methods, reason = "a bench reads the clock")]

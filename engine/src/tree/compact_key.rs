@@ -20,6 +20,7 @@ use smallvec::SmallVec;
 use triomphe::ThinArc;
 
 use super::allocation::allocation_bytes;
+use super::cpu_cache::preload_bytes;
 use super::key::{SHORT_BYTES_MAX, StoredKey};
 
 /// The inline bytes of a long key: 32 bytes minus the pointer, the length and a flag.
@@ -29,6 +30,8 @@ const PREFIX_HEADER_BYTES: usize = 2 * size_of::<usize>();
 /// A key that reuses a prefix is charged this fraction (1/N) of it. The key that allocated the
 /// prefix is charged all of it, but may be deleted first.
 const REUSE_CHARGE_DIVISOR: u64 = 4;
+/// The prefetched part of a prefix, whose length is unknown until it has been loaded.
+const TOUCHED_PREFIX_BYTES: usize = 64;
 
 const _: () = assert!(size_of::<CompactKey>() == 32);
 
@@ -170,10 +173,9 @@ impl StoredKey for CompactKey {
     }
 
     #[inline]
-    fn touch(&self) -> usize {
-        match &self.0 {
-            Repr::Short(length, bytes) => usize::from(length ^ bytes[SHORT_BYTES_MAX - 1]),
-            Repr::Long(long) => long.prefix.slice.len(),
+    fn touch(&self) {
+        if let Repr::Long(long) = &self.0 {
+            preload_bytes(long.prefix.heap_ptr().cast(), TOUCHED_PREFIX_BYTES);
         }
     }
 }

@@ -115,15 +115,6 @@ impl Heads {
         self.lines[line].iter().fold(line * LINE, count)
     }
 
-    /// Loads the array of key heads (4-byte key excerpts) into the CPU cache; see
-    /// [`super::prefetch`]. Reads the first word of each 64-byte group. Also reads the very last
-    /// word, because the groups may not be aligned with cache lines.
-    #[inline]
-    pub(super) fn touch(&self) -> usize {
-        let lines = self.lines.iter().fold(0, |sum, line| sum ^ line[0] as usize);
-        lines ^ self.lines[FANOUT / LINE - 1][LINE - 1] as usize
-    }
-
     /// Estimates the index of `key` in the node from its 4-byte head alone, without comparing full
     /// keys.
     #[inline]

@@ -45,8 +45,8 @@ pub trait StoredKey: Clone + 'static {
     /// Estimates the heap bytes of the key. The result is the same for all of its clones.
     fn heap_bytes(&self) -> u64;
 
-    /// Loads the key into the CPU cache, and returns an arbitrary number; see [`super::touch`].
-    fn touch(&self) -> usize;
+    /// Prefetches the part of the key that is on the heap; see [`super::preload`].
+    fn touch(&self);
 }
 
 /// An owned, immutable key. Cloning it never allocates.
@@ -130,12 +130,10 @@ impl StoredKey for Key {
         allocation_bytes(size_of::<usize>() + bytes.len())
     }
 
-    /// Reads both ends of the inline part.
     #[inline]
-    fn touch(&self) -> usize {
-        match &self.0 {
-            Repr::Short(_, bytes) => bytes[SHORT_BYTES_MAX - 1].into(),
-            Repr::Long(bytes) => bytes.len(),
+    fn touch(&self) {
+        if let Repr::Long(bytes) = &self.0 {
+            super::cpu_cache::preload_bytes(bytes.as_ptr().cast(), 1);
         }
     }
 }

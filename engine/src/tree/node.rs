@@ -5,7 +5,7 @@ pub(super) mod leaf;
 
 use self::inner::Inner;
 use self::leaf::{ITEMS_MAX, Item, Leaf};
-use super::cpu_cache::touch;
+use super::cpu_cache::preload_bytes;
 use super::fences::Fences;
 use super::heads::FANOUT;
 use super::key::{Key, StoredKey};
@@ -129,17 +129,10 @@ impl<V, K: StoredKey> Node<V, K> {
         }
     }
 
-    /// Loads the node's reference count and search array into the CPU cache; see
-    /// [`super::prefetch`].
+    /// Prefetches the node's reference count and search array; see [`super::prefetch`].
     #[inline]
-    pub(super) fn touch(&self) -> usize {
-        // Load the reference count too: it precedes the node's content in memory, and is read
-        // before the node is modified.
-        Arc::strong_count(&self.0)
-            ^ match self.kind() {
-                Kind::Inner(inner) => inner.touch(),
-                Kind::Leaf(leaf) => leaf.touch(),
-            }
+    pub(super) fn touch(&self) {
+        preload_bytes(self.0.heap_ptr().cast(), size_of::<usize>() + size_of::<Kind<V, K>>());
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Item<V, K>> {
@@ -345,10 +338,12 @@ fn into_node<V, K: StoredKey>(
     (separator, node.into())
 }
 
-/// Prefetches the reference counts of `nodes` before they are all updated. Plain loads overlap,
+/// Prefetches the reference counts of `nodes` before they are all updated. Prefetches overlap,
 /// whereas atomic updates are serialized.
 pub(super) fn touch_ref_counts<V, K>(nodes: &[Node<V, K>]) {
-    touch(nodes.iter().map(|node| Arc::strong_count(&node.0)));
+    for node in nodes {
+        preload_bytes(node.0.heap_ptr().cast(), 1);
+    }
 }
 
 /// Inserts into a vector, growing its capacity by `GROWTH` instead of doubling it.

@@ -1,12 +1,12 @@
 //! Batched prefetching: searches many keys level by level, so that their cache misses overlap.
 
-use super::cpu_cache::touch;
-use super::key::StoredKey;
+use super::cpu_cache::preload;
+use super::key::{SHORT_BYTES_MAX, StoredKey};
 use super::node::{Kind, Node, Path};
 
-/// The number of keys that are searched together, level by level. With 8 keys, memory bandwidth
-/// goes unused. 32 keys are barely faster than 16.
-const GROUP: usize = 16;
+/// The number of keys that are searched together, level by level. Their nodes of one level fit in
+/// the first-level cache.
+const GROUP: usize = 64;
 
 /// The probable position of a key, or the position at which an absent key would be inserted. A
 /// lookup verifies the hint, so a stale or wrong hint is harmless.
@@ -25,15 +25,26 @@ pub(super) fn prefetch<V, K: StoredKey>(root: &Node<V, K>, keys: &[&[u8]]) -> Ve
         let (nodes, paths) = (&mut nodes[..keys.len()], &mut paths[..keys.len()]);
         let mut level = 0;
         while descend(nodes, keys, paths, level) {
-            touch(nodes.iter().map(|node| node.touch()));
+            for node in &*nodes {
+                node.touch();
+            }
             level += 1;
         }
-        // Compute all positions first, then read the items in a tight loop, because only loads that
-        // are a few instructions apart overlap.
         for ((path, node), key) in paths.iter_mut().zip(&*nodes).zip(keys) {
-            path.set(level, node.leaf().guess(key));
+            let at = node.leaf().guess(key);
+            path.set(level, at);
+            if let Some(item) = node.leaf().items().get(at) {
+                preload(item);
+            }
         }
-        touch(nodes.iter().zip(&*paths).map(|(node, path)| node.leaf().touch_item(path.at(level))));
+        // The address of a long key's prefix is known only once its item has arrived.
+        for ((path, node), key) in paths.iter().zip(&*nodes).zip(keys) {
+            if key.len() > SHORT_BYTES_MAX
+                && let Some(item) = node.leaf().items().get(path.at(level))
+            {
+                item.key.touch();
+            }
+        }
         hints.extend(paths.iter().map(|path| Hint(Some(*path))));
     }
     hints
@@ -53,6 +64,7 @@ fn descend<V, K: StoredKey>(
         let at = inner.route(key);
         path.set(level, at);
         *node = &inner.children()[at];
+        preload(*node);
     }
     true
 }

@@ -21,7 +21,7 @@ use crate::mutant::{self, Mutant};
 use crate::segment::pins::{Pin, Pins};
 use crate::segment::recent::{Cached, SharedFrames};
 use crate::segment::slots::SlotTable;
-use crate::tree::touch;
+use crate::tree::preload;
 use crate::types::{Location, ValueRequest};
 use crate::values::cache::{CacheGuard, ValueCache};
 use crate::values::segment_cache::SegmentCache;
@@ -33,7 +33,6 @@ const GAP_BYTES_MAX: u64 = 4 << 10;
 
 /// Bytes of a value to prefetch into the CPU cache. The hardware prefetcher loads the rest.
 const PREFETCH_BYTES_MAX: usize = 512;
-const CACHE_LINE_BYTES: usize = 64;
 
 /// A thread-safe handle to the engine's values. It reads values that are in memory, and takes pins
 /// that keep log files from being reused.
@@ -112,17 +111,15 @@ impl Reader {
     /// misses overlap, so a batch takes little longer than one value.
     pub fn prefetch(&self, wanted: &[(Location, usize)]) {
         let (segments, tail) = (self.segments.read(), self.tail.read());
-        // Find all values before touching any, because only loads a few instructions apart overlap.
-        let (mut found, mut others) = (Vec::with_capacity(wanted.len()), Vec::new());
+        let mut others = Vec::new();
         for &(location, bytes) in wanted {
             match segments.get(location, bytes).or_else(|| tail.bytes_at(location, bytes)) {
-                Some(bytes) => found.push(bytes),
+                Some(bytes) => touch_start(bytes),
                 None => others.push(location),
             }
         }
-        touch_lines(&found);
         drop((segments, tail));
-        self.cache.peek_all(&others, touch_lines);
+        self.cache.peek_all(&others, |found| found.iter().copied().for_each(touch_start));
     }
 
     /// Caches a value that was just read from disk. The cache entry is tagged with the salt of its
@@ -158,10 +155,8 @@ impl Reader {
     }
 }
 
-fn touch_lines(values: &[&[u8]]) {
-    let starts = values.iter().map(|bytes| &bytes[..bytes.len().min(PREFETCH_BYTES_MAX)]);
-    let lines = starts.flat_map(|bytes| bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last()));
-    touch(lines.map(|byte| usize::from(*byte)));
+fn touch_start(value: &[u8]) {
+    preload(&value[..value.len().min(PREFETCH_BYTES_MAX)]);
 }
 
 /// The result of an in-memory lookup by location.

@@ -322,9 +322,17 @@ impl Keys {
         self.tree.prefetch(keys)
     }
 
+    /// Returns the item at the position `hint`, which may belong to any key, and prefetches its
+    /// inline value into the CPU cache.
+    pub(crate) fn warm_value(&self, hint: Hint) -> Option<&Item> {
+        self.tree.peek(hint).inspect(|item| item.value.touch())
+    }
+
     /// Prefetches the inline values at the positions `hints` into the CPU cache.
     pub(crate) fn warm_values(&self, hints: impl Iterator<Item = Hint>) {
-        tree::touch(hints.filter_map(|hint| self.tree.peek(hint)).map(|item| item.value.touch()));
+        for hint in hints {
+            self.warm_value(hint);
+        }
     }
 
     pub(crate) fn expiry_index_mut(&mut self) -> &mut ExpiryIndex {

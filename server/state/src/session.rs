@@ -347,9 +347,8 @@ impl Sessions {
         let keys: SmallVec<[_; 64]> = keys.iter().map(|key| &key[..]).collect();
         let hints = self.table.prefetch(&keys);
         let find = |(key, hint): (&&[u8], &Hint)| self.table.get_hinted(key, *hint);
-        let sessions: SmallVec<[_; 64]> = keys.iter().zip(&hints).filter_map(find).collect();
-        let firsts = sessions.iter().filter_map(|session| *session.window.front()?);
-        tree::touch(firsts.map(|response| response.fingerprint as usize));
+        let sessions = keys.iter().zip(&hints).filter_map(find);
+        sessions.filter_map(|session| session.window.front()).for_each(tree::preload);
         hints
     }
 

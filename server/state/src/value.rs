@@ -2,7 +2,7 @@
 //! location.
 
 use engine::Location;
-use engine::tree::allocation_bytes;
+use engine::tree::{allocation_bytes, preload_bytes};
 use triomphe::ThinArc;
 
 use crate::limits::VALUE_BYTES_MAX;
@@ -73,11 +73,11 @@ impl Stored {
         }
     }
 
-    /// Loads an inline value into the CPU cache; see [`engine::tree::touch`].
-    pub(crate) fn touch(&self) -> usize {
-        let Stored::Inline(_, bytes) = self else { return 0 };
-        // The index comes from the digest, so that the two loads do not depend on each other.
-        bytes.slice.get((self.bytes() as usize).wrapping_sub(1)).map_or(0, |last| (*last).into())
+    /// Loads an inline value into the CPU cache; see [`engine::tree::preload`].
+    pub(crate) fn touch(&self) {
+        if let Stored::Inline(_, bytes) = self {
+            preload_bytes(bytes.heap_ptr().cast(), 2 * size_of::<usize>() + self.bytes() as usize);
+        }
     }
 
     pub(crate) fn digest(&self) -> Digest {

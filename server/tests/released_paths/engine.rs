@@ -280,6 +280,7 @@ fn fuzzing() {
 
 fn tree() {
     use engine::tree::{Builder, Hint, Range, Remains, Run, Tree, touch};
+    touch(0..1);
     associated! { Builder<u8>: new push push_run finish }
     associated! { Run<u8>: new push }
     associated! { Remains<u8>: work }

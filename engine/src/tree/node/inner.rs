@@ -55,13 +55,6 @@ impl<V, K: StoredKey> Inner<V, K> {
         &self.counts
     }
 
-    /// Loads the node's search array (`heads`) into the CPU cache, like
-    /// [`super::leaf::Leaf::touch`].
-    #[inline]
-    pub(in crate::tree) fn touch(&self) -> usize {
-        self.heads.touch()
-    }
-
     pub(in crate::tree) fn into_children(self) -> Vec<Node<V, K>> {
         self.children
     }

@@ -52,24 +52,10 @@ impl<V, K: StoredKey> Leaf<V, K> {
         self.heads.search(&self.items, key)
     }
 
-    /// Loads the leaf's search array (`heads`) into the CPU cache. The array's last cache line, or
-    /// the next one, holds the pointer to the items.
-    #[inline]
-    pub(in crate::tree) fn touch(&self) -> usize {
-        self.heads.touch()
-    }
-
     /// Estimates the index of `key` from four of its bytes, without comparing full keys.
     #[inline]
     pub(in crate::tree) fn guess(&self, key: &[u8]) -> usize {
         self.heads.guess(key)
-    }
-
-    /// Prefetches item `at`. Also reads the next key, to load the cache line in which the value
-    /// ends.
-    #[inline]
-    pub(in crate::tree) fn touch_item(&self, at: usize) -> usize {
-        self.items.iter().skip(at).take(2).fold(0, |sum, item| sum ^ item.key.touch())
     }
 
     pub(in crate::tree) fn entry_mut(&mut self, at: usize) -> (&K, &mut V) {

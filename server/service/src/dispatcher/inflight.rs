@@ -6,7 +6,7 @@ use std::sync::Arc;
 use engine::Reader;
 use protocol::{Error, Operation};
 use raft::Micros;
-use state::{State, ValueRef};
+use state::State;
 
 use crate::clients::Closing;
 use crate::kv::KvOp;
@@ -138,26 +138,19 @@ impl Confirmed {
     /// For the gets among the next `reads_max` reads, looks up the keys in one batch and prefetches
     /// the values into the CPU cache.
     pub(super) fn prefetch(&mut self, state: &State, reader: &Reader, reads_max: usize) {
-        let keys = self.reads.iter().take(reads_max).filter_map(|read| {
-            let Query::Get { key, .. } = &read.query else { return None };
-            Some(&key[..])
-        });
+        let keys = self.reads.iter().take(reads_max).filter_map(|read| read.query.current_key());
         let found = state.prefetch(self.len(), keys);
         if found.is_empty() {
             return;
         }
-        let gets = self.reads.iter_mut().filter_map(|read| {
-            let Query::Get { key, hint, .. } = &mut read.query else { return None };
-            Some((key, hint))
-        });
+        let queries = self.reads.iter_mut().map(|read| &mut read.query);
+        let gets = queries.filter_map(|query| Some((query.current_key()?.len(), query)));
         let mut values = Vec::with_capacity(found.len());
-        for (found, (key, hint)) in found.into_iter().zip(gets) {
-            *hint = found;
-            if let Some(item) = state.get_hinted(key, found, state.revision())
-                && let ValueRef::At(location) = item.value
-            {
-                values.push((location, key.len() + item.value_bytes as usize));
+        for (found, (key_bytes, query)) in found.into_iter().zip(gets) {
+            if let Query::Get { hint, .. } = query {
+                *hint = found;
             }
+            values.extend(state.prefetch_value(found).map(|(at, bytes)| (at, key_bytes + bytes)));
         }
         reader.prefetch(&values);
     }

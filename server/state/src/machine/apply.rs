@@ -180,6 +180,13 @@ impl State {
         self.store.keys.warm(&keys.collect::<SmallVec<[_; 64]>>())
     }
 
+    /// Prefetches the value at a position that [`State::prefetch`] has returned. If the value is in
+    /// the log, returns its location and length instead.
+    pub fn prefetch_value(&self, hint: Hint) -> Option<(Location, usize)> {
+        let item = self.store.keys.warm_value(hint)?;
+        Some((item.location()?, item.value.bytes() as usize))
+    }
+
     /// Like [`State::prefetch`], for the records and the data of the znodes at `paths`.
     pub fn prefetch_znodes<'a>(&self, requests: usize, paths: impl Iterator<Item = &'a [u8]>) {
         if !self.pays_to_prefetch(requests) {
