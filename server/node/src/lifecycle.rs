@@ -1,5 +1,6 @@
 //! Runs a node: binds the listeners, starts the replica thread, and shuts both down.
 
+mod batching;
 mod bootstrap;
 mod error;
 mod event_loop;

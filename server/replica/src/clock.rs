@@ -45,7 +45,8 @@ impl TurnClock {
 
     /// Starts an event-loop turn at monotonic time `now` and wall clock time `wall_ms`.
     pub(crate) fn begin_turn(&mut self, now: Micros, wall_ms: u64) {
-        // If the loop slept, the inbox was empty, so the inputs have only just arrived.
+        // If the loop slept, the inputs count as having just arrived. This omits the time that the
+        // inbox has held them to form a batch.
         self.arrived = if std::mem::take(&mut self.has_waited) { now } else { self.turn_start };
         self.turn_start = now;
         self.timestamp_ms = self.time.at(now, wall_ms);

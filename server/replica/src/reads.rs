@@ -91,6 +91,11 @@ impl Reads {
         }
     }
 
+    /// Whether any read waits for its read index.
+    pub(crate) fn has_unconfirmed(&self) -> bool {
+        !self.unconfirmed.is_empty()
+    }
+
     /// Records the read index, or the error, that the Raft core returned for one group of reads.
     pub(crate) fn indexed(&mut self, ready: ReadReady, now: Micros) {
         let Some(readers) = self.unconfirmed.remove(&ready.token) else { return };

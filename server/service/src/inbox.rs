@@ -1,4 +1,12 @@
 //! The input queue of the replica thread.
+//!
+//! Invariants:
+//! - Commands leave the queue in the order of their arrival.
+//! - Commands never delay other inputs.
+//! - Nothing is [held](Inbox::hold) while an input other than a command, a read or a Raft message is
+//!   queued.
+
+use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use replica::Input;
@@ -6,9 +14,11 @@ use replica::peer_message::PeerMessage;
 use tokio::sync::Notify;
 
 /// Approximate limit on the command bytes that the replica takes in one turn (event-loop
-/// iteration). A longer turn could delay the leader's heartbeats enough to start an election,
-/// especially on a fraction of a CPU core.
-const TURN_BYTES: usize = 1 << 20;
+/// iteration). The disk and the followers work on one turn's commands during the next turn. A much
+/// longer turn could also delay the leader's heartbeats enough to start an election.
+const TURN_BYTES: usize = 256 << 10;
+/// Commands of this total size are not held, because a larger batch would save little.
+const BATCH_BYTES: usize = 64 << 10;
 
 /// The replica's input queue: any thread pushes, and the replica thread takes. The queue itself is
 /// unbounded; each connection's in-flight window limits client requests.
@@ -18,42 +28,40 @@ pub struct Inbox {
     filled: Notify,
 }
 
-#[derive(Default)]
-struct Queue {
-    inputs: Vec<Input>,
-    /// Total size of the commands in `inputs`.
-    command_bytes: usize,
+/// A selection of the kinds of requests that the [`Inbox`] can hold.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Kinds {
+    /// Local and forwarded commands.
+    pub commands: bool,
+    /// Requests for a read index.
+    pub reads: bool,
 }
 
-impl Queue {
-    /// Takes commands up to about [`TURN_BYTES`], and all other inputs, so that commands never
-    /// delay peer messages.
-    fn take_turn(&mut self, into: &mut Vec<Input>) {
-        let mut taken_bytes = 0;
-        for input in std::mem::take(&mut self.inputs) {
-            let bytes = command_bytes(&input);
-            // Once one command is deferred, all later commands are too, which preserves their
-            // order.
-            if bytes > 0 && taken_bytes >= TURN_BYTES {
-                self.inputs.push(input);
-            } else {
-                taken_bytes += bytes;
-                into.push(input);
-            }
-        }
-        self.command_bytes -= taken_bytes;
-    }
+#[derive(Default)]
+struct Queue {
+    /// The commands that earlier turns have left. They precede the commands in `inputs`.
+    backlog: VecDeque<Input>,
+    inputs: Vec<Input>,
+    totals: Totals,
+    hold: Kinds,
+}
+
+/// A summary of the queued inputs.
+#[derive(Default)]
+struct Totals {
+    command_bytes: usize,
+    has_reads: bool,
+    has_raft_messages: bool,
+    has_others: bool,
 }
 
 impl Inbox {
     /// Appends one input.
     pub fn push(&self, input: Input) {
-        let mut queue = self.queue.lock();
-        let was_empty = queue.inputs.is_empty();
-        queue.command_bytes += command_bytes(&input);
-        queue.inputs.push(input);
-        drop(queue);
-        self.wake_if(was_empty);
+        self.update(|queue| {
+            queue.totals.add(&input);
+            queue.inputs.push(input);
+        });
     }
 
     /// Appends all of `inputs`, leaving the vector empty.
@@ -61,46 +69,126 @@ impl Inbox {
         if inputs.is_empty() {
             return;
         }
-        let bytes: usize = inputs.iter().map(command_bytes).sum();
-        let mut queue = self.queue.lock();
-        let was_empty = queue.inputs.is_empty();
-        queue.command_bytes += bytes;
-        queue.inputs.append(inputs);
-        drop(queue);
-        self.wake_if(was_empty);
+        self.update(|queue| {
+            for input in &*inputs {
+                queue.totals.add(input);
+            }
+            queue.inputs.append(inputs);
+        });
+    }
+
+    /// Keeps requests of these kinds queued, without waking the replica, until the next call. The
+    /// caller must end every hold after a bounded time.
+    pub fn hold(&self, hold: Kinds) {
+        self.update(|queue| queue.hold = hold);
     }
 
     /// Moves the inputs for the replica's next event-loop iteration to `into`, which must be empty.
-    /// Commands beyond about 1 MiB stay queued.
+    /// Held requests and commands beyond about 256 KiB stay queued.
     pub fn take(&self, into: &mut Vec<Input>) {
         assert!(into.is_empty());
-        let mut queue = self.queue.lock();
-        if queue.command_bytes > TURN_BYTES {
-            queue.take_turn(into);
-        } else {
-            std::mem::swap(&mut queue.inputs, into);
-            queue.command_bytes = 0;
-        }
+        self.queue.lock().take(into);
     }
 
-    /// Returns whether the queue is empty.
+    /// Returns whether [`Inbox::take`] would return nothing.
     pub fn is_empty(&self) -> bool {
-        self.queue.lock().inputs.is_empty()
+        !self.queue.lock().is_ready()
     }
 
-    /// Waits until the queue is not empty.
+    /// Waits until [`Inbox::take`] would return an input.
     pub async fn filled(&self) {
         while self.is_empty() {
             self.filled.notified().await;
         }
     }
 
-    /// Wakes the replica thread. If the queue was not empty, a wake-up is already pending.
-    fn wake_if(&self, was_empty: bool) {
-        if was_empty {
+    /// Changes the queue, and wakes the replica thread unless a wake-up is already pending.
+    fn update(&self, change: impl FnOnce(&mut Queue)) {
+        let mut queue = self.queue.lock();
+        let was_ready = queue.is_ready();
+        change(&mut queue);
+        let is_ready = queue.is_ready();
+        drop(queue);
+        if is_ready && !was_ready {
             self.filled.notify_one();
         }
     }
+}
+
+impl Queue {
+    /// Returns the kinds of queued requests that stay queued.
+    fn held(&self) -> Kinds {
+        let Totals { command_bytes, has_reads, has_others, .. } = self.totals;
+        Kinds {
+            commands: self.hold.commands
+                && (1..BATCH_BYTES).contains(&command_bytes)
+                && !has_others,
+            reads: self.hold.reads && has_reads && !has_others,
+        }
+    }
+
+    fn is_ready(&self) -> bool {
+        let (totals, held) = (&self.totals, self.held());
+        totals.has_raft_messages
+            || totals.has_others
+            || (totals.command_bytes > 0 && !held.commands)
+            || (totals.has_reads && !held.reads)
+    }
+
+    /// Takes commands up to about [`TURN_BYTES`], and all other inputs, unless they are held.
+    fn take(&mut self, into: &mut Vec<Input>) {
+        if !self.is_ready() {
+            return;
+        }
+        let (held, queued_bytes) = (self.held(), self.totals.command_bytes);
+        if held == Kinds::default() && queued_bytes <= TURN_BYTES && self.backlog.is_empty() {
+            self.totals = Totals::default();
+            return std::mem::swap(&mut self.inputs, into);
+        }
+        let (bytes_max, mut taken_bytes) = (if held.commands { 0 } else { TURN_BYTES }, 0);
+        while taken_bytes < bytes_max
+            && let Some(command) = self.backlog.pop_front()
+        {
+            taken_bytes += command_bytes(&command);
+            into.push(command);
+        }
+        for input in self.inputs.extract_if(.., |input| !(held.reads && is_read(input))) {
+            let bytes = command_bytes(&input);
+            if bytes > 0 && taken_bytes >= bytes_max {
+                self.backlog.push_back(input);
+            } else {
+                taken_bytes += bytes;
+                into.push(input);
+            }
+        }
+        let command_bytes = queued_bytes - taken_bytes;
+        self.totals = Totals { command_bytes, has_reads: held.reads, ..Totals::default() };
+    }
+}
+
+impl Kinds {
+    /// Returns the kinds of requests among `inputs`.
+    pub fn of(inputs: &[Input]) -> Kinds {
+        Kinds {
+            commands: inputs.iter().any(|input| command_bytes(input) > 0),
+            reads: inputs.iter().any(is_read),
+        }
+    }
+}
+
+impl Totals {
+    fn add(&mut self, input: &Input) {
+        match (command_bytes(input), input) {
+            (0, Input::Read(_)) => self.has_reads = true,
+            (0, Input::Peer { message: PeerMessage::Raft(_), .. }) => self.has_raft_messages = true,
+            (0, _) => self.has_others = true,
+            (bytes, _) => self.command_bytes += bytes,
+        }
+    }
+}
+
+fn is_read(input: &Input) -> bool {
+    matches!(input, Input::Read(_))
 }
 
 /// Returns the size of the local or forwarded commands in `input`.
@@ -116,42 +204,120 @@ fn command_bytes(input: &Input) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
+    use std::pin::pin;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Context, Wake, Waker};
+
     use protocol::IfNotLeader;
-    use raft::{Link, NodeId};
+    use raft::{Link, Message, NodeId, Term};
     use replica::{ClientId, Proposal, ReplyTo, SpaceNeed};
 
     use super::*;
+
+    const ALL: Kinds = Kinds { commands: true, reads: true };
+
+    fn command(request: u64, bytes: usize) -> Input {
+        Input::Propose(Proposal {
+            reply_to: ReplyTo::new(ClientId(1), request),
+            if_not_leader: IfNotLeader::Refuse,
+            command: vec![7; bytes].into(),
+            room: SpaceNeed::Needs,
+            wait: None,
+            level: 0,
+        })
+    }
+
+    fn read() -> Input {
+        Input::Read(ReplyTo::new(ClientId(1), 0))
+    }
+
+    fn raft_message() -> Input {
+        let message = Message::ReadReply { term: Term(1), request: 1, index: None };
+        Input::Peer { from: NodeId(2), link: Link(1), message: PeerMessage::Raft(message) }
+    }
+
+    /// Takes turns until the inbox has nothing to return, and describes their inputs.
+    fn turns(inbox: &Inbox) -> Vec<String> {
+        let name = |input: &Input| {
+            if let Input::Propose(proposal) = input {
+                return proposal.reply_to.request.to_string();
+            }
+            if is_read(input) { "read" } else { "other" }.to_owned()
+        };
+        let mut turns = Vec::new();
+        loop {
+            let (was_empty, mut inputs) = (inbox.is_empty(), Vec::new());
+            inbox.take(&mut inputs);
+            assert_eq!(inputs.is_empty(), was_empty);
+            if was_empty {
+                return turns;
+            }
+            turns.push(inputs.iter().map(name).collect::<Vec<_>>().join(" "));
+        }
+    }
 
     /// Regression test: the replica took a burst of 200 MiB of values in one event-loop iteration.
     /// The leader sent no heartbeats during that iteration, and the followers elected a new leader.
     #[test]
     fn command_burst_spans_several_turns_and_does_not_delay_peer_messages() {
         let inbox = Inbox::default();
-        let command = Bytes::from(vec![7; TURN_BYTES / 2]);
-        for request in 0..5 {
-            let (reply_to, command) = (ReplyTo::new(ClientId(1), request), command.clone());
-            let proposal = Proposal {
-                reply_to,
-                if_not_leader: IfNotLeader::Refuse,
-                command,
-                room: SpaceNeed::Needs,
-                wait: None,
-                level: 0,
-            };
-            inbox.push(Input::Propose(proposal));
-        }
+        (0..5).for_each(|request| inbox.push(command(request, TURN_BYTES / 2)));
         inbox.push(Input::PeerLost { peer: NodeId(2), link: Link(1) });
-        let mut turns = Vec::new();
-        while !inbox.is_empty() {
-            let mut inputs = Vec::new();
-            inbox.take(&mut inputs);
-            let name = |input: &Input| {
-                let Input::Propose(proposal) = input else { return "peer".to_owned() };
-                proposal.reply_to.request.to_string()
-            };
-            turns.push(inputs.iter().map(name).collect::<Vec<_>>());
+        assert_eq!(turns(&inbox), ["0 1 other", "2 3", "4"]);
+    }
+
+    #[test]
+    fn raft_messages_pass_held_requests_and_commands_keep_their_order() {
+        let inbox = Inbox::default();
+        inbox.hold(ALL);
+        inbox.push_all(&mut vec![command(0, 9), read(), raft_message(), command(1, 9)]);
+        assert_eq!(turns(&inbox), ["other"]);
+        inbox.push(command(2, 9));
+        inbox.hold(Kinds { commands: false, ..ALL });
+        assert_eq!(turns(&inbox), ["0 1 2"]);
+        inbox.push(command(3, 9));
+        inbox.hold(Kinds { reads: false, ..ALL });
+        assert_eq!(turns(&inbox), ["read"]);
+    }
+
+    #[test]
+    fn full_batch_is_not_held() {
+        let inbox = Inbox::default();
+        inbox.hold(ALL);
+        inbox.push(command(0, BATCH_BYTES - 1));
+        assert!(turns(&inbox).is_empty());
+        inbox.push(command(1, 1));
+        assert_eq!(turns(&inbox), ["0 1"]);
+    }
+
+    #[test]
+    fn stop_does_not_pass_held_requests() {
+        let inbox = Inbox::default();
+        inbox.hold(ALL);
+        inbox.push_all(&mut vec![command(0, 9), read(), Input::Stop]);
+        assert_eq!(turns(&inbox), ["0 read other"]);
+    }
+
+    #[test]
+    fn held_requests_wake_the_replica_once_when_the_hold_ends() {
+        struct Count(AtomicUsize);
+        impl Wake for Count {
+            fn wake(self: Arc<Self>) {
+                self.0.fetch_add(1, Ordering::Relaxed);
+            }
         }
-        assert_eq!(turns, [vec!["0", "1", "peer"], vec!["2", "3"], vec!["4"]]);
+        let (inbox, count) = (Inbox::default(), Arc::new(Count(AtomicUsize::new(0))));
+        let (waker, mut filled) = (Waker::from(Arc::clone(&count)), pin!(inbox.filled()));
+        let mut cx = Context::from_waker(&waker);
+        inbox.hold(ALL);
+        for request in 0..64 {
+            assert!(filled.as_mut().poll(&mut cx).is_pending());
+            inbox.push_all(&mut vec![command(request, 9), read()]);
+        }
+        assert_eq!(count.0.load(Ordering::Relaxed), 0);
+        inbox.hold(Kinds::default());
+        assert_eq!(count.0.load(Ordering::Relaxed), 1);
+        assert!(filled.poll(&mut cx).is_ready());
     }
 }

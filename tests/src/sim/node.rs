@@ -196,7 +196,11 @@ impl Process {
     /// return a time until which to delay it.
     fn take_requests(&mut self, mut late_us: impl FnMut() -> Option<u64>) {
         let Phase::Serving { serving, .. } = &self.phase else { return };
-        serving.inbox().take(&mut self.new_requests);
+        while !serving.inbox().is_empty() {
+            let mut taken = Vec::new();
+            serving.inbox().take(&mut taken);
+            self.new_requests.append(&mut taken);
+        }
         for mut input in self.new_requests.drain(..) {
             if let Input::Members { nodes, .. } = &mut input {
                 *nodes = self.links.gate().nodes();

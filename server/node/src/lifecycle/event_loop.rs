@@ -1,4 +1,4 @@
-//! The replica's event loop: take all pending inputs, run one iteration, and wait when idle.
+//! The replica's event loop: take the ready inputs, run one iteration, and wait when idle.
 //!
 //! The loop and the peer links are tasks of one single-threaded runtime. A peer's message is
 //! therefore received, appended and acknowledged without waking another thread, and a single wait
@@ -14,14 +14,16 @@ use engine::disk::open::AnyDisk;
 use engine::disk::signal::Signal;
 use raft::Micros;
 use replica::Replica;
+use service::budget::Budget;
 use service::counters::ClientCounters;
-use service::inbox::Inbox;
+use service::inbox::{Inbox, Kinds};
 use support::clock::Clock;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::batching::Batching;
 use super::error::NodeError;
 use super::spin::Spin;
 use crate::outbox::NetworkOutbox;
@@ -35,12 +37,12 @@ const WARNING_INTERVAL_US: u64 = 10_000_000;
 /// signals disk completions.
 pub(super) async fn drive(
     mut replica: Box<Replica<AnyDisk, NetworkOutbox>>,
-    (inbox, counters): (Arc<Inbox>, Arc<ClientCounters>),
+    (inbox, counters, budget): (Arc<Inbox>, Arc<ClientCounters>, Arc<Budget>),
     completed: Signal,
     spin: Spin,
     clock: Clock,
 ) -> (Result<(), NodeError>, Engine<AnyDisk>) {
-    let result = run_loop(&mut replica, (&inbox, &counters), completed, spin, clock).await;
+    let result = run_loop(&mut replica, (&inbox, &counters, &budget), completed, spin, clock).await;
     // Yield, so that the peer links can send their last messages before the replica is dropped.
     // Dropping a large state is slow.
     yield_now().await;
@@ -49,7 +51,7 @@ pub(super) async fn drive(
 
 async fn run_loop(
     replica: &mut Replica<AnyDisk, NetworkOutbox>,
-    (inbox, counters): (&Inbox, &ClientCounters),
+    (inbox, counters, budget): (&Inbox, &ClientCounters, &Budget),
     completed: Signal,
     mut spin: Spin,
     clock: Clock,
@@ -59,14 +61,14 @@ async fn run_loop(
         reason = "the replacement is unsafe; `Signal` owns its descriptor, so this call is sound"
     )]
     let completed = AsyncFd::with_interest(completed, Interest::READABLE)?;
-    let mut alarm = Alarm::new();
+    let (mut alarm, mut batching) = (Alarm::new(), Batching::default());
     let (mut inputs, mut next_warning) = (Vec::new(), Micros(0));
     loop {
         // Clear the readiness of the disk's completion signal, because this iteration handles all
         // completions so far.
         completed.try_io(Interest::READABLE, |_| Err::<(), _>(WouldBlock.into())).ok();
         inbox.take(&mut inputs);
-        let began = clock.now();
+        let (began, taken) = (clock.now(), Kinds::of(&inputs));
         counters.requests.begin_turn(began);
         if !inputs.is_empty() {
             spin.record_input(began);
@@ -76,6 +78,18 @@ async fn run_loop(
         warn_if_slow(began, ended, &mut next_warning);
         if replica.is_stopped() {
             return Ok(replica.ended()?);
+        }
+        let held = batching.held();
+        let in_flight =
+            Kinds { commands: replica.is_committing(), reads: replica.is_confirming_reads() };
+        batching.update(ended, taken, in_flight, budget.requests());
+        if batching.held() != held {
+            inbox.hold(batching.held());
+        }
+        if held.commands && !batching.held().commands && !inbox.is_empty() {
+            // Propose the next entry before the link tasks run, so that it shares a socket write
+            // with the commit of the previous entry.
+            continue;
         }
         let due = if inbox.is_empty() { replica.rest(ended) } else { None };
         let Some(due) = due else {
@@ -87,7 +101,7 @@ async fn run_loop(
             biased;
             ready = completed.readable() => ready?.retain_ready(),
             () = inbox.filled() => {}
-            () = alarm.wait_until(due, ended) => {}
+            () = alarm.wait_until(batching.limit_sleep(due), ended) => {}
             never = spin.run(clock), if spin.is_active(ended) => match never {},
         }
     }

@@ -14,6 +14,10 @@ use support::random::random;
 use super::error::NodeError;
 use crate::config::{NodeConfig, log_cache_bytes};
 
+/// A second log write starts once this much is queued. Each write flushes the device's cache, so
+/// smaller concurrent writes lower the throughput.
+const FURTHER_FRAME_BYTES: usize = 256 << 10;
+
 pub(super) fn identity(node: u64) -> io::Result<Identity> {
     let incarnation = u128::from_le_bytes(random()?);
     Ok(Identity { node, incarnation, log_id: u128::from_le_bytes(random()?) })
@@ -23,6 +27,7 @@ pub(super) fn engine_options(config: &NodeConfig) -> io::Result<engine::Options>
     Ok(engine::Options {
         slot_bytes: config.slot_bytes,
         inflight_frames_max: config.inflight_frames_max,
+        further_frame_bytes: FURTHER_FRAME_BYTES,
         tail_bytes_max: config.recent_bytes_max,
         cache_bytes_max: config.cache_bytes_max,
         caches_segments: true,

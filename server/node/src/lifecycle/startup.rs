@@ -196,7 +196,7 @@ impl Startup {
         let options = ServiceOptions {
             inbox: Arc::clone(&self.inbox),
             clients: self.clients,
-            budget,
+            budget: Arc::clone(&budget),
             gate,
             inline_slots: InlineSlots::on(Handle::current()),
             limits: Limits::with_value_bytes_max(self.config.value_bytes_max),
@@ -213,7 +213,7 @@ impl Startup {
         // link tasks that deliver its input.
         let event_loop = tokio::spawn(event_loop::drive(
             Box::new(replica),
-            (self.inbox, counters),
+            (self.inbox, counters, budget),
             completed,
             spin,
             self.clock,

@@ -3,7 +3,7 @@
 use engine::SpaceLevel;
 use engine::disk::Disk;
 use protocol::Certainty;
-use raft::{LogIndex, Micros};
+use raft::{LogIndex, Micros, RoleKind};
 use state::mutant::{self, Mutant};
 
 use super::Replica;
@@ -49,7 +49,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.replay()
     }
 
-    /// Prepares the event loop to sleep; call it when no input is pending. Returns the latest time
+    /// Prepares the event loop to sleep; call it when no input is ready. Returns the latest time
     /// at which the next iteration must run, or `None` if it is due now. New input or a disk
     /// completion should end the sleep earlier.
     pub fn rest(&mut self, now: Micros) -> Option<Micros> {
@@ -69,6 +69,16 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.key_expiry.next_due(),
         ];
         timers.into_iter().flatten().fold(self.clock.next_tick(), Micros::min)
+    }
+
+    /// Whether this node is the leader, and waits for an entry to commit.
+    pub fn is_committing(&self) -> bool {
+        self.raft.role() == RoleKind::Leader && self.raft.commit_index() < self.raft.last_index()
+    }
+
+    /// Whether this node waits for a read index.
+    pub fn is_confirming_reads(&self) -> bool {
+        self.reads.has_unconfirmed()
     }
 
     fn has_work(&self) -> bool {

@@ -174,7 +174,10 @@ async fn write_some(
 ) -> io::Result<()> {
     if output.has_remaining() {
         *is_unflushed = true;
-        reading.bytes += write.write_buf(output).await?;
+        // `write_buf` would call `writev`, which costs more than `send`.
+        let bytes = write.write(output).await?;
+        output.advance(bytes);
+        reading.bytes += bytes;
     }
     write.flush().await?;
     *is_unflushed = false;
