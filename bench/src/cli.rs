@@ -96,7 +96,7 @@ pub enum Command {
 /// Options that locate a running cluster.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterOptions {
-    /// Comma-separated host:port addresses of nodes; any node can redirect to the leader
+    /// Comma-separated host:port addresses of nodes; only the native API redirects to the leader
     #[arg(
         long,
         env = "HOLDFAST_ENDPOINTS",

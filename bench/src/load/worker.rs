@@ -181,7 +181,7 @@ impl Worker {
                 return Err(format!("{addr} reports {leader} as the leader"));
             }
             Ok(Ok(Connected::Follower(_))) => {
-                format!("{addr} is not the leader and knows no leader")
+                format!("{addr} is not the leader, and does not name one")
             }
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("{addr} does not respond"),

@@ -91,7 +91,7 @@ impl FeatureLevels {
         if state > self.reached {
             tracing::info!(
                 feature_level = state,
-                "feature level raised: members can no longer be rolled back to a release that \
+                "feature level in effect: members cannot be rolled back to a release that \
                  does not support it"
             );
             self.reached = state;
