@@ -354,9 +354,13 @@ fn waiting_acquires_do_not_block_the_release() {
     let release = Request::LockRelease { origin: origin(acquires + 2), name, token: 1 };
     release.encode_into(acquires + 2, &mut connection.intake.buffer);
     assert!(connection.work());
-    let mut inputs = Vec::new();
-    connection.dispatcher.service.inbox.take(&mut inputs);
-    assert_eq!(inputs.len() as u64, acquires + 1, "only the acquire over the limit is rejected");
+    let (inbox, mut commands) = (&connection.dispatcher.service.inbox, 0);
+    while !inbox.is_empty() {
+        let mut inputs = Vec::new();
+        inbox.take(&mut inputs);
+        commands += inputs.len() as u64;
+    }
+    assert_eq!(commands, acquires + 1, "only the acquire over the limit is rejected");
     assert_eq!(
         (connection.dispatcher.inflight.waiting as u64, connection.dispatcher.inflight.requests),
         (acquires, 1)
