@@ -20,7 +20,8 @@ pub(crate) enum Stop {
     No,
     /// New requests are rejected. Pending proposals may complete before `until`.
     Draining { until: Micros },
-    /// All clients have been answered and peers are ignored. Queued writes are becoming durable.
+    /// All clients have been answered, forwarded requests are rejected, and other peer messages are
+    /// ignored. Queued writes are becoming durable.
     Settling,
 }
 

@@ -115,9 +115,14 @@ impl Cluster {
         self.isolated.insert(id);
     }
 
+    /// Ends all isolation, without the nodes noticing a change of their links.
+    pub fn end_isolation(&mut self) {
+        self.isolated.clear();
+    }
+
     /// Replaces the links between all nodes, and ends all isolation.
     pub fn reconnect(&mut self) {
-        self.isolated.clear();
+        self.end_isolation();
         let (lost, link) = (self.link, Link(self.link.0 + 1));
         self.link = link;
         for (id, (_, service)) in &self.nodes {

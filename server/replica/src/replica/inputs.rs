@@ -92,8 +92,16 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.raft.peer_lost(peer, link);
                 self.forwarder.fail_link(&mut context!(self), peer, link);
             }
-            // Ignore peer messages in the last phase of a shutdown. Otherwise a busy leader would
-            // keep appending to this node's log, and the shutdown would never finish.
+            // A follower may still take this node for the leader. Without a rejection, it would
+            // report an unknown outcome when the link closes.
+            Input::Peer { from, link, message: PeerMessage::Relay { id, .. } }
+                if self.stop == Stop::Settling =>
+            {
+                let requester = Requester { peer: from, link, id };
+                context!(self).reject(requester, shutting_down(Certainty::NotDone));
+            }
+            // Ignore other peer messages in the last phase of a shutdown. Otherwise a busy leader
+            // would keep appending to this node's log, and the shutdown would never finish.
             Input::Peer { .. } | Input::PeerPart { .. } if self.stop == Stop::Settling => {}
             Input::Peer { from, link, message } => self.handle_peer(from, link, message),
             Input::PeerPart { from, link } => self.raft.partial_message_received(from, link),

@@ -4,7 +4,7 @@ use protocol::{Certainty, ErrorCode, Limits, Request, Response};
 use service::simulated::Cluster;
 use service::{Busy, Credentials, Order, Output};
 
-use crate::client::{Client, get, put};
+use crate::client::{Client, execute, get, put};
 
 fn open_session(cluster: &mut Cluster, client: &mut Client) -> u64 {
     client.submit(Request::SessionOpen { nonce: 1, ttl_ms: 1_000, label: "test".into() });
@@ -60,4 +60,23 @@ async fn handle_reports_the_end_of_its_node() {
     let Output::Closed(error) = cluster.drive(handle.next()).await else { panic!() };
     assert_eq!((error.code, error.certainty), (ErrorCode::ShuttingDown, Certainty::NotDone));
     assert_eq!(handle.call(put("a", 2)).await.unwrap_err().code, ErrorCode::ShuttingDown);
+}
+
+/// Regression test: a stopping leader ignored forwarded writes once it had handed over leadership.
+/// A follower that learned of the new term slightly later reported an unknown outcome.
+#[test]
+fn write_forwarded_to_a_stopping_former_leader_is_safe_to_retry() {
+    let mut cluster = Cluster::start(3);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let term = cluster.service(leader).term();
+    cluster.isolate(follower);
+    execute(&mut cluster, [put("a", 1)]);
+    cluster.stop(leader);
+    cluster.run_until(|it| (it.service(leader).term() > term).then_some(()));
+    cluster.end_isolation();
+    let mut client = Client::of(&cluster, follower);
+    client.submit(put("b", 1));
+    let error = client.reply(&mut cluster).unwrap_err();
+    assert_eq!((error.code, error.certainty), (ErrorCode::Unavailable, Certainty::NotDone));
+    assert!(error.message.starts_with(&format!("node {leader}:")), "{error}");
 }
