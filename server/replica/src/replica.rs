@@ -274,7 +274,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     }
 
     /// Whether the replica still handles peer messages. Returns `false` in the last phase of a
-    /// shutdown.
+    /// shutdown, in which the replica rejects forwarded requests and ignores other peer messages.
     pub fn takes_part(&self) -> bool {
         self.stop != Stop::Settling
     }
