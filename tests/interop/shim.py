@@ -19,6 +19,8 @@ VERSION = "3.7.4"
 READY_LINE = "ready to serve client requests"
 # etcd has no counterpart of the native port, nor by default of the metrics port. They get the client port's number on these addresses.
 NATIVE_HOST, METRICS_HOST = "127.0.0.2", "127.0.0.3"
+# The longest time that a new member waits for its peers to listen; a test may start them later or never.
+PEER_WAIT_S = 5
 RENAMED = {
     "name": "etcd-name",
     "data-dir": "data",
@@ -85,13 +87,17 @@ def listeners(flags: Flags) -> Flags:
     return settings
 
 
+def has_data(directory: str) -> bool:
+    data = Path(directory)
+    return data.is_dir() and any(data.iterdir())
+
+
 def membership(flags: Flags, state: Path) -> Flags:
     """Numbers the initial members from 1. A member that joins gets the next ID, as MemberAdd has reserved it."""
     own = address(flags.pop("initial-advertise-peer-urls"))
     peers = [address(member.partition("=")[2]) for member in flags.pop("initial-cluster").split(",")]
     is_joining = flags.pop("initial-cluster-state", "new") == "existing"
-    data = Path(flags["data-dir"])
-    if not (data.is_dir() and any(data.iterdir())):
+    if not has_data(flags["data-dir"]):
         if is_joining:
             highest = max(int(path.read_text()) for peer in peers if (path := state / f"{peer}.id").exists())
             (state / f"{own}.id").write_text(str(highest + 1))
@@ -162,6 +168,33 @@ def is_ready(metrics_address: str) -> bool:
         return False
 
 
+def is_listening(record: Path) -> bool:
+    """Whether a member accepts connections at the address in the file `record`."""
+    try:
+        host, _, port = record.read_text().rpartition(":")
+        socket.create_connection((host, int(port)), timeout=1).close()
+    except (OSError, ValueError):
+        return False
+    return True
+
+
+def wait_for_higher_ids(settings: Flags, state: Path) -> None:
+    """Delays the first start of a member behind a peer proxy until the members that it dials are listening.
+
+    etcd's proxy leaves a connection hanging if the member behind it is not listening yet. That member then dials in the opposite
+    direction, which bypasses its proxy, so a test can no longer isolate it.
+    """
+    peers = dict(peer.split("=") for peer in settings["peers"].split(","))
+    own = peers[settings["id"]]
+    if own == settings["peer-listen"] or has_data(settings["data"]):
+        return
+    (state / f"{own}.listen").write_text(settings["peer-listen"])
+    higher = [state / f"{peer}.listen" for number, peer in peers.items() if int(number) > int(settings["id"])]
+    deadline = time.monotonic() + PEER_WAIT_S
+    while not all(map(is_listening, higher)) and time.monotonic() < deadline:
+        time.sleep(0.02)
+
+
 def announce_readiness(server: int, metrics_address: str) -> None:
     while os.getppid() == server:
         if is_ready(metrics_address):
@@ -179,6 +212,7 @@ def main() -> None:
     with (state / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         settings = translate(flags, state)
+    wait_for_higher_ids(settings, state)
     server = os.getpid()
     if os.fork() == 0:
         announce_readiness(server, settings["metrics-listen"])
