@@ -69,7 +69,7 @@ impl Call {
         self.requires_leader
     }
 
-    /// Fails if the client requires a leader and this node has none.
+    /// Fails if the client requires a leader and this node is [leaderless](Service::is_leaderless).
     pub(crate) fn check_leader(&self) -> Result<(), Status> {
         if self.lacks_required_leader() { Err(errors::NO_LEADER) } else { Ok(()) }
     }
@@ -181,8 +181,11 @@ impl Call {
         Ok(())
     }
 
+    /// Whether the call must fail with `no leader`, which ends the watches of etcd's Go client. A
+    /// short election must not cause that error: it starts as soon as the leader's process exits,
+    /// which is also when that node's clients reconnect.
     fn lacks_required_leader(&self) -> bool {
-        self.requires_leader && !self.service().has_leader()
+        self.requires_leader && self.service().is_leaderless()
     }
 }
 

@@ -21,9 +21,9 @@ use crate::memory::Charge;
 use crate::message::{self, Frame, Requests, Response, Responses};
 use crate::status::Status;
 
-/// How long a stream that requires a leader outlives the loss of the leader. etcd waits for three
-/// election timeouts, which is 3 s by default.
-const LEADERLESS_MAX: Duration = Duration::from_secs(3);
+/// How long a stream that requires a leader stays open on a leaderless node. A node becomes
+/// leaderless after 1 to 2 s, so the total is at least etcd's default of 3 s.
+const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 
 /// One method of the API.
 pub(crate) struct Route {
@@ -121,13 +121,14 @@ fn encode_all<R: Response>(responses: Responses<R>) -> Responses<Frame> {
 }
 
 /// Returns a future that completes when a streaming call must end: the replica has stopped, or the
-/// call requires a leader and this node has had none for [`LEADERLESS_MAX`].
+/// call requires a leader and this node has been leaderless for [`LEADERLESS_MAX`].
 pub(crate) fn interruption(call: &Call) -> Pin<Box<dyn Future<Output = Status> + Send>> {
-    let (mut closing, mut leader) = (call.service().closing(), call.service().leader_changes());
+    let mut closing = call.service().closing();
+    let mut leaderless = call.service().leaderless_changes();
     let requires_leader = call.requires_leader();
     let leader_lost = async move {
-        while leader.wait_for(Option::is_none).await.is_ok() {
-            if timeout(LEADERLESS_MAX, leader.wait_for(Option::is_some)).await.is_err() {
+        while leaderless.wait_for(|is| *is).await.is_ok() {
+            if timeout(LEADERLESS_MAX, leaderless.wait_for(|is| !*is)).await.is_err() {
                 break;
             }
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use protocol::LeaderHint;
+use protocol::{ErrorCode, LeaderHint};
 use replica::{Answer, ClientId, Notice, ReplyTo};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -35,6 +35,8 @@ pub struct Clients {
     queues: RwLock<BTreeMap<ClientId, Arc<ClientQueue>>>,
     last_id: AtomicU64,
     leader: watch::Sender<Option<LeaderHint>>,
+    /// Whether the replica has been without a live leader for over 1 s.
+    leaderless: watch::Sender<bool>,
     term: AtomicU64,
     closing: watch::Sender<Closing>,
     /// Notified whenever a connection ends.
@@ -80,18 +82,26 @@ impl Clients {
 
     /// Publishes the current leader.
     pub fn set_leader(&self, leader: Option<LeaderHint>) {
+        // The replica reports the end of an outage only at its next tick.
+        if leader.is_some() && *self.leader.borrow() != leader {
+            self.set_leaderless(false);
+        }
         self.leader.send_if_modified(|known| std::mem::replace(known, leader) != *known);
     }
 
     /// Handles a notice from the replica: stores a new Raft term, and passes any other notice to
-    /// the node's matchers of watches.
+    /// the node's matchers of watches. Also records whether the node is leaderless.
     pub fn notify(&self, notice: Notice) {
-        if let Notice::Term(term) = notice {
-            self.term.store(term, Ordering::Relaxed);
-        } else {
-            self.tree_watches.notify(&notice);
-            self.watches.notify(notice);
+        match &notice {
+            Notice::Term(term) => return self.term.store(*term, Ordering::Relaxed),
+            Notice::Unavailable(error) if error.code != ErrorCode::ShuttingDown => {
+                self.set_leaderless(true);
+            }
+            Notice::Available => self.set_leaderless(false),
+            Notice::Unavailable(_) | Notice::Applied | Notice::Compacting { .. } => {}
         }
+        self.tree_watches.notify(&notice);
+        self.watches.notify(notice);
     }
 
     /// Returns the revision up to which changes have been matched against the waiting watches, or
@@ -141,12 +151,24 @@ impl Clients {
         self.leader.borrow().is_some()
     }
 
+    pub(crate) fn is_leaderless(&self) -> bool {
+        *self.leaderless.borrow()
+    }
+
+    pub(crate) fn leaderless_changes(&self) -> watch::Receiver<bool> {
+        self.leaderless.subscribe()
+    }
+
     pub(crate) fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
     }
 
     pub(crate) fn queue(&self, client: ClientId) -> Option<Arc<ClientQueue>> {
         self.queues.read().get(&client).cloned()
+    }
+
+    fn set_leaderless(&self, is_leaderless: bool) {
+        self.leaderless.send_if_modified(|known| std::mem::replace(known, is_leaderless) != *known);
     }
 }
 
@@ -189,5 +211,34 @@ impl Drop for ClientRegistration {
         self.queue.close();
         self.clients.queues.write().remove(&self.client);
         self.clients.unregistered.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::Error;
+
+    use super::*;
+
+    /// A leader that shuts down transfers its leadership, and knows no leader meanwhile.
+    #[test]
+    fn shutdown_does_not_make_a_node_leaderless() {
+        let clients = Clients::default();
+        clients.notify(Notice::Unavailable(Error::not_done(ErrorCode::ShuttingDown, "")));
+        assert!(!clients.is_leaderless());
+    }
+
+    /// Regression: a partitioned learner remembers its last leader, so it kept serving calls that
+    /// require a leader.
+    #[test]
+    fn node_that_remembers_a_silent_leader_is_leaderless_until_another_is_elected() {
+        let clients = Clients::default();
+        let leader = |node| Some(LeaderHint { node, addr: String::new() });
+        clients.set_leader(leader(1));
+        clients.notify(Notice::Unavailable(Error::not_leader(leader(1))));
+        clients.set_leader(leader(1));
+        assert!(clients.is_leaderless());
+        clients.set_leader(leader(2));
+        assert!(!clients.is_leaderless());
     }
 }

@@ -163,6 +163,17 @@ impl Service {
         self.clients.has_leader()
     }
 
+    /// Whether this node has been without a live leader for over 1 s. Unlike
+    /// [`Service::is_isolated`], this does not become true when the node shuts down.
+    pub fn is_leaderless(&self) -> bool {
+        self.clients.is_leaderless()
+    }
+
+    /// Returns a receiver of the changes of [`Service::is_leaderless`].
+    pub fn leaderless_changes(&self) -> watch::Receiver<bool> {
+        self.clients.leaderless_changes()
+    }
+
     /// Opens an account in the client memory budget, for buffers that a front end keeps itself.
     pub fn reservation(&self) -> Reservation {
         Reservation::new(&self.budget)

@@ -1,5 +1,6 @@
 //! Framing, limits, deadlines, shutdown and protocol detection.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -368,10 +369,40 @@ async fn calls_that_require_a_leader_fail_without_one() {
     let mut stream = watch(&strict, "key").await;
     cluster.simulated().isolate(node);
     until(&cluster, || !cluster.simulated().service(node).has_leader()).await;
+    let mut write = strict.server_stream::<()>("KV/Put", put("key", 1)).await;
+    cluster.advance(Duration::from_millis(2_100)).await;
+    assert!(cluster.simulated().service(node).is_leaderless());
+    assert_eq!(write.next().await, Err(errors::NO_LEADER));
     let local = RangeRequest { serializable: true, ..get("key") };
     assert_eq!(strict.call::<()>("KV/Range", local.clone()).await, Err(errors::NO_LEADER));
     client.call::<()>("KV/Range", local).await.unwrap();
     assert_eq!(stream.next().await, Err(errors::NO_LEADER));
+}
+
+/// Regression: the watches of a crashed leader reconnected during the election and failed with
+/// `no leader`, so kube-apiserver listed all objects again.
+#[tokio::test]
+async fn calls_that_require_a_leader_survive_short_elections() {
+    let cluster = Cluster::start(3).await;
+    let node = cluster.follower();
+    let service = Arc::clone(cluster.simulated().service(node));
+    let strict = cluster.client(node).await.with("hasleader", "true");
+    // An earlier, long outage must not affect the short one.
+    cluster.simulated().isolate(node);
+    until(&cluster, || service.is_leaderless()).await;
+    cluster.simulated().reconnect();
+    cluster.advance(Duration::from_secs(1)).await;
+
+    cluster.simulated().isolate(node);
+    until(&cluster, || !service.has_leader()).await;
+    let mut stream = watch(&strict, "key").await;
+    let mut write = strict.server_stream::<()>("KV/Put", put("key", 1)).await;
+    cluster.advance(Duration::from_millis(200)).await;
+    assert!(!service.has_leader());
+    cluster.simulated().reconnect();
+    cluster.advance(Duration::from_secs(1)).await;
+    assert_eq!(write.next().await, Ok(Some(())));
+    assert_eq!(stream.message().await.events.len(), 1);
 }
 
 #[tokio::test]
