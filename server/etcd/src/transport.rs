@@ -34,7 +34,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The time limit for the TLS handshake. The same limit applies again to the first bytes after the
 /// handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an HTTP/2 connection waits for a starting node before the connection is closed.
+/// How long an HTTP/2 connection waits for a starting or stopping node before it is closed.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a rejected client gets to read the reason for the rejection.
@@ -136,8 +136,8 @@ impl Server {
         loop {
             let service = self.phase.read().service();
             match service {
-                Ok(service) => return service,
-                Err(_) => sleep(STARTUP_POLL_INTERVAL).await,
+                Ok(service) if !service.is_stopping() => return service,
+                Ok(_) | Err(_) => sleep(STARTUP_POLL_INTERVAL).await,
             }
         }
     }

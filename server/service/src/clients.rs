@@ -38,6 +38,8 @@ pub struct Clients {
     /// Whether the replica has been without a live leader for over 1 s.
     leaderless: watch::Sender<bool>,
     term: AtomicU64,
+    /// Whether the replica has begun to shut down, or has ended.
+    stopping: watch::Sender<bool>,
     closing: watch::Sender<Closing>,
     /// Notified whenever a connection ends.
     unregistered: Notify,
@@ -90,15 +92,16 @@ impl Clients {
     }
 
     /// Handles a notice from the replica: stores a new Raft term, and passes any other notice to
-    /// the node's matchers of watches. Also records whether the node is leaderless.
+    /// the node's matchers of watches. Also records whether the node is leaderless or stopping.
     pub fn notify(&self, notice: Notice) {
         match &notice {
             Notice::Term(term) => return self.term.store(*term, Ordering::Relaxed),
-            Notice::Unavailable(error) if error.code != ErrorCode::ShuttingDown => {
-                self.set_leaderless(true);
+            Notice::Unavailable(error) if error.code == ErrorCode::ShuttingDown => {
+                self.stopping.send_replace(true);
             }
+            Notice::Unavailable(_) => self.set_leaderless(true),
             Notice::Available => self.set_leaderless(false),
-            Notice::Unavailable(_) | Notice::Applied | Notice::Compacting { .. } => {}
+            Notice::Applied | Notice::Compacting { .. } => {}
         }
         self.tree_watches.notify(&notice);
         self.watches.notify(notice);
@@ -124,6 +127,7 @@ impl Clients {
 
     /// Tells all connections to end.
     pub fn begin_close(&self, closing: Closing) {
+        self.stopping.send_replace(true);
         self.closing.send_replace(closing);
     }
 
@@ -157,6 +161,15 @@ impl Clients {
 
     pub(crate) fn leaderless_changes(&self) -> watch::Receiver<bool> {
         self.leaderless.subscribe()
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    pub(crate) fn stopping(&self) -> impl Future<Output = ()> + use<> {
+        let mut stopping = self.stopping.subscribe();
+        async move { drop(stopping.wait_for(|is| *is).await) }
     }
 
     pub(crate) fn term(&self) -> u64 {

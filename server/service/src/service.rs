@@ -253,6 +253,16 @@ impl Service {
         self.clients.leader_changes()
     }
 
+    /// Whether the replica accepts no more requests. It may still answer those in flight.
+    pub fn is_stopping(&self) -> bool {
+        self.clients.is_stopping()
+    }
+
+    /// Waits until [`Service::is_stopping`] is true. A shutdown ends watches only after that.
+    pub fn stopping(&self) -> impl Future<Output = ()> + use<> {
+        self.clients.stopping()
+    }
+
     /// Returns a receiver that is notified when the replica stops or fails; see [`closed`].
     pub fn closing(&self) -> watch::Receiver<Closing> {
         self.clients.closing()

@@ -16,7 +16,6 @@ use futures_util::{FutureExt, StreamExt};
 use h2::RecvStream;
 use h2::server::{Builder, SendResponse};
 use http::{Method, Request, Response};
-use service::clients::closed;
 use service::inline_slots::{INLINE_TERM, LIGHT_BYTES_MAX, Load, Move, Placement};
 use tokio::runtime::Handle;
 use tokio::task::coop::unconstrained;
@@ -49,11 +48,11 @@ struct Task {
     /// Whether the newest call belongs to the KV service. No other call starts on the replica's
     /// thread.
     is_kv_call: bool,
-    /// Whether the replica has stopped, so that only the calls in flight complete.
+    /// Whether the replica has begun to stop, so that only the calls in flight complete.
     is_draining: bool,
 }
 
-/// Serves a connection until the client closes it or the replica stops.
+/// Serves a connection until the client closes it or the replica begins to stop.
 pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Result<()> {
     let (socket, streams_max) = (Batching::new(socket), connection.options.streams_max);
     let handshake = Builder::new()
@@ -68,8 +67,8 @@ pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Re
         .max_local_error_reset_streams(None)
         .handshake(socket.clone());
     let h2 = handshake.await.map_err(io::Error::other)?;
-    let (mut closing, memory) = (connection.service.closing(), Arc::clone(&connection.memory));
-    let (mut closed, mut stall) = (pin!(closed(&mut closing)), pin!(memory.stall()));
+    let memory = Arc::clone(&connection.memory);
+    let (mut stopping, mut stall) = (pin!(connection.service.stopping()), pin!(memory.stall()));
     let (calls, placement) = (FuturesUnordered::new(), Placement::ClientThread { waits: 0 });
     let mut task = Box::new(Task {
         connection,
@@ -83,7 +82,7 @@ pub(super) async fn serve(socket: Socket, connection: Arc<Connection>) -> io::Re
     loop {
         let next = tokio::select! {
             biased;
-            _ = &mut closed => break,
+            () = &mut stopping => break,
             next = poll_fn(|cx| task.poll_until_move(cx)) => next?,
             error = &mut stall => return Err(error),
         };
@@ -106,7 +105,7 @@ impl Task {
     /// to a client thread, or `None` if it has closed.
     async fn run_inline(mut self: Box<Self>, clients: Handle) -> io::Result<Option<Box<Task>>> {
         self.settle(Placement::Inline);
-        let mut closing = self.connection.service.closing();
+        let stopping = self.connection.service.stopping();
         let served = poll_fn(|cx| {
             // Create the calls' timers and tasks on the clients' runtime, because they may outlive
             // the replica's runtime.
@@ -117,7 +116,7 @@ impl Task {
             biased;
             next = served => next?,
             () = sleep(INLINE_TERM) => Move::ToClientThread,
-            _ = closed(&mut closing) => Move::ToClientThread,
+            () = stopping => Move::ToClientThread,
         };
         Ok(matches!(next, Move::ToClientThread).then_some(self))
     }

@@ -445,3 +445,20 @@ async fn call_that_crosses_the_goaway_is_refused_and_not_failed() {
     let status = client.call::<()>("KV/Range", get("key")).await.unwrap_err();
     assert!(status.message().contains("refused stream"), "{status}");
 }
+
+/// Regression: a leader ended its watches while it transferred its leadership, but sent GOAWAY only
+/// afterwards. A Go client logged in again on that node, got `server stopped`, and gave up.
+#[tokio::test]
+async fn leader_refuses_calls_as_soon_as_it_begins_to_stop() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader();
+    let client = cluster.client(leader).await;
+    let _open = watch(&client, "key").await;
+    // The isolated leader cannot complete the transfer, so its replica keeps running for a while.
+    cluster.simulated().isolate(leader);
+    cluster.simulated().stop(leader);
+    // Nothing here yields, so the call is sent before the client can read the GOAWAY.
+    (0..10).for_each(|_| cluster.simulated().step());
+    let status = client.call::<()>("KV/Range", get("key")).await.unwrap_err();
+    assert!(status.message().contains("refused stream"), "{status}");
+}
