@@ -99,10 +99,11 @@ impl Call {
     /// waits for the history to begin.
     pub(crate) async fn open(&self) -> Result<Handle, Status> {
         let mut deadline = None;
-        while !self.service().has_history() && has_time(&mut deadline) {
+        let service = self.service();
+        while !service.has_history() && !service.is_stopping() && has_time(&mut deadline) {
             sleep(RETRY_INTERVAL).await;
         }
-        Ok(self.user().await?.connect(self.service(), Order::Any))
+        Ok(self.user().await?.connect(service, Order::Any))
     }
 
     /// Fails unless the client is a user, or authentication is disabled. Renews the call's token.

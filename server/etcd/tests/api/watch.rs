@@ -419,3 +419,22 @@ async fn watch_on_a_new_cluster_waits_for_the_history() {
     let response = watches.next().await;
     assert!(response.created && !response.canceled, "{response:?}");
 }
+
+/// Regression: a new cluster accepted writes before it kept history, so a watch from their revision
+/// failed as compacted.
+#[tokio::test]
+async fn first_write_of_a_new_cluster_is_in_the_history() {
+    let cluster = Cluster::before_election(3).await;
+    // The leader cannot enable the history while a member is unreachable.
+    cluster.simulated().isolate(3);
+    cluster.advance(Duration::from_secs(5)).await;
+    let client = cluster.client(cluster.leader() % 2 + 1).await;
+    let reconnect = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        cluster.simulated().reconnect();
+        cluster.advance(Duration::from_secs(2)).await;
+    };
+    let (written, ()) = tokio::join!(put(&client, "key", "value"), reconnect);
+    let mut watches = Watches::with(&client, all_from(written)).await;
+    assert_eq!(revisions(&watches.next().await.events), [written]);
+}
