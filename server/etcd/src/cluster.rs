@@ -3,6 +3,8 @@
 //! A member's ID is its holdfast node ID. `MemberAdd` reserves an ID and lists the node as
 //! unstarted; the node counts toward no quorum until it has joined and caught up.
 
+use std::time::Duration;
+
 use etcd_api::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -11,6 +13,7 @@ use etcd_api::{
 use service::Order;
 use service::auth::AuthError;
 use service::cluster::{self, AdminError, Administrator, Attributes, Cluster};
+use tokio::time::sleep;
 
 use crate::call::Call;
 use crate::errors;
@@ -18,6 +21,10 @@ use crate::status::Status;
 
 /// The revision in the header of a Cluster response. etcd leaves it unset.
 const NO_REVISION: u64 = 0;
+
+/// How often, and at what interval, `MemberList` checks whether this node has announced itself.
+const ANNOUNCEMENT_CHECKS_MAX: u32 = 50;
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) async fn member_list(
     call: Call,
@@ -27,7 +34,8 @@ pub(crate) async fn member_list(
         Cluster::of(call.service()).catch_up().await?;
     }
     call.require_user().await?;
-    Ok(MemberListResponse { members: members(&call).await?, header: call.header(NO_REVISION) })
+    let members = members_once_announced(&call).await?;
+    Ok(MemberListResponse { members, header: call.header(NO_REVISION) })
 }
 
 pub(crate) async fn member_add(
@@ -75,6 +83,20 @@ pub(crate) async fn administrator(call: &Call) -> Result<Administrator, Status> 
         handle.administrator().map_err(AuthError::Service)
     })
     .await
+}
+
+/// Lists the members, after a new node has had about 1 s to announce its name and URLs. Clients
+/// treat a member without a name as unstarted, and remove it from their endpoints.
+async fn members_once_announced(call: &Call) -> Result<Vec<Member>, Status> {
+    let node = call.service().view().node;
+    for _ in 0..ANNOUNCEMENT_CHECKS_MAX {
+        let members = members(call).await?;
+        if !members.iter().any(|member| member.id == node && member.name.is_empty()) {
+            return Ok(members);
+        }
+        sleep(ANNOUNCEMENT_INTERVAL).await;
+    }
+    members(call).await
 }
 
 async fn members(call: &Call) -> Result<Vec<Member>, Status> {

@@ -49,6 +49,18 @@ async fn promote(client: &Client, id: u64) -> Status {
     client.call::<MemberPromoteResponse>("Cluster/MemberPromote", request).await.unwrap_err()
 }
 
+/// Regression: a node that had just become ready listed itself as unstarted.
+#[tokio::test]
+async fn first_member_list_of_a_new_node_has_its_name() {
+    let cluster = Cluster::before_election(1).await;
+    let client = cluster.client(1).await;
+    // Nothing here yields, so the node cannot announce itself before the call is sent.
+    cluster.simulated().run_until(|it| it.service(1).has_history().then_some(()));
+    let request = MemberListRequest { linearizable: false };
+    let list: MemberListResponse = client.call("Cluster/MemberList", request).await.unwrap();
+    assert_eq!(list.members[0].name, "node-1");
+}
+
 #[tokio::test]
 async fn every_node_lists_every_member_without_creating_a_revision() {
     let cluster = start(3).await;
