@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -17,6 +18,8 @@ func knownDifference(c call, want, got reply) string {
 		return "backoff after wrong passwords"
 	case failed("user name is empty") && namesNothing(c):
 		return "a request that names nothing needs a user"
+	case want.err != nil && failed("key not found") && mayPutDeletedKey(c):
+		return "a put cannot keep part of a key that its transaction deleted"
 	default:
 		return ""
 	}
@@ -43,4 +46,30 @@ func isEmpty(txn *pb.TxnRequest) bool {
 		}
 	}
 	return len(txn.Compare) == 0
+}
+
+// mayPutDeletedKey returns whether a call is a transaction with a put that keeps the value or lease of a key in the
+// range of an open-ended delete. Both servers reject any other overlap of a put and a delete as a duplicate key.
+func mayPutDeletedKey(c call) bool {
+	txn, ok := c.request.(*pb.TxnRequest)
+	if !ok {
+		return false
+	}
+	all := flatten(txn)
+	return slices.ContainsFunc(all, func(operation *pb.RequestOp) bool {
+		put := operation.GetRequestPut()
+		return (put.GetIgnoreValue() || put.GetIgnoreLease()) && slices.ContainsFunc(all, func(other *pb.RequestOp) bool {
+			deletion := other.GetRequestDeleteRange()
+			return string(deletion.GetRangeEnd()) == "\x00" && string(deletion.GetKey()) <= string(put.GetKey())
+		})
+	})
+}
+
+// flatten returns the operations of both branches of a transaction, and those of its nested transactions.
+func flatten(txn *pb.TxnRequest) []*pb.RequestOp {
+	var all []*pb.RequestOp
+	for _, operation := range slices.Concat(txn.GetSuccess(), txn.GetFailure()) {
+		all = append(append(all, operation), flatten(operation.GetRequestTxn())...)
+	}
+	return all
 }
