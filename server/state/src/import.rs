@@ -46,6 +46,18 @@ impl ImportMarker {
     /// The size of the encoded marker.
     pub const BYTES: usize = 16;
 
+    /// The bit of `sequence` by which an import asks the nodes to keep other clients from the data.
+    /// Earlier releases number their batches from 1, so their markers block nothing.
+    pub const BLOCKING: u64 = 1 << 63;
+
+    /// The client name in the native handshake by which an importer passes a blocking marker.
+    pub const IMPORTER_NAME: &str = "holdfast import";
+
+    /// Returns whether the nodes keep other clients from the data while this marker exists.
+    pub fn is_blocking(self) -> bool {
+        self.sequence & ImportMarker::BLOCKING != 0
+    }
+
     /// Encodes the marker.
     pub fn to_bytes(self) -> [u8; ImportMarker::BYTES] {
         (u128::from(self.import) | u128::from(self.sequence) << 64).to_le_bytes()

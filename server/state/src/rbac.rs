@@ -51,6 +51,8 @@ pub struct AccessControl {
     has_application_keys: bool,
     /// Whether the znode tree exists. Only its own commands may then change its keys.
     has_tree: bool,
+    /// Whether an unfinished restore or import keeps other clients from the data.
+    is_restoring: bool,
 }
 
 /// The combined permissions of all roles of one user.
@@ -133,6 +135,15 @@ impl AccessControl {
 
     pub(crate) fn with_tree(self, has_tree: bool) -> AccessControl {
         AccessControl { has_tree, ..self }
+    }
+
+    pub(crate) fn with_restoring(self, is_restoring: bool) -> AccessControl {
+        AccessControl { is_restoring, ..self }
+    }
+
+    /// See [`State::is_restoring`](crate::State::is_restoring).
+    pub fn is_restoring(&self) -> bool {
+        self.is_restoring
     }
 
     /// Returns whether the znode tree exists. A range that starts below its keys must then exclude

@@ -19,9 +19,11 @@ use crate::change_reader::{self, ChangeRef, ChangeSlice};
 use crate::deferred_delete::{DeferredDelete, Unpurged};
 use crate::deferred_drop::DeferredDrop;
 use crate::history::{History, MetaRun, RevisionMeta};
+use crate::import::ImportMarker;
 use crate::item::{Item, ItemRef, NewValue};
 use crate::keys::{DeleteSet, Keys};
-use crate::rbac::{AccessControl, RESERVED_KEYS};
+use crate::rbac::{AccessControl, RESERVED_KEYS, Record};
+use crate::value::ValueRef;
 
 mod tree;
 
@@ -110,7 +112,9 @@ impl Store {
                 reserved.iter().map(move |(key, item)| (key.as_slice(), of(item)))
             };
             let access_control = AccessControl::of(revisions(|item| item.create_revision));
-            let access_control = access_control.with_tree(self.records_end().is_some());
+            let access_control = access_control
+                .with_tree(self.records_end().is_some())
+                .with_restoring(self.import_marker().is_some_and(ImportMarker::is_blocking));
             Arc::new(access_control.with_credentials(revisions(|item| item.mod_revision)))
         })
     }
@@ -120,6 +124,14 @@ impl Store {
         AccessControl::is_enforced_by(|| {
             self.keys.range(RESERVED_KEYS, self.records_end()).map(|(key, _)| key.bytes())
         })
+    }
+
+    /// Returns the marker of the unfinished import, if it exists and is well formed.
+    pub(crate) fn import_marker(&self) -> Option<ImportMarker> {
+        match self.keys.item(&Record::Import.to_key())?.value.to_ref() {
+            ValueRef::Inline(value) => ImportMarker::from_bytes(value),
+            ValueRef::At(_) => None,
+        }
     }
 
     /// Returns the exclusive end of the reserved keys that store users and roles. The znode tree

@@ -10,7 +10,6 @@ use crate::outcome::Outcome;
 use crate::rbac::{RESERVED_KEYS, Record};
 use crate::source::EntrySource;
 use crate::store::Store;
-use crate::value::ValueRef;
 
 /// Returns the outcome of a batch that must not be applied, because it is a retry or its
 /// precondition does not hold. `locks` is the number of locks in the state.
@@ -21,11 +20,8 @@ pub(super) fn refusal(
     step: ImportStep,
 ) -> Option<Outcome> {
     let marker = store.keys.item(&Record::Import.to_key());
-    let stored = marker.and_then(|item| match item.value.to_ref() {
-        ValueRef::Inline(value) => ImportMarker::from_bytes(value),
-        ValueRef::At(_) => None,
-    });
-    let applied = stored.filter(|stored| stored.import == batch.import).map(|it| it.sequence);
+    let applied =
+        store.import_marker().filter(|it| it.import == batch.import).map(|it| it.sequence);
     if applied.is_some_and(|applied| applied >= batch.sequence) {
         return Some(Outcome::Imported { is_applied: true });
     }

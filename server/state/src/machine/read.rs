@@ -9,6 +9,7 @@ use protocol::{ChangePosition, Expiry};
 use super::State;
 use crate::change_reader::{ChangeRef, ChangeSlice};
 use crate::history::{History, HistoryExtent, RevisionMeta};
+use crate::import::ImportMarker;
 use crate::item::{Item, ItemRef};
 use crate::keys::DeleteSet;
 use crate::lease::Lease;
@@ -330,6 +331,18 @@ impl State {
     /// result includes a header, so it is never 0.
     pub fn current_bytes(&self) -> u64 {
         HEADER_BYTES_MIN as u64 + self.store.keys.encoded_bytes() + self.store.keys.located_bytes()
+    }
+
+    /// Returns the marker of an unfinished restore or import.
+    pub fn import_marker(&self) -> Option<ImportMarker> {
+        self.store.import_marker()
+    }
+
+    /// Returns whether an unfinished restore or import keeps other clients from the data. The
+    /// result changes only together with [`State::access_control_version`]. The nodes enforce it
+    /// when they handle requests; it has no effect on how an entry is applied.
+    pub fn is_restoring(&self) -> bool {
+        self.import_marker().is_some_and(ImportMarker::is_blocking)
     }
 
     /// Returns the access control table.

@@ -182,3 +182,22 @@ fn entry_with_an_impossible_change_is_invalid() {
         assert!(EntryReader::open(&entry(1, &[(Origin::NONE, command)])).is_err(), "{change:?}");
     }
 }
+
+#[test]
+fn only_a_blocking_marker_makes_the_state_restoring() {
+    let mut node = importing(&[]);
+    let is_restoring = |state: &state::State| {
+        assert_eq!(state.is_restoring(), state.access_control().is_restoring());
+        state.is_restoring()
+    };
+    assert!(node.state.import_marker().is_some() && !is_restoring(&node.state));
+    let first = state::ImportMarker::BLOCKING + 1;
+    for (sequence, step) in [(first, ImportStep::Restart), (first + 1, ImportStep::Continue)] {
+        assert_eq!(run(&mut node, batch(6, sequence, step, &[])), APPLIED);
+        assert!(is_restoring(&node.state));
+    }
+    let mut node = restore(&snapshot(&node));
+    assert!(is_restoring(&node.state));
+    run(&mut node, Command::Delete { key: Record::Import.to_key().into() });
+    assert!(!is_restoring(&node.state));
+}
