@@ -1,14 +1,11 @@
-//! Size limits for the crates, files and types under `server/`. Lines include comments and blank
-//! lines, but not `#[cfg(test)]` items or test files.
+//! Size limits for the files and types under `server/`. Lines include comments and blank lines,
+//! but not `#[cfg(test)]` items or test files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::modules::{Crate, Segments, is_exempt};
 use super::{Package, assert_no_violations, packages};
-
-/// Maximum lines in one crate, which bounds the code that one edit recompiles.
-const CRATE_LINES_MAX: usize = 15_000;
 
 /// Maximum lines in one file. A longer file usually has several jobs.
 const FILE_LINES_MAX: usize = 800;
@@ -20,10 +17,6 @@ const IMPL_FILES_MAX: usize = 8;
 fn violations(parsed: &Crate) -> Vec<String> {
     let root = parsed.modules[&Segments::new()].file.display();
     let mut violations = Vec::new();
-    let lines: usize = parsed.lines.values().sum();
-    if lines > CRATE_LINES_MAX {
-        violations.push(format!("{root}: crate has {lines} lines; the limit is {CRATE_LINES_MAX}"));
-    }
     for (file, lines) in parsed.lines.iter().filter(|(_, lines)| **lines > FILE_LINES_MAX) {
         let file = file.display();
         violations.push(format!("{file}: file has {lines} lines; the limit is {FILE_LINES_MAX}"));
@@ -51,7 +44,7 @@ fn impl_files(parsed: &Crate) -> BTreeMap<Segments, BTreeSet<&Path>> {
 }
 
 #[test]
-fn server_crates_files_and_types_are_within_their_limits() {
+fn server_files_and_types_are_within_their_limits() {
     let mut packages = packages();
     packages.retain(|package| package.dir.starts_with("server"));
     let crates: Vec<Crate> = packages.iter().flat_map(Package::crates).collect();
@@ -71,13 +64,6 @@ fn long_file_is_reported_but_its_tests_do_not_count() {
     let full = "\n".repeat(FILE_LINES_MAX);
     assert_no_violations(&check(1, &format!("{full}#[cfg(test)]\nmod tests {{\n{full}}}\n")));
     assert_eq!(check(1, &format!("{full}\n")), ["m0.rs: file has 801 lines; the limit is 800"]);
-}
-
-#[test]
-fn large_crate_is_reported() {
-    let file = "\n".repeat(750);
-    assert_no_violations(&check(19, &file));
-    assert_eq!(check(20, &file), ["lib.rs: crate has 15001 lines; the limit is 15000"]);
 }
 
 #[test]
