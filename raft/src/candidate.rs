@@ -3,17 +3,44 @@
 //! A pre-vote changes no state. A candidate requests votes, and counts its own, only once its term
 //! and its vote for itself are durable. Writes form one ordered stream, so its whole log is durable
 //! by then too.
+//!
+//! A candidate whose timer expires starts a pre-vote for the next term, but keeps counting the votes
+//! of its current term. A late vote therefore still wins the election, however slow the voter is.
 
 use crate::core::{Core, Next};
-use crate::{Message, NodeId, Term};
+use crate::{LogId, Message, NodeId, Term};
 
 /// A node that is collecting pre-votes. It has no known leader.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct PreCandidate {
     granted: Vec<NodeId>,
+    /// Whether this node has left the election to a rival. It tries again after its next timeout.
+    has_yielded: bool,
+    /// This node's undecided election in the current term, if it was a candidate.
+    pub(crate) election: Option<Candidate>,
 }
 
 impl PreCandidate {
+    pub(crate) fn new(election: Option<Candidate>) -> PreCandidate {
+        PreCandidate { election, ..PreCandidate::default() }
+    }
+
+    /// Handles the pre-vote request of a rival whose log ends at `last`. Two nodes that grant each
+    /// other's pre-votes would split the vote, so the node with the older log, or else the higher
+    /// ID, yields.
+    pub(crate) fn meet_rival(&mut self, core: &mut Core, rival: NodeId, term: Term, last: LogId) {
+        let own = core.log.last_id();
+        if term != core.term().next() || core.bugs().fixed_timeouts() {
+            return;
+        }
+        if last < own {
+            // The rival no longer hears a leader, but may have rejected this node while it did.
+            core.send(rival, pre_vote(core));
+        } else if last > own || rival < core.config.id {
+            self.has_yielded = true;
+        }
+    }
+
     /// Sends a pre-vote request to every member and counts the node's own pre-vote, which may
     /// already be a quorum.
     pub(crate) fn begin(&mut self, core: &mut Core) -> Option<Next> {
@@ -29,7 +56,7 @@ impl PreCandidate {
         granted: bool,
     ) -> Option<Next> {
         if granted && term == core.term().next() {
-            return self.count(core, from);
+            return self.count(core, from).filter(|_| !self.has_yielded);
         }
         (!granted && term > core.term()).then_some(Next::Follower { term })
     }
@@ -46,7 +73,8 @@ pub(crate) fn pre_vote(core: &Core) -> Message {
 /// A node that is collecting votes, or waiting for its own vote to become durable.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Candidate {
-    has_requested: bool,
+    /// The tick at which this node requested votes; `None` until its own vote is durable.
+    requested_at: Option<u64>,
     /// Whether this election is a leadership transfer. Voters then grant their vote even though the
     /// leader is alive.
     transfer: bool,
@@ -55,25 +83,24 @@ pub(crate) struct Candidate {
 
 impl Candidate {
     pub(crate) fn new(transfer: bool) -> Candidate {
-        Candidate { has_requested: false, transfer, granted: Vec::new() }
+        Candidate { requested_at: None, transfer, granted: Vec::new() }
     }
 
     /// Requests votes once the candidate's own vote is durable. If it requested them earlier, it
     /// could win, crash, forget the term, and campaign in the same term again.
     pub(crate) fn maybe_request_votes(&mut self, core: &mut Core) -> Option<Next> {
-        let durable = core.log.durable();
-        let is_vote_durable = durable.hard_state == core.hard_state();
-        if self.has_requested || !(is_vote_durable || core.bugs().vote_request_at_once()) {
+        let is_vote_durable = core.is_hard_state_durable();
+        if self.has_requested() || !(is_vote_durable || core.bugs().vote_request_at_once()) {
             return None;
         }
-        assert!(!is_vote_durable || durable.index == core.log.last_index());
-        self.has_requested = true;
+        assert!(!is_vote_durable || core.log.durable().index == core.log.last_index());
+        self.requested_at = Some(core.ticks());
         core.send_to_all(&self.request(core));
         self.count(core, core.config.id)
     }
 
     pub(crate) fn peer_up(&self, core: &mut Core, peer: NodeId) {
-        if self.has_requested {
+        if self.has_requested() {
             core.send(peer, self.request(core));
         }
     }
@@ -85,12 +112,21 @@ impl Candidate {
         from: NodeId,
         granted: bool,
     ) -> Option<Next> {
-        if granted && self.has_requested { self.count(core, from) } else { None }
+        if granted && self.has_requested() { self.count(core, from) } else { None }
     }
 
     pub(crate) fn assert_invariants(&self, core: &Core) {
-        let is_vote_durable = core.log.durable().hard_state == core.hard_state();
-        assert!(is_vote_durable || !self.has_requested || core.bugs().vote_request_at_once());
+        let is_vote_durable = core.is_hard_state_durable();
+        assert!(is_vote_durable || !self.has_requested() || core.bugs().vote_request_at_once());
+    }
+
+    /// How long this node has been waiting for votes, in ticks.
+    pub(crate) fn waited(&self, core: &Core) -> u64 {
+        self.requested_at.map_or(0, |requested_at| core.ticks() - requested_at)
+    }
+
+    fn has_requested(&self) -> bool {
+        self.requested_at.is_some()
     }
 
     fn request(&self, core: &Core) -> Message {
@@ -99,6 +135,15 @@ impl Candidate {
 
     fn count(&mut self, core: &Core, from: NodeId) -> Option<Next> {
         elects(core, &mut self.granted, from).then_some(Next::Leader)
+    }
+}
+
+#[cfg(feature = "explore")]
+impl Candidate {
+    /// Resets the request time, so that equivalent states compare equal in the model checker
+    /// (`raft/src/raft/explore.rs`).
+    pub(crate) fn normalize(&mut self, core: &Core) {
+        self.requested_at = self.requested_at.map(|_| core.ticks());
     }
 }
 

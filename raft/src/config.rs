@@ -5,8 +5,8 @@ use crate::{LogIndex, Micros, NodeId, RecoverError};
 
 /// The configuration of one node. Start from [`Config::new`];
 /// [`Raft::recover`](crate::Raft::recover) rejects values that are out of range. `entry_bytes_max`
-/// and `lease` must be equal on all members. The other values may differ, but very different
-/// election timeouts slow down elections.
+/// must be equal on all members. The other values may differ, but very different election timeouts
+/// slow down elections.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Config {
     /// The ID of this node. Not 0.
@@ -18,9 +18,10 @@ pub struct Config {
     pub tick: Micros,
     /// The interval of a leader's heartbeats. At least 1.
     pub heartbeat_ticks: u32,
-    /// The election timeout E. A follower waits between E and 1.5 E ticks for a silent leader, and
-    /// up to 2 E for an election to finish. A leader steps down after E ticks without hearing from
-    /// a quorum. At least 3 heartbeat intervals.
+    /// The minimum of the election timeout E, which adapts; see
+    /// [`Raft::election_timeout`](crate::Raft::election_timeout). A follower waits between E and 1.5 E
+    /// ticks for a silent leader, and up to 2 E for an election to finish. A leader steps down
+    /// after E ticks without hearing from a quorum. At least 3 heartbeat intervals.
     pub election_ticks: u32,
     /// The limit on unacknowledged entries per peer, in bytes. At least `append_bytes_max`.
     pub window_bytes_max: u64,
@@ -49,12 +50,12 @@ pub struct Config {
     /// The duration of the leader lease. During the lease, the leader serves reads without
     /// confirming its leadership by a round of heartbeats. The lease starts when a heartbeat is
     /// sent, and is valid once a commit quorum acknowledges that heartbeat. With `None`, every read
-    /// waits for a round of heartbeats. Must be equal on all members.
+    /// waits for a round of heartbeats. Must be set on all members or on none.
     ///
     /// Lease reads depend on clocks. After acknowledging a heartbeat, a member votes for no other
     /// leader for `election_ticks - 1` ticks of its own clock. The lease may be at most 90% of that
     /// period. The remaining margin must exceed the clock drift between any two members during the
-    /// period.
+    /// period. A member with a shorter period grants no lease.
     pub lease: Option<Micros>,
     /// The deliberate bug to inject, for checking that the tests catch it.
     #[cfg(feature = "mutants")]

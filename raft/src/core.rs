@@ -10,6 +10,7 @@ mod log;
 mod recover;
 mod recovering;
 mod time;
+mod timeout;
 mod votes;
 
 use crate::core::apply::Replay;
@@ -17,6 +18,8 @@ use crate::core::install::Install;
 use crate::core::log::Log;
 use crate::core::recovering::Recovering;
 use crate::core::time::FastFailover;
+use crate::core::timeout::ElectionTimeout;
+use crate::latency::Latency;
 use crate::mutant::Bugs;
 use crate::rng::Rng;
 use crate::{
@@ -53,13 +56,18 @@ pub(crate) struct Core {
     pub(crate) credit_bytes: u32,
 
     rng: Rng,
-    /// The caller's clock. Only leases depend on it.
+    /// The caller's clock. Only leases and the detection of pauses depend on it.
     now: Micros,
+    /// The caller's clock at the previous tick.
+    ticked_at: Option<Micros>,
     /// The number of `tick` calls so far. All timeouts are measured in ticks.
     ticks: u64,
     /// The tick at which this node starts a pre-vote, unless it is the leader.
     election_at: u64,
     failover: Option<FastFailover>,
+    timeout: ElectionTimeout,
+    /// The elections that this node has started since it last knew a leader.
+    elections: u32,
     /// With leases enabled, the node grants no vote to a new leader before this tick.
     vote_withheld_until: u64,
     /// The tick since which this node has had no leader. While a leader is alive, this tick is in
@@ -67,6 +75,8 @@ pub(crate) struct Core {
     leaderless_since: u64,
     /// The tick at which the disk last made progress.
     disk_progress_at: u64,
+    /// The time from issuing a write until it is durable.
+    disk_latency: Latency,
 
     /// The open connections, to members and non-members, sorted by node ID.
     links: Vec<(NodeId, Link)>,
@@ -109,6 +119,11 @@ impl Core {
 
     pub(crate) fn hard_state(&self) -> HardState {
         HardState { term: self.term, vote: self.vote }
+    }
+
+    /// Whether the current term and vote are durable.
+    pub(crate) fn is_hard_state_durable(&self) -> bool {
+        self.log.durable().hard_state == self.hard_state()
     }
 
     pub(crate) fn commit_index(&self) -> LogIndex {
@@ -175,9 +190,9 @@ impl Core {
     /// Records that the writes up to `upto` are durable. If they repaired unreadable entries,
     /// returns the first index that became readable.
     pub(crate) fn wrote(&mut self, upto: WriteNumber) -> Option<LogIndex> {
-        self.disk_progressed();
-        let readable = self.log.readable_upto();
-        self.log.writes.wrote(upto);
+        let (readable, hard_state) = (self.log.readable_upto(), self.log.durable().hard_state);
+        let issued = self.log.writes.wrote(upto);
+        self.time_write(issued, self.log.durable().hard_state != hard_state);
         (self.log.readable_upto() > readable).then(|| readable.next())
     }
 
@@ -208,6 +223,7 @@ impl Core {
     /// Removes a lost connection and drops the messages queued for it.
     pub(crate) fn peer_lost(&mut self, peer: NodeId) {
         self.links.retain(|known| known.0 != peer);
+        self.timeout.forget(peer);
         self.out.messages.retain(|envelope| envelope.to != peer);
         self.vote_reply_due = self.vote_reply_due.filter(|&candidate| candidate != peer);
     }

@@ -7,7 +7,7 @@ use crate::core::Core;
 use crate::follower::reads::PendingReads;
 use crate::{
     AppendOutcome, Batch, LogId, LogIndex, Message, Micros, NodeId, ReadError, Round, SendId,
-    SnapshotMeta, StepError,
+    SnapshotMeta, StepError, lease,
 };
 
 /// Whether the leader may use this follower's replies to hold a lease. The follower infers this
@@ -88,7 +88,7 @@ impl Follower {
     }
 
     /// Starts an early election (fast failover) if `peer` is the leader. Called when the connection
-    /// to `peer` broke and was not replaced.
+    /// to `peer` broke and was not replaced, or when `peer` has begun to campaign.
     ///
     /// If the leader is dead, waiting for the election timeout is pointless. If it is alive, the
     /// followers that still hear it reject the pre-vote. If the leader may hold a lease, this node
@@ -178,7 +178,7 @@ impl Follower {
         let observed =
             if sent_at == Micros(0) { LeaderLease::Waived } else { LeaderLease::Possible };
         self.leader_lease = self.leader_lease.max(observed);
-        self.reply(core, core.heartbeat_reply(round, sent_at));
+        self.reply(core, core.heartbeat_reply(round, lease::grant(&core.config, sent_at)));
     }
 
     /// Handles the leader's snapshot offer.

@@ -8,6 +8,7 @@ mod membership_change;
 mod progress;
 mod reads;
 mod replication;
+mod stall;
 mod transfer;
 mod window;
 
@@ -41,12 +42,17 @@ pub(crate) struct Leader {
     long: VecDeque<LogIndex>,
     /// The tick at which the leader next sends heartbeats.
     heartbeat_at: u64,
+    /// The tick from which this leader expects replies. Its first heartbeats may need as long as
+    /// its vote requests did.
+    replies_due_at: u64,
+    /// The no-op that tests the other voters' disks during the current stall of this node's disk.
+    disk_probe: Option<LogIndex>,
 }
 
 impl Leader {
     /// Takes office and appends a no-op. Committing the no-op commits all earlier entries (paper,
-    /// section 5.4.2).
-    pub(crate) fn new(core: &mut Core) -> Leader {
+    /// section 5.4.2). `election_ticks` is how long this node waited for its votes.
+    pub(crate) fn new(core: &mut Core, election_ticks: u64) -> Leader {
         let mut leader = Leader {
             progress: Vec::new(),
             reads: Reads::default(),
@@ -55,6 +61,8 @@ impl Leader {
             noop: core.log.last_index().next(),
             long: VecDeque::new(),
             heartbeat_at: core.ticks(),
+            replies_due_at: core.ticks() + election_ticks.min(core.allowance_max()),
+            disk_probe: None,
         };
         leader.sync_membership(core);
         append(core, Kind::Noop, Bytes::new());
@@ -62,6 +70,7 @@ impl Leader {
     }
 
     pub(crate) fn tick(&mut self, core: &mut Core) -> Option<Next> {
+        self.probe_other_disks(core);
         self.drive_transfer(core);
         if let Some(cause) = self.step_down_cause(core) {
             core.emit(Event::SteppedDown { term: core.term(), cause });
@@ -103,7 +112,7 @@ impl Leader {
 
     /// Asserts, among other things, that the leader's term and its vote for itself are durable.
     pub(crate) fn assert_invariants(&self, core: &Core) {
-        assert!(core.log.durable().hard_state == core.hard_state());
+        assert!(core.is_hard_state_durable());
         assert!(core.hard_state().vote == Some(core.config.id));
         self.progress.iter().for_each(Progress::assert_invariants);
         debug_assert!(self.progress.is_sorted_by(|a, b| a.id < b.id));
@@ -266,28 +275,33 @@ impl Leader {
         if !self.has_quorum(core) {
             return Some(StepDownCause::QuorumSilent);
         }
-        if self.transfer.is_some() { None } else { reason_to_resign(core) }
+        if self.transfer.is_some() { None } else { self.reason_to_resign(core) }
     }
 
     /// Whether a commit quorum has replied within the election timeout. A leader without a quorum
     /// must step down, because its heartbeats would stop its followers from electing a better one.
     fn has_quorum(&self, core: &Core) -> bool {
-        let heard = self.reached_by_quorum(core, core.ticks(), |peer| peer.heard);
-        core.is_recent(heard) || core.bugs().no_check_quorum()
+        core.ticks() < self.quorum_heard_at(core).max(self.replies_due_at) + core.election_timeout()
+            || core.bugs().no_check_quorum()
     }
-}
 
-/// Why this node should give up leadership, if it should.
-fn reason_to_resign(core: &Core) -> Option<StepDownCause> {
-    let (index, membership) = core.log.memberships.newest();
-    if core.disk_is_stalled() {
-        Some(StepDownCause::DiskStalled)
-    } else if !core.log.faulty().is_empty() {
-        Some(StepDownCause::Damaged)
-    } else if index <= core.commit_index() && !membership.is_voter(core.config.id) {
-        Some(StepDownCause::Removed)
-    } else {
-        None
+    /// The newest tick since which a commit quorum has replied.
+    pub(crate) fn quorum_heard_at(&self, core: &Core) -> u64 {
+        self.reached_by_quorum(core, core.ticks(), |peer| peer.heard)
+    }
+
+    /// Why this node should give up leadership, if it should.
+    fn reason_to_resign(&self, core: &Core) -> Option<StepDownCause> {
+        let (index, membership) = core.log.memberships.newest();
+        if self.has_healthier_successor(core) {
+            Some(StepDownCause::DiskStalled)
+        } else if !core.log.faulty().is_empty() {
+            Some(StepDownCause::Damaged)
+        } else if index <= core.commit_index() && !membership.is_voter(core.config.id) {
+            Some(StepDownCause::Removed)
+        } else {
+            None
+        }
     }
 }
 
@@ -308,7 +322,7 @@ impl Leader {
     /// Resets the leader's timers and peer progress to canonical values, so that equivalent states
     /// compare equal in the model checker (`raft/src/raft/explore.rs`).
     pub(crate) fn normalize(&mut self, core: &Core) {
-        self.heartbeat_at = core.ticks();
+        (self.heartbeat_at, self.replies_due_at) = (core.ticks(), 0);
         self.progress.iter_mut().for_each(|progress| progress.normalize(core));
     }
 

@@ -29,8 +29,8 @@ pub enum Message {
         /// The last index that the follower has acknowledged.
         match_index: LogIndex,
         round: Round,
-        /// The leader's clock at send time, echoed in the reply. 0 if the leader does not use
-        /// leases.
+        /// The leader's clock at send time and its lease duration, which the reply echoes to grant
+        /// the lease; see `raft/src/lease.rs`. 0 if the leader does not use leases.
         sent_at: Micros,
     },
     /// The follower's reply to a heartbeat. It does not wait for the disk.

@@ -136,4 +136,11 @@ mutants! {
     /// A follower whose connection to the leader breaks starts an early election although the
     /// leader may hold a lease.
     LeaseEndsWithLink lease_ends_with_link
+    /// A candidate counts a granted vote from an earlier term.
+    CountsStaleVotes counts_stale_votes
+    /// Timing ignores the observed latency: timeouts never rise, the election timer runs while a
+    /// vote is being written, and a leader resigns for a stalled disk without a healthier successor.
+    FixedTimeouts fixed_timeouts
+    /// A follower grants a lease that outlasts its own election timeout.
+    GrantsAnyLease grants_any_lease
 }

@@ -35,6 +35,17 @@ enum Role {
     Leader(Leader),
 }
 
+impl Role {
+    /// This node's undecided election in the current term, if it has one.
+    fn election(&mut self) -> Option<&mut Candidate> {
+        match self {
+            Role::Candidate(candidate) => Some(candidate),
+            Role::PreCandidate(candidate) => candidate.election.as_mut(),
+            Role::Follower(_) | Role::Leader(_) => None,
+        }
+    }
+}
+
 impl Raft {
     /// Builds a node from its stored state, which must include a membership. `seed` is used only to
     /// randomize election timeouts and recovery IDs. Use a different seed for every node and every
@@ -106,7 +117,11 @@ impl Raft {
         if !is_in_range(&message) {
             return Err(StepError::OutOfRange { from });
         }
-        if self.core.link_to(from) != Some(link) || !self.check_term(from, &message) {
+        if self.core.link_to(from) != Some(link) {
+            return Ok(());
+        }
+        self.core.end_silence(from);
+        if !self.check_term(from, &message) {
             return Ok(());
         }
         self.core.check(from, &message)?;
@@ -126,7 +141,8 @@ impl Raft {
         }
         if term < self.core.term() {
             self.core.reply_to_stale(from, message);
-            return false;
+            let is_grant = matches!(message, Message::VoteReply { granted: true, .. });
+            return is_grant && self.core.bugs().counts_stale_votes();
         }
         if term > self.core.term() {
             if is_vote && self.hears_a_leader() {
@@ -178,8 +194,9 @@ impl Raft {
             (Role::PreCandidate(candidate), Message::PreVoteReply { term, granted }) => {
                 next = candidate.handle_reply(core, from, term, granted);
             }
-            (Role::Candidate(candidate), Message::VoteReply { granted, .. }) => {
-                next = candidate.handle_reply(core, from, granted);
+            (role, Message::VoteReply { granted, .. }) => {
+                next =
+                    role.election().and_then(|election| election.handle_reply(core, from, granted));
             }
             (
                 Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_),
@@ -190,9 +207,18 @@ impl Raft {
                 next = core.may_campaign().then_some(Next::Candidate { transfer: true });
             }
             (_, Message::Vote { last, .. }) => core.handle_vote(from, last),
-            (_, Message::PreVote { term, last }) => {
+            (role, Message::PreVote { term, last }) => {
+                // A leader that asks for the next term has stepped down.
+                if let Role::Follower(follower) = role
+                    && term > core.term()
+                {
+                    follower.suspect(core, from);
+                }
                 let hears_a_leader = self.hears_a_leader();
                 next = self.core.handle_pre_vote(from, (term, last), hears_a_leader);
+                if let Role::PreCandidate(candidate) = &mut self.role {
+                    candidate.meet_rival(&mut self.core, from, term, last);
+                }
             }
             // Ignore messages that do not apply to the current role, such as late replies to
             // requests that this node sent in an earlier role.
@@ -204,7 +230,6 @@ impl Raft {
                 | Message::HeartbeatReply { .. }
                 | Message::Snapshot { .. }
                 | Message::PreVoteReply { .. }
-                | Message::VoteReply { .. }
                 | Message::TimeoutNow { .. }
                 | Message::Read { .. }
                 | Message::ReadReply { .. },
@@ -226,6 +251,7 @@ impl Raft {
         if core.link_to(from) != Some(link) {
             return;
         }
+        core.end_silence(from);
         match &mut self.role {
             Role::Leader(leader) => leader.partial_message_received(core, from),
             Role::Follower(follower) if follower.leader() == Some(from) => {
@@ -262,6 +288,7 @@ impl Raft {
         if known.is_none() {
             self.change_role(Some(Next::Follower { term: self.core.term() }));
         }
+        self.core.expect_message(from);
         if let Role::Follower(follower) = &mut self.role {
             follower.hear(&self.core, from);
             if was_pre_candidate {
@@ -279,6 +306,8 @@ impl Raft {
     fn change_role(&mut self, next: Option<Next>) {
         let Some(next) = next else { return };
         let core = &mut self.core;
+        core.time_role_change(&next);
+        let election = self.role.election().filter(|_| !core.bugs().fixed_timeouts());
         let role = match next {
             Next::Follower { term } => {
                 if term > core.term() || core.bugs().vote_forgotten_in_term() {
@@ -286,13 +315,15 @@ impl Raft {
                 }
                 Role::Follower(Follower::new(core))
             }
-            Next::PreCandidate => Role::PreCandidate(PreCandidate::default()),
+            Next::PreCandidate => Role::PreCandidate(PreCandidate::new(election.cloned())),
             Next::Candidate { transfer } => {
-                core.reset_election_timer();
                 core.enter_term(core.term().next(), Some(core.config.id));
                 Role::Candidate(Candidate::new(transfer))
             }
-            Next::Leader => Role::Leader(Leader::new(core)),
+            Next::Leader => {
+                let election_ticks = election.map_or(0, |election| election.waited(core));
+                Role::Leader(Leader::new(core, election_ticks))
+            }
         };
         let last = std::mem::replace(&mut self.role, role);
         let leader = self.leader();

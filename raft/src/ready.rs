@@ -177,7 +177,8 @@ pub enum Event {
 /// Why a leader stepped down voluntarily.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum StepDownCause {
-    /// The disk made no progress on a pending write for two election timeouts.
+    /// The disk made no progress on a pending write while the other voters' disks did, and none of
+    /// those voters took over.
     DiskStalled,
     /// No quorum replied within an election timeout.
     QuorumSilent,

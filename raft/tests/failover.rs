@@ -107,6 +107,15 @@ fn successive_link_failures_do_not_depose_the_leader() {
 }
 
 #[test]
+fn leader_that_has_stepped_down_gets_the_votes_of_followers_that_still_hear_it() {
+    let mut world = with_leader(3, 7);
+    world.ticks(1, ELECTION_TICKS);
+    world.campaign(1);
+    world.settle();
+    expect_leader(&mut world, 1, 2);
+}
+
+#[test]
 fn replaced_link_does_not_trigger_failover() {
     let mut world = with_leader(3, 7);
     world.raft(2).peer_up(NodeId(1), Link(99));

@@ -14,7 +14,10 @@ const SEEDS_MAX: u64 = 6_000;
 
 /// Pairs each deliberate bug (mutant) that randomized tests rarely catch with a hand-written test
 /// that catches it.
-const SCRIPTED_CASES: [(Mutant, ScriptedCase); 9] = [
+const SCRIPTED_CASES: [(Mutant, ScriptedCase); 12] = [
+    (Mutant::CountsStaleVotes, scripted::delayed_vote_does_not_count_in_the_next_election),
+    (Mutant::FixedTimeouts, scripted::leader_outlasts_a_stall_of_all_disks),
+    (Mutant::GrantsAnyLease, scripted::lease_is_granted_only_within_the_followers_timeout),
     (Mutant::LeaseEndsWithLink, scripted::lease_outlasts_the_connections_of_its_leader),
     (Mutant::StaleRejectionLowers, scripted::stale_rejection_does_not_lower_next_index),
     (Mutant::LeaseKeptInTransfer, scripted::leadership_transfer_revokes_the_lease),

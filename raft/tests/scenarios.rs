@@ -598,20 +598,18 @@ fn d4_one_broken_link_does_not_unseat_the_leader() {
 fn d7_leader_whose_disk_hangs_steps_down_and_stays_down_until_a_write_completes() {
     let mut world = with_leader();
     let timeout = u64::from(world.node(1).config.election_ticks);
+    world.node(1).disk_hangs = true;
     world.propose(1).unwrap();
-    world.ready(1);
-    for tick in 1..=3 * timeout {
+    world.settle();
+    // Both followers store each entry at once, but the transfer request never reaches them.
+    for tick in 1..=3 * timeout + 1 {
         assert_eq!(world.raft(1).role(), RoleKind::Leader, "tick {tick}");
-        let target = world.raft(1).transfer_target();
-        assert_eq!(
-            target.is_some(),
-            tick > 2 * timeout,
-            "the transfer starts after two election timeouts"
-        );
+        let is_transferring = world.raft(1).transfer_target().is_some();
+        assert_eq!(is_transferring, tick > 2 * timeout + 1, "two timeouts and a probe pass first");
         world.tick(1);
-        for peer in [2, 3] {
-            step(&mut world, peer, 1, accepted(1, 1)).unwrap();
-        }
+        world.ready(1);
+        world.wire.retain(|sent| !matches!(sent.envelope.message, Message::TimeoutNow { .. }));
+        world.settle();
     }
     assert_eq!(world.raft(1).role(), RoleKind::Follower);
     world.ready(1);
@@ -619,6 +617,7 @@ fn d7_leader_whose_disk_hangs_steps_down_and_stays_down_until_a_write_completes(
     assert!(world.node(1).events.contains(&Event::SteppedDown { term: Term(1), cause }));
     world.ticks(1, 10 * timeout);
     assert_eq!(world.raft(1).role(), RoleKind::Follower);
+    world.node(1).disk_hangs = false;
     world.sync(1, 1);
     world.campaign(1);
 }
@@ -630,20 +629,21 @@ fn d7_leader_whose_disk_hangs_steps_down_and_stays_down_until_a_write_completes(
 fn d7_backlogged_disk_that_makes_progress_is_not_stalled() {
     let mut world = with_leader();
     let timeout = u64::from(world.node(1).config.election_ticks);
+    world.node(1).disk_hangs = true;
     for _ in 0..10 {
         world.propose(1).unwrap();
-        world.ready(1);
+        world.settle();
     }
     for at in 0..10 {
         for _ in 0..2 * timeout - 1 {
             world.tick(1);
-            for peer in [2, 3] {
-                step(&mut world, peer, 1, accepted(1, 1)).unwrap();
-            }
+            world.settle();
         }
         // Alternate between a completed write and partial progress on a large one.
         if at % 2 == 0 {
+            world.node(1).disk_hangs = false;
             world.sync(1, 1);
+            world.node(1).disk_hangs = true;
         } else {
             world.move_disk(1);
         }

@@ -12,7 +12,7 @@ impl Core {
     /// Validates a message of the current term, in any role.
     pub(crate) fn check(&self, from: NodeId, message: &Message) -> Result<(), StepError> {
         if let Message::HeartbeatReply { round, sent_at, .. } = message
-            && (*round > self.round || *sent_at > self.now)
+            && (*round > self.round || crate::lease::start(*sent_at) > self.now)
         {
             return Err(StepError::UnknownRound { from });
         }

@@ -7,6 +7,8 @@ use crate::core::log::faulty::Faulty;
 use crate::core::log::terms::TermRuns;
 use crate::core::log::{Log, Memberships};
 use crate::core::recovering::Recovering;
+use crate::core::timeout::ElectionTimeout;
+use crate::latency::Latency;
 use crate::rng::Rng;
 use crate::{
     Config, HardState, LogId, LogIndex, Membership, Micros, Ready, RecoverError, RecoveryId,
@@ -150,14 +152,18 @@ impl Core {
             log: Log::recovered(runs, memberships, faulty, stored.hard_state),
             rng: Rng::new(seed),
             now: Micros(0),
+            ticked_at: None,
             ticks: 0,
             election_at: 0,
             failover: None,
+            timeout: ElectionTimeout::new(config.election_ticks),
+            elections: 0,
             // Withhold votes for one election timeout. The node may have acknowledged a heartbeat,
             // and so granted a lease, just before it stopped.
             vote_withheld_until: u64::from(config.election_ticks),
             leaderless_since: u64::from(config.election_ticks),
             disk_progress_at: 0,
+            disk_latency: Latency::default(),
             term: known,
             vote: stored.hard_state.vote.filter(|_| !is_behind),
             vote_reply_due: None,

@@ -1,7 +1,15 @@
 //! Timeouts, all measured in calls of [`Raft::tick`](crate::Raft::tick).
 
-use crate::Micros;
 use crate::core::{Core, Next};
+use crate::{Micros, NodeId};
+
+/// The most that a slow disk or link adds to a deadline, in configured election timeouts: 10 s by
+/// default. Without a limit, a hung disk would suspend every deadline.
+const ALLOWANCE_TIMEOUTS_MAX: u64 = 40;
+
+/// The writes in sequence that a deadline allows for: one that is already in progress, the awaited
+/// one, and a vote or a retry.
+const ALLOWANCE_WRITES: u64 = 3;
 
 /// The fast-failover schedule: after the connection to the leader breaks, the remaining voters take
 /// turns to start a pre-vote.
@@ -30,10 +38,56 @@ impl Core {
     pub(crate) fn tick(&mut self, now: Micros) {
         self.set_now(now);
         self.ticks += 1;
+        // A late tick means that this node was paused. Its peers probably pause in the same way.
+        if let Some(previous) = self.ticked_at.replace(self.now) {
+            self.timeout.record_silence((self.now.0 - previous.0) / self.config.tick.0, self.ticks);
+        }
+        self.timeout.tick(self.ticks);
     }
 
+    /// Converts ticks to the caller's time.
+    pub(crate) fn duration(&self, ticks: u64) -> Micros {
+        Micros(ticks.saturating_mul(self.config.tick.0))
+    }
+
+    /// The current election timeout, which is at least the configured one.
     pub(crate) fn election_timeout(&self) -> u64 {
-        u64::from(self.config.election_ticks)
+        if self.bugs().fixed_timeouts() { self.timeout.min() } else { self.timeout.current() }
+    }
+
+    /// The time to add to a deadline that waits for writes, each of which takes `latency` ticks.
+    pub(crate) fn allowance(&self, latency: u64) -> u64 {
+        let allowance = (ALLOWANCE_WRITES * latency).min(self.allowance_max());
+        if self.bugs().fixed_timeouts() { 0 } else { allowance }
+    }
+
+    pub(crate) fn allowance_max(&self) -> u64 {
+        ALLOWANCE_TIMEOUTS_MAX * self.timeout.min()
+    }
+
+    /// Records a message from `peer`. If the message ends a long silence, the timeout rises.
+    pub(crate) fn end_silence(&mut self, peer: NodeId) {
+        if let Some(since) = self.timeout.forget(peer) {
+            self.timeout.record_silence(self.ticks - since, self.ticks);
+        }
+    }
+
+    /// Records that `peer` is due to send again: it is this node's leader or follower.
+    pub(crate) fn expect_message(&mut self, peer: NodeId) {
+        self.timeout.expect(peer, self.ticks);
+    }
+
+    /// Updates the timers for a transition to the role `next`.
+    pub(crate) fn time_role_change(&mut self, next: &Next) {
+        self.timeout.keep_overdue(self.ticks);
+        match next {
+            Next::Candidate { .. } => {
+                self.elections = self.elections.saturating_add(1);
+                self.reset_election_timer();
+            }
+            Next::Leader => self.elections = 0,
+            Next::Follower { .. } | Next::PreCandidate => {}
+        }
     }
 
     /// Whether less than an election timeout has passed since `tick`.
@@ -41,8 +95,13 @@ impl Core {
         self.ticks - tick < self.election_timeout()
     }
 
+    /// Restarts the election timer while no leader is known. The wait doubles with each failed
+    /// election, so that candidates stop colliding on slow links.
     pub(crate) fn reset_election_timer(&mut self) {
-        let timeout = self.election_timeout();
+        let failed =
+            if self.bugs().fixed_timeouts() { 0 } else { self.elections.saturating_sub(1) };
+        let backoff = self.timeout.min().saturating_mul(2_u64.saturating_pow(failed));
+        let timeout = backoff.clamp(self.election_timeout(), self.timeout.max());
         self.election_at = self.ticks + self.rng.within(timeout, timeout);
         self.failover = None;
     }
@@ -52,7 +111,7 @@ impl Core {
     pub(crate) fn wait_for_leader(&mut self) {
         let timeout = self.election_timeout();
         self.election_at = self.ticks + self.rng.within(timeout, timeout.div_ceil(2));
-        self.failover = None;
+        (self.failover, self.elections) = (None, 0);
     }
 
     /// Schedules a pre-vote without waiting for the election timeout. All followers of a killed
@@ -79,7 +138,9 @@ impl Core {
 
     /// Starts a pre-vote if the leader has been silent for too long or the last election failed.
     pub(crate) fn maybe_campaign(&mut self) -> Option<Next> {
-        if self.ticks < self.election_at {
+        // The timer stands still while a term or vote is being written; see `time_write`.
+        let is_writing = !self.is_hard_state_durable() && !self.bugs().fixed_timeouts();
+        if self.ticks < self.election_at || is_writing {
             return None;
         }
         match self.failover.filter(|failover| self.is_recent(failover.since)) {
@@ -90,10 +151,10 @@ impl Core {
     }
 
     /// Records a heartbeat: the leader counts as alive, and may hold a lease, for one election
-    /// timeout.
+    /// timeout. A lease is based on the configured timeout, whatever the current one is.
     pub(crate) fn heard_heartbeat(&mut self) {
         self.leaderless_since = self.ticks + self.election_timeout();
-        self.vote_withheld_until = self.leaderless_since;
+        self.vote_withheld_until = self.ticks + self.timeout.min();
     }
 
     /// Records that this node stepped down, so that time without a leader is counted from now. A
@@ -106,13 +167,42 @@ impl Core {
         self.disk_progress_at = self.ticks;
     }
 
-    /// Whether a write has been pending for two election timeouts with no disk progress. The node's
-    /// votes and acknowledgements would then come too late to be useful.
+    /// Records that the write issued at tick `issued` is durable.
+    ///
+    /// If it stored a term or a vote, an election is in progress. The election timer is postponed by
+    /// the duration of the write, and once more for the same write on the other nodes.
+    pub(super) fn time_write(&mut self, issued: u64, has_hard_state: bool) {
+        self.disk_progressed();
+        self.disk_latency.record(issued, self.ticks);
+        if has_hard_state && !self.bugs().fixed_timeouts() {
+            let took = self.ticks - issued;
+            let remaining = self.election_at.saturating_sub(issued).min(2 * self.timeout.max());
+            let postponed = self.ticks + remaining + took.min(self.timeout.max());
+            self.election_at = self.election_at.max(postponed);
+        }
+    }
+
+    /// How long a durable write currently takes. At least the age of the oldest pending write.
+    pub(crate) fn disk_latency(&self) -> u64 {
+        let pending = self.log.writes.oldest_issued().map_or(0, |issued| self.ticks - issued);
+        self.disk_latency.at(self.ticks).max(pending)
+    }
+
+    /// How long a write has been pending with no disk progress.
+    pub(crate) fn disk_stall_ticks(&self) -> u64 {
+        let issued = self.log.writes.oldest_issued();
+        issued.map_or(0, |issued| self.ticks - issued.max(self.disk_progress_at))
+    }
+
+    /// The time without disk progress after which a disk counts as stalled.
+    pub(crate) fn disk_stall_ticks_min(&self) -> u64 {
+        2 * self.timeout.min()
+    }
+
+    /// Whether the disk is stalled. The node then stays out of elections until its next write
+    /// completes, because its vote would queue behind that write.
     pub(crate) fn disk_is_stalled(&self) -> bool {
-        let issued =
-            self.log.writes.oldest_issued().map(|issued| issued.max(self.disk_progress_at));
-        issued.is_some_and(|issued| self.ticks - issued >= 2 * self.election_timeout())
-            && !self.bugs().no_stall_step_down()
+        self.disk_stall_ticks() >= self.disk_stall_ticks_min() && !self.bugs().no_stall_step_down()
     }
 }
 
@@ -124,7 +214,9 @@ impl Core {
         self.rng = crate::rng::Rng::new(0);
         (self.ticks, self.election_at, self.disk_progress_at) = (now, election_at, 0);
         (self.vote_withheld_until, self.leaderless_since) = (0, 0);
-        self.failover = None;
+        (self.failover, self.ticked_at, self.elections) = (None, None, 0);
+        self.timeout = super::ElectionTimeout::new(self.config.election_ticks);
+        self.disk_latency = super::Latency::default();
         self.log.writes.normalize(now);
     }
 

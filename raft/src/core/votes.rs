@@ -34,7 +34,8 @@ impl Core {
 
     /// Grants a pre-vote if the proposed term is new, the candidate's log is up to date, no leader
     /// is alive, and this node could actually vote. A node cannot vote if its disk is stalled or it
-    /// is recovering from data loss.
+    /// is recovering from data loss. While a vote is being written, the node protects that election
+    /// by rejecting pre-votes for the next one.
     ///
     /// A rejection carries this node's term, and a lagging pre-candidate adopts it. Otherwise a
     /// node with a long log and a low term, and one with a short log and a high term, could block
@@ -45,7 +46,9 @@ impl Core {
         (term, last): (Term, LogId),
         hears_a_leader: bool,
     ) -> Option<Next> {
+        let is_voting = self.vote.is_some() && !self.is_hard_state_durable();
         let granted = term > self.term
+            && (!is_voting || self.bugs().fixed_timeouts())
             && self.is_up_to_date(last)
             && !hears_a_leader
             && !self.disk_is_stalled()
@@ -71,8 +74,7 @@ impl Core {
     pub(super) fn maybe_grant_vote(&mut self) {
         let Some(candidate) = self.vote_reply_due else { return };
         assert!(self.vote == Some(candidate));
-        let is_durable = self.log.durable().hard_state == self.hard_state();
-        if is_durable || self.bugs().vote_grant_at_once() {
+        if self.is_hard_state_durable() || self.bugs().vote_grant_at_once() {
             self.vote_reply_due = None;
             self.send(candidate, Message::VoteReply { term: self.term, granted: true });
         }

@@ -85,10 +85,12 @@ impl Follower {
         core.complete_reads(tokens, index.ok_or(ReadError::Full));
     }
 
-    /// Fails requests older than an election timeout, because the request or its reply may have
-    /// been lost.
+    /// Fails requests that have been unanswered for too long. A live leader gets much more time than
+    /// a silent one, because its reply may wait for a slow link or for its first commit.
     pub(crate) fn expire_reads(&mut self, core: &mut Core) {
-        let late = self.reads.take(|pending| !core.is_recent(pending.sent_at));
+        let is_alive = self.hears_its_leader(core) && !core.bugs().fixed_timeouts();
+        let timeout = if is_alive { core.allowance_max() } else { core.election_timeout() };
+        let late = self.reads.take(|pending| core.ticks() - pending.sent_at >= timeout);
         core.complete_reads(late, Err(ReadError::Unanswered));
     }
 }

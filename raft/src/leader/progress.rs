@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 
 use crate::core::Core;
+use crate::latency::Latency;
 use crate::leader::window::Window;
 use crate::{
     Batch, LoadId, LogIndex, Micros, NodeId, PeerReport, PeerState, PeerStatus, RecoveryId, Round,
@@ -27,6 +28,8 @@ pub(super) struct Progress {
     pub(super) report: PeerReport,
     /// The tick of the peer's latest message.
     pub(super) heard: u64,
+    /// The time from sending an append until its acknowledgement: a round trip and a durable write.
+    pub(super) ack_latency: Latency,
     /// The newest heartbeat round that the peer acknowledged. Rounds confirm leadership for reads.
     pub(super) round: Round,
     /// The send time of the newest heartbeat that the peer acknowledged.
@@ -97,6 +100,7 @@ impl Progress {
             state: State::Probe { probed_at: None },
             report: PeerReport { last_index: LogIndex(0), credit_bytes: u32::MAX, doubt: None },
             heard: ticks,
+            ack_latency: Latency::default(),
             round: Round(0),
             acked_heartbeat_at: Micros(0),
             commit_sent: LogIndex(0),
@@ -110,6 +114,16 @@ impl Progress {
         if self.is_confirmed { self.match_index } else { LogIndex(0) }
     }
 
+    /// How long the peer currently takes to acknowledge an append, in ticks. At least the age of
+    /// its oldest unacknowledged append.
+    pub(super) fn latency(&self, core: &Core) -> u64 {
+        let oldest = match &self.state {
+            State::Replicate(replicate) => replicate.window.oldest_sent_at(),
+            State::Probe { .. } | State::Snapshot { .. } => None,
+        };
+        self.ack_latency.at(core.ticks()).max(oldest.map_or(0, |sent_at| core.ticks() - sent_at))
+    }
+
     /// Whether the peer is recovering from possible data loss. Its replies then count towards no
     /// quorum.
     pub(super) fn is_recovering(&self) -> bool {
@@ -121,6 +135,7 @@ impl Progress {
     pub(super) fn hear(&mut self, core: &mut Core, report: PeerReport) {
         let has_lost = report.doubt.is_some() && report.doubt != self.report.doubt;
         self.heard = core.ticks();
+        core.expect_message(self.id);
         self.report = report;
         if has_lost {
             self.match_index = LogIndex(0);
@@ -149,7 +164,8 @@ impl Progress {
         self.is_confirmed = true;
         self.next_index = self.next_index.max(self.match_index.next());
         if let State::Replicate(replicate) = &mut self.state {
-            if replicate.window.acknowledge(match_index) {
+            if let Some(sent_at) = replicate.window.acknowledge(match_index) {
+                self.ack_latency.record(sent_at, ticks);
                 replicate.waiting_since = ticks;
             }
             replicate.loaded.retain(|batch| batch.last() > match_index);
@@ -219,6 +235,7 @@ impl Progress {
     pub(super) fn normalize(&mut self, core: &Core) {
         let sent = self.next_index.prev();
         self.heard = core.ticks();
+        self.ack_latency = Latency::default();
         self.report.last_index = LogIndex(0);
         // Forget the commit index that was sent, so that the leader sends it again. This is
         // equivalent to a duplicated message.
@@ -231,7 +248,7 @@ impl Progress {
                 // the limit on appends in flight, and only needs to know whether there are any.
                 if !replicate.window.is_empty() {
                     replicate.window = Window::default();
-                    replicate.window.push(sent, 0);
+                    replicate.window.push(sent, 0, core.ticks());
                 }
             }
             State::Snapshot { .. } => {}

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use crate::core::Core;
 use crate::leader::Leader;
-use crate::{Link, LogIndex, Message, Micros, NodeId, ReadError, ReadToken, Round};
+use crate::{Link, LogIndex, Message, NodeId, ReadError, ReadToken, Round, lease};
 
 /// The origin of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -146,11 +146,13 @@ impl Leader {
     /// Whether the leader holds a lease: a commit quorum has acknowledged a heartbeat that was sent
     /// less than one lease duration ago.
     pub(crate) fn has_lease(&self, core: &Core) -> bool {
-        let Some(lease) = core.config.lease else { return false };
+        if core.config.lease.is_none() {
+            return false;
+        }
         let sent_at =
             self.reached_by_quorum(core, core.now(), |progress| progress.acked_heartbeat_at);
         let is_revoked = self.has_sent_timeout_now && !core.bugs().lease_kept_in_transfer();
-        !is_revoked && sent_at > Micros(0) && core.now().0 < sent_at.0 + lease.0
+        !is_revoked && lease::is_valid(&core.config, sent_at, core.now())
     }
 }
 

@@ -6,7 +6,7 @@ use crate::leader::progress::{Progress, State};
 use crate::leader::window::Window;
 use crate::{
     AppendOutcome, Batch, Config, Event, LoadId, LogId, LogIndex, Message, Micros, NodeId,
-    PeerReport, Round, SendId, SnapshotMeta, SnapshotOrder, StepError,
+    PeerReport, Round, SendId, SnapshotMeta, SnapshotOrder, StepError, lease,
 };
 
 // Inputs to the leader's replication: replies, lost connections, disk reads and snapshot results.
@@ -290,7 +290,7 @@ impl Progress {
         if replicate.window.is_empty() {
             replicate.waiting_since = core.ticks();
         }
-        replicate.window.push(sent, bytes);
+        replicate.window.push(sent, bytes, core.ticks());
         replicate.loaded.retain(|batch| batch.last() > sent);
         Some(batches)
     }
@@ -299,7 +299,7 @@ impl Progress {
     /// entries may differ from the leader's.
     pub(super) fn send_heartbeat(&self, core: &mut Core, commit: LogIndex) {
         let (term, round) = (core.term(), core.round());
-        let sent_at = if core.config.lease.is_some() { core.now() } else { Micros(0) };
+        let sent_at = lease::request(&core.config, core.now());
         let (match_index, commit) = (self.match_index, commit.min(self.match_index));
         core.send(self.id, Message::Heartbeat { term, commit, match_index, round, sent_at });
     }
@@ -335,8 +335,8 @@ fn send_budget(config: &Config, window: &Window, credit_bytes: u32) -> u64 {
     limit.saturating_sub(window.bytes())
 }
 
-/// Returns the start of the lease that a heartbeat reply grants. This is `sent_at`, the time when
-/// the heartbeat was sent. A deliberate bug for mutation tests uses the time of the reply instead.
+/// Returns the start of the lease that a heartbeat reply grants. This is the time when the
+/// heartbeat was sent. A deliberate bug for mutation tests uses the time of the reply instead.
 fn lease_start(core: &Core, sent_at: Micros) -> Micros {
-    if core.bugs().lease_from_receipt() { core.now() } else { sent_at }
+    if core.bugs().lease_from_receipt() { core.now() } else { lease::start(sent_at) }
 }

@@ -1,14 +1,14 @@
 //! Leadership transfer (thesis, section 3.10). The leader rejects new proposals until all entries
 //! are committed and the target has them, then tells the target to campaign immediately. The
 //! outcome of every accepted proposal is therefore known. If no other node takes over within an
-//! election timeout, the leader resumes.
+//! election timeout, plus the time that the target needs for its writes, the leader resumes.
 //!
-//! A leader starts a transfer automatically if its disk stalls, if its log has unreadable entries,
-//! or if it is no longer a voter.
+//! A leader starts a transfer automatically if its disk stalls while other voters are healthier, if
+//! its log has unreadable entries, or if it is no longer a voter.
 
 use crate::core::Core;
+use crate::leader::Leader;
 use crate::leader::progress::Progress;
-use crate::leader::{Leader, reason_to_resign};
 use crate::{Event, Message, NodeId, TransferError};
 
 /// A leadership transfer in progress.
@@ -40,7 +40,8 @@ impl Leader {
             None if others.is_empty() => return Err(TransferError::Alone),
             None => self.furthest(core, None).ok_or(TransferError::Nobody)?,
         };
-        let deadline = core.ticks() + core.election_timeout();
+        let latency = self.peer(target).map_or(0, |peer| peer.ack_latency.at(core.ticks()));
+        let deadline = core.ticks() + core.election_timeout() + core.allowance(latency);
         self.transfer = Some(Transfer { target, deadline, has_requested: false });
         Ok(target)
     }
@@ -51,7 +52,7 @@ impl Leader {
 
     /// Whether a peer can become leader: it is a voter that is connected, responsive and not
     /// recovering from data loss.
-    fn can_take_over(&self, core: &Core, id: NodeId) -> bool {
+    pub(super) fn can_take_over(&self, core: &Core, id: NodeId) -> bool {
         let is_heard =
             self.peer(id).is_some_and(|peer| !peer.is_recovering() && core.is_recent(peer.heard));
         let is_voter = core.log.membership().voters.ids.contains(&id);
@@ -88,7 +89,7 @@ impl Leader {
     /// lead. An automatic transfer may switch to a better target, because a new leader can start it
     /// before learning its peers' progress.
     pub(super) fn drive_transfer(&mut self, core: &mut Core) {
-        let should_resign = reason_to_resign(core).is_some();
+        let should_resign = self.reason_to_resign(core).is_some();
         match self.transfer {
             Some(Transfer { target, deadline, .. })
                 if core.ticks() >= deadline && !core.bugs().transfer_never_ends() =>

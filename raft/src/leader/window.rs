@@ -10,6 +10,8 @@ use crate::LogIndex;
 struct Sent {
     last: LogIndex,
     bytes: u64,
+    /// The tick at which the append was sent.
+    at: u64,
 }
 
 /// The appends in flight to one peer.
@@ -20,18 +22,24 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn push(&mut self, last: LogIndex, bytes: u64) {
+    pub(super) fn push(&mut self, last: LogIndex, bytes: u64, at: u64) {
         assert!(self.sent.back().is_none_or(|newest| newest.last < last));
-        self.sent.push_back(Sent { last, bytes });
+        self.sent.push_back(Sent { last, bytes, at });
     }
 
-    /// Removes the appends that end at or before `match_index`. Returns whether there were any.
-    pub(super) fn acknowledge(&mut self, match_index: LogIndex) -> bool {
-        let before = self.sent.len();
+    /// Removes the appends that end at or before `match_index`. If there were any, returns the tick
+    /// at which the oldest was sent.
+    pub(super) fn acknowledge(&mut self, match_index: LogIndex) -> Option<u64> {
+        let (before, sent_at) = (self.sent.len(), self.oldest_sent_at());
         while self.sent.front().is_some_and(|oldest| oldest.last <= match_index) {
             self.sent.pop_front();
         }
-        self.sent.len() < before
+        sent_at.filter(|_| self.sent.len() < before)
+    }
+
+    /// The tick at which the oldest unacknowledged append was sent.
+    pub(super) fn oldest_sent_at(&self) -> Option<u64> {
+        self.sent.front().map(|oldest| oldest.at)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -54,14 +62,14 @@ mod tests {
     #[test]
     fn acknowledging_a_middle_index_removes_all_up_to_it() {
         let mut window = Window::default();
-        window.push(LogIndex(3), 10);
-        window.push(LogIndex(7), 20);
-        window.push(LogIndex(9), 40);
+        window.push(LogIndex(3), 10, 1);
+        window.push(LogIndex(7), 20, 2);
+        window.push(LogIndex(9), 40, 3);
         assert_eq!((window.count(), window.bytes()), (3, 70));
-        assert!(!window.acknowledge(LogIndex(2)));
-        assert!(window.acknowledge(LogIndex(8)));
+        assert_eq!(window.acknowledge(LogIndex(2)), None);
+        assert_eq!(window.acknowledge(LogIndex(8)), Some(1));
         assert_eq!((window.count(), window.bytes()), (1, 40));
-        assert!(window.acknowledge(LogIndex(9)));
+        assert_eq!(window.acknowledge(LogIndex(9)), Some(3));
         assert!(window.is_empty());
     }
 }

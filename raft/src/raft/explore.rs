@@ -56,6 +56,9 @@ impl Raft {
             Role::Leader(leader) => leader.normalize(&self.core),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
+        if let Some(candidate) = self.role.election() {
+            candidate.normalize(&self.core);
+        }
     }
 
     /// Fills the entry cache of a restarted node, so that the model checker sees the same state as

@@ -3,7 +3,8 @@
 use crate::leader::Leader;
 use crate::raft::{Raft, Role};
 use crate::{
-    Config, LoadId, LogId, LogIndex, Membership, NodeId, PeerStatus, RecoveryId, RoleKind, Term,
+    Config, LoadId, LogId, LogIndex, Membership, Micros, NodeId, PeerStatus, RecoveryId, RoleKind,
+    Term,
 };
 
 // Queries about elections and leadership.
@@ -77,6 +78,40 @@ impl Raft {
     /// [`Raft::set_credit`]. Returns `None` unless this node is the leader.
     pub fn quorum_credit_bytes(&self) -> Option<u32> {
         Some(self.as_leader()?.quorum_credit_bytes(&self.core))
+    }
+
+    // Queries about timing.
+
+    /// The current election timeout. It starts at [`Config::election_ticks`], rises up to eightfold
+    /// while peers pause or links drop packets, and falls again afterwards.
+    pub fn election_timeout(&self) -> Micros {
+        self.core.duration(self.core.election_timeout())
+    }
+
+    /// How long a durable write currently takes on this node, rounded to ticks. It is at least the
+    /// age of the oldest pending write, so it has no upper bound while the disk hangs.
+    pub fn disk_latency(&self) -> Micros {
+        self.core.duration(self.core.disk_latency())
+    }
+
+    /// How long a write has been pending without any disk progress.
+    pub fn disk_stall(&self) -> Micros {
+        self.core.duration(self.core.disk_stall_ticks())
+    }
+
+    /// On a leader, the time since a commit quorum last replied. 0 on any other node.
+    pub fn quorum_silence(&self) -> Micros {
+        let silence = |leader: &Leader| self.core.ticks() - leader.quorum_heard_at(&self.core);
+        self.core.duration(self.as_leader().map_or(0, silence))
+    }
+
+    /// Extends `timeout`, which suits a healthy cluster, by the delays that this node observes: the
+    /// rise of the election timeout, and three durable writes up to a limit of 40 configured
+    /// election timeouts.
+    pub fn adapt(&self, timeout: Micros) -> Micros {
+        let core = &self.core;
+        let rise = core.election_timeout() - u64::from(core.config.election_ticks);
+        Micros(timeout.0 + core.duration(rise + core.allowance(core.disk_latency())).0)
     }
 
     // Queries about the members and about recovery from data loss.

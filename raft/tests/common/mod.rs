@@ -10,6 +10,7 @@ pub(crate) mod messages;
 pub(crate) mod model;
 pub(crate) mod random;
 pub(crate) mod scripted;
+pub(crate) mod timed;
 pub(crate) mod world;
 
 use raft::{LogId, LogIndex, Term};

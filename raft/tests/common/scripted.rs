@@ -6,6 +6,7 @@ use raft::{Batch, Config, Event, LogIndex, Message, NodeId, PeerState, RoleKind,
 
 use super::id;
 use super::messages::{hard_state, rejected, step};
+use super::timed::{SECOND, Timed};
 use super::world::World;
 
 /// A hand-written test that catches a deliberate bug. Its argument adjusts each node's
@@ -219,4 +220,58 @@ pub(crate) fn lease_outlasts_the_connections_of_its_leader(configure: &dyn Fn(&m
         world.ready(1);
         assert_eq!(world.node(1).open_reads(), 0, "the leader has a lease");
     }
+}
+
+/// Makes `candidate` start an election with the pre-vote of `voter`. Its vote requests are then in
+/// flight, and all earlier messages are lost.
+pub(crate) fn begin_election(world: &mut World, candidate: u64, voter: u64) {
+    while world.node(candidate).role() != RoleKind::PreCandidate {
+        world.tick(candidate);
+    }
+    world.ready(candidate);
+    world.wire.clear();
+    let term = world.raft(candidate).term().next();
+    step(world, voter, candidate, Message::PreVoteReply { term, granted: true }).unwrap();
+    world.settle_among(&[candidate]);
+    assert_eq!(world.node(candidate).role(), RoleKind::Candidate);
+}
+
+/// Node 2 votes for node 1 in term 1, but a slow link delays the vote until node 1 campaigns in
+/// term 2. Node 2 is still free to vote for another node in that term.
+pub(crate) fn delayed_vote_does_not_count_in_the_next_election(configure: &dyn Fn(&mut Config)) {
+    let mut world = world(3, configure, |_| {});
+    begin_election(&mut world, 1, 2);
+    let request = world.wire.iter().position(|in_flight| in_flight.envelope.to == NodeId(2));
+    world.deliver_at(request.unwrap());
+    world.settle_among(&[2]);
+    let vote = world.wire.pop().unwrap();
+    assert_eq!(vote.envelope.message, Message::VoteReply { term: Term(1), granted: true });
+    begin_election(&mut world, 1, 3);
+    world.deliver(vote);
+    assert_eq!(world.node(1).role(), RoleKind::Candidate);
+}
+
+/// Regression: a leader that was configured with a longer election timeout than its followers
+/// served lease reads after they had elected a new leader.
+pub(crate) fn lease_is_granted_only_within_the_followers_timeout(configure: &dyn Fn(&mut Config)) {
+    for (leader_ticks, follower_ticks) in [(100, 25), (25, 100), (100, 100)] {
+        let mut world = world(3, configure, |config| {
+            config.election_ticks =
+                if config.id == NodeId(1) { leader_ticks } else { follower_ticks };
+            config.lease = Some(config.lease_max());
+        });
+        world.elect(1);
+        world.ticks(1, u64::from(world.nodes[0].config.heartbeat_ticks));
+        world.settle();
+        assert_eq!(world.raft(1).has_lease(), leader_ticks <= follower_ticks);
+    }
+}
+
+/// All disks stall for a second. No node is healthier than the leader, so it must stay.
+pub(crate) fn leader_outlasts_a_stall_of_all_disks(configure: &dyn Fn(&mut Config)) {
+    let mut cluster = Timed::serving(3, 7, configure);
+    let end = cluster.now + SECOND;
+    cluster.hosts.iter_mut().for_each(|host| host.stalled_until = end);
+    cluster.run(2 * SECOND);
+    assert_eq!(cluster.term(), 1);
 }

@@ -94,6 +94,8 @@ pub(crate) struct Node {
     members: (Membership, u64),
     /// The newest term that this node led, and the tick at which it became leader.
     led_since: (Term, u64),
+    /// The newest term in which this node was a candidate, and the tick at which it became one.
+    campaigned_since: (Term, u64),
     /// The term and tick of the newest message from a leader.
     contact: Option<(Term, u64)>,
     watermarks: Watermarks,
@@ -122,9 +124,12 @@ impl Node {
         self.raft.as_ref().map_or(RoleKind::Follower, Raft::role)
     }
 
-    /// Records the term and tick if the node has just become leader.
+    /// Records the term and tick if the node has just become a candidate or the leader.
     fn note_role(&mut self) {
         let Some(raft) = &self.raft else { return };
+        if raft.role() == RoleKind::Candidate && raft.term() > self.campaigned_since.0 {
+            self.campaigned_since = (raft.term(), self.ticks);
+        }
         if raft.role() == RoleKind::Leader && raft.term() > self.led_since.0 {
             self.led_since = (raft.term(), self.ticks);
         }
@@ -209,6 +214,7 @@ impl World {
             heard: BTreeMap::new(),
             members: (Membership::default(), 0),
             led_since: (Term(0), 0),
+            campaigned_since: (Term(0), 0),
             contact: None,
             watermarks: Watermarks::default(),
         };
@@ -400,23 +406,21 @@ impl World {
         self.check_after_tick(id, was);
     }
 
-    /// Checks that a leader steps down if its quorum is silent or its disk stalls, and that a node
-    /// with a stalled disk does not campaign.
+    /// Checks that a leader steps down if its quorum is silent, and that a node with a stalled
+    /// disk does not campaign.
     fn check_after_tick(&mut self, id: u64, was: RoleKind) {
         let node = self.node(id);
         let timeout = u64::from(node.config.election_ticks);
         let hangs = node.issued.front().is_some_and(|issued| node.ticks - issued >= 2 * timeout);
-        let hangs_for_long =
-            node.issued.front().is_some_and(|issued| node.ticks - issued > 3 * timeout);
         let role = node.role();
         if role == RoleKind::Leader {
             let raft = node.raft.as_ref().expect("the node is running");
-            assert!(
-                !hangs || raft.transfer_target().is_some(),
-                "node {id} leads with a stalled disk and starts no transfer"
-            );
-            assert!(!hangs_for_long, "node {id} leads although its disk is stalled");
-            let is_new = node.ticks - node.led_since.1 < timeout;
+            let adapted = raft.election_timeout().0 / node.config.tick.0;
+            assert!((timeout..=8 * timeout).contains(&adapted));
+            let timeout = adapted;
+            // The first replies may take as long as the votes did.
+            let election = node.led_since.1 - node.campaigned_since.1.min(node.led_since.1);
+            let is_new = node.ticks - node.led_since.1 < timeout + election;
             let is_heard = |peer: NodeId| {
                 let heard = node.heard.get(&peer);
                 peer.0 == id || heard.is_some_and(|tick| node.ticks - tick < timeout)
@@ -469,8 +473,12 @@ impl World {
         }
         let node = self.node(to.0);
         let is_current = node.links.get(&from) == Some(&link);
-        let is_sticky = node.is_sticky();
         let term = node.raft().term();
+        let is_next_term = matches!(message, Message::PreVote { term: next, .. } if next > term);
+        if is_current && is_next_term && node.raft().leader() == Some(from) {
+            node.contact = None; // The leader has stepped down.
+        }
+        let is_sticky = node.is_sticky();
         let is_leaders = matches!(
             message,
             Message::Append { .. } | Message::Heartbeat { .. } | Message::Snapshot { .. }
@@ -980,7 +988,7 @@ impl World {
     /// leader. Drops the messages that those nodes send.
     fn forget_leader(&mut self, id: u64, ids: &[u64]) {
         for &other in ids.iter().filter(|&&other| other != id) {
-            let timeout = u64::from(self.node(other).config.election_ticks);
+            let timeout = self.raft(other).election_timeout().0 / self.node(other).config.tick.0;
             self.ticks(other, timeout);
             self.ready(other);
             self.wire.retain(|in_flight| in_flight.from.0 != other);
@@ -990,7 +998,8 @@ impl World {
     /// Ticks `id` until it starts a pre-vote.
     pub(crate) fn campaign(&mut self, id: u64) {
         let timeout = u64::from(self.node(id).config.election_ticks);
-        for _ in 0..2 * timeout {
+        // The wait is at most twice the longest adapted timeout.
+        for _ in 0..16 * timeout {
             self.tick(id);
             self.ready(id);
             let asks = |f: &InFlight| {

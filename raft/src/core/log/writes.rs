@@ -177,18 +177,21 @@ impl WriteStream {
         Some(Write { number, hard_state: changed, ..std::mem::take(&mut self.pending) })
     }
 
-    /// Records that the writes up to number `upto` are durable.
+    /// Records that the writes up to number `upto` are durable. Returns the tick at which the oldest
+    /// of them was handed to the caller.
     ///
     /// Requires: `seal` has assigned the number `upto` to a write, and `upto` is above every write
     /// acknowledged earlier.
-    pub(in crate::core) fn wrote(&mut self, upto: WriteNumber) {
+    pub(in crate::core) fn wrote(&mut self, upto: WriteNumber) -> u64 {
         assert!(upto <= self.newest);
         assert!(self.in_flight.front().is_some_and(|oldest| oldest.number <= upto));
+        let issued = self.in_flight[0].issued;
         while let Some(write) = self.in_flight.pop_front_if(|write| write.number <= upto) {
             let index = self.durable.index.max(write.last);
             self.durable = Durable { hard_state: write.hard_state, index };
             write.repaired.ranges().for_each(|(first, last)| self.faulty.remove(first, last));
         }
+        issued
     }
 
     /// Asserts that writes in flight have consecutive numbers and non-decreasing last indices.

@@ -1,0 +1,46 @@
+//! Decides whether a leader with a stalled disk should resign.
+//!
+//! Resigning helps only if other voters are healthier and can elect a leader without this node. On
+//! shared storage all disks stall together, and an election would only prolong the pause.
+//!
+//! Earlier acknowledgements do not prove that a peer's disk still works, because its stall may have
+//! begun a moment later. The leader therefore appends a no-op as a probe, and resigns only when the
+//! healthier voters have made that entry durable.
+
+use crate::core::Core;
+use crate::leader::progress::Progress;
+use crate::leader::{Leader, append};
+use crate::{Kind, LogIndex, NodeId};
+
+impl Leader {
+    /// Appends the probe once per stall, when the other voters appear to be healthier.
+    pub(super) fn probe_other_disks(&mut self, core: &mut Core) {
+        if !core.disk_is_stalled() {
+            self.disk_probe = None;
+        } else if self.disk_probe.is_none()
+            && self.transfer.is_none()
+            && self.healthier_voters_elect(core, core.log.durable().index.next())
+        {
+            self.disk_probe = Some(append(core, Kind::Noop, bytes::Bytes::new()).index);
+        }
+    }
+
+    /// Whether this node's disk is stalled, and a quorum of healthier voters has stored the probe.
+    pub(super) fn has_healthier_successor(&self, core: &Core) -> bool {
+        let is_proven = |probe| self.healthier_voters_elect(core, probe);
+        core.disk_is_stalled()
+            && (self.disk_probe.is_some_and(is_proven) || core.bugs().fixed_timeouts())
+    }
+
+    /// Whether an election quorum has stored the entry at `index`, and acknowledges entries much
+    /// faster than this node's disk has been stalled for.
+    fn healthier_voters_elect(&self, core: &Core, index: LogIndex) -> bool {
+        let is_healthier = |peer: &&Progress| {
+            peer.confirmed_index() >= index
+                && self.can_take_over(core, peer.id)
+                && core.disk_stall_ticks() >= core.disk_stall_ticks_min() + 2 * peer.latency(core)
+        };
+        let healthier = self.progress.iter().filter(is_healthier);
+        core.log.membership().elects(&healthier.map(|peer| peer.id).collect::<Vec<NodeId>>())
+    }
+}
