@@ -22,10 +22,15 @@ use crate::lease::LeaseQuery;
 use crate::queries::Query;
 use crate::service::Service;
 
+pub(crate) mod restoring;
+
 /// Checks one client's requests against a cached copy of the permissions.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Authorizer {
     caller: Caller,
+    /// Whether the client claims to run a restore or an import.
+    is_importer: bool,
     access_control: Arc<AccessControl>,
     /// Whether access control is disabled, so that every request is allowed.
     is_open: bool,
@@ -57,6 +62,7 @@ impl Authorizer {
         Authorizer {
             credential: caller.credential(),
             caller,
+            is_importer: false,
             access_control: Arc::default(),
             is_open: true,
             permissions: None,
@@ -189,6 +195,7 @@ impl Authorizer {
     /// its permissions may be stale; the state machine checks the rest. While the node replays its
     /// log at startup, a logged-in client gets a retryable error.
     pub fn check_command(&self, command: &CommandRef<'_>) -> Result<(), Error> {
+        self.check_restored_for_command(command)?;
         self.check_user()?;
         // While the node replays its log, a logged-in client's user may not be loaded yet, so
         // return a retryable error. Anonymous clients are not affected.
@@ -223,11 +230,13 @@ impl Authorizer {
 
     /// Checks that the client may watch the keys in `range`.
     pub(crate) fn check_watch(&self, range: &KeyRange) -> Result<(), Error> {
+        self.check_restored()?;
         self.check(&Permission::keys(Verb::Watch, &range.start, range.end.as_deref()))
     }
 
     /// Checks that the client may run `query`.
     pub(crate) fn check_query(&self, query: &Query) -> Result<(), Error> {
+        self.check_restored_for_query(query)?;
         let keys = |verb, range: &KeyRange| {
             self.check(&Permission::keys(verb, &range.start, range.end.as_deref()))
         };

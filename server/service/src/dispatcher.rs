@@ -67,6 +67,7 @@ const COMMANDS_BYTES_MAX: usize = 32 << 10;
 ///    [queue](Dispatcher::queue) is ready;
 /// 2. [`process`](Dispatcher::process), also after its client has read some output;
 /// 3. [`account`](Dispatcher::account).
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Dispatcher<S> {
     service: Arc<Service>,
     registration: ClientRegistration,
@@ -75,6 +76,8 @@ pub struct Dispatcher<S> {
     authorizer: Authorizer,
     /// Whether the client's credential has become invalid.
     is_logged_out: bool,
+    /// Whether a write in flight was proposed while no restore kept this client from the data.
+    has_ordinary_writes: bool,
     closing: Closing,
     out: Outlet<S>,
     share: BudgetShare,
@@ -126,6 +129,7 @@ impl Service {
             peer: None,
             authorizer: Authorizer::new(caller),
             is_logged_out: false,
+            has_ordinary_writes: false,
             closing: Closing::No,
             out: Outlet::new(sink, order),
             share: BudgetShare::new(Arc::clone(&self.budget)),
@@ -152,6 +156,11 @@ impl<S: ReplySink> Dispatcher<S> {
     /// Sets the client's address, which the log shows for slow requests.
     pub fn set_peer(&mut self, peer: Option<SocketAddr>) {
         self.peer = peer;
+    }
+
+    /// Records the name in a native client's handshake, by which an importer identifies itself.
+    pub fn set_client_name(&mut self, name: &str) {
+        self.authorizer.set_client_name(name);
     }
 
     /// Replaces the connection's ID and queue. Requires: no operation has been submitted.

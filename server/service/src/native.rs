@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use protocol::{Error, Login};
+use protocol::{Error, Hello, Login};
 use support::certificates::Certificate;
 use tls::Stream;
 
@@ -58,6 +58,8 @@ pub async fn serve(
         Ok(frame) => Box::pin(log_in(&service, &stream, frame.body.clone(), &mut slot)).await,
         Err(_) => Ok(Caller::Nobody),
     };
+    let hello =
+        first.as_ref().ok().and_then(|it| Hello::decode(it.header.kind, it.body.clone()).ok());
     let welcome = |hello: &_| match &caller {
         Ok(_) => service.welcome(hello),
         Err(error) => Err(error.clone()),
@@ -66,6 +68,7 @@ pub async fn serve(
         return Ok(());
     }
     let mut connection = Connection::new(&service, caller.unwrap_or_default(), input);
+    connection.set_client_name(&hello.map(|hello| hello.client).unwrap_or_default());
     connection.dispatcher.set_peer(stream.socket().peer_addr().ok());
     Box::new(Task { connection, stream }).run().await
 }

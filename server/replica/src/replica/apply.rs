@@ -103,6 +103,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if batch.kind() == Kind::Membership {
             self.publish_members()?;
         }
+        // A connection must know of a restore before it gets the outcome of a later write.
+        if self.published.are_permissions_stale(state) && state.is_restoring() {
+            self.publish_permissions(state);
+        }
         self.forwarder.applied(entry, self.applier.outcomes());
         for applied in self.applier.outcomes() {
             if let Outcome::Lease(outcome) = applied.outcome {

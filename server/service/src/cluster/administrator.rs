@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::quorum::{self, Risk};
 use super::records::{Attributes, Record, peer_address};
 use super::{Alarm, Author, Cluster, Member, POLL, TIMEOUT, retry, timed_out};
+use crate::authorizer::restoring::check_restored;
 use crate::queries::revision_error;
 use crate::service::{Service, shutting_down};
 
@@ -233,8 +234,8 @@ impl Administrator {
     /// equal on nodes that have applied the same log entries. The call waits for the purge of a large
     /// delete, because it would otherwise visit the unpurged keys under the state lock.
     pub async fn hash_state(&self) -> Result<(u128, u64), Error> {
-        self.poll_state(|state| (state.unpurged() == 0).then(|| (state.hash(), state.revision())))
-            .await
+        let read = |state: &State| check_restored(state).map(|()| (state.hash(), state.revision()));
+        self.poll_state(|state| (state.unpurged() == 0).then(|| read(state))).await?
     }
 
     /// Hashes all keys at a revision that etcd clients can read; 0 selects the current revision.
@@ -242,6 +243,7 @@ impl Administrator {
     /// state lock. Like [`Self::hash_state`], the call waits for the purge of a large delete.
     pub async fn hash_keys(&self, revision: u64) -> Result<KeysHash, Error> {
         let read = |state: &State| {
+            check_restored(state)?;
             let revision = state.visible(revision).map_err(|error| revision_error(&error))?;
             let hidden_below = state.hidden_below();
             let keys = KeysHash { hash: state.hash_keys(), revision, hidden_below };

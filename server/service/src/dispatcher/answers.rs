@@ -10,6 +10,7 @@ use state::{Outcome, TreeOutcome};
 use super::Dispatcher;
 use super::inflight::{PendingRequest, Read, Slot};
 use crate::authenticator::permissions_changed;
+use crate::authorizer::restoring::overtaken_by_restore;
 use crate::counters::Requests;
 use crate::kv::{KvOp, KvResult};
 use crate::queries::{KvQuery, Query, TxnRecord};
@@ -29,7 +30,13 @@ impl<S: ReplySink> Dispatcher<S> {
         for wakeup in messages.wakeups.drain(..) {
             self.handle_wakeup(wakeup);
         }
-        for (to, answer) in messages.answers.drain(..) {
+        // This node has applied the entries that it answers, so it knows of any earlier restore.
+        self.authorizer.refresh(&self.service);
+        let is_overtaken = self.has_ordinary_writes && self.authorizer.awaits_restore();
+        for (to, mut answer) in messages.answers.drain(..) {
+            if is_overtaken && matches!(answer, Answer::Outcome(_)) {
+                answer = Answer::Error(overtaken_by_restore());
+            }
             self.handle_answer(to, answer);
         }
         self.messages = messages;

@@ -148,6 +148,8 @@ impl<S: ReplySink> Dispatcher<S> {
     /// needs with the identity.
     #[inline]
     pub(super) fn take_command(&mut self, mut level: u16) -> (Bytes, u16) {
+        self.has_ordinary_writes = !self.authorizer.awaits_restore()
+            || self.has_ordinary_writes && self.inflight.requests + self.inflight.waiting > 0;
         let user = self.authorizer.user();
         if user != 0 {
             set_principal(user, self.authorizer.credential(), &mut self.commands);

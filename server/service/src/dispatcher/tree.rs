@@ -12,6 +12,7 @@ use znode::{Command, Event, Overflow, Read, Ticket, Watches, Write, Writer};
 use super::inflight::{PendingRequest, Slot, TreeStage};
 use super::{Dispatcher, no_memory};
 use crate::audit;
+use crate::authorizer::restoring::check_restored;
 use crate::budget::SMALL_BYTES;
 use crate::clients::{Clients, Closing};
 use crate::queries::{TreeReads, TreeStep, View, write_results};
@@ -129,8 +130,12 @@ impl<S: ReplySink> Dispatcher<S> {
         else {
             return Ok(());
         };
-        let (hub, before) = (&link.clients.tree_watches, link.watch_bytes);
+        let (hub, before, taken) = (&link.clients.tree_watches, link.watch_bytes, out.len());
         link.watch_bytes = hub.take_events(&subscription, &self.service.replica.state, out)?;
+        if out.len() > taken && self.service.replica.state.read().is_restoring() {
+            out.truncate(taken);
+            subscription.end();
+        }
         link.has_watches = link.watch_bytes > 0;
         let is_flood = link.watch_bytes as u64 > self.service.budget.bytes_max() / 4
             || link.watch_bytes > before.max(SMALL_BYTES) && self.share.is_nearly_full();
@@ -146,6 +151,12 @@ impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn start_tree(&mut self, pending: PendingRequest, op: TreeOp) {
         if self.closing != Closing::No {
             return self.fail(pending, shutting_down());
+        }
+        self.authorizer.refresh(&self.service);
+        if !matches!(op, TreeOp::Close)
+            && let Err(error) = self.authorizer.check_restored()
+        {
+            return self.fail(pending, error);
         }
         if matches!(op, TreeOp::Write { .. })
             && let Err(error) = self.check_tree_user()
@@ -313,6 +324,7 @@ impl<S: ReplySink> Dispatcher<S> {
         let watcher = watcher.filter(|_| reads.iter().any(Read::uses_watches));
         link.has_watches |= watcher.is_some();
         let evaluate = |state: &State, watches: Option<&mut Watches>| {
+            check_restored(state)?;
             if let Some(reply) = link.lost_session(state) {
                 return Ok(TreeStep::Done(reply));
             }

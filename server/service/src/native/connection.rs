@@ -71,6 +71,11 @@ impl Connection {
         }
     }
 
+    /// Records the name in the client's hello frame, by which an importer identifies itself.
+    pub fn set_client_name(&mut self, name: &str) {
+        self.dispatcher.set_client_name(name);
+    }
+
     /// The ID under which the replica answers this connection.
     pub fn client(&self) -> ClientId {
         self.dispatcher.queue().client()

@@ -81,6 +81,12 @@ impl Subscription {
     pub(crate) fn is_ended(&self) -> bool {
         self.is_ended.load(Ordering::Acquire)
     }
+
+    /// Makes the connection close, and wakes it.
+    pub(crate) fn end(&self) {
+        self.is_ended.store(true, Ordering::Release);
+        self.queue.wake();
+    }
 }
 
 impl TreeHub {

@@ -8,5 +8,6 @@ mod kv_model;
 mod leases;
 mod local_watches;
 mod order;
+mod restoring;
 mod sessions;
 mod watches;
