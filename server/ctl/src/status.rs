@@ -25,11 +25,12 @@ Show the status of the nodes at --endpoints and of all their peers.
   DISK      the I/O backend (io_uring or system calls), direct or buffered I/O, and any corruption
   LAG       the replication lag in log entries, as reported by the leader
 
-The line below the table shows the history that is retained for `get --revision` and `history`. \
+The lines below the table show the history that is retained for `get --revision` and `history`, \
+and each node that is starting, restoring, behind, leaderless or stopping. \
 The exit code is 5 if no node responds.
 
 --ready waits until the cluster commits a test write, which changes no key and needs no \
-permission. The exit code is 0, or 5 after --timeout.
+permission, and until no restore or import is unfinished. The exit code is 0, or 5 after --timeout.
 
 --node-ready is a health check of one node. The check sends one request to the metrics port, \
 without authentication. The exit code is 0 if the node is a member, is in contact with a leader \
@@ -46,8 +47,9 @@ Examples:
 const NODE_READY_HELP: &str =
     "Check the readiness of the node with this metrics port [env: HOLDFAST_METRICS_LISTEN]";
 
-/// A node that does not respond within this time counts as unreachable.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node that does not respond within this time counts as unreachable. Connecting with TLS and
+/// asking takes four round trips, which may last a second each.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Show the status and replication lag of each node
 #[derive(Debug, clap::Args)]
@@ -56,6 +58,9 @@ pub struct Args {
     /// Wait until the cluster accepts writes, and report the result in the exit code
     #[arg(long, conflicts_with = "format")]
     ready: bool,
+    /// With --ready: succeed even if the cluster holds an unfinished restore or import
+    #[arg(long, requires = "ready")]
+    allow_restoring: bool,
     #[arg(long, help = NODE_READY_HELP, value_name = "ADDR", conflicts_with_all = ["format", "ready", "endpoints"])]
     #[expect(clippy::option_option, reason = "clap's type for a flag with an optional value")]
     node_ready: Option<Option<String>>,
@@ -68,7 +73,7 @@ pub struct Args {
 /// Runs `holdfast status`.
 pub fn run(args: &Args) -> Result<Exit, Failure> {
     if args.ready {
-        return block_on(ready::wait(&args.connect));
+        return block_on(ready::wait(&args.connect, args.allow_restoring));
     }
     if let Some(address) = &args.node_ready {
         return block_on(node_ready::probe(address.as_deref(), args.connect.timeout));

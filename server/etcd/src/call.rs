@@ -1,14 +1,12 @@
 //! The context of one remote procedure call, which is passed to the call's handler.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use etcd_api::ResponseHeader;
 use http::{HeaderMap, HeaderValue};
-use protocol::{Certainty, Error, ErrorCode};
+use protocol::Error;
 use service::auth::{AuthError, Identity};
-use service::{Handle, Op, Order, Service};
-use tokio::time::{Instant, sleep};
+use service::{Availability, Handle, Op, Order, Retry, Service};
 
 use crate::connection::Connection;
 use crate::errors;
@@ -16,11 +14,6 @@ use crate::memory::Memory;
 pub(crate) use crate::multiplexer::Reply;
 use crate::options::Options;
 use crate::status::Status;
-
-/// How long an operation is retried while the cluster has no leader or is overloaded. This is
-/// etcd's default request timeout.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(7);
-const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The connection, credentials and metadata of one call. A clone stays usable after the call and
 /// its connection have ended.
@@ -69,9 +62,11 @@ impl Call {
         self.requires_leader
     }
 
-    /// Fails if the client requires a leader and this node is [leaderless](Service::is_leaderless).
+    /// Fails if the client requires a leader and this node is [leaderless](Availability::Leaderless).
     pub(crate) fn check_leader(&self) -> Result<(), Status> {
-        if self.lacks_required_leader() { Err(errors::NO_LEADER) } else { Ok(()) }
+        let lacks_leader =
+            self.requires_leader && self.service().availability() == Availability::Leaderless;
+        if lacks_leader { Err(errors::NO_LEADER) } else { Ok(()) }
     }
 
     /// The header of a response at `revision`.
@@ -98,11 +93,11 @@ impl Call {
     /// Opens a separate handle with the call's identity, for watch streams. In a new cluster, first
     /// waits for the history to begin.
     pub(crate) async fn open(&self) -> Result<Handle, Status> {
-        let mut deadline = None;
-        let service = self.service();
-        while !service.has_history() && !service.is_stopping() && has_time(&mut deadline) {
-            sleep(RETRY_INTERVAL).await;
-        }
+        let (service, mut retry) = (self.service(), Retry::new(false));
+        // If the history does not begin in time, the watch itself reports that.
+        while let Err(error) = service.require_history()
+            && retry.wait(service, error).await.is_ok()
+        {}
         Ok(self.user().await?.connect(service, Order::Any))
     }
 
@@ -128,87 +123,36 @@ impl Call {
     where
         F: Future<Output = Result<T, AuthError>>,
     {
-        let mut deadline = None;
+        let mut retry = Retry::new(self.requires_leader);
         loop {
             let error = match attempt().await {
                 Err(AuthError::Service(error)) => error,
                 result => return Ok(result?),
             };
-            self.await_retry(error, &mut deadline).await?;
+            retry.wait(self.service(), error).await?;
         }
     }
 
     async fn execute_op(&self, op: Op) -> Result<Reply, Error> {
-        let mut deadline = None;
+        let mut retry = Retry::new(self.requires_leader);
         loop {
             let error = match self.connection.execute(self.user().await?, op.clone()).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            match overload_delay(&error) {
-                Some(delay) if has_time(&mut deadline) => Box::pin(sleep(delay)).await,
-                _ => self.await_retry(error, &mut deadline).await?,
-            }
+            retry.wait(self.service(), error).await?;
         }
     }
 
     /// Identifies the client of an operation.
     async fn user(&self) -> Result<Identity, Error> {
-        let mut deadline = None;
+        let mut retry = Retry::new(self.requires_leader);
         loop {
             let error = match self.identity().await {
                 Ok(identity) => return Ok(identity),
                 Err(error) => error.into(),
             };
-            self.await_retry(error, &mut deadline).await?;
+            retry.wait(self.service(), error).await?;
         }
     }
-
-    /// Waits before the next attempt, or returns the error if the operation must not be retried.
-    /// The first failure sets `deadline`.
-    ///
-    /// etcd holds requests during an election, and etcd's clients do not retry writes. A call
-    /// therefore retries an operation that certainly had no effect.
-    async fn await_retry(&self, error: Error, deadline: &mut Option<Instant>) -> Result<(), Error> {
-        if !is_transient(&error) || self.lacks_required_leader() {
-            return Err(error);
-        }
-        if !has_time(deadline) {
-            let is_leaderless = error.code != ErrorCode::UpgradePending;
-            let code = if is_leaderless { ErrorCode::Timeout } else { error.code };
-            return Err(Error { code, ..error });
-        }
-        Box::pin(sleep(RETRY_INTERVAL)).await;
-        Ok(())
-    }
-
-    /// Whether the call must fail with `no leader`, which ends the watches of etcd's Go client. A
-    /// short election must not cause that error: it starts as soon as the leader's process exits,
-    /// which is also when that node's clients reconnect.
-    fn lacks_required_leader(&self) -> bool {
-        self.requires_leader && self.service().is_leaderless()
-    }
-}
-
-/// Returns whether `deadline` is in the future. An unset `deadline` is first set to
-/// [`RETRY_TIMEOUT`] from now.
-fn has_time(deadline: &mut Option<Instant>) -> bool {
-    let now = Instant::now();
-    now < *deadline.get_or_insert(now + RETRY_TIMEOUT)
-}
-
-/// The delay after which the service expects to accept an operation that it has shed. The native
-/// client library waits for this delay itself, but etcd's clients would report a failure.
-fn overload_delay(error: &Error) -> Option<Duration> {
-    let was_shed =
-        (error.code, error.certainty) == (ErrorCode::TooManyRequests, Certainty::NotDone);
-    error.retry_after_ms.filter(|_| was_shed).map(|ms| Duration::from_millis(ms.into()))
-}
-
-/// Whether an operation had no effect, and may succeed once the cluster has elected a leader or
-/// raised its feature level.
-fn is_transient(error: &Error) -> bool {
-    use ErrorCode::{LeadershipLost, NotLeader, Unavailable, UpgradePending};
-    error.certainty == Certainty::NotDone
-        && matches!(error.code, NotLeader | Unavailable | LeadershipLost | UpgradePending)
 }

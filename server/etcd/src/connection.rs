@@ -2,10 +2,9 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use protocol::{Error, ErrorCode};
+use protocol::Error;
 use service::auth::Identity;
 use service::{Op, Order, Service};
 use tls::CertificateDer;
@@ -31,8 +30,6 @@ pub(crate) struct Connection {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     pub(crate) sequential: Sequential,
-    /// Caches [`Service::has_history`], which locks the state, once it is true.
-    has_history: AtomicBool,
     /// For each identity and lane, the service handle that concurrent calls share; oldest first.
     multiplexers: Mutex<VecDeque<(Identity, Lane, Multiplexer)>>,
 }
@@ -54,40 +51,18 @@ impl Connection {
             cluster_id: short_cluster_id(view.cluster_id),
             member_id: view.node,
             sequential: Sequential::default(),
-            has_history: AtomicBool::new(false),
             multiplexers: Mutex::default(),
         })
     }
 
     /// Executes an operation that has exactly one reply.
     pub(crate) async fn execute(&self, identity: Identity, op: Op) -> Result<Reply, Error> {
-        if !self.has_history.load(Ordering::Relaxed) {
-            self.check_history(&op)?;
-        }
+        self.service.check_history(&op)?;
         match self.sequential.begin(&op) {
             // Box the future, so that it does not enlarge the futures of concurrent calls.
             Some(turn) => Box::pin(turn.execute(&self.service, identity, op)).await,
             None => self.multiplexer(&identity, Lane::of(&op)).execute(op).await,
         }
-    }
-
-    /// Rejects a write with a transient error until this node has history, because no watch could
-    /// see an earlier write. A new cluster's leader enables the history once all members are
-    /// connected.
-    fn check_history(&self, op: &Op) -> Result<(), Error> {
-        if self.service.has_history() {
-            self.has_history.store(true, Ordering::Relaxed);
-        } else if matches!(op, Op::Kv(op) if op.read_consistency().is_none()) {
-            if self.service.is_stopping() {
-                return Err(Error::not_done(ErrorCode::ShuttingDown, "this node is shutting down"));
-            }
-            let has_leader = self.service.has_leader() && !self.service.is_leaderless();
-            let code = if has_leader { ErrorCode::UpgradePending } else { ErrorCode::Unavailable };
-            let message = "this node has no history yet: it is catching up, or a member is not \
-                running or not upgraded";
-            return Err(Error::not_done(code, message));
-        }
-        Ok(())
     }
 
     /// Returns the service handle that the concurrent calls of `identity` share for `lane`. Opens a

@@ -5,6 +5,7 @@
 #![expect(missing_docs, reason = "the text of each error describes it")]
 
 use protocol::{Certainty, Error, ErrorCode};
+use service::Availability;
 use service::access::AccessError;
 use service::auth::AuthError;
 use service::authenticator::authentication_required;
@@ -93,6 +94,14 @@ impl From<Error> for Status {
             ErrorCode::SessionUnknown | ErrorCode::SessionExpired => LEASE_NOT_FOUND,
             ErrorCode::Corrupt => CORRUPT,
             ErrorCode::TooManyRequests if had_no_effect => TOO_MANY_REQUESTS,
+            // Pass the reason on. `no leader` would also end the watches of etcd's Go client, which
+            // must resume them on another node.
+            _ if [Availability::Behind, Availability::Restoring]
+                .iter()
+                .any(|it| it.is_cause_of(&error)) =>
+            {
+                Status::new(Code::Unavailable, error.message)
+            }
             ErrorCode::NotLeader | ErrorCode::Unavailable if had_no_effect => NO_LEADER,
             ErrorCode::LeadershipLost if had_no_effect => LEADER_CHANGED,
             ErrorCode::LeadershipLost => TIMEOUT_DUE_TO_LEADER_FAIL,

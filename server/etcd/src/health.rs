@@ -3,11 +3,13 @@
 //! As in etcd, none of them needs authentication, and none reveals a key.
 
 use std::fmt::Write;
+use std::sync::Arc;
 
 use etcd_api::health_check_response::ServingStatus;
 use etcd_api::{HealthCheckRequest, HealthCheckResponse};
 use futures_util::{StreamExt, stream};
 use service::cluster::{AlarmKind, Cluster};
+use service::{Availability, Service};
 
 use crate::alarm;
 use crate::call::Call;
@@ -41,7 +43,8 @@ impl Check {
         }
     }
 
-    async fn run(self, cluster: Cluster<'_>) -> Result<(), String> {
+    async fn run(self, service: &Arc<Service>) -> Result<(), String> {
+        let cluster = Cluster::of(service);
         let failed_if = |has_failed, text: &str| if has_failed { Err(text.into()) } else { Ok(()) };
         match self {
             Check::DataCorruption => {
@@ -53,7 +56,10 @@ impl Check {
             // finish replaying its log, but failing the liveness check would only cause a useless
             // restart.
             Check::SerializableRead => cluster.condition().await.map(drop).map_err(text_of),
-            Check::LinearizableRead => cluster.try_catch_up().await.map_err(text_of),
+            Check::LinearizableRead => {
+                check_availability(service.availability())?;
+                cluster.try_catch_up().await.map_err(text_of)
+            }
             Check::NonLearner => {
                 let condition = cluster.condition().await.map_err(text_of)?;
                 failed_if(condition.is_learner, "not supported for learner")
@@ -63,10 +69,10 @@ impl Check {
 }
 
 /// Runs `checks`, and returns whether all passed and a report with one line per check.
-pub(crate) async fn run_checks(cluster: Cluster<'_>, checks: Vec<Check>) -> (bool, String) {
+pub(crate) async fn run_checks(service: &Arc<Service>, checks: Vec<Check>) -> (bool, String) {
     let (mut has_passed, mut report) = (true, String::new());
     for check in checks {
-        let (name, result) = (check.name(), check.run(cluster).await);
+        let (name, result) = (check.name(), check.run(service).await);
         has_passed &= result.is_ok();
         let written = match result {
             Ok(()) => writeln!(report, "[+]{name} ok"),
@@ -80,10 +86,11 @@ pub(crate) async fn run_checks(cluster: Cluster<'_>, checks: Vec<Check>) -> (boo
 /// Runs the checks of `/health`, and returns the reason if a check fails. `excluded` has the names
 /// of alarms to ignore. A serializable check needs no leader.
 pub(crate) async fn check_health(
-    (cluster, has_leader): (Cluster<'_>, bool),
+    service: &Arc<Service>,
     excluded: &[&str],
     is_serializable: bool,
 ) -> Result<(), String> {
+    let cluster = Cluster::of(service);
     let range_error = |error| format!("RANGE ERROR:{}", text_of(error));
     let alarms = cluster.condition().await.map_err(range_error)?.alarms;
     let mut names = alarms.into_iter().map(|alarm| alarm::name_of(alarm.kind));
@@ -93,33 +100,52 @@ pub(crate) async fn check_health(
     if is_serializable {
         return Ok(());
     }
-    if !has_leader {
+    check_availability(service.availability())?;
+    if !service.has_leader() {
         return Err("RAFT NO LEADER".to_owned());
     }
     cluster.try_catch_up().await.map_err(range_error)
 }
 
 /// `grpc.health.v1.Health/Check`. As in etcd, a node that answers calls is serving, even without a
-/// leader, and only the empty service name is known.
+/// leader, unless it is behind or restoring. Only the empty service name is known.
 pub(crate) async fn check(
-    _: Call,
+    call: Call,
     request: HealthCheckRequest,
 ) -> Result<HealthCheckResponse, Status> {
     if !request.service.is_empty() {
         return Err(Status::new(Code::NotFound, "unknown service"));
     }
-    Ok(HealthCheckResponse { status: ServingStatus::Serving.into() })
+    Ok(response_for(call.service().availability()))
 }
 
 /// `grpc.health.v1.Health/Watch`. The stream stays open until the replica stops.
 pub(crate) async fn watch(
-    _: Call,
+    call: Call,
     request: HealthCheckRequest,
 ) -> Result<Responses<HealthCheckResponse>, Status> {
-    let is_known = request.service.is_empty();
-    let status = if is_known { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
-    let first = stream::iter([Ok(HealthCheckResponse { status: status.into() })]);
-    Ok(Box::pin(first.chain(stream::pending())))
+    if !request.service.is_empty() {
+        let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
+        return Ok(Box::pin(stream::iter([Ok(unknown)]).chain(stream::pending())));
+    }
+    let changes = call.service().availability_changes();
+    Ok(Box::pin(stream::unfold((changes, None), async |(mut changes, sent)| {
+        let status_of = |it: &Availability| response_for(*it).status;
+        let status = status_of(&*changes.wait_for(|it| Some(status_of(it)) != sent).await.ok()?);
+        Some((Ok(HealthCheckResponse { status }), (changes, Some(status))))
+    })))
+}
+
+/// Fails in the states in which a load balancer should avoid a node that has a leader.
+fn check_availability(availability: Availability) -> Result<(), String> {
+    let is_unfit = matches!(availability, Availability::Behind | Availability::Restoring);
+    if is_unfit { Err(availability.description().to_owned()) } else { Ok(()) }
+}
+
+fn response_for(availability: Availability) -> HealthCheckResponse {
+    let is_serving = check_availability(availability).is_ok();
+    let status = if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
+    HealthCheckResponse { status: status.into() }
 }
 
 fn text_of(error: protocol::Error) -> String {

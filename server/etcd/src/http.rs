@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use service::cluster::Cluster;
 
 use crate::connection::Connection;
 use crate::gateway::{self, Json};
@@ -93,7 +92,7 @@ pub(crate) fn handle_while_starting(path: &str, reason: &str) -> Response<String
 }
 
 async fn serve(connection: &Connection, page: Page, query: &str) -> Response<String> {
-    let cluster = Cluster::of(&connection.service);
+    let service = &connection.service;
     let excluded: Vec<&str> = parameter(query, "exclude").collect();
     let checks = match page {
         Page::Version => return version(),
@@ -103,15 +102,14 @@ async fn serve(connection: &Connection, page: Page, query: &str) -> Response<Str
         }
         Page::Health => {
             let is_serializable = parameter(query, "serializable").next() == Some("true");
-            let node = (cluster, connection.service.has_leader());
-            return health_page(health::check_health(node, &excluded, is_serializable).await);
+            return health_page(health::check_health(service, &excluded, is_serializable).await);
         }
         Page::Checks(all) => {
             all.iter().copied().filter(|check| !excluded.contains(&check.name())).collect()
         }
         Page::Check(check) => vec![check],
     };
-    match health::run_checks(cluster, checks).await {
+    match health::run_checks(service, checks).await {
         (false, report) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, report + "\n"),
         (true, report) if parameter(query, "verbose").next().is_some() => {
             response(StatusCode::OK, TEXT, report + "ok\n")

@@ -4,7 +4,7 @@
 //! once for all methods.
 
 use std::pin::Pin;
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use etcd_api::schema::{Described, Schema};
@@ -12,7 +12,6 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use service::clients::closed;
-use tokio::time::timeout;
 
 use crate::call::Call;
 use crate::counters::CallCounters;
@@ -20,10 +19,6 @@ use crate::errors;
 use crate::memory::Charge;
 use crate::message::{self, Frame, Requests, Response, Responses};
 use crate::status::Status;
-
-/// How long a stream that requires a leader stays open on a leaderless node. A node becomes
-/// leaderless after 1 to 2 s, so the total is at least etcd's default of 3 s.
-const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 
 /// One method of the API.
 pub(crate) struct Route {
@@ -121,23 +116,15 @@ fn encode_all<R: Response>(responses: Responses<R>) -> Responses<Frame> {
 }
 
 /// Returns a future that completes when a streaming call must end: the replica has stopped, or the
-/// call requires a leader and this node has been leaderless for [`LEADERLESS_MAX`].
+/// call requires a leader and this node has lost it.
 pub(crate) fn interruption(call: &Call) -> Pin<Box<dyn Future<Output = Status> + Send>> {
     let mut closing = call.service().closing();
-    let mut leaderless = call.service().leaderless_changes();
-    let requires_leader = call.requires_leader();
-    let leader_lost = async move {
-        while leaderless.wait_for(|is| *is).await.is_ok() {
-            if timeout(LEADERLESS_MAX, leaderless.wait_for(|is| !*is)).await.is_err() {
-                break;
-            }
-        }
-    };
+    let (service, requires_leader) = (Arc::clone(call.service()), call.requires_leader());
     Box::pin(async move {
         tokio::select! {
             biased;
             _ = closed(&mut closing) => errors::STOPPED,
-            () = leader_lost, if requires_leader => errors::NO_LEADER,
+            () = service.leader_lost(), if requires_leader => errors::NO_LEADER,
         }
     })
 }

@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use protocol::{Error, ErrorCode, frame};
+use service::Availability;
 use service::Service;
 use service::listener::{Acceptor, ConnectionSlot, EvictionClass, Phase};
 use tls::{Arrival, Port, Stream};
@@ -136,7 +137,7 @@ impl Server {
         loop {
             let service = self.phase.read().service();
             match service {
-                Ok(service) if !service.is_stopping() => return service,
+                Ok(service) if service.availability() != Availability::Stopping => return service,
                 Ok(_) | Err(_) => sleep(STARTUP_POLL_INTERVAL).await,
             }
         }

@@ -8,6 +8,7 @@ use protocol::{
 use raft::{Lane, Link, LogIndex, Micros, NodeId};
 use state::Outcome;
 use state::{ChangeSlice, Compaction};
+use support::availability::Availability;
 use tokio::sync::oneshot;
 
 use crate::latency::LatencyBreakdown;
@@ -254,10 +255,13 @@ pub enum Notice {
         /// compaction may remove them from the state.
         changes: ChangeSlice,
     },
-    /// The node is isolated or shutting down, so its watches must fail with this error.
-    Unavailable(protocol::Error),
-    /// The node has a leader again.
-    Available,
+    /// The node's availability has changed.
+    Availability {
+        /// The new state.
+        availability: Availability,
+        /// The error with which watches must fail in this state, if they must.
+        error: Option<protocol::Error>,
+    },
 }
 
 /// The replica's output side: messages to peers and replies to clients. No method blocks; flow

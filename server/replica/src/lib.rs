@@ -16,6 +16,7 @@
 
 mod answers;
 mod applier;
+mod availability;
 pub mod bootstrap;
 mod checkpoint_body;
 mod checkpointer;
@@ -28,6 +29,7 @@ mod context;
 mod error;
 mod expiry;
 mod forwarder;
+mod freshness;
 #[cfg(feature = "simulated")]
 pub mod fuzzing;
 mod input;
@@ -63,6 +65,7 @@ mod testing;
 mod values;
 mod waiters;
 
+pub use availability::{ELECTION_FLUSHES, LEADERLESS_AFTER_US};
 pub use checkpoint_body::{BodyError, BodyReader, Loader};
 pub use cleanable::Cleanable;
 pub use compactor::HistoryLimits;
@@ -81,3 +84,4 @@ pub use replica::Replica;
 pub use report::{
     AutomaticReport, Check, Counters, LeaseCounters, MemberReport, Obstacle, Report, ReportTo,
 };
+pub use support::availability::Availability;

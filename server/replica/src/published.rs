@@ -7,24 +7,31 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use raft::{LogId, LogIndex, Raft};
+use raft::{LogId, Raft};
 use state::State;
 use state::mutant::{self, Mutant};
 
 use self::audit::AuthenticationAudit;
+use crate::freshness::Floors;
 
 mod audit;
 
 /// The values that the replica shares with client connections through atomics: whether this node is
-/// the only voter, where the startup replay ends, and a counter of permission changes.
+/// the only voter, from which index its state can be relied on, and a counter of permission changes.
 #[derive(Debug)]
 pub(crate) struct Published {
     /// Whether this node is the only voter. If so, connections may serve linearizable reads without
     /// a quorum round trip, because nothing can be committed without this node.
     sole_voter: Arc<AtomicBool>,
-    /// The index at which the log replay after startup ends. Until this index is applied, a missing
-    /// key may simply not have been replayed yet.
+    /// See [`Floors::known_from`].
     known_from: Arc<AtomicU64>,
+    /// See [`Floors::decides_from`].
+    decides_from: Arc<AtomicU64>,
+    floors: Floors,
+    /// How long a durable write or a commit has recently taken.
+    latency_us: Arc<AtomicU64>,
+    /// Whether the state holds an unfinished restore or import.
+    is_restoring: bool,
     /// Incremented when permissions change, so that connections reauthorize.
     permission_changes: Arc<AtomicU64>,
     /// The state's access control version at the last increment of `permission_changes`.
@@ -35,12 +42,15 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    /// Creates the published values for a node that starts with `state` and replays its log up to
-    /// `replay_upto`.
-    pub(crate) fn new(state: &State, replay_upto: LogIndex) -> Published {
+    /// Creates the published values for a node that starts with `state`.
+    pub(crate) fn new(state: &State) -> Published {
         Published {
             sole_voter: Arc::default(),
-            known_from: Arc::new(AtomicU64::new(replay_upto.0.max(1))),
+            known_from: Arc::new(AtomicU64::new(Floors::UNKNOWN.known_from.0)),
+            decides_from: Arc::new(AtomicU64::new(Floors::UNKNOWN.decides_from.0)),
+            floors: Floors::UNKNOWN,
+            latency_us: Arc::default(),
+            is_restoring: state.is_restoring(),
             permission_changes: Arc::default(),
             access_control_version: 0,
             authentication: AuthenticationAudit::new(state.enforces_access_control()),
@@ -54,8 +64,7 @@ impl Published {
         Arc::clone(&self.sole_voter)
     }
 
-    /// Returns the shared index at which the log replay after startup ends. Once this index is
-    /// applied, connections can report a missing key as absent.
+    /// Returns the shared index from which connections may report a missing key as absent.
     pub(crate) fn known_from(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.known_from)
     }
@@ -78,9 +87,37 @@ impl Published {
         }
     }
 
-    /// Publishes the new last index of the startup replay, after the log was truncated.
-    pub(crate) fn set_replay_upto(&self, replay_upto: LogIndex) {
-        self.known_from.store(replay_upto.0.max(1), Ordering::Relaxed);
+    /// Publishes from which applied indexes on the state can be relied on.
+    pub(crate) fn set_floors(&mut self, floors: Floors) {
+        let earlier = std::mem::replace(&mut self.floors, floors);
+        if earlier == floors {
+            return;
+        }
+        self.known_from.store(floors.known_from.0, Ordering::SeqCst);
+        self.decides_from.store(floors.decides_from.0, Ordering::SeqCst);
+        if floors.known_from > earlier.known_from || floors.decides_from > earlier.decides_from {
+            // Connections must drop the decisions that they have cached.
+            self.permission_changes.fetch_add(1, Ordering::Release);
+        }
+    }
+
+    /// Returns the shared index from which connections may decide access.
+    pub(crate) fn decides_from(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.decides_from)
+    }
+
+    /// Returns the shared duration of a recent durable write or commit, in microseconds.
+    pub(crate) fn latency_us(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.latency_us)
+    }
+
+    pub(crate) fn set_latency_us(&self, latency_us: u64) {
+        self.latency_us.store(latency_us, Ordering::Relaxed);
+    }
+
+    /// Whether the state held an unfinished restore or import when permissions were last published.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.is_restoring
     }
 
     /// Updates the sole-voter flag, which lets connections serve reads without a quorum round trip.
@@ -107,6 +144,7 @@ impl Published {
     /// change was already audited.
     pub(crate) fn publish_permissions(&mut self, state: &State, is_replayed: bool) {
         self.access_control_version = state.access_control_version();
+        self.is_restoring = state.is_restoring();
         self.permission_changes.fetch_add(1, Ordering::Release);
         let revision = (!is_replayed).then(|| state.revision());
         self.authentication.update(state.enforces_access_control(), revision);
@@ -127,13 +165,15 @@ impl Drop for Published {
 
 #[cfg(test)]
 mod tests {
+    use raft::LogIndex;
+
     use super::*;
     use crate::testing::Fixture;
 
     #[test]
     fn sole_voter_flag_needs_an_entry_of_the_current_term_and_is_cleared_on_drop() {
         let node = Fixture::leader();
-        let published = Published::new(&node.state.read(), LogIndex(0));
+        let published = Published::new(&node.state.read());
         let flag = published.sole_voter();
         published.update_sole_voter(&node.raft, LogId::default());
         assert!(!flag.load(Ordering::SeqCst));
@@ -144,10 +184,11 @@ mod tests {
     }
 
     #[test]
-    fn state_is_never_known_before_the_first_entry() {
-        let published = Published::new(&State::new(), LogIndex(7));
-        assert_eq!(published.known_from().load(Ordering::Relaxed), 7);
-        published.set_replay_upto(LogIndex(0));
-        assert_eq!(published.known_from().load(Ordering::Relaxed), 1);
+    fn raising_a_floor_makes_connections_reauthorize() {
+        let mut published = Published::new(&State::new());
+        published.set_floors(Floors { known_from: LogIndex(7), decides_from: LogIndex(1) });
+        assert_eq!(published.permission_changes().load(Ordering::Relaxed), 0);
+        published.set_floors(Floors::UNKNOWN);
+        assert_eq!(published.permission_changes().load(Ordering::Relaxed), 1);
     }
 }

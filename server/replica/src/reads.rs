@@ -15,8 +15,8 @@ use crate::latency::LatencyBreakdown;
 use crate::peer_message::{ForwardReply, LeaseTimerRequest};
 use crate::sessions::Deadlines;
 
-/// How long a read on a follower waits for the follower to apply up to the read index. If the
-/// leader is unreachable, the read fails without this wait.
+/// How long a read on a follower waits for the follower to apply up to the read index, in
+/// addition to a few flushes. If the leader is unreachable, the read fails without this wait.
 const ENTRIES_TIMEOUT_US: u64 = 2_000_000;
 
 /// A request that must wait until a heartbeat round has confirmed the leader.
@@ -142,11 +142,12 @@ impl Reads {
     }
 
     /// Replies to every read that is ready or has failed. A read is ready once its read index has
-    /// been applied.
+    /// been applied. `latency_us` is the recent duration of a durable write.
     pub(crate) fn serve(
         &mut self,
         cx: &mut Context<'_, impl Disk, impl Outbox>,
         applied: LogIndex,
+        latency_us: u64,
         deadlines: &mut Deadlines,
     ) {
         for (reader, confirmed) in self.served(applied) {
@@ -165,7 +166,8 @@ impl Reads {
             reply(cx, reader, answer);
         }
         if cx.raft.role() != RoleKind::Leader {
-            let timeout_us = if cx.raft.hears_a_leader() { ENTRIES_TIMEOUT_US } else { 0 };
+            let timeout_us = ENTRIES_TIMEOUT_US + 3 * latency_us;
+            let timeout_us = if cx.raft.hears_a_leader() { timeout_us } else { 0 };
             self.fail_confirmed_upto(Micros(cx.now.0.saturating_sub(timeout_us)));
         }
         let failed = self.failed();
@@ -177,6 +179,17 @@ impl Reads {
                 cx.not_leader()
             };
             reply(cx, reader, Answer::Error(error));
+        }
+    }
+
+    /// Rejects the reads that wait for entries to be applied.
+    pub(crate) fn reject_confirmed(
+        &mut self,
+        cx: &mut Context<'_, impl Disk, impl Outbox>,
+        error: &protocol::Error,
+    ) {
+        for reader in std::mem::take(&mut self.indexed).into_values().flatten() {
+            reply(cx, reader, Answer::Error(error.clone()));
         }
     }
 

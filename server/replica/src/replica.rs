@@ -12,10 +12,12 @@ use parking_lot::RwLock;
 use protocol::{DiskStatus, NodeStatus, Role, Stat};
 use raft::{LogIndex, Micros, Raft, Ready, RoleKind};
 use state::State;
+use support::availability::Availability;
 use support::latency::latency_stats;
 
 use crate::answers::why_no_leader;
 use crate::applier::Applier;
+use crate::availability::AvailabilityMonitor;
 use crate::checkpoint_body::{Loader, load_state};
 use crate::checkpointer::Checkpointer;
 use crate::clock::TurnClock;
@@ -23,6 +25,7 @@ use crate::compactor::Compactor;
 use crate::error::{ReplicaError, StateReloads};
 use crate::expiry::KeyExpiry;
 use crate::forwarder::Forwarder;
+use crate::freshness::Freshness;
 use crate::input::Outbox;
 use crate::latency::StageTimes;
 use crate::levels::FeatureLevels;
@@ -64,6 +67,7 @@ macro_rules! context {
 }
 
 mod apply;
+mod availability;
 mod disk;
 mod inputs;
 mod ready;
@@ -96,6 +100,8 @@ pub struct Replica<D: Disk, O: Outbox> {
     deadlines: Deadlines,
     key_expiry: KeyExpiry,
     notifier: Notifier,
+    availability: AvailabilityMonitor,
+    freshness: Freshness,
 
     // The components that maintain and verify stored data.
     checkpointer: Checkpointer,
@@ -141,7 +147,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let raft = Raft::recover(raft, stored, options.seed)?;
         let entry_bytes_max = options.raft.entry_bytes_max as usize;
         let mut replica = Replica {
-            published: Published::new(&state, last_index),
+            published: Published::new(&state),
+            availability: AvailabilityMonitor::default(),
+            freshness: Freshness::new(&raft),
             cluster_id: options.cluster_id,
             clock: TurnClock::new(options.raft.tick, state.time_ms()),
             snapshots: SnapshotTransfer::new(&mut engine, entry_bytes_max),
@@ -177,6 +185,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             ready: Ready::default(),
             events: Vec::new(),
         };
+        replica.publish_floors();
         replica.publish_members()?;
         Ok(replica)
     }
@@ -224,11 +233,26 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.clock.published_ms()
     }
 
-    /// Returns the shared index at which the log replay after startup ends; it is at least 1. Until
-    /// this index is applied, the state may lack committed data, so a missing key must not be
-    /// reported as absent.
+    /// Returns the shared index below which the state may lack committed data, so that a missing key
+    /// must not be reported as absent.
     pub fn known_from(&self) -> Arc<AtomicU64> {
         self.published.known_from()
+    }
+
+    /// Returns the shared index below which the state's access rules may be older than those that
+    /// this node has already enforced. It never exceeds [`Replica::known_from`].
+    pub fn decides_from(&self) -> Arc<AtomicU64> {
+        self.published.decides_from()
+    }
+
+    /// Returns the shared duration of a recent durable write or commit, in microseconds.
+    pub fn latency_us(&self) -> Arc<AtomicU64> {
+        self.published.latency_us()
+    }
+
+    /// What this node can do for its clients.
+    pub fn availability(&self) -> Availability {
+        self.availability.current()
     }
 
     /// Returns a shared flag that is set while this node is the only voter. Connections may then
@@ -324,9 +348,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     /// Returns additional statistics as name-value pairs. `NodeStatus` has no fields for them.
     fn figures(&self) -> Vec<Stat> {
-        let (retained, token, leases) = {
+        let (retained, token, leases, has_marker) = {
             let state = self.state.read();
-            (state.retained(), state.grants(), state.leases_count() as u64)
+            let has_marker = state.import_marker().is_some();
+            (state.retained(), state.grants(), state.leases_count() as u64, has_marker)
         };
         let history = retained.into_iter().flat_map(|retained| {
             let age_ms = retained.ms.map_or(0, |ms| self.clock.timestamp_ms().saturating_sub(ms));
@@ -339,6 +364,8 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let figures = history
             .chain([("fencing_token", token), ("leases", leases)])
             .chain([("clock_ms", self.clock.timestamp_ms())])
+            .chain([(Availability::STAT, self.availability() as u64)])
+            .chain([("import_marker", u64::from(has_marker))])
             .chain(self.self_check.figures())
             .chain(self.memory.figures());
         let figures = figures.map(|(name, value)| Stat { name: name.to_owned(), value });
@@ -351,6 +378,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let slots_bytes = engine.slots as u64 * self.engine.meta().slot_bytes;
         let kept_bytes: u64 = checkpoints.iter().map(|info| info.body_bytes).sum();
         Report {
+            availability: self.availability(),
             status: self.node_status(),
             figures: self.figures(),
             tally: self.counters,
@@ -380,6 +408,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         } else {
             self.raft.leader().is_some() && self.raft.hears_a_leader()
         };
+        let availability = self.availability();
         let is_loaded = !self.applier.is_replaying()
             && !self.self_check.is_quarantined()
             && !self.snapshots.is_receiving();
@@ -401,7 +430,9 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 })
             },
             Check::new("leader", is_led, || why_no_leader(&self.raft, &self.peers)),
-            if is_loaded {
+            if matches!(availability, Availability::Behind | Availability::Restoring) {
+                Check::new("state", false, || availability.description().to_owned())
+            } else if is_loaded {
                 // The state is loaded, so this check fails only while the node is recovering. A
                 // new, replaced or rebuilt node counts toward no quorum until its recovery has
                 // ended.

@@ -2,6 +2,7 @@
 
 use protocol::{MemberRole, NodeStatus, Stat};
 use raft::{Micros, NodeId};
+use support::availability::Availability;
 use tokio::sync::oneshot;
 
 use crate::membership::Member;
@@ -16,6 +17,8 @@ pub type ReportTo = oneshot::Sender<Box<Report>>;
 /// The status and counters of a replica at one point in time.
 #[derive(Debug)]
 pub struct Report {
+    /// What the node can do for its clients.
+    pub availability: Availability,
     /// The status that `holdfast status` shows.
     pub status: NodeStatus,
     /// Named statistics, as sent to clients.

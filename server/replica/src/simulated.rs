@@ -36,7 +36,25 @@ impl<O: Outbox> Node<O> {
 
     /// Starts node `id` of a cluster of `count` nodes on an empty disk.
     pub fn start_as(id: u64, count: u64, out: O) -> Node<O> {
-        let disk = SimDisk::new(id, SimFaults::none());
+        Node::open(SimDisk::new(id, SimFaults::none()), (id, count), 0, out)
+    }
+
+    /// Cuts the power, and starts the node again from what is durable on its disk.
+    #[must_use]
+    pub fn restart(self, count: u64, out: O) -> Node<O> {
+        let Node { replica, disk, now_us } = self;
+        let id = replica.raft().id().0;
+        disk.crash_drop_all();
+        drop(replica);
+        Node::open(disk, (id, count), now_us, out)
+    }
+
+    /// The node's disk, for fault injection.
+    pub fn disk(&self) -> &SimDisk {
+        &self.disk
+    }
+
+    fn open(disk: SimDisk, (id, count): (u64, u64), now_us: u64, out: O) -> Node<O> {
         // Disable the caches, so that every read of durable data goes to the disk.
         let (tail_bytes_max, cache_bytes_max) = (0, 0);
         let options =
@@ -45,9 +63,10 @@ impl<O: Outbox> Node<O> {
         let identity = Identity { node: id, incarnation: id.into(), log_id: id.into() };
         let (path, mut loader) = (Path::new("simulated"), Loader::inline());
         let opened = engine::open_with(disk.handle(), path, options, identity, &mut loader);
-        let opened = opened.expect("an empty directory opens");
+        let opened = opened.expect("the directory opens");
         let (engine, recovered) = (opened.engine, opened.recovered);
-        let charter = charter(count);
+        let charter =
+            LocalMembership::decode(&engine.meta().application).unwrap_or_else(|_| charter(count));
         let options = ReplicaOptions {
             history: Some(HistoryLimits::default()),
             raft: raft::Config { entry_bytes_max, ..raft::Config::new(NodeId(id)) },
@@ -57,7 +76,7 @@ impl<O: Outbox> Node<O> {
             seed: id,
         };
         let replica = Replica::new(options, engine, (&recovered, loader), &charter, out);
-        Node { replica: replica.expect("an empty log recovers"), disk, now_us: 0 }
+        Node { replica: replica.expect("the log recovers"), disk, now_us }
     }
 
     /// Advances the clock by `us` microseconds, and runs an event-loop turn with `inputs`.

@@ -15,7 +15,7 @@ use state::{
 
 use crate::audit;
 use crate::authenticator::{
-    Caller, authentication_required, permissions_changed, users_not_loaded,
+    Caller, Proof, authentication_required, permissions_changed, users_not_loaded,
 };
 use crate::kv::{Keys, KvOp};
 use crate::lease::LeaseQuery;
@@ -26,7 +26,6 @@ pub(crate) mod restoring;
 
 /// Checks one client's requests against a cached copy of the permissions.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Authorizer {
     caller: Caller,
     /// Whether the client claims to run a restore or an import.
@@ -45,9 +44,18 @@ pub struct Authorizer {
     /// Whether this node believes that it is the leader. A follower may not have applied a recent
     /// grant yet.
     is_leader: bool,
-    /// Whether the node is still replaying the log that it had at startup. If so, the state may
-    /// lack recently created users.
-    is_replaying: bool,
+    trust: Trust,
+}
+
+/// How far this node's state can be relied on for one client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Trust {
+    /// The state has everything that this node had applied before it started.
+    Full,
+    /// The state lacks entries, but none of them affects the client's access.
+    AccessOnly,
+    /// The client's access may be outdated, even compared to what this node has enforced before.
+    None,
 }
 
 /// Creates the authorizer of an anonymous client.
@@ -69,7 +77,7 @@ impl Authorizer {
             version: None,
             user: 0,
             is_leader: true,
-            is_replaying: false,
+            trust: Trust::Full,
         }
     }
 
@@ -77,12 +85,37 @@ impl Authorizer {
     #[inline]
     pub(crate) fn refresh(&mut self, service: &Service) {
         let newest = Some(service.replica.permissions_version.load(Ordering::Acquire));
-        if self.version != newest || self.is_replaying {
+        if self.version != newest || self.trust != Trust::Full {
             self.version = newest;
             let state = service.replica.state.read();
-            self.is_replaying = !service.has_loaded_users(&state);
+            self.trust = if service.is_known(&state) {
+                Trust::Full
+            } else if self.may_decide_early(service, &state) {
+                Trust::AccessOnly
+            } else {
+                Trust::None
+            };
             self.refresh_from(&state);
         }
+    }
+
+    /// Whether this client's access can be decided on a state that is not known yet. That never holds
+    /// for a token, which may have expired in the entries that the state lacks.
+    pub(crate) fn may_decide_early(&self, service: &Service, state: &State) -> bool {
+        let has_token = matches!(self.caller, Caller::User { proof: Proof::Token { .. }, .. });
+        !has_token && service.may_decide_access(state)
+    }
+
+    /// Fails with a retryable error while this node may not decide the client's access. Use this for
+    /// requests that are checked neither by the state machine nor after a read-index confirmation.
+    pub(crate) fn check_current(&self) -> Result<(), Error> {
+        if self.trust == Trust::None { Err(users_not_loaded()) } else { Ok(()) }
+    }
+
+    /// Returns whether the client must log in again.
+    #[inline]
+    pub(crate) fn is_logged_out(&self) -> bool {
+        !self.is_logged_in() && self.trust != Trust::None
     }
 
     /// Records whether this node is the leader. Call this before checking a command.
@@ -176,6 +209,9 @@ impl Authorizer {
 
     #[cold]
     fn not_logged_in(&self) -> Error {
+        if self.trust == Trust::None {
+            return users_not_loaded();
+        }
         let Caller::User { name, .. } = &self.caller else { return authentication_required() };
         let message = format!(
             "the login of {name} is no longer valid: the user, password or token has changed; log \
@@ -199,7 +235,7 @@ impl Authorizer {
         self.check_user()?;
         // While the node replays its log, a logged-in client's user may not be loaded yet, so
         // return a retryable error. Anonymous clients are not affected.
-        if self.is_replaying && self.caller != Caller::Nobody {
+        if self.trust != Trust::Full && self.caller != Caller::Nobody {
             return Err(users_not_loaded());
         }
         if self.is_open() || !self.is_leader {
@@ -212,7 +248,11 @@ impl Authorizer {
     /// Checks that the client is an administrator. Use this for requests that the state machine
     /// does not check again.
     pub fn check_admin(&self) -> Result<(), Error> {
-        if self.is_replaying { Err(users_not_loaded()) } else { self.check(&Permission::ADMIN) }
+        if self.trust == Trust::Full {
+            self.check(&Permission::ADMIN)
+        } else {
+            Err(users_not_loaded())
+        }
     }
 
     /// Checks that the client may renew a session of the user `owner`.

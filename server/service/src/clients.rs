@@ -1,5 +1,5 @@
 //! The table of a replica's client connections. The replica also uses it to publish the leader, the
-//! term and its shutdown to all connections.
+//! term and its availability to all connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use protocol::{ErrorCode, LeaderHint};
-use replica::{Answer, ClientId, Notice, ReplyTo};
+use protocol::LeaderHint;
+use replica::{Answer, Availability, ClientId, Notice, ReplyTo};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -35,11 +35,8 @@ pub struct Clients {
     queues: RwLock<BTreeMap<ClientId, Arc<ClientQueue>>>,
     last_id: AtomicU64,
     leader: watch::Sender<Option<LeaderHint>>,
-    /// Whether the replica has been without a live leader for over 1 s.
-    leaderless: watch::Sender<bool>,
+    availability: watch::Sender<Availability>,
     term: AtomicU64,
-    /// Whether the replica has begun to shut down, or has ended.
-    stopping: watch::Sender<bool>,
     closing: watch::Sender<Closing>,
     /// Notified whenever a connection ends.
     unregistered: Notify,
@@ -84,23 +81,17 @@ impl Clients {
 
     /// Publishes the current leader.
     pub fn set_leader(&self, leader: Option<LeaderHint>) {
-        // The replica reports the end of an outage only at its next tick.
-        if leader.is_some() && *self.leader.borrow() != leader {
-            self.set_leaderless(false);
-        }
         self.leader.send_if_modified(|known| std::mem::replace(known, leader) != *known);
     }
 
     /// Handles a notice from the replica: stores a new Raft term, and passes any other notice to
-    /// the node's matchers of watches. Also records whether the node is leaderless or stopping.
+    /// the node's matchers of watches. Also records the node's availability.
     pub fn notify(&self, notice: Notice) {
         match &notice {
             Notice::Term(term) => return self.term.store(*term, Ordering::Relaxed),
-            Notice::Unavailable(error) if error.code == ErrorCode::ShuttingDown => {
-                self.stopping.send_replace(true);
+            Notice::Availability { availability, .. } => {
+                self.availability.send_replace(*availability);
             }
-            Notice::Unavailable(_) => self.set_leaderless(true),
-            Notice::Available => self.set_leaderless(false),
             Notice::Applied | Notice::Compacting { .. } => {}
         }
         self.tree_watches.notify(&notice);
@@ -127,7 +118,7 @@ impl Clients {
 
     /// Tells all connections to end.
     pub fn begin_close(&self, closing: Closing) {
-        self.stopping.send_replace(true);
+        self.availability.send_replace(Availability::Stopping);
         self.closing.send_replace(closing);
     }
 
@@ -155,21 +146,12 @@ impl Clients {
         self.leader.borrow().is_some()
     }
 
-    pub(crate) fn is_leaderless(&self) -> bool {
-        *self.leaderless.borrow()
+    pub(crate) fn availability(&self) -> Availability {
+        *self.availability.borrow()
     }
 
-    pub(crate) fn leaderless_changes(&self) -> watch::Receiver<bool> {
-        self.leaderless.subscribe()
-    }
-
-    pub(crate) fn is_stopping(&self) -> bool {
-        *self.stopping.borrow()
-    }
-
-    pub(crate) fn stopping(&self) -> impl Future<Output = ()> + use<> {
-        let mut stopping = self.stopping.subscribe();
-        async move { drop(stopping.wait_for(|is| *is).await) }
+    pub(crate) fn availability_changes(&self) -> watch::Receiver<Availability> {
+        self.availability.subscribe()
     }
 
     pub(crate) fn term(&self) -> u64 {
@@ -178,10 +160,6 @@ impl Clients {
 
     pub(crate) fn queue(&self, client: ClientId) -> Option<Arc<ClientQueue>> {
         self.queues.read().get(&client).cloned()
-    }
-
-    fn set_leaderless(&self, is_leaderless: bool) {
-        self.leaderless.send_if_modified(|known| std::mem::replace(known, is_leaderless) != *known);
     }
 }
 
@@ -224,34 +202,5 @@ impl Drop for ClientRegistration {
         self.queue.close();
         self.clients.queues.write().remove(&self.client);
         self.clients.unregistered.notify_one();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use protocol::Error;
-
-    use super::*;
-
-    /// A leader that shuts down transfers its leadership, and knows no leader meanwhile.
-    #[test]
-    fn shutdown_does_not_make_a_node_leaderless() {
-        let clients = Clients::default();
-        clients.notify(Notice::Unavailable(Error::not_done(ErrorCode::ShuttingDown, "")));
-        assert!(!clients.is_leaderless());
-    }
-
-    /// Regression: a partitioned learner remembers its last leader, so it kept serving calls that
-    /// require a leader.
-    #[test]
-    fn node_that_remembers_a_silent_leader_is_leaderless_until_another_is_elected() {
-        let clients = Clients::default();
-        let leader = |node| Some(LeaderHint { node, addr: String::new() });
-        clients.set_leader(leader(1));
-        clients.notify(Notice::Unavailable(Error::not_leader(leader(1))));
-        clients.set_leader(leader(1));
-        assert!(clients.is_leaderless());
-        clients.set_leader(leader(2));
-        assert!(!clients.is_leaderless());
     }
 }

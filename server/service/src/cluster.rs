@@ -19,10 +19,11 @@ use state::{
     CommandRef, Credential, Metadata, MetadataChange, MetadataKey, MetadataKind, Origin, Outcome,
     encode_command_ref, set_principal,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use self::records::Record;
 use crate::requests::reply_for;
+use crate::retry::{REQUEST_TIMEOUT, is_transient};
 use crate::service::{Service, shutting_down};
 
 mod administrator;
@@ -34,9 +35,6 @@ pub use self::administrator::{AdminError, Administrator, KeysHash};
 pub use self::records::{Attributes, peer_address};
 pub use self::upkeep::Upkeep;
 
-/// How long an administrative request waits for a leader, and for the requested change to take
-/// effect.
-const TIMEOUT: Duration = Duration::from_secs(7);
 /// The pause before a retry, and between two checks of whether a change has taken effect.
 const POLL: Duration = Duration::from_millis(10);
 
@@ -132,29 +130,29 @@ impl<'a> Cluster<'a> {
     /// Waits until this node has applied everything that was committed before the call. Retries
     /// during a leader election.
     pub async fn catch_up(self) -> Result<(), Error> {
-        retry(|| self.try_catch_up()).await
+        retry(self.service, || self.try_catch_up()).await
     }
 
     /// Like [`Cluster::catch_up`], but fails at once if this node has no leader.
     pub async fn try_catch_up(self) -> Result<(), Error> {
         let had_leader = self.service.has_leader();
-        match timeout(TIMEOUT, self.service.call(Input::Read)).await {
-            Ok(Answer::Error(error))
+        match self.service.timeout(REQUEST_TIMEOUT, self.service.call(Input::Read)).await {
+            Some(Answer::Error(error))
                 if had_leader
                     && matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable) =>
             {
                 Err(Error { code: ErrorCode::LeadershipLost, ..error })
             }
-            Ok(Answer::Error(error)) => Err(error),
-            Ok(_) => Ok(()),
-            Err(_) => Err(timed_out(Certainty::NotDone)),
+            Some(Answer::Error(error)) => Err(error),
+            Some(_) => Ok(()),
+            None => Err(timed_out(Certainty::NotDone)),
         }
     }
 
     /// Fails unless this node can serve stale reads.
     pub fn check_loaded(self) -> Result<(), Error> {
         let state = self.service.replica.state.read();
-        if self.service.has_loaded_users(&state) && !state.is_quarantined() {
+        if self.service.is_known(&state) && !state.is_quarantined() {
             return Ok(());
         }
         Err(Error::not_done(ErrorCode::Unavailable, "this node has not loaded its state yet"))
@@ -288,7 +286,7 @@ impl<'a> Cluster<'a> {
             set_principal(user, credential, &mut bytes);
         }
         let (bytes, level) = (bytes.freeze(), command.level());
-        retry(|| self.propose(bytes.clone(), level)).await
+        retry(self.service, || self.propose(bytes.clone(), level)).await
     }
 
     async fn propose(self, command: Bytes, level: u16) -> Result<bool, Error> {
@@ -298,32 +296,26 @@ impl<'a> Cluster<'a> {
         let answer = self.service.call(|reply_to| {
             Input::Propose(Proposal { reply_to, if_not_leader, command, room, wait: None, level })
         });
-        match timeout(TIMEOUT, answer).await {
-            Ok(Answer::Outcome(outcome)) => existed(outcome),
-            Ok(Answer::Error(error)) => Err(error),
-            Ok(other) => unreachable!("{other:?} answers a command"),
-            Err(_) => Err(timed_out(Certainty::Unknown)),
+        match self.service.timeout(REQUEST_TIMEOUT, answer).await {
+            Some(Answer::Outcome(outcome)) => existed(outcome),
+            Some(Answer::Error(error)) => Err(error),
+            Some(other) => unreachable!("{other:?} answers a command"),
+            None => Err(timed_out(Certainty::Unknown)),
         }
     }
 }
 
-/// Repeats a request for up to [`TIMEOUT`] while it fails without effect for a transient reason,
-/// such as an election or another membership change in progress.
-async fn retry<T, F>(attempt: impl Fn() -> F) -> Result<T, Error>
+/// Repeats a request for up to the extended [`REQUEST_TIMEOUT`] while it fails without effect for a
+/// transient reason, such as an election or another membership change in progress.
+async fn retry<T, F>(service: &Service, attempt: impl Fn() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
 {
-    use ErrorCode::{LeadershipLost, NotLeader, Unavailable, UpgradePending};
-    let deadline = Instant::now() + TIMEOUT;
+    let start = Instant::now();
     loop {
         match attempt().await {
             Err(error)
-                if error.certainty == Certainty::NotDone
-                    && matches!(
-                        error.code,
-                        NotLeader | Unavailable | LeadershipLost | UpgradePending
-                    )
-                    && Instant::now() < deadline =>
+                if is_transient(&error) && start.elapsed() < service.extend(REQUEST_TIMEOUT) =>
             {
                 sleep(POLL).await;
             }

@@ -19,6 +19,7 @@ mod audit;
 pub mod auth;
 pub mod authenticator;
 pub mod authorizer;
+mod availability;
 pub mod clients;
 pub mod cluster;
 #[doc(hidden)]
@@ -39,6 +40,7 @@ mod output;
 pub mod queries;
 mod queue;
 pub mod requests;
+mod retry;
 mod service;
 #[cfg(feature = "simulated")]
 pub mod simulated;
@@ -53,6 +55,7 @@ pub use access;
 pub use load::{admission, budget, connection_slots, counters};
 /// The request and response types that operations carry.
 pub use protocol;
+pub use replica::Availability;
 
 pub use self::dispatcher::Dispatcher;
 pub use self::handle::{Handle, SessionInfo};
@@ -60,6 +63,7 @@ pub use self::login::Credentials;
 pub use self::op::{Busy, Envelope, Op, Order};
 pub use self::output::{Output, OutputQueue};
 pub use self::queue::ClientQueue;
+pub use self::retry::Retry;
 pub use self::service::{NodeView, ReplicaView, Service, ServiceOptions};
 pub use self::sink::ReplySink;
 pub use self::value::Value;

@@ -10,7 +10,8 @@ use tokio::time::sleep;
 use crate::authenticator::{Caller, REJECTION_DELAY, permissions_changed, users_not_loaded};
 use crate::service::Service;
 
-/// How long the node tries to catch up with the leader before it rejects a login.
+/// How long the node tries to catch up with the leader before it rejects a login, before
+/// the [extension](Service::extend) for slow disks and links.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 const NO_USER_NAME: &str = "the client certificate contains no user name: the name must be a subject \
@@ -47,7 +48,7 @@ impl Service {
     async fn authenticate_locally(&self, credentials: Credentials) -> Result<Caller, Error> {
         let Credentials { login, certificate, is_tls } = credentials;
         let state = &self.replica.state;
-        let has_loaded_users = self.has_loaded_users(&state.read());
+        let has_loaded_users = self.is_known(&state.read());
         let mut caller = match (login, certificate) {
             (Some(login), _) => {
                 self.authenticator.authenticate(login, state, has_loaded_users).await?

@@ -16,7 +16,7 @@ use state::State;
 use support::clock::Clock;
 use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::authenticator::Authenticator;
 use crate::budget::{Budget, Reservation};
@@ -34,6 +34,11 @@ pub struct ReplicaView {
     pub reader: Reader,
     /// Until the state has applied this index, it may lack committed data.
     pub known_from: Arc<AtomicU64>,
+    /// Until the state has applied this index, its access rules may be older than those that this
+    /// node has already enforced.
+    pub decides_from: Arc<AtomicU64>,
+    /// How long a durable write or a commit has recently taken, in microseconds.
+    pub latency_us: Arc<AtomicU64>,
     /// Whether this node is the sole voter, so that linearizable reads need no read-index
     /// confirmation.
     pub is_sole_voter: Arc<AtomicBool>,
@@ -52,6 +57,8 @@ impl ReplicaView {
             state: replica.state(),
             reader: replica.reader(),
             known_from: replica.known_from(),
+            decides_from: replica.decides_from(),
+            latency_us: replica.latency_us(),
             is_sole_voter: replica.is_alone(),
             time_ms: replica.time_ms(),
             permissions_version: replica.rights_changes(),
@@ -112,6 +119,8 @@ pub struct Service {
     pub(crate) authenticator: Authenticator,
     /// A lock that is held while a change to users and roles is planned and committed.
     pub(crate) user_changes: tokio::sync::Mutex<()>,
+    /// Caches [`Service::has_history`], which locks the state, once it is true.
+    pub(crate) has_history: AtomicBool,
     pub(crate) limits: Limits,
     pub(crate) cluster_id: ClusterId,
     pub(crate) node: u64,
@@ -131,6 +140,7 @@ impl Service {
             inline_slots,
             authenticator: Authenticator::default(),
             user_changes: tokio::sync::Mutex::default(),
+            has_history: AtomicBool::new(false),
             limits,
             cluster_id,
             node,
@@ -163,17 +173,6 @@ impl Service {
         self.clients.has_leader()
     }
 
-    /// Whether this node has been without a live leader for over 1 s. Unlike
-    /// [`Service::is_isolated`], this does not become true when the node shuts down.
-    pub fn is_leaderless(&self) -> bool {
-        self.clients.is_leaderless()
-    }
-
-    /// Returns a receiver of the changes of [`Service::is_leaderless`].
-    pub fn leaderless_changes(&self) -> watch::Receiver<bool> {
-        self.clients.leaderless_changes()
-    }
-
     /// Opens an account in the client memory budget, for buffers that a front end keeps itself.
     pub fn reservation(&self) -> Reservation {
         Reservation::new(&self.budget)
@@ -194,26 +193,9 @@ impl Service {
         self.budget.requests()
     }
 
-    /// Whether this node keeps the history that watches need. A new cluster starts to keep it just
-    /// after its first election.
-    pub fn has_history(&self) -> bool {
-        self.replica.state.read().retained().is_some()
-    }
-
     /// The oldest revision at which an [etcd-style watch](crate::local_watch) can start.
     pub fn oldest_watch_start(&self) -> u64 {
         self.replica.state.read().oldest_visible_change()
-    }
-
-    /// Whether this node is isolated, and its state is at least as new as it was before the node's
-    /// last restart. A restarted node applies its log only once a leader has confirmed it.
-    pub fn may_serve_read_only(&self) -> bool {
-        self.is_isolated() && self.has_loaded_users(&self.replica.state.read())
-    }
-
-    /// Whether this node has had no leader for more than a second, or is shutting down.
-    pub fn is_isolated(&self) -> bool {
-        self.clients.tree_watches.is_isolated()
     }
 
     /// Whether this node is the only voter.
@@ -253,25 +235,15 @@ impl Service {
         self.clients.leader_changes()
     }
 
-    /// Whether the replica accepts no more requests. It may still answer those in flight.
-    pub fn is_stopping(&self) -> bool {
-        self.clients.is_stopping()
-    }
-
-    /// Waits until [`Service::is_stopping`] is true. A shutdown ends watches only after that.
-    pub fn stopping(&self) -> impl Future<Output = ()> + use<> {
-        self.clients.stopping()
-    }
-
     /// Returns a receiver that is notified when the replica stops or fails; see [`closed`].
     pub fn closing(&self) -> watch::Receiver<Closing> {
         self.clients.closing()
     }
 
-    /// Waits up to `limit` for this node to apply everything that the leader has committed. Returns
-    /// whether it did.
+    /// Waits for this node to apply everything that the leader has committed, for at most the
+    /// [extended](Service::extend) `limit`. Returns whether it did.
     pub async fn catches_up(&self, limit: Duration) -> bool {
-        matches!(timeout(limit, self.call(Input::Read)).await, Ok(Answer::ReadNow))
+        matches!(self.timeout(limit, self.call(Input::Read)).await, Some(Answer::ReadNow))
     }
 
     /// The replica's status, health checks and statistics; `None` if the replica has ended.
@@ -296,7 +268,12 @@ impl Service {
     /// Matches new changes against the waiting watches once, at monotonic time `now`, without I/O.
     pub fn match_watches(&self, now: Micros) -> MatchPass {
         let mut pass = self.clients.watches.run_pass(now, &self.replica.state);
-        self.clients.tree_watches.run_pass(now, &self.replica.state, &mut pass);
+        self.clients.tree_watches.run_pass(
+            now,
+            &self.replica.state,
+            self.availability(),
+            &mut pass,
+        );
         pass
     }
 
@@ -328,12 +305,6 @@ impl Service {
     /// The newest revision that this node has applied.
     pub(crate) fn revision(&self) -> u64 {
         self.replica.state.read().revision()
-    }
-
-    /// Returns true if `state` has applied the log that this node had at startup. Until then, the
-    /// state may lack recently created users.
-    pub(crate) fn has_loaded_users(&self, state: &State) -> bool {
-        state.applied_index() >= self.replica.known_from.load(Ordering::Relaxed)
     }
 
     /// Sends an internal request of this node to the replica, without an authorization check, and

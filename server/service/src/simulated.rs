@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use engine::disk::simulated::SimDisk;
 use parking_lot::Mutex;
 use protocol::{LeaderHint, Limits};
 use raft::{Lane, Link, LogIndex, Message, Micros, NodeId};
@@ -72,7 +73,10 @@ impl Cluster {
     }
 
     fn new(count: u64, limits: Limits, budget_bytes: u64) -> Cluster {
-        let start = |id| (id, start_node(id, count, limits, budget_bytes));
+        let start = |id| {
+            let open = |network| Node::start_as(id, count, network);
+            (id, start_node((id, count), limits, budget_bytes, open))
+        };
         let nodes = (1..=count).map(start).collect();
         let (isolated, link) = (BTreeSet::new(), Link(0));
         let mut cluster = Cluster {
@@ -164,6 +168,41 @@ impl Cluster {
         self.service(id).inbox.push(Input::Stop);
     }
 
+    /// The disk of a node, for fault injection.
+    pub fn disk(&self, id: u64) -> &SimDisk {
+        self.nodes[&id].0.disk()
+    }
+
+    /// Cuts the power of a node and starts it again. The node has a new service, and no links until
+    /// [`Cluster::reconnect`].
+    pub fn restart(&mut self, id: u64) {
+        self.replace(id, Node::restart);
+    }
+
+    /// Like [`Cluster::restart`], but the node starts on an empty disk.
+    pub fn wipe(&mut self, id: u64) {
+        let now_us = self.now_us;
+        self.replace(id, |_, count, network| {
+            let mut node = Node::start_as(id, count, network);
+            node.turn(now_us, &mut Vec::new()).expect("an idle node keeps running");
+            node
+        });
+    }
+
+    fn replace(
+        &mut self,
+        id: u64,
+        open: impl FnOnce(Node<Network>, u64, Network) -> Node<Network>,
+    ) {
+        let count = self.nodes.len() as u64;
+        let (node, service) = self.nodes.remove(&id).expect("the node exists");
+        service.clients.begin_close(Closing::Failed);
+        let (limits, budget_bytes) = (service.limits, service.budget.bytes_max());
+        let open = |network| open(node, count, network);
+        self.nodes.insert(id, start_node((id, count), limits, budget_bytes, open));
+        self.isolate(id);
+    }
+
     /// Advances the time by [`STEP_US`].
     pub fn step(&mut self) {
         self.step_by(STEP_US);
@@ -227,10 +266,10 @@ impl Cluster {
 }
 
 fn start_node(
-    id: u64,
-    count: u64,
+    (id, count): (u64, u64),
     limits: Limits,
     budget_bytes: u64,
+    open: impl FnOnce(Network) -> Node<Network>,
 ) -> (Node<Network>, Arc<Service>) {
     let clients = Arc::new(Clients::default());
     let (me, address, listed) = (member(id), String::new(), BTreeMap::new());
@@ -238,7 +277,7 @@ fn start_node(
     let gate = Arc::new(Mutex::new(MembershipGate::new(local, Some(&membership))));
     let outbox = ClientOutbox::new(Arc::clone(&clients));
     let network = Network { clients: outbox, gate: Arc::clone(&gate), messages: Vec::new() };
-    let node = Node::start_as(id, count, network);
+    let node = open(network);
     let options = ServiceOptions {
         inbox: Arc::default(),
         clients,

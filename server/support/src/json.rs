@@ -8,6 +8,8 @@ use protocol::{
 };
 use serde_json::{Map, Value, json};
 
+use crate::availability::Availability;
+
 /// The named statistics that are copied into a node's JSON status object, each as a field of the
 /// same name. The uses of memory are copied too.
 const STAT_NAMES: [&str; 6] = [
@@ -22,6 +24,11 @@ const STAT_NAMES: [&str; 6] = [
 /// Returns the use of memory, such as `keys`, that the statistic `name` measures, if any.
 pub fn memory_use(name: &str) -> Option<&str> {
     name.strip_prefix("memory_")?.strip_suffix("_bytes").filter(|part| *part != "budget")
+}
+
+/// Returns the availability in a node's statistics. Older releases report none.
+pub fn availability_of(stats: &BTreeMap<String, u64>) -> Option<Availability> {
+    Availability::from_stat(*stats.get(Availability::STAT)?)
 }
 
 /// Whether the JSON object for a stored key includes the key's value.
@@ -123,6 +130,9 @@ pub fn node_json(
         if STAT_NAMES.contains(&name.as_str()) || memory_use(name).is_some() {
             object[name] = Value::from(*value);
         }
+    }
+    if let Some(availability) = availability_of(counters) {
+        object[Availability::STAT] = Value::from(availability.name());
     }
     object["address"] = Value::from(address);
     object["lag"] = Value::Null;

@@ -3,6 +3,7 @@
 //! A module belongs here only if both the server's crates and the command line's crates need it.
 
 pub mod address;
+pub mod availability;
 pub mod certificates;
 pub mod clock;
 #[doc(hidden)]

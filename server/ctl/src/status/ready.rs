@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use client::{Client, Error};
 use protocol::{ErrorCode, SESSION_TTL_MS_MIN};
+use support::availability::Availability;
+use support::json::availability_of;
 use support::readiness_probe as probe;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::connect::ConnectArgs;
@@ -25,9 +28,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// out after a disk-full error, the command still reports the full disk.
 const ATTEMPT_MIN: Duration = Duration::from_secs(2);
 
-/// Waits until the cluster commits a write, for at most `--timeout`.
-pub(super) async fn wait(connect: &ConnectArgs) -> Result<Exit, Failure> {
-    let mut client = connect.cluster()?.client;
+/// Waits until the cluster commits a write, for at most `--timeout`. Unless `allows_restoring` is
+/// set, also waits for the end of a restore or import.
+pub(super) async fn wait(connect: &ConnectArgs, allows_restoring: bool) -> Result<Exit, Failure> {
+    let cluster = connect.cluster()?;
+    let (mut client, endpoints) = (cluster.client, cluster.endpoints);
     let mut is_probe = false;
     let deadline = Instant::now() + connect.timeout;
     let mut was_full = false;
@@ -39,7 +44,18 @@ pub(super) async fn wait(connect: &ConnectArgs) -> Result<Exit, Failure> {
         } else {
             write(&attempt, deadline).await
         };
-        let Err(error) = written else { return Ok(Exit::Done) };
+        let Err(error) = written else {
+            if allows_restoring || is_probe || !is_restoring(&client, &endpoints).await {
+                return Ok(Exit::Done);
+            }
+            sleep(RETRY_PAUSE).await;
+            if Instant::now() + ATTEMPT_MIN >= deadline {
+                let reason = Availability::Restoring.description();
+                let message = format!("the cluster is not ready: {reason}");
+                return Err(Failure::new(Exit::Unavailable, message));
+            }
+            continue;
+        };
         if error.code() == ErrorCode::Unauthenticated && !is_probe {
             client = connect.target()?.connect_as(probe::CLIENT_NAME, connect.timeout)?.client;
             is_probe = true;
@@ -57,6 +73,23 @@ pub(super) async fn wait(connect: &ConnectArgs) -> Result<Exit, Failure> {
         }
         sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Whether the first node that is serving or restoring reports an unfinished restore or import.
+async fn is_restoring(client: &Client, endpoints: &[String]) -> bool {
+    let mut requests = JoinSet::new();
+    for address in endpoints {
+        let (client, address) = (client.with_timeout(super::RESPONSE_TIMEOUT), address.clone());
+        requests.spawn(async move { client.figures(&address).await });
+    }
+    while let Some(response) = requests.join_next().await {
+        let Ok(Ok(stats)) = response else { continue };
+        let availability = availability_of(&stats).unwrap_or(Availability::Serving);
+        if matches!(availability, Availability::Serving | Availability::Restoring) {
+            return availability == Availability::Restoring;
+        }
+    }
+    false
 }
 
 async fn write(client: &Client, deadline: Instant) -> Result<(), Error> {

@@ -1,7 +1,8 @@
 //! Renders node status as a table.
 
 use protocol::NodeStatus;
-use support::json::{memory_use, role_name};
+use support::availability::Availability;
+use support::json::{availability_of, memory_use, role_name};
 
 use super::survey::Node;
 use crate::table::Table;
@@ -11,8 +12,8 @@ const COLUMNS: [&str; 11] = [
     "DISK", "LAG",
 ];
 
-/// Renders one row per node, followed by the retained history, the highest memory use, and the
-/// errors of unreachable nodes.
+/// Renders one row per node, followed by the retained history, the highest memory use, the state
+/// of each node that is not serving, and the errors of unreachable nodes.
 pub(super) fn table(nodes: &[Node]) -> String {
     let mut text = Table::new(&COLUMNS).lines(nodes.iter().map(row).collect());
     if let Some(history) = nodes.iter().find_map(history) {
@@ -21,13 +22,29 @@ pub(super) fn table(nodes: &[Node]) -> String {
     if let Some(memory) = nodes.iter().rev().max_by_key(|node| used_bytes(node)).and_then(memory) {
         text.extend(["\n", &memory]);
     }
+    if nodes.iter().any(has_old_import_marker) {
+        text.push_str(
+            "\nwarning: an import by an earlier release has not finished, so the data may be \
+             incomplete; see `holdfast import status`",
+        );
+    }
     for node in nodes {
+        let state = availability_of(&node.figures).filter(|it| *it != Availability::Serving);
+        if let Some((id, state)) = node.id.zip(state) {
+            text.extend(["\n", &format!("node {id} is {state}: {}", state.description())]);
+        }
         if let Err(failure) = &node.status {
             let node = node.id.map_or_else(String::new, |id| format!("node {id}: "));
             text.extend(["\n", &node, &failure.why]);
         }
     }
     if text.ends_with('\n') { text } else { text + "\n" }
+}
+
+/// Whether a node serves clients although it has an import marker.
+fn has_old_import_marker(node: &Node) -> bool {
+    node.figures.get("import_marker") == Some(&1)
+        && availability_of(&node.figures) == Some(Availability::Serving)
 }
 
 /// Describes how much history a node retains. All nodes retain the same revisions.
@@ -111,6 +128,19 @@ history: 2 min retained, oldest readable revision 12
 node 3: c:1 refused
 ";
         assert_eq!(table(&nodes()), expected);
+    }
+
+    #[test]
+    fn only_nodes_that_are_not_serving_get_a_line_about_their_state() {
+        let mut nodes = nodes();
+        for (node, state) in nodes.iter_mut().zip([Availability::Serving, Availability::Behind]) {
+            node.figures.insert(Availability::STAT.to_owned(), state as u64);
+        }
+        let text = table(&nodes);
+        assert!(text.contains("\nnode 2 is behind: ") && !text.contains("node 1 is"), "{text}");
+        assert!(!text.contains("warning"));
+        nodes[0].figures.insert("import_marker".to_owned(), 1);
+        assert!(table(&nodes).contains("\nwarning: an import by an earlier release"));
     }
 
     #[test]

@@ -371,7 +371,7 @@ async fn calls_that_require_a_leader_fail_without_one() {
     until(&cluster, || !cluster.simulated().service(node).has_leader()).await;
     let mut write = strict.server_stream::<()>("KV/Put", put("key", 1)).await;
     cluster.advance(Duration::from_millis(2_100)).await;
-    assert!(cluster.simulated().service(node).is_leaderless());
+    assert!(cluster.simulated().service(node).availability() == service::Availability::Leaderless);
     assert_eq!(write.next().await, Err(errors::NO_LEADER));
     let local = RangeRequest { serializable: true, ..get("key") };
     assert_eq!(strict.call::<()>("KV/Range", local.clone()).await, Err(errors::NO_LEADER));
@@ -389,7 +389,7 @@ async fn calls_that_require_a_leader_survive_short_elections() {
     let strict = cluster.client(node).await.with("hasleader", "true");
     // An earlier, long outage must not affect the short one.
     cluster.simulated().isolate(node);
-    until(&cluster, || service.is_leaderless()).await;
+    until(&cluster, || service.availability() == service::Availability::Leaderless).await;
     cluster.simulated().reconnect();
     cluster.advance(Duration::from_secs(1)).await;
 

@@ -10,7 +10,6 @@ use hyper::StatusCode;
 use protocol::{MemberRole, MemberStatus, Members, NodeStatus, PeerState, PeerStatus};
 use serde_json::{Value, json};
 use support::json::role_name;
-use tokio::time::timeout;
 
 use super::Admin;
 use super::page::Page;
@@ -21,7 +20,7 @@ impl Admin {
     /// Serves `/console/members`. The page needs no login, because the leader's `/status` page
     /// already shows the replication lag without one.
     pub(super) async fn members(&self) -> Page {
-        if let Ok(Some(members)) = timeout(LEADER_TIMEOUT, self.members_from_leader()).await {
+        if let Some(members) = self.members_from_leader().await {
             return Page::json(StatusCode::OK, &leader_view(&members));
         }
         match self.report().await {
@@ -32,7 +31,7 @@ impl Admin {
 
     async fn members_from_leader(&self) -> Option<Box<Members>> {
         let service = self.phase.read().service().ok()?;
-        service.members().await
+        service.timeout(LEADER_TIMEOUT, service.members()).await?
     }
 }
 

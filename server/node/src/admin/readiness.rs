@@ -14,8 +14,8 @@ use replica::{Check, Report};
 use super::Admin;
 use super::page::{Page, TEXT};
 
-/// Timeout for the readiness check to catch up with the leader's commit index. A node that takes
-/// longer is reported as lagging.
+/// Timeout for the readiness check to catch up with the leader's commit index, before the
+/// extension for slow disks and links. A node that takes longer is reported as lagging.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {

@@ -2,6 +2,7 @@
 
 use engine::Latencies;
 use protocol::Role;
+use replica::Availability;
 use replica::{Counters, Report};
 use service::counters::LatencyClass;
 use support::json::{memory_use, role_name};
@@ -128,6 +129,18 @@ pub(crate) const METRICS: &[Metric] = &[
         labels: &[],
         help: "1 if the node can serve linearizable requests, as reported by `/readyz`, otherwise 0",
         read: |snapshot| one(u64::from(snapshot.is_ready)),
+    },
+    Metric {
+        name: "holdfast_availability",
+        kind: Kind::Gauge,
+        labels: &["state"],
+        help: "1 for the node's current state, otherwise 0: `starting`, `restoring`, `serving`, `behind`, `leaderless` or `stopping`",
+        read: |snapshot| {
+            let Some(report) = &snapshot.report else { return Vec::new() };
+            let sample =
+                |it: Availability| Sample::labelled([&it], u64::from(it == report.availability));
+            Availability::ALL.map(sample).into()
+        },
     },
     Metric {
         name: "holdfast_build_info",

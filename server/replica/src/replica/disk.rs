@@ -7,6 +7,7 @@ use raft::{Lane, LogIndex, WriteNumber};
 
 use super::Replica;
 use crate::error::ReplicaError;
+use crate::freshness::TAIL_READ_ID;
 use crate::input::{Answer, Outbox};
 use crate::log_store::log_id_of;
 use crate::peer_message::PeerMessage;
@@ -31,6 +32,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.stage_times.durable(LogIndex(self.engine.durable().0.index), self.now);
                 self.raft.wrote(WriteNumber(write));
             }
+            Event::Entries { id: TAIL_READ_ID, result } => self.freshness.handle_tail(result),
             Event::Entries { id, result } => {
                 self.repair.handle_entries_read(
                     &mut context!(self),

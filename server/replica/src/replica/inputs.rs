@@ -5,6 +5,7 @@ use engine::disk::Disk;
 use protocol::{Certainty, MemberChange, Response};
 use raft::{Link, NodeId, RoleKind};
 use state::{CommandRef, open_command};
+use support::availability::Availability;
 
 use super::Replica;
 use crate::answers::shutting_down;
@@ -118,6 +119,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
 
     fn handle_proposal(&mut self, proposal: Proposal) {
         if self.should_forward(proposal.if_not_leader) {
+            let waits = proposal.wait.as_ref().is_some_and(|wait| wait.wait_ms != Some(0));
+            if self.is_too_far_behind(waits) {
+                return context!(self).fail(proposal.reply_to, Availability::Behind.error());
+            }
             return self.forwarder.forward_command(&mut context!(self), proposal);
         }
         let Proposal { reply_to, command, room, wait, level, .. } = proposal;

@@ -39,7 +39,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
                 self.apply_committed()?;
             }
             for read in ready.reads.drain(..) {
-                self.reads.indexed(read, self.now);
+                self.handle_read_index(read);
             }
             for load in ready.loads.drain(..) {
                 let bytes_max = load.bytes_max as usize;
@@ -58,7 +58,10 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             }
         }
         self.proposer.clear_pending_bytes();
-        self.reads.serve(&mut context!(self), self.applier.index(), &mut self.deadlines);
+        self.publish_floors();
+        let (applied, latency_us) =
+            (self.applier.index(), self.availability.latency_us(&self.raft));
+        self.reads.serve(&mut context!(self), applied, latency_us, &mut self.deadlines);
         Ok(())
     }
 
@@ -87,7 +90,6 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             Event::Truncated { from } => {
                 tracing::info!(%from, "log suffix replaced");
                 self.applier.truncate(*from);
-                self.published.set_replay_upto(self.applier.replay_upto());
             }
             Event::MembershipChanged => members::disconnect_replaced(&mut context!(self)),
             Event::TransferFailed { target } => {

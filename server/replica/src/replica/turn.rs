@@ -7,7 +7,7 @@ use raft::{LogIndex, Micros, RoleKind};
 use state::mutant::{self, Mutant};
 
 use super::Replica;
-use crate::answers::{leadership_lost, not_leader, shutting_down};
+use crate::answers::shutting_down;
 use crate::checkpointer::{Conditions, Streamed};
 use crate::cleanable::collect_garbage;
 use crate::error::{Finding, ReplicaError};
@@ -37,8 +37,13 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.expire_keys();
         self.propose_entry();
         self.reads.request(|token| self.raft.read(token));
+        if self.stop == Stop::No {
+            self.availability.probe(&mut self.raft, now);
+        }
+        self.publish_floors();
         self.published.update_sole_voter(&self.raft, self.applier.applied());
         self.handle_ready()?;
+        self.publish_availability();
         self.notifier.report(self.applier.index(), self.raft.term(), &mut self.out);
         self.maintain_storage();
         self.finish_drain();
@@ -117,7 +122,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         if let Some(compaction) = compaction {
             self.proposer.push_own(&self.clock, &compaction);
         }
-        self.check_leader();
+        self.tick_availability();
         self.forwarder.tick(&mut context!(self), applied, &mut self.waiters);
         if let Some(finding) = self.self_check.tick(&mut context!(self), applied) {
             self.quarantine(finding);
@@ -133,20 +138,6 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         let round = self.key_expiry.take_due(&context!(self), progress, self.clock.timestamp_ms());
         for command in round.into_iter().flatten() {
             self.proposer.push_own(&self.clock, &command);
-        }
-    }
-
-    /// Fails watches and queued lock acquires if this node has had no leader for a while, so that
-    /// their clients move to other nodes.
-    fn check_leader(&mut self) {
-        let error = || not_leader(&self.raft, &self.peers);
-        let no_leader = (!self.raft.hears_a_leader()).then_some(error);
-        if self.notifier.check_leader(self.now, no_leader, &mut self.out) {
-            // Fail the queued lock acquires too. The cluster might grant one of them, and this
-            // isolated node would never learn of the grant.
-            for reply_to in self.waiters.lost_queued() {
-                self.out.answer(reply_to, Answer::Error(leadership_lost()));
-            }
         }
     }
 
@@ -268,7 +259,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         }
         self.checkpointer.cancel_last();
         self.transfer_leadership();
-        self.notifier.shut_down(shutting_down(Certainty::NotDone), &mut self.out);
+        self.publish_availability();
         self.reads.reject_all(&mut context!(self));
     }
 

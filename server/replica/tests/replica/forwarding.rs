@@ -140,10 +140,10 @@ fn leader_shutdown_is_reported_as_unavailable_by_followers() {
     assert_eq!(certainty(&cluster.answer(follower, request)), NOT_DONE);
 }
 
-/// A follower forwards a write but then receives no entries. The request must time out with an
-/// unknown outcome, because the leader may have executed it.
+/// A follower forwards a write but then receives no entries. The request must fail with an
+/// unknown outcome once the follower is behind, because the leader may have executed it.
 #[test]
-fn forwarded_write_times_out_on_a_lagging_follower() {
+fn forwarded_write_fails_on_a_follower_that_is_behind() {
     let (mut cluster, leader, follower) = forwarding();
     let request = cluster.put(follower);
     let mut steps = 0;
@@ -156,7 +156,7 @@ fn forwarded_write_times_out_on_a_lagging_follower() {
         });
     }
     assert_eq!(certainty(&cluster.answer(follower, request)), UNKNOWN);
-    assert!((4_900..5_200).contains(&steps), "{steps} milliseconds");
+    assert!((1_300..2_000).contains(&steps), "{steps} milliseconds");
     assert!(cluster.node(leader).state().read().revision() > 1, "the put was executed");
 }
 

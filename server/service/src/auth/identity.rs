@@ -42,16 +42,23 @@ impl Identity {
     /// Verifies a client's claims, and renews its token. While authentication is disabled, every
     /// client is admitted, and an invalid token is ignored.
     pub async fn verify(service: &Service, claims: Claims<'_>) -> Result<Identity, AuthError> {
-        let local = Identity::verify_locally(service, claims);
-        // If the token was ignored, catch up with the leader and verify again, because this node
-        // may not yet have seen that authentication was enabled.
-        let ignores_token = |it: &Identity| claims.token.is_some() && it.renew_at.is_none();
-        if local.as_ref().is_ok_and(|identity| !ignores_token(identity)) {
-            return local;
+        // A token's session may have ended in the entries that a restarted node has not replayed.
+        let is_decidable = |state: &State| match claims.token {
+            Some(_) => service.is_known(state),
+            None => service.may_decide_access(state),
+        };
+        // Trust this node's state only if it accepts all claims. The node may not yet have seen the
+        // token, or that authentication was enabled. A token must not count as absent then.
+        let is_complete = |it: &Identity| claims.token.is_none() || it.renew_at.is_some();
+        let version = permissions_version(service);
+        if is_decidable(&service.replica.state.read())
+            && let Ok(identity) = Identity::verify_locally(service, claims)
+            && is_complete(&identity)
+            && identity.permissions_version == version
+        {
+            return Ok(identity);
         }
-        if let Err(error) = service.catch_up().await {
-            return local.map_err(|_| error.into());
-        }
+        service.catch_up().await?;
         Identity::verify_locally(service, claims).inspect_err(|error| {
             audit::rejected(claims.common_name.unwrap_or("unknown"), error);
         })
@@ -80,7 +87,7 @@ impl Identity {
     pub async fn require_admin(&self, service: &Service) -> Result<(), AuthError> {
         let is_admin = || {
             let state = service.replica.state.read();
-            service.has_loaded_users(&state) && self.is_admin(&state) == Ok(true)
+            service.is_known(&state) && self.is_admin(&state) == Ok(true)
         };
         if is_admin() {
             return Ok(());

@@ -9,7 +9,8 @@
 //! An importer is an administrator whose native handshake has the importer's name. The name is no
 //! secret: it prevents accidents, and an administrator could delete the marker anyway.
 
-use protocol::{Certainty, Error, ErrorCode, KeyRange, Operation};
+use protocol::{Certainty, Error, KeyRange, Operation};
+use replica::Availability;
 use state::{CommandRef, ImportMarker, Permission, RESERVED_KEYS, State, Target};
 use znode::keys::PREFIX as TREE_KEYS;
 
@@ -113,9 +114,7 @@ pub(crate) fn check_restored(state: &State) -> Result<(), Error> {
 /// The error for a request that an unfinished restore keeps from the data.
 #[cold]
 fn unfinished_restore() -> Error {
-    let message = "the cluster holds an unfinished restore or import, and serves no data; wait \
-        for that command, or run it again with --restart (see `holdfast import status`)";
-    Error::not_done(ErrorCode::Unavailable, message)
+    Availability::Restoring.error()
 }
 
 /// The error for a write that this node proposed before it knew of a restore. The write may have

@@ -13,15 +13,17 @@ use protocol::{Certainty, Error, ErrorCode, MemberChange, MemberRole, MemberStat
 use raft::{LEARNERS_MAX, NodeId, VOTERS_MAX};
 use replica::{Answer, Input, MembersRequest};
 use state::State;
-use state::{Credential, MetadataChange, MetadataKey, MetadataKind};
+use state::{ADMINISTRATOR, Credential, MetadataChange, MetadataKey, MetadataKind, Permission};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::quorum::{self, Risk};
 use super::records::{Attributes, Record, peer_address};
-use super::{Alarm, Author, Cluster, Member, POLL, TIMEOUT, retry, timed_out};
+use super::{Alarm, Author, Cluster, Member, POLL, retry, timed_out};
+use crate::authenticator::authentication_required;
 use crate::authorizer::restoring::check_restored;
 use crate::queries::revision_error;
+use crate::retry::REQUEST_TIMEOUT;
 use crate::service::{Service, shutting_down};
 
 /// How long a promotion waits for the learner to catch up before the promotion is rejected.
@@ -143,7 +145,7 @@ impl Administrator {
         self.set(MetadataKind::Reservation, id, MetadataChange::Delete).await?;
         // Ask the leader even for a reserved node, because the node may have just been admitted.
         self.request(MembersRequest::ChangeViaLeader(MemberChange::Remove { node: id })).await?;
-        let removed = self.wait_for(id, TIMEOUT, |member| member.is_none()).await;
+        let removed = self.wait_for(id, REQUEST_TIMEOUT, |member| member.is_none()).await;
         // If this node has removed itself, it stops and cannot list the members. Check the last
         // member list that it knew instead.
         let has_left = || {
@@ -186,7 +188,7 @@ impl Administrator {
         }
         self.request(MembersRequest::ChangeViaLeader(MemberChange::Promote { node: id })).await?;
         let is_promoted = |member: Option<&Member>| member.is_some_and(|it| !it.is_learner);
-        if !self.wait_for(id, TIMEOUT, is_promoted).await? {
+        if !self.wait_for(id, REQUEST_TIMEOUT, is_promoted).await? {
             return Err(timed_out(Certainty::Unknown).into());
         }
         // The promotion is committed, but the leader makes the member a voter only after further
@@ -210,7 +212,11 @@ impl Administrator {
         self.request(MembersRequest::Transfer(Some(target))).await?;
         let mut leader = self.service.leader_changes();
         let leads = leader.wait_for(|leader| leader.as_ref().is_some_and(|it| it.node == target));
-        let has_moved = timeout(TIMEOUT, leads).await.is_ok_and(|changed| changed.is_ok());
+        let has_moved = self
+            .service
+            .timeout(REQUEST_TIMEOUT, leads)
+            .await
+            .is_some_and(|changed| changed.is_ok());
         if has_moved { Ok(()) } else { Err(timed_out(Certainty::Unknown).into()) }
     }
 
@@ -263,10 +269,11 @@ impl Administrator {
     /// Polls this node's state until `look` returns a value. Meanwhile, the purge of a large delete
     /// runs at full speed.
     async fn poll_state<T>(&self, look: impl Fn(&State) -> Option<T>) -> Result<T, Error> {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + self.service.extend(REQUEST_TIMEOUT);
         loop {
-            if let Some(found) = look(&self.service.replica.state.read()) {
-                return Ok(found);
+            let found = look(&self.service.replica.state.read());
+            if let Some(found) = found {
+                return self.check_author(&self.service.replica.state.read()).map(|()| found);
             }
             if Instant::now() >= deadline {
                 return Err(timed_out(Certainty::NotDone));
@@ -282,7 +289,25 @@ impl Administrator {
 
     async fn current_members(&self) -> Result<Vec<Member>, Error> {
         self.cluster().catch_up().await?;
+        self.check_author(&self.service.replica.state.read())?;
         self.cluster().members().await
+    }
+
+    /// Fails unless the client is still an administrator in `state`. The state machine checks neither
+    /// membership changes nor hashes, so this check must follow every wait.
+    fn check_author(&self, state: &State) -> Result<(), Error> {
+        let Author::Client { user, credential } = self.author else { return Ok(()) };
+        let access_control = state.access_control();
+        if !access_control.is_enforced() || user == ADMINISTRATOR {
+            Ok(())
+        } else if !access_control.user_exists(user) || !access_control.is_valid(credential) {
+            Err(authentication_required())
+        } else if access_control.permits(user, &Permission::ADMIN) {
+            Ok(())
+        } else {
+            let message = "permission denied: the user is no longer an administrator";
+            Err(Error::not_done(ErrorCode::PermissionDenied, message))
+        }
     }
 
     /// Returns an ID above those of all members, reservations and removed members.
@@ -307,7 +332,9 @@ impl Administrator {
 
     /// Asks the leader for a membership change or a leadership transfer.
     async fn request(&self, ask: MembersRequest) -> Result<(), Error> {
-        retry(|| async {
+        retry(&self.service, || async {
+            self.service.catch_up().await?;
+            self.check_author(&self.service.replica.state.read())?;
             let nodes = self.service.gate.lock().nodes();
             let answer = self.service.call(|reply_to| Input::Members { reply_to, ask, nodes });
             if let Answer::Error(error) = answer.await { Err(error) } else { Ok(()) }
@@ -323,7 +350,7 @@ impl Administrator {
         limit: Duration,
         is_done: impl Fn(Option<&Member>) -> bool,
     ) -> Result<bool, Error> {
-        let deadline = Instant::now() + limit;
+        let deadline = Instant::now() + self.service.extend(limit);
         loop {
             // Report a failure here as an unknown outcome, because the leader has already accepted
             // the change.
@@ -350,7 +377,7 @@ impl Administrator {
                 sleep(POLL).await;
             }
         };
-        timeout(CATCH_UP_TIMEOUT, caught_up).await.is_ok()
+        self.service.timeout(CATCH_UP_TIMEOUT, caught_up).await.is_some()
     }
 }
 

@@ -132,7 +132,7 @@ impl<S: ReplySink> Dispatcher<S> {
             return Err(shutting_down());
         }
         self.authorizer.refresh(&self.service);
-        self.is_logged_out = !self.authorizer.is_logged_in();
+        self.is_logged_out = self.authorizer.is_logged_out();
         self.authorizer.check_user()?;
         if work.is_some_and(|work| self.is_overloaded(work)) {
             return Err(overloaded());
@@ -227,6 +227,7 @@ impl<S: ReplySink> Dispatcher<S> {
 
     /// Fails unless the client may keep this session alive.
     fn check_session(&self, session: u64) -> Result<(), Error> {
+        self.authorizer.check_current()?;
         if self.authorizer.is_open() {
             return Ok(());
         }

@@ -24,7 +24,8 @@ impl<S: ReplySink> Dispatcher<S> {
             LeaseOp::TimeToLive { .. } | LeaseOp::List => Some(Work::Read),
             LeaseOp::Revoke { .. } | LeaseOp::KeepAlive { .. } => None,
         };
-        if let Err(error) = self.admit(work).and_then(|()| self.authorizer.check_restored()) {
+        let admitted = self.admit(work).and_then(|()| self.authorizer.check_current());
+        if let Err(error) = admitted.and_then(|()| self.authorizer.check_restored()) {
             return self.fail(pending, error);
         }
         self.take_lease_step(pending, op.first_step(self.authorizer.is_open()));

@@ -2,7 +2,6 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use protocol::{Certainty, Error, ErrorCode, Response};
 use raft::Micros;
@@ -126,15 +125,17 @@ impl<S: ReplySink> Dispatcher<S> {
     ///
     /// After a restart without a quorum, that state may be older than it was before the restart.
     /// The node then answers only gets of existing keys, so that it never wrongly reports a key as
-    /// absent.
+    /// absent, and only if its permissions cannot have changed since.
     pub(super) fn answer_stale(&mut self, read: &mut Read) {
         let service = Arc::clone(&self.service);
         let state = service.replica.state.read();
-        let is_known = state.applied_index() >= service.replica.known_from.load(Ordering::Relaxed);
-        if is_known || read.query.current_key().is_some_and(|key| state.get(key).is_some()) {
+        let exists = || read.query.current_key().is_some_and(|key| state.get(key).is_some());
+        if service.is_known(&state)
+            || self.authorizer.may_decide_early(&service, &state) && exists()
+        {
             return self.answer_from(&service, &state, read);
         }
-        let message = "this node does not know the commit index yet: it has not heard from a \
+        let message = "this node does not know the commit index yet: it has not caught up with a \
             leader since it started";
         self.fail(read.pending, Error::not_done(ErrorCode::Unavailable, message));
     }

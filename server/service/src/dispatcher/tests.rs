@@ -83,6 +83,8 @@ fn node_within(
         state: Arc::new(RwLock::new(state)),
         reader: log.reader(),
         known_from: Arc::new(AtomicU64::new(1)),
+        decides_from: Arc::new(AtomicU64::new(1)),
+        latency_us: Arc::default(),
         is_sole_voter: Arc::default(),
         time_ms: Arc::default(),
         permissions_version: Arc::default(),

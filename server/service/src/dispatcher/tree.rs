@@ -92,7 +92,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Lets the connection set watches without a session, for as long as this node is
-    /// [isolated](crate::Service::is_isolated). Returns `false` if the node is not isolated, or if
+    /// [leaderless](crate::Availability::Leaderless). Returns `false` if it is not, or if
     /// its state may be older than it was before a restart.
     pub fn begin_read_only(&mut self) -> bool {
         let may_serve = self.service.may_serve_read_only();
@@ -116,7 +116,7 @@ impl<S: ReplySink> Dispatcher<S> {
     }
 
     /// Returns whether the connection must close once its pending operations are answered, because
-    /// its session has ended or moved, or because this node has lost or regained its leader.
+    /// its session has ended or moved, or because this node's availability has changed.
     pub fn is_tree_ended(&self) -> bool {
         let subscription = self.tree.as_ref().and_then(|link| link.subscription.as_ref());
         subscription.is_some_and(|subscription| subscription.is_ended())

@@ -55,7 +55,7 @@ impl<S: ReplySink> Dispatcher<S> {
         // watch, and before it rejects a watch. A node that has just started may not know yet that
         // history is enabled, and a lagging node may not have applied a new permission.
         let needs_confirmation = consistency == Consistency::Linearizable
-            || self.service.replica.state.read().retained().is_none()
+            || !self.may_watch_unconfirmed(&self.service.replica.state.read())
             || !self.authorizer.may_watch(&cursor.watch.range);
         if cursor.is_stream() && cursor.accepts_progress {
             // The stream has a fixed start position, and its first event may be far in the future.
@@ -76,13 +76,18 @@ impl<S: ReplySink> Dispatcher<S> {
     pub(super) fn start_local_watch(&mut self, pending: PendingRequest, watch: LocalWatch) {
         let state = self.service.replica.state.read();
         self.authorizer.refresh_from(&state);
-        let is_ready = state.retained().is_some() && self.service.has_loaded_users(&state);
+        let is_ready = self.may_watch_unconfirmed(&state);
         drop(state);
         if is_ready && self.authorizer.may_watch(&watch.first_read(0).range) {
             return self.open_local_watch(pending, &watch);
         }
         let reply_to = self.register(Slot::LocalWatch { pending, watch: Box::new(watch) });
         self.inputs.push(Input::Read(reply_to));
+    }
+
+    /// Whether a watch can start from `state` without a read-index confirmation.
+    fn may_watch_unconfirmed(&self, state: &State) -> bool {
+        state.retained().is_some() && self.service.is_known(state)
     }
 
     /// Acknowledges an etcd-style (local) watch and opens its stream, or rejects the watch.

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use protocol::{ChangePosition, Error, KeyRange, Stat};
 use raft::Micros;
-use replica::{ClientId, Notice};
+use replica::{Availability, ClientId, Notice};
 use state::{Compaction, State};
 use tokio::sync::Notify;
 
@@ -81,8 +81,8 @@ pub(crate) struct WatchHub {
 #[derive(Debug, Default)]
 struct Inner {
     registry: Registry,
-    /// The error with which all watches fail, while the node is isolated or shutting down.
-    unavailable: Option<Error>,
+    /// The error with which watches fail, and the state of the node that causes it.
+    unavailable: Option<(Availability, Error)>,
     /// The compactions that the replica has announced since the last matching pass.
     compactions: Vec<Compaction>,
     paused_until: Micros,
@@ -207,8 +207,9 @@ impl WatchHub {
             inner.paused_until = Micros(now.0 + (pauses * PAUSE_US).min(PAUSE_US_MAX));
         }
         inner.report_progress(now, state);
-        if let Some(error) = inner.unavailable.clone().filter(|_| !is_behind) {
-            inner.registry.wake_unavailable(&error);
+        if let Some((availability, error)) = inner.unavailable.clone().filter(|_| !is_behind) {
+            // As in etcd, a local watch stays open without a leader. No node may have one.
+            inner.registry.wake_unavailable(&error, availability != Availability::Leaderless);
         }
         if now >= inner.sweep_at {
             inner.sweep_at = Micros(now.0 + SWEEP_US);
@@ -287,8 +288,9 @@ impl Inner {
                     self.registry.match_all(&changes);
                     self.compactions.push(compaction);
                 }
-                Notice::Unavailable(error) => self.unavailable = Some(error),
-                Notice::Available => self.unavailable = None,
+                Notice::Availability { availability, error } => {
+                    self.unavailable = error.map(|error| (availability, error));
+                }
                 Notice::Applied | Notice::Term(_) => {}
             }
         }

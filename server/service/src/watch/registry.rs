@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use protocol::{ChangePosition, Error, ErrorCode, EventKind, KeyRange};
+use protocol::{ChangePosition, Error, EventKind, KeyRange};
 use raft::Micros;
 use replica::ClientId;
 use state::ChangeSlice;
@@ -177,12 +177,11 @@ impl Registry {
         );
     }
 
-    /// Wakes the watches that must end with `error`. Watches of the etcd API stay open while the
-    /// node is isolated, and end only when the node stops.
-    pub(super) fn wake_unavailable(&mut self, error: &Error) {
-        let is_stopping = error.code == ErrorCode::ShuttingDown;
+    /// Wakes the watches that must end with `error`. Watches of the etcd API are among them only if
+    /// `includes_local` is set.
+    pub(super) fn wake_unavailable(&mut self, error: &Error, includes_local: bool) {
         let reason = || WakeReason::Unavailable(Box::new(error.clone()));
-        self.wake_where(|it| is_stopping || !it.is_local, reason);
+        self.wake_where(|it| includes_local || !it.is_local, reason);
     }
 
     /// Wakes the watches that have been idle for [`IDLE_US`], and drops the watches of closed

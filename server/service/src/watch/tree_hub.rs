@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use protocol::ChangePosition;
 use raft::Micros;
-use replica::Notice;
+use replica::{Availability, LEADERLESS_AFTER_US, Notice};
 use state::mutant::{self, Mutant};
 use state::{ChangeRef, ChangeSlice, ItemRef, Order, State};
 use tokio::sync::Notify;
@@ -37,7 +37,6 @@ pub(crate) struct TreeHub {
     next_revision: AtomicU64,
     /// The unmatched changes that the replica has handed over before compactions (P47).
     compacted: Mutex<Vec<ChangeSlice>>,
-    is_isolated: AtomicBool,
     notified: Notify,
 }
 
@@ -45,7 +44,7 @@ pub(crate) struct TreeHub {
 #[derive(Debug)]
 pub(crate) struct Subscription {
     queue: Arc<ClientQueue>,
-    /// The session ID and its generation. A read-only connection to an isolated node has neither.
+    /// The session ID and its generation. A read-only connection to a leaderless node has neither.
     pub(crate) session: Option<(u64, u64)>,
     is_ended: AtomicBool,
 }
@@ -57,6 +56,8 @@ struct Inner {
     /// The changes up to this position have been matched against all watches.
     matched: ChangePosition,
     sweep_at: Micros,
+    /// The node's availability, and when a pass first saw it.
+    availability: (Availability, Micros),
     /// The connections that were woken since the last pass.
     woken: BTreeMap<u64, Arc<ClientQueue>>,
 }
@@ -77,7 +78,7 @@ impl Subscription {
     }
 
     /// Whether the connection must close: its session has ended or moved, it has lost events, or
-    /// the node has lost or regained its leader.
+    /// the node's availability has changed.
     pub(crate) fn is_ended(&self) -> bool {
         self.is_ended.load(Ordering::Acquire)
     }
@@ -99,8 +100,7 @@ impl TreeHub {
             Notice::Applied if self.matched_revision().is_some() => {
                 self.notified.notify_one();
             }
-            Notice::Unavailable(_) => self.is_isolated.store(true, Ordering::Relaxed),
-            Notice::Available => self.is_isolated.store(false, Ordering::Relaxed),
+            Notice::Availability { .. } => self.notified.notify_one(),
             Notice::Applied | Notice::Term(_) | Notice::Compacting { .. } => {}
         }
     }
@@ -113,10 +113,6 @@ impl TreeHub {
     /// Waits until the replica has applied entries that may trigger a watch.
     pub(crate) async fn notified(&self) {
         self.notified.notified().await;
-    }
-
-    pub(crate) fn is_isolated(&self) -> bool {
-        self.is_isolated.load(Ordering::Relaxed)
     }
 
     /// Returns the numbers of watches, of watched paths, and of connections with a watch.
@@ -176,8 +172,17 @@ impl TreeHub {
     }
 
     /// Matches one step of changes and, when due, checks the sessions. Adds its results to `pass`.
-    pub(crate) fn run_pass(&self, now: Micros, state: &RwLock<State>, pass: &mut MatchPass) {
+    pub(crate) fn run_pass(
+        &self,
+        now: Micros,
+        state: &RwLock<State>,
+        availability: Availability,
+        pass: &mut MatchPass,
+    ) {
         let mut inner = self.inner.lock();
+        if inner.availability.0 != availability {
+            (inner.availability, inner.sweep_at) = ((availability, now), now);
+        }
         if inner.subscriptions.is_empty() {
             self.compacted.lock().clear();
             return inner.woken.clear();
@@ -186,7 +191,7 @@ impl TreeHub {
         let is_caught_up = self.match_step(&mut inner, &state);
         if now >= inner.sweep_at {
             inner.sweep_at = Micros(now.0 + SWEEP_US);
-            inner.sweep(&state, self.is_isolated());
+            inner.sweep(&state, now);
         }
         pass.due = pass.due.min(if is_caught_up { inner.sweep_at } else { now });
         pass.woken.extend(std::mem::take(&mut inner.woken).into_values());
@@ -273,14 +278,25 @@ impl Inner {
         });
     }
 
-    /// Ends the connections whose sessions have ended or moved. An isolated node ends all
-    /// connections with a session, and any other node ends all read-only connections.
-    fn sweep(&mut self, state: &State, is_isolated: bool) {
-        let is_over = |subscription: &Subscription| match subscription.session {
-            None => !is_isolated,
-            Some((session, generation)) => {
-                is_isolated || state.session(session).is_none_or(|it| it.generation != generation)
-            }
+    /// Ends the connections whose sessions have ended or moved, and those that this node cannot
+    /// serve. Read-only connections exist only on a leaderless node.
+    ///
+    /// A session's connection outlasts a third of the session's timeout without a leader. That leaves
+    /// the client time to find another node, and spares it a disconnect during a slow election.
+    fn sweep(&mut self, state: &State, now: Micros) {
+        let (availability, since) = self.availability;
+        let is_over = |subscription: &Subscription| {
+            let Some((session, generation)) = subscription.session else {
+                return availability != Availability::Leaderless;
+            };
+            let session = state.session(session).filter(|it| it.generation == generation);
+            session.is_none_or(|session| match availability {
+                Availability::Starting | Availability::Serving => false,
+                Availability::Leaderless => {
+                    now.0 - since.0 + LEADERLESS_AFTER_US >= session.ttl_ms * 1_000 / 3
+                }
+                Availability::Restoring | Availability::Behind | Availability::Stopping => true,
+            })
         };
         let over = self.subscriptions.values().filter(|it| is_over(it)).map(|it| it.id());
         for id in over.collect::<Vec<_>>() {

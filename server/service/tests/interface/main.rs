@@ -2,12 +2,14 @@
 
 #![cfg(test)]
 
+mod availability;
 mod client;
 mod kv;
 mod kv_model;
 mod leases;
 mod local_watches;
 mod order;
+mod outdated_access;
 mod restoring;
 mod sessions;
 mod watches;

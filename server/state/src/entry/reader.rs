@@ -11,6 +11,7 @@ use crate::command::CommandRef;
 use crate::keys::DeleteSet;
 use crate::lease::{LeaseCommand, Leases};
 use crate::level::FIRST_LEVEL;
+use crate::rbac::{Permission, RESERVED_KEYS, Target, Verb};
 use engine::bytes_reader::{Cursor, length_u32};
 
 /// A fully validated entry.
@@ -149,6 +150,21 @@ impl<'a> EntryReader<'a> {
             }
         };
         compactions.map(kind).max()
+    }
+
+    /// Returns whether an entry may write a reserved key, and so change users, permissions or the
+    /// marker of an import. The entry does not need to be validated.
+    pub fn may_change_access(payload: &'a [u8]) -> bool {
+        let is_harmless = |Permission { verb, target }: &Permission<'_>| {
+            let reaches = |end: Option<&[u8]>| end.is_none_or(|end| end > RESERVED_KEYS);
+            let is_reserved = target.starts_from(RESERVED_KEYS)
+                || matches!(*target, Target::Keys(_, end) if reaches(end));
+            *verb != Verb::Write || !is_reserved
+        };
+        EntryReader::select(payload, |_, _| true).any(|DecodedCommand { command, .. }| {
+            matches!(command, CommandRef::Import { .. })
+                || command.first_denial(is_harmless).is_some()
+        })
     }
 
     /// Iterates over the sets of keys that an entry deletes by range delete, TTL expiry or session

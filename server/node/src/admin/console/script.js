@@ -187,7 +187,7 @@ let samples = []
 
 async function refresh_status() {
   status = await request('/status')
-  $('#node').textContent = `node ${status.node}, ${status.role}, version ${status.version}, cluster ${status.cluster_id.slice(0, 8)}`
+  $('#node').textContent = `node ${status.node}, ${status.role}, ${status.availability}, version ${status.version}, cluster ${status.cluster_id.slice(0, 8)}`
   document.title = `${status.role} ${status.node} · holdfast`
 }
 

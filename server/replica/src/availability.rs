@@ -1,0 +1,201 @@
+//! Computes the node's [`Availability`], without I/O.
+//!
+//! A heartbeat's commit index never exceeds the follower's own log, so a follower cannot see its lag
+//! in heartbeats. It therefore asks the leader for a read index at regular intervals (a *probe*).
+
+use raft::{LogIndex, Micros, Raft, ReadError, ReadReady, ReadToken, RoleKind};
+use support::availability::Availability;
+
+use self::lag::{Lag, Progress};
+
+mod lag;
+
+/// The token of probes. The tokens of clients' reads start at 1.
+const PROBE: ReadToken = ReadToken(0);
+const PROBE_INTERVAL_US: u64 = 100_000;
+/// An unanswered probe is repeated after this long.
+const PROBE_RETRY_US: u64 = 1_000_000;
+/// A follower is behind once a leader that it hears has stopped answering for this long, plus the
+/// few election timeouts after which a leader without a quorum steps down.
+const UNANSWERED_US_MAX: u64 = 3_000_000;
+
+/// A node with a fast disk and network is leaderless after this long without a leader.
+pub const LEADERLESS_AFTER_US: u64 = 1_500_000;
+/// A leader that lasts less than this does not restart the count toward the leaderless state.
+const STABLE_LEADER_US: u64 = 500_000;
+/// The number of durable writes that an election and the first commit may take in sequence.
+pub const ELECTION_FLUSHES: u64 = 8;
+/// The highest latency that extends deadlines. A hung disk must not extend them forever.
+const LATENCY_US_MAX: u64 = 4_000_000;
+
+/// An idle leader commits an empty entry once a follower has missed a commit for this long.
+const WITNESS_AFTER_US: u64 = 500_000;
+
+/// The facts about a node that the Raft core does not know.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Conditions {
+    pub(crate) applied: LogIndex,
+    /// Whether the node has applied a commit index that a leader has confirmed.
+    pub(crate) has_caught_up: bool,
+    pub(crate) is_restoring: bool,
+    pub(crate) is_stopping: bool,
+}
+
+/// Tracks the node's availability.
+#[derive(Debug, Default)]
+pub(crate) struct AvailabilityMonitor {
+    current: Availability,
+    lag: Lag,
+    /// The highest commit index that a leader has confirmed.
+    confirmed: LogIndex,
+    /// When the next probe is due.
+    probe_at: Micros,
+    /// The number of probes since the last response. A count, unlike a duration, does not grow while
+    /// this process is paused. `None` until the current leader has responded, which may take a slow
+    /// commit.
+    unanswered: Option<u64>,
+    /// The current period without a stable leader.
+    outage: Option<Outage>,
+    /// The leader's commit index and when it was reached; see [`Self::needs_witness`].
+    idle: Option<(LogIndex, Micros)>,
+    /// The commit index up to which no further witness entry is needed.
+    witnessed: LogIndex,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    since: Micros,
+    /// The last time at which the node heard no leader.
+    until: Micros,
+    /// The election timeout when the outage began. Its later backoff must not delay the detection.
+    election_timeout: Micros,
+}
+
+impl AvailabilityMonitor {
+    pub(crate) fn current(&self) -> Availability {
+        self.current
+    }
+
+    /// Whether the node is behind and has stopped applying entries, so that a request would only
+    /// wait for its timeout.
+    pub(crate) fn is_stuck(&self, now: Micros) -> bool {
+        self.current == Availability::Behind && self.lag.is_stuck(now)
+    }
+
+    /// How long a durable write here, or a commit in the cluster, has recently taken.
+    pub(crate) fn latency_us(&self, raft: &Raft) -> u64 {
+        raft.disk_latency().0.max(self.lag.commit_us()).min(LATENCY_US_MAX)
+    }
+
+    /// Asks the leader for its commit index, if this node is a follower and a probe is due.
+    pub(crate) fn probe(&mut self, raft: &mut Raft, now: Micros) {
+        if self.probe_at <= now && raft.role() == RoleKind::Follower && raft.read(PROBE).is_ok() {
+            self.probe_at = Micros(now.0 + PROBE_RETRY_US);
+            self.unanswered = self.unanswered.map(|count| count + 1);
+        }
+    }
+
+    /// Records the result of a read index request, whether for a probe or for clients.
+    pub(crate) fn observe_read(&mut self, read: &ReadReady, now: Micros) {
+        if read.token == PROBE {
+            self.probe_at = Micros(now.0 + PROBE_INTERVAL_US);
+        }
+        match read.outcome {
+            Ok(_) => self.unanswered = Some(0),
+            Err(ReadError::Unanswered) => {}
+            Err(_) => self.unanswered = None,
+        }
+        self.confirmed = self.confirmed.max(read.outcome.unwrap_or_default());
+    }
+
+    /// Whether this leader should propose an empty entry, because it has been idle since a commit
+    /// that a connected follower still lacks. Without a further commit, that follower could not tell
+    /// a failure of its own disk from a stall of all disks.
+    pub(crate) fn needs_witness(&mut self, raft: &Raft, now: Micros) -> bool {
+        let commit = raft.commit_index();
+        if !raft.is_leader_ready() || commit < raft.last_index() || commit <= self.witnessed {
+            return false;
+        }
+        let since = self.idle.filter(|(index, _)| *index == commit).map_or(now, |(_, since)| since);
+        self.idle = Some((commit, since));
+        if now.0 < since.0 + WITNESS_AFTER_US {
+            return false;
+        }
+        let is_missed = raft.peers().any(|peer| peer.active && peer.match_index < commit);
+        self.witnessed = if is_missed { commit.next() } else { commit };
+        is_missed
+    }
+
+    /// Recomputes the state. Logs and returns the new state if it has changed.
+    pub(crate) fn update(
+        &mut self,
+        raft: &Raft,
+        now: Micros,
+        conditions: Conditions,
+    ) -> Option<Availability> {
+        let is_leaderless = self.is_leaderless(raft, now);
+        let progress = Progress {
+            committed: self.confirmed.max(raft.commit_index()),
+            received: raft.last_index(),
+            durable: raft.durable_index(),
+            applied: conditions.applied,
+            role: raft.leader().map(|_| raft.role()),
+            is_cut_off: self.unanswered.is_some_and(|count| {
+                count * PROBE_RETRY_US > UNANSWERED_US_MAX + 4 * raft.election_timeout().0
+            }),
+        };
+        let cause = self.lag.observe(now, progress);
+        let next = if conditions.is_stopping {
+            Availability::Stopping
+        } else if is_leaderless {
+            Availability::Leaderless
+        } else if cause.is_some() {
+            Availability::Behind
+        } else if !conditions.has_caught_up {
+            Availability::Starting
+        } else if conditions.is_restoring {
+            Availability::Restoring
+        } else {
+            Availability::Serving
+        };
+        let from = std::mem::replace(&mut self.current, next);
+        if from == next {
+            return None;
+        }
+        let Progress { committed, durable, applied, .. } = progress;
+        if let Some(cause) = cause.filter(|_| next == Availability::Behind) {
+            let disk_ms = raft.disk_latency().0 / 1_000;
+            tracing::warn!(
+                %from, to = %next, %committed, %durable, %applied, disk_ms,
+                "availability changed: this node sends its clients to other nodes, because {cause}"
+            );
+        } else if matches!(next, Availability::Leaderless | Availability::Restoring) {
+            tracing::warn!(%from, to = %next, "availability changed: {}", next.description());
+        } else {
+            tracing::info!(%from, to = %next, "availability changed: {}", next.description());
+        }
+        Some(next)
+    }
+
+    /// Whether the node has heard no leader for longer than an election should take.
+    fn is_leaderless(&mut self, raft: &Raft, now: Micros) -> bool {
+        let was_leaderless = self.current == Availability::Leaderless;
+        if raft.leader().is_some() && raft.hears_a_leader() {
+            self.outage.take_if(|it| was_leaderless || now.0 >= it.until.0 + STABLE_LEADER_US);
+            return false;
+        }
+        self.unanswered = None;
+        let outage = self.outage.get_or_insert_with(|| Outage {
+            since: now,
+            until: now,
+            election_timeout: raft.election_timeout(),
+        });
+        outage.until = now;
+        // A slow disk prolongs an election, but a disconnected node takes part in none.
+        let is_disconnected = raft.peers().next().is_some() && raft.peers().all(|it| !it.active);
+        let flush_us = if is_disconnected { 0 } else { raft.disk_latency().0.min(LATENCY_US_MAX) };
+        let election_us =
+            LEADERLESS_AFTER_US.max(2 * outage.election_timeout.0) + ELECTION_FLUSHES * flush_us;
+        was_leaderless || now.0 >= outage.since.0 + election_us
+    }
+}

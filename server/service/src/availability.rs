@@ -1,0 +1,84 @@
+//! What front ends and probes may ask about the node's availability, and the deadlines that follow
+//! the latency of its disks and links. The replica computes both.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use replica::{Availability, ELECTION_FLUSHES};
+use state::State;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use crate::service::Service;
+
+impl Service {
+    /// What this node can do for its clients.
+    pub fn availability(&self) -> Availability {
+        self.clients.availability()
+    }
+
+    /// Returns a receiver of the changes of [`Service::availability`].
+    pub fn availability_changes(&self) -> watch::Receiver<Availability> {
+        self.clients.availability_changes()
+    }
+
+    /// Waits until the node is [`Availability::Stopping`]. A shutdown ends watches only after that.
+    pub fn stopping(&self) -> impl Future<Output = ()> + use<> {
+        let mut changes = self.availability_changes();
+        async move { drop(changes.wait_for(|it| *it == Availability::Stopping).await) }
+    }
+
+    /// Whether this node [sends its clients away](Availability::sends_clients_away).
+    pub fn is_isolated(&self) -> bool {
+        self.availability().sends_clients_away()
+    }
+
+    /// Whether this node is leaderless, and its state is at least as new as it was before the node's
+    /// last restart. A restarted node applies its log only once a leader has confirmed it.
+    pub fn may_serve_read_only(&self) -> bool {
+        self.availability() == Availability::Leaderless && self.is_known(&self.replica.state.read())
+    }
+
+    /// Whether this node keeps the history that watches need. A new cluster starts to keep it just
+    /// after its first election.
+    pub fn has_history(&self) -> bool {
+        if self.has_history.load(Ordering::Relaxed) {
+            return true;
+        }
+        let has_history = self.replica.state.read().retained().is_some();
+        self.has_history.fetch_or(has_history, Ordering::Relaxed) || has_history
+    }
+
+    /// Extends a time limit that suits fast disks and links by what an election would take at the
+    /// observed latency.
+    pub fn extend(&self, limit: Duration) -> Duration {
+        let latency_us = self.replica.latency_us.load(Ordering::Relaxed);
+        limit + Duration::from_micros(ELECTION_FLUSHES * latency_us)
+    }
+
+    /// Awaits `future` for at most the [extended](Service::extend) `limit`. Latency that appears
+    /// during the wait counts too.
+    pub async fn timeout<F: Future>(&self, limit: Duration, future: F) -> Option<F::Output> {
+        let (start, mut future) = (Instant::now(), pin!(future));
+        loop {
+            let output = timeout_at(start + self.extend(limit), &mut future).await.ok();
+            if output.is_some() || start.elapsed() >= self.extend(limit) {
+                return output;
+            }
+        }
+    }
+
+    /// Whether `state` has everything that this node had applied before it started. Until then, it
+    /// may lack keys, users and sessions.
+    #[inline]
+    pub(crate) fn is_known(&self, state: &State) -> bool {
+        state.applied_index() >= self.replica.known_from.load(Ordering::SeqCst)
+    }
+
+    /// Whether the users and permissions in `state` are at least as new as any that this node has
+    /// enforced. This holds for every [known](Service::is_known) state.
+    pub(crate) fn may_decide_access(&self, state: &State) -> bool {
+        state.applied_index() >= self.replica.decides_from.load(Ordering::SeqCst)
+    }
+}

@@ -1,0 +1,187 @@
+//! A node that falls behind sends its clients elsewhere, and a slow cluster keeps them.
+
+use engine::disk::simulated::SimFaults;
+use protocol::{EventKind, KeyRange};
+use raft::Micros;
+use service::local_watch::LocalWatch;
+use service::simulated::Cluster;
+use service::tree::{TreeClient, TreeOp};
+use service::{Availability, Op, Output, Retry};
+
+use crate::client::{Client, put};
+
+const HANG_US: u64 = 20_000_000;
+
+/// A native watch, an etcd-style watch and a ZooKeeper session on one node.
+struct Waiting {
+    watches: Client,
+    session: Client,
+    failed_watches: usize,
+}
+
+impl Waiting {
+    fn on(cluster: &mut Cluster, node: u64, timeout_ms: u64) -> Waiting {
+        let mut watches = Client::of(cluster, node);
+        watches.watch("quiet", cluster.service(node).view().revision);
+        let (range, kind) = (KeyRange::prefix("quiet"), EventKind::Any);
+        watches.submit(Op::LocalWatch(LocalWatch { range, start: 0, kind, previous: false }));
+        let mut session = Client::of(cluster, node);
+        session.dispatcher.set_tree_client(TreeClient::default());
+        session.submit(Op::Tree(TreeOp::Open { password: node.into(), timeout_ms }));
+        let opened = session.next(cluster);
+        assert!(matches!(opened, Output::Value { .. }), "{opened:?}");
+        Waiting { watches, session, failed_watches: 0 }
+    }
+
+    /// Counts the watches and sessions that the node has ended.
+    fn ended(&mut self) -> usize {
+        while let Some(output) = self.watches.dispatcher.poll() {
+            self.failed_watches += usize::from(matches!(output, Output::WatchFailed { .. }));
+        }
+        self.failed_watches + usize::from(self.session.dispatcher.is_tree_ended())
+    }
+}
+
+fn settled() -> Cluster {
+    let mut cluster = Cluster::start(3);
+    (0..1_000).for_each(|_| cluster.step());
+    cluster
+}
+
+/// Hangs the disk of `node`, writes through another node whenever `writes_at` says so, and returns how long
+/// the node keeps its clients, in milliseconds.
+fn time_to_leave(cluster: &mut Cluster, node: u64, writes_at: fn(u64) -> bool) -> u64 {
+    let mut waiting = Waiting::on(cluster, node, 30_000);
+    let mut writer = Client::of(cluster, node % 3 + 1);
+    (0..10).for_each(|_| cluster.step());
+    assert_eq!(waiting.ended(), 0);
+    cluster.disk(node).stall(HANG_US);
+    for ms in 0..10_000 {
+        if writes_at(ms) {
+            writer.submit(put("k", 8));
+        }
+        while writer.dispatcher.poll().is_some() {}
+        cluster.step();
+        if waiting.ended() == 3 {
+            return ms;
+        }
+    }
+    panic!("the node has ended {} of its 3 clients", waiting.ended());
+}
+
+/// Regression: a node with a hung disk answered pings, but delivered no events.
+#[test]
+fn follower_with_a_hung_disk_sends_its_clients_elsewhere() {
+    let mut cluster = settled();
+    let node = cluster.follower();
+    let ms = time_to_leave(&mut cluster, node, |ms| ms % 50 == 0);
+    assert!(ms < 2_000, "{ms} ms");
+}
+
+/// The follower still applies the first few writes, which its disk has accepted. The first write that
+/// it misses stands for the release of a lock, after which all clients wait.
+#[test]
+fn one_missed_write_suffices_to_send_clients_elsewhere() {
+    let mut cluster = settled();
+    let node = cluster.follower();
+    let ms = time_to_leave(&mut cluster, node, |ms| ms % 3_000 == 0);
+    let revision = |node| cluster.service(node).view().revision;
+    assert_eq!(revision(cluster.leader()) - revision(node), 1);
+    assert!(ms % 3_000 < 2_000, "{ms} ms");
+}
+
+#[test]
+fn stuck_node_rejects_writes_without_retries_and_serves_again_after_catching_up() {
+    let mut cluster = settled();
+    let node = cluster.follower();
+    time_to_leave(&mut cluster, node, |ms| ms % 50 == 0);
+    let service = cluster.service(node).clone();
+    assert_eq!(service.availability(), Availability::Behind);
+    let mut client = Client::of(&cluster, node);
+    client.submit(put("k", 8));
+    let error = client.reply(&mut cluster).unwrap_err();
+    assert_eq!(error, Availability::Behind.error());
+    assert_eq!(Retry::new(false).after(&service, error.clone(), Micros(0)), Err(error));
+    cluster.run_until(|_| (service.availability() == Availability::Serving).then_some(()));
+    assert_eq!(Waiting::on(&mut cluster, node, 30_000).ended(), 0);
+}
+
+#[test]
+fn retries_last_longer_on_slow_disks() {
+    let mut cluster = settled();
+    let service = cluster.service(1).clone();
+    let is_retried_after_10_s = || {
+        let mut retry = Retry::new(false);
+        let mut fail = |us| retry.after(&service, Availability::Leaderless.error(), Micros(us));
+        fail(0).and_then(|_| fail(10_000_000)).is_ok()
+    };
+    assert!(!is_retried_after_10_s());
+    (1..=3).for_each(|node| cluster.disk(node).stall(1_000_000));
+    crate::client::execute(&mut cluster, [put("k", 8)]);
+    (0..200).for_each(|_| cluster.step());
+    assert!(is_retried_after_10_s());
+}
+
+#[test]
+fn leader_with_a_hung_disk_sends_its_clients_elsewhere() {
+    let mut cluster = settled();
+    let node = cluster.leader();
+    let ms = time_to_leave(&mut cluster, node, |ms| ms % 50 == 0);
+    assert!(ms < 2_500, "{ms} ms");
+}
+
+/// Runs a writer for 15 s while `disturb` slows the disks, and asserts that no client is sent away.
+fn assert_keeps_clients(mut disturb: impl FnMut(&Cluster, u64)) {
+    let mut cluster = settled();
+    let mut waiting = [1, 2, 3].map(|node| Waiting::on(&mut cluster, node, 30_000));
+    let mut writer = Client::of(&cluster, cluster.leader());
+    for ms in 0..15_000 {
+        disturb(&cluster, ms);
+        if ms % 70 == 0 {
+            writer.submit(put("k", 8));
+        }
+        while writer.dispatcher.poll().is_some() {}
+        cluster.step();
+        assert_eq!(waiting.each_mut().map(Waiting::ended), [0; 3], "after {ms} ms");
+    }
+}
+
+#[test]
+fn no_client_is_sent_away_while_all_disks_are_slow() {
+    for flush_us in [300_000, 800_000, 2_000_000] {
+        assert_keeps_clients(|cluster, ms| {
+            for node in (1..=3).filter(|_| ms == 0) {
+                let write_us = flush_us * 9 / 10..=flush_us * 11 / 10;
+                cluster.disk(node).set_faults(SimFaults { write_us, ..SimFaults::none() });
+            }
+        });
+    }
+}
+
+/// Regression: a stall of all disks ended every ZooKeeper connection.
+#[test]
+fn no_client_is_sent_away_while_all_disks_stall_together() {
+    for (period_ms, stall_us) in [(3_000, 1_000_000), (60_000, 4_000_000)] {
+        assert_keeps_clients(|cluster, ms| {
+            // The stalls begin and end 100 ms apart, so that one node misses a commit.
+            for node in (1..=3).filter(|node| ms % period_ms == node * 100) {
+                cluster.disk(node).stall(stall_us);
+            }
+        });
+    }
+}
+
+/// Regression: a node without a leader ended all ZooKeeper connections after 1 to 2 s.
+#[test]
+fn zookeeper_connection_outlasts_a_third_of_its_timeout_without_a_leader() {
+    for timeout_ms in [9_000, 30_000] {
+        let mut cluster = settled();
+        let node = cluster.follower();
+        let waiting = Waiting::on(&mut cluster, node, timeout_ms);
+        cluster.isolate(node);
+        let start_ms = cluster.now_ms();
+        cluster.run_until(|_| waiting.session.dispatcher.is_tree_ended().then_some(()));
+        let ms = cluster.now_ms() - start_ms;
+        assert!((timeout_ms / 3..timeout_ms / 3 + 1_000).contains(&ms), "{ms} ms");
+    }
+}
