@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar
 
 from . import _messages as messages
-from ._frames import encode_body
+from ._frames import Body, encode_body
+from ._links import AdaptiveDeadline, Latency, Link
 from ._messages import Certainty, Error, NodeStatus, Welcome
 from ._steps import Flow, Rejected, Send, Signal, Unreachable, Wait
 from ._subscriptions import Subscription
@@ -20,6 +22,14 @@ if TYPE_CHECKING:
 S = TypeVar("S")
 T = TypeVar("T")
 
+TIMEOUT_SECONDS = 5.0
+"""The timeout of a call if the application sets none."""
+EXTENSION_SECONDS_MAX = 25.0
+"""How far a call may outlast an `AdaptiveDeadline`."""
+FAILOVER_LATENCIES = 8
+"""The duration of a failover, as a multiple of the latency of a write."""
+CONNECT_SECONDS_MAX = 12.0
+"""The limit on the connect timeout that slow links can cause."""
 DISCOVERY_SECONDS = 3.0
 """How long a call waits for the addresses of the other nodes."""
 CLOSE_SECONDS_MIN = 1.0
@@ -28,6 +38,10 @@ CLOSE_CONCURRENCY = 16
 """The maximum number of sessions that the client closes concurrently when it shuts down."""
 BACKOFF_SECONDS_MIN = 0.02
 BACKOFF_SECONDS_MAX = 0.5
+SEARCH_SECONDS = 0.05
+"""The limit on the backoff at the start of a failover. The limit later grows to a tenth of the time that the call has taken."""
+AVOIDED_SECONDS = 2.0
+"""How long the search for a leader prefers other nodes after a node was unavailable."""
 
 RETRYABLE = range(Code.NOT_LEADER, Code.TOO_MANY_REQUESTS + 1)
 """The error codes after which the client may retry a request, provided that a retry is safe."""
@@ -84,6 +98,8 @@ class Attempts:
         self.tried: set[str] = set()
         self.may_have_applied = False
         """Whether an attempt may have taken effect."""
+        self.was_answered = False
+        """Whether a node has responded to an attempt."""
         self.refusing: set[str] = set()
         """The addresses that have rejected this call permanently, so that a retry there is pointless."""
         self.unusable: set[str] = set()
@@ -100,6 +116,7 @@ class Attempts:
             self.login_rejection = None
         self.failures += 1
         self.tried.add(address)
+        self.was_answered |= not isinstance(answer, Unreachable) and answer.certainty is Certainty.NOT_DONE
         self.may_have_applied |= answer.certainty is Certainty.UNKNOWN
         if _is_refusal(answer):
             self.refusing.add(address)
@@ -119,15 +136,18 @@ class Attempts:
 class Core:
     """The state that all calls of a client share."""
 
-    def __init__(self, endpoints: Sequence[str], timeout: float, cluster_id: Optional[int], random: Random) -> None:
+    def __init__(self, endpoints: Sequence[str], timeout: Optional[float], cluster_id: Optional[int], random: Random) -> None:
         self.now = 0.0
         """The monotonic time in seconds. The runner sets it before it resumes a call, because the core reads no clock."""
-        self.timeout = timeout
+        self.timeout = TIMEOUT_SECONDS if timeout is None else timeout
+        self._adapts_timeout = timeout is None
         self.cluster_id = cluster_id
         """The ID of the only cluster that this client accepts. Unless configured, it comes from the first node that responds."""
         self.random = random
         self.caller: Callable[[], object] = lambda: None
         """A function that returns the identity of the current thread or asyncio task. The runner sets it."""
+        self.on_silence: Callable[[str], object] = lambda _: None
+        """A function that runs `look_for_leader` on behalf of a connection. The runner sets it."""
         self.closed = False
         """Set when the client starts to close. From then on it sends nothing except requests that close sessions."""
         self.stopped = False
@@ -147,6 +167,16 @@ class Core:
         """False while the runner cannot start background work, for example because no new thread can be created."""
         self._unreachable: dict[str, float] = {}
         """Maps each address that had a connect timeout to the time at which the client may try it again."""
+        self._unavailable: dict[str, float] = {}
+        """Maps each address that was unavailable to the time until which the search for a leader prefers other nodes."""
+        self._links: dict[str, Link] = {}
+        self._latency = Latency()
+        """How long the cluster takes to respond to a request that does not wait."""
+        self._connect_latency = Latency()
+        self._probed: set[str] = set()
+        """The addresses that are being asked whether they have replaced a silent leader."""
+        self._term: Optional[int] = None
+        """The highest term in a status reply."""
         self._endpoints = tuple(endpoints)
         self._nodes = list(endpoints)
         """All known node addresses."""
@@ -159,7 +189,18 @@ class Core:
 
     def until(self, timeout: Optional[float]) -> float:
         """The deadline of a call that starts now. Without a `timeout`, the client's default timeout applies."""
-        return self.now + (self.timeout if timeout is None else timeout)
+        return self.adapt(self.now + self.timeout) if timeout is None else self.now + timeout
+
+    def adapt(self, until: float) -> float:
+        """Lets a deadline adapt to a slow cluster, unless the application has set the client's timeout."""
+        return AdaptiveDeadline(until) if self._adapts_timeout else until
+
+    def look_for_leader(self, silent: str) -> None:
+        """Asks the other nodes in the background whether one of them leads, if the client sends its requests to the `silent` node."""
+        if silent == self._target and not self.closed:
+            others = [address for address in self._nodes if address != silent and address not in self._probed]
+            self.spawned.extend([self._probe(address, silent) for address in others])
+            self._probed.update(others)
 
     def on_welcome(self, welcome: Welcome) -> None:
         """Records the cluster ID from a node's handshake response."""
@@ -169,6 +210,7 @@ class Core:
     def reset_after_fork(self) -> None:
         """Forgets the parent's sessions and background work in a forked child. Keeps the node addresses and the cluster ID."""
         self.closing, self.sessions, self.guards, self.spawned = Signal(), {}, {}, []
+        self._probed = set()
 
     def check_open(self) -> None:
         if self.closed:
@@ -233,22 +275,26 @@ class Core:
         `hold_seconds` is the longest time for which a node may hold the first attempt as a long poll. The deadline is postponed by
         the time that the poll was actually held, so the retries after a failed poll get the caller's timeout and no more.
         """
-        began, attempts = self.now, Attempts()
+        began, attempts, adapts = self.now, Attempts(), isinstance(until, AdaptiveDeadline)
         answer: Any = Error(Code.TIMEOUT, Certainty.NOT_DONE, "the timeout expired before the request was sent")
         while True:
             message, address, sent, is_forwardable = build(), self._target, self.now, self.now < self._forwarding_until
             self._check_allowed(message, attempts)
-            if self.now >= until:
+            retry_until = until + self._extension(message, attempts) if adapts else until
+            if self.now >= retry_until:
                 if attempts.login_rejection:
                     # A node rejected the credentials, and no other node served the call. Report the rejection, because a timeout
                     # error would hide the cause.
                     raise _failure(message, attempts.login_rejection, attempts.may_have_applied)
-                problem = f"request timed out after {until - began:.3g} s; last error: {answer.message}"
+                problem = f"request timed out after {(self.now if adapts else until) - began:.3g} s; last error: {answer.message}"
                 raise _failure(message, answer._replace(code=Code.TIMEOUT, message=problem), attempts.may_have_applied)
 
-            attempt_until = self._attempt_deadline(message, attempts, until)
+            # An attempt may use the whole extension, because unanswered pings end it if the node has failed.
+            attempt_until = until + EXTENSION_SECONDS_MAX if adapts else self._attempt_deadline(message, attempts, until)
             stream = encode_body(messages.WatchOpen(message._replace(wait=False)), is_forwardable) if as_stream else None
-            answer = yield Send(address, encode_body(message, is_forwardable), attempt_until + hold_seconds, cancel, stream)
+            send = self._send(address, encode_body(message, is_forwardable), attempt_until + hold_seconds)
+            answer = yield send._replace(cancel=cancel, stream=stream, connect_until=retry_until + hold_seconds)
+            self._record_latency(address, message, answer, sent)
             if isinstance(answer, Subscription):
                 answer = yield from self._confirm(answer, attempt_until, cancel)
             elif not isinstance(answer, Unreachable):
@@ -257,7 +303,7 @@ class Core:
             hold_seconds = 0.0
             if isinstance(answer, expected):
                 self._unreachable.pop(address, None)
-                yield from self._learn_nodes(address, until)
+                yield from self._learn_nodes(address, attempt_until if adapts else until)
                 return answer, sent
             if not isinstance(answer, Error):
                 problem = f"{address}: protocol error: unexpected response {type(answer).__name__} to request {type(message).__name__}"
@@ -267,13 +313,16 @@ class Core:
 
             attempts.note(address, answer)
             # Avoid an address only if connecting was slow. A quick failure, such as a node restart, is cheap to repeat.
-            if isinstance(answer, Unreachable) and self.now >= min(attempt_until, sent + SLOW_CONNECT_SECONDS):
+            if isinstance(answer, Unreachable) and self.now >= min(attempt_until, retry_until, sent + SLOW_CONNECT_SECONDS):
                 self._unreachable[address] = self.now + UNREACHABLE_SECONDS
+                # One slow node has probably failed. If all are slow, the network is the likely cause.
+                if all(map(self._is_avoided, self._nodes)):
+                    self._connect_latency.record(self.now, self.now - sent)
             if self._is_final(message, answer, attempts):
                 raise _failure(message, answer, attempts.may_have_applied)
             self._check_allowed(message, attempts)
             self._choose_next_node(address, answer, attempts, is_forwardable)
-            yield Wait(min(until, self.now + self._backoff(attempts.failures, answer)))
+            yield Wait(min(retry_until, self.now + self._backoff(attempts.failures, answer, self.now - began)))
 
     def fail_over(self, address: str, error: Error, failures: int) -> Flow[None]:
         """Chooses the next node and backs off after a watch stream has failed. `failures` counts consecutive failed streams."""
@@ -281,7 +330,43 @@ class Core:
             attempts = Attempts()
             attempts.note(address, error)
             self._choose_next_node(address, error, attempts, self.now < self._forwarding_until)
-        yield Wait(self.now + self._backoff(failures, error))
+        yield Wait(self.now + self._backoff(failures, error, float("inf")))
+
+    def _send(self, address: str, request: Body, until: float) -> Send:
+        connect_seconds = min(2 * self._connect_latency.seconds, CONNECT_SECONDS_MAX)
+        return Send(address, request, until, link=self._link(address), connect_seconds=connect_seconds)
+
+    def _link(self, address: str) -> Link:
+        if address not in self._links:
+            self._links[address] = Link(functools.partial(self.on_silence, address))
+        return self._links[address]
+
+    def _probe(self, address: str, silent: str) -> Flow[None]:
+        """Switches to the node at `address` if it reports itself as the leader. A follower's information may be stale."""
+        try:
+            status = yield self._send(address, encode_body(messages.Status()), self.now + DISCOVERY_SECONDS + self._latency.seconds)
+        finally:
+            self._probed.discard(address)
+        link = self._link(silent)
+        if isinstance(status, NodeStatus) and status.role is messages.Role.LEADER and status.node != link.node:
+            known_term = status.term if self._term is None else self._term
+            if status.term > known_term or (status.term == known_term and link.was_leader):
+                link.replaced_at = self.now
+            if status.term >= known_term:
+                link.bypassed_at, self._target, self._term = self.now, address, status.term
+
+    def _record_latency(self, address: str, message: Any, answer: Any, sent: float) -> None:
+        if not isinstance(answer, Error) or answer.code == Code.NOT_LEADER:
+            # Connecting takes two round trips with TLS.
+            self._connect_latency.record(self.now, min(self.now - sent, 2 * self._link(address).round_trip.seconds))
+            if not isinstance(message, (messages.Watch, messages.LockAcquire, messages.LockClaim)):
+                self._latency.record(self.now, self.now - sent)
+
+    def _extension(self, message: Any, attempts: Attempts) -> float:
+        """How long a call is retried beyond an `AdaptiveDeadline`. A watch has no latency to learn from, and waits if any node responds."""
+        if isinstance(message, messages.Watch) and attempts.was_answered:
+            return EXTENSION_SECONDS_MAX
+        return min(FAILOVER_LATENCIES * self._latency.seconds, EXTENSION_SECONDS_MAX)
 
     def _confirm(self, subscription: Subscription, until: float, cancel: Optional[Signal]) -> Flow[Any]:
         """Waits for the first reply on a watch stream. Returns the subscription if the node accepted the stream, or else the error."""
@@ -322,6 +407,8 @@ class Core:
     def _choose_next_node(self, address: str, answer: Error, attempts: Attempts, was_forwardable: bool) -> None:
         """Chooses the next node to try, unless a concurrent call has already switched nodes."""
         leader = answer.leader
+        if answer.code in (Code.UNAVAILABLE, Code.SHUTTING_DOWN):
+            self._unavailable[address] = self.now + AVOIDED_SECONDS
         if leader and not was_forwardable and (attempts.rules_out(leader) or self._is_avoided(leader.address)):
             # This client cannot reach the leader directly. Send the requests through the follower that responded.
             self._target, self._forwarding_until = address, self.now + FORWARDING_SECONDS
@@ -332,12 +419,15 @@ class Core:
         elif self._target == address and answer.code != Code.TOO_MANY_REQUESTS:
             self._forwarding_until = 0.0
             index = self._nodes.index(address) + 1 if address in self._nodes else 0
-            self._target = self._nodes[index % len(self._nodes)]
+            others = [other for other in self._nodes[index:] + self._nodes[:index] if other != address]
+            self._target = min(others, key=lambda other: max(self.now, self._unavailable.get(other, 0.0)), default=address)
 
-    def _backoff(self, failures: int, answer: Error) -> float:
+    def _backoff(self, failures: int, answer: Error, elapsed: float) -> float:
         """The delay before a retry: none until every node has been tried, then exponential backoff with jitter."""
         rounds = failures // len(self._nodes)
         pause = min(BACKOFF_SECONDS_MAX, BACKOFF_SECONDS_MIN * 2 ** min(rounds, 10)) if rounds else 0.0
+        if answer.code != Code.TOO_MANY_REQUESTS:
+            pause = min(pause, max(SEARCH_SECONDS, elapsed / 10))
         return max(pause * (1 + self.random.random()) / 2, (answer.retry_after_ms or 0) / 1000)
 
     def _learn_nodes(self, address: str, until: float) -> Flow[None]:
@@ -347,10 +437,11 @@ class Core:
         self._discovered_from = address
         # Use at most half of the remaining time for this status request. The caller's own reply has already arrived, and must be
         # returned before the deadline.
-        status = yield Send(address, encode_body(messages.Status()), self.now + min((until - self.now) / 2, DISCOVERY_SECONDS))
+        status = yield self._send(address, encode_body(messages.Status()), self.now + min((until - self.now) / 2, DISCOVERY_SECONDS))
         if isinstance(status, Error) and status.code in RETRYABLE:
             self._discovered_from = None  # The next call asks again: without the other addresses there is no failover.
         if isinstance(status, NodeStatus):
+            self._term = max(status.term, self._term or 0)
             addresses = [address, *(peer.address for peer in status.peers if peer.address)]
             self._nodes = list(dict.fromkeys([*self._endpoints, *addresses]))
             leader = status.leader and status.leader.address

@@ -10,6 +10,7 @@ from . import _messages as messages
 from ._calls import Stream
 from ._codec import Text, to_bytes
 from ._core import Core
+from ._links import AdaptiveDeadline
 from ._locks import Claim, Guard, LockState
 from ._messages import Certainty, Error, Origin
 from ._sessions import SessionState, State, quietly
@@ -113,7 +114,8 @@ class LeadershipState(LockState):
         def build(origin: Origin) -> messages.Transaction:
             return messages.Transaction(origin, change())
 
-        done = yield from session.write(build, until - self._core.now, messages.TransactionDone, self._finish_in_background)
+        left = None if isinstance(until, AdaptiveDeadline) else until - self._core.now
+        done = yield from session.write(build, left, messages.TransactionDone, self._finish_in_background)
         self._revision = done.revision
         return done.revision
 

@@ -42,7 +42,7 @@ class ClientHandle(Handle[Writes]):
         self,
         endpoints: Endpoints = None,
         *,
-        timeout: float = 5.0,
+        timeout: Optional[float] = None,
         name: str = CLIENT_NAME,
         cluster_id: Optional[int] = None,
         cacert: Path = None,
@@ -57,7 +57,8 @@ class ClientHandle(Handle[Writes]):
 
         - `endpoints`: `host:port` addresses, as a list or a comma-separated string. One is enough to discover the
           cluster. Defaults to `HOLDFAST_ENDPOINTS`, then to `127.0.0.1:7400`.
-        - `timeout`: the default timeout of a call in seconds, including retries.
+        - `timeout`: the default timeout of a call in seconds, including retries. Without it, the timeout is 5 s, and
+          grows to at most 30 s while the cluster is slow but not down.
         - `name`: the client name that is sent to the nodes, at most 255 bytes.
         - `cluster_id`: the only cluster to accept. Defaults to the first cluster that responds.
         - `cacert`: a PEM file with the CA certificates that verify the nodes; enables TLS. Defaults to

@@ -153,7 +153,7 @@ class LockState:
             raise RuntimeError("this thread or task already holds this lock object, which is not reentrant")
         until = core.now + max(0.0, wait)
         # A try-lock (a wait of 0) allows the client's normal timeout for the node's reply. Other acquires allow a short grace period.
-        give_up = until + (min(REPLY_GRACE_SECONDS, core.timeout) if wait > 0 else core.timeout)
+        give_up = core.adapt(until + (min(REPLY_GRACE_SECONDS, core.timeout) if wait > 0 else core.timeout))
         yield Undo(lambda: self._abandon(hold))
         try:
             self._holds.append(hold)
@@ -176,7 +176,7 @@ class LockState:
         open_until = min(core.until(None), max(until, core.now + OPEN_SECONDS_MIN) if core.now < until else give_up)
         while True:
             if not self._uses_given_session:
-                self.session = yield from SessionState.open(core, self._ttl, self.names[0][:LABEL_BYTES_MAX], open_until - core.now)
+                self.session = yield from SessionState.open(core, self._ttl, self.names[0][:LABEL_BYTES_MAX], None, core.adapt(open_until))
             hold.session = self.holder()
             try:
                 return (yield from hold.session.acquire(self._claim, hold, until, give_up))

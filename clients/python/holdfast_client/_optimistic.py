@@ -32,7 +32,7 @@ class OptimisticTxnState:
     def __init__(self, core: Core, writes: Writes, timeout: Optional[float]) -> None:
         self._core = core
         self._writes = writes
-        self._timeout = core.timeout if timeout is None else timeout
+        self._timeout = timeout
         self._until: Optional[float] = None
         """The deadline for retrying conflicts; `None` before the first read."""
         self._tries = 0
@@ -141,7 +141,8 @@ class OptimisticTxnState:
         yield Wait(min(until, self._core.now + pause))
         if self._core.now >= until:
             self._until, tries, self._tries = None, self._tries, 0
-            problem = f"the draft conflicted with other writes in all {tries} attempts within {self._timeout:.3g} s"
+            timeout = self._core.timeout if self._timeout is None else self._timeout
+            problem = f"the draft conflicted with other writes in all {tries} attempts within {timeout:.3g} s"
             raise error_of(Error(Code.CONDITION_FAILED, Certainty.NOT_DONE, problem))
 
     def _read(self, condition: Condition) -> None:

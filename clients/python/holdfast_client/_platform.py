@@ -13,7 +13,7 @@ from typing import Optional, Union
 ENDPOINTS_VARIABLE = "HOLDFAST_ENDPOINTS"
 DEFAULT_ENDPOINTS = "127.0.0.1:7400"
 CONNECT_SECONDS = 3.0
-"""The limit on connecting to one node, including the handshake, so that time remains to try other nodes."""
+"""The limit on connecting to one node, and again on the handshake, so that time remains to try other nodes."""
 UNSENT_BYTES = 64 * 1024
 TCP_NOTSENT_LOWAT: Optional[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 """The socket option that limits unsent data. Some Python builds lack the constant, so its Linux value is the fallback."""

@@ -6,6 +6,7 @@ from typing import Any, Callable, Optional
 
 from ._codec import Malformed
 from ._frames import FORWARDING_SINCE, Body, FrameReader, encode_body, encode_frame
+from ._links import Link
 from ._messages import Certainty, Error, Events, Hello, Ping, WatchCancel, WatchOpen, Welcome, kind_of
 from .errors import Code
 
@@ -19,12 +20,16 @@ FIELDS_BYTES = 4096
 PAGE_BYTES = 1_052_672
 """The limit on the body of a paginated response."""
 
-PING_SECONDS = 0.5
+PING_SECONDS = 0.25
 """The client pings a node after this many seconds without traffic, if a request is outstanding."""
 PING_SECONDS_MAX = 5.0
 """The ping interval doubles after each ping, up to this limit, because a lock or watch may wait for hours."""
-DEAD_SECONDS = 1.5
-"""The client closes the connection if the node transfers no bytes for this long after a ping."""
+DEAD_SECONDS = 1.75
+"""The client closes the connection if the node transfers no bytes for this long after a ping, or for two round trips if that is longer."""
+BACKED_OFF_DEAD_SECONDS_MAX = 7.0
+"""The limit on the ping timeout that repeated timeouts can cause."""
+SUSPECT_SECONDS = 0.05
+"""The client asks the other nodes for a new leader once a ping is unanswered for this long, or for two round trips if that is longer."""
 
 
 class ConnectionState:
@@ -34,8 +39,11 @@ class ConnectionState:
     taken effect. A watch stream is the exception: it gets any number of `Events`, until it fails or is cancelled.
     """
 
-    def __init__(self, address: str, client: str, cluster_id: Optional[int], now: float, login: bytes = b"") -> None:
+    def __init__(
+        self, address: str, client: str, cluster_id: Optional[int], now: float, login: bytes = b"", link: Optional[Link] = None
+    ) -> None:
         self.address = address
+        self._link = link or Link()
         self.welcome: Optional[Welcome] = None
         self.ended: Optional[Error] = None
         """The error that closed the connection, or `None` while it is open."""
@@ -56,6 +64,13 @@ class ConnectionState:
         self._last_id = 0
         self._probed_at: Optional[float] = None
         self._ping_interval = PING_SECONDS
+        self._dead_seconds = DEAD_SECONDS
+        """The timeout of the last ping. It is set when the ping is sent, so that the timeouts of other connections do not prolong it."""
+        self._opened_at = now
+        self._round_trip = self._link.round_trip.seconds
+        """The duration of the handshake or of the last ping."""
+        self._suspect_at = self._suspicion(now, PING_SECONDS)
+        """When to act next on an unanswered ping or handshake."""
         self._reader = FrameReader(HANDSHAKE_BYTES_MAX)
         self._request_bytes_max = HANDSHAKE_BYTES_MAX
         hello = encode_body(Hello(VERSION_MIN, VERSION_MAX, cluster_id, client))
@@ -151,19 +166,47 @@ class ConnectionState:
 
     def check_at(self) -> float:
         """Returns the time at which `check` must next run to ping the node or detect its failure. Traffic postpones this time."""
-        if not self._outstanding or self.welcome is None:
-            return float("inf")  # The connect timeout covers the handshake.
-        return self.active_at + self._ping_interval if self._probed_at is None else self._probed_at + DEAD_SECONDS
+        if not self._outstanding:
+            return float("inf")
+        if self.welcome is None:
+            return self._suspect_at  # The connect timeout covers the handshake.
+        if self._probed_at is None:
+            return self.active_at + self._ping_interval
+        return min(self._suspect_at, self._probed_at + self._dead_seconds)
 
     def check(self, now: float) -> None:
-        """Pings a silent node that has a request outstanding, and fails the connection if an earlier ping went unanswered."""
+        """Pings a silent node that has a request outstanding. Fails the connection if the ping times out or the node was replaced."""
         if now < self.check_at():
             return
-        if self._probed_at is not None:
-            self.end(f"the node was unresponsive for {now - self.active_at:.1f} s")
-            return
+        link, silence = self._link, now - self.active_at
+        if self.welcome and self._probed_at is None:
+            self._ping(now)
+        elif self._probed_at is not None and now >= self._probed_at + self._dead_seconds:
+            link.round_trip.record(now, min(self._dead_seconds, BACKED_OFF_DEAD_SECONDS_MAX / 2))
+            self.end(f"the node was unresponsive for {silence:.1f} s")
+        elif (link.replaced_at if self.welcome else link.bypassed_at) > self.active_at:
+            self.end(f"the node was unresponsive for {silence:.1f} s, and another node is the leader")
+        elif link.on_silence:
+            self._suspect_at = now + max(SUSPECT_SECONDS / 2, silence / 10)
+            link.on_silence()
+
+    def _suspicion(self, now: float, seconds_min: float) -> float:
+        """Returns when a reply that the node should send at once becomes overdue."""
+        return now + max(seconds_min, 2 * self._round_trip) if self._link.on_silence else float("inf")
+
+    def _ping(self, now: float) -> None:
+        def answered(reply: Any) -> None:
+            if not isinstance(reply, Error):
+                self._record_round_trip(now)
+
         self._probed_at, self._ping_interval = now, min(2 * self._ping_interval, PING_SECONDS_MAX)
-        self._outstanding[self._send(encode_body(Ping()))] = False
+        self._dead_seconds = max(DEAD_SECONDS, 2 * self._link.round_trip.seconds)
+        self._suspect_at = self._suspicion(now, SUSPECT_SECONDS)
+        self._handlers[self._send(encode_body(Ping()))] = answered
+
+    def _record_round_trip(self, sent: float) -> None:
+        self._round_trip = self.active_at - sent
+        self._link.round_trip.record(self.active_at, self._round_trip)
 
     def _refusal(self, request: Body) -> Optional[Error]:
         if self.welcome is None:
@@ -214,6 +257,8 @@ class ConnectionState:
         if self.welcome or not VERSION_MIN <= welcome.version <= VERSION_MAX:
             raise Malformed(f"unexpected handshake response with protocol version {welcome.version}")
         self.welcome = welcome
+        self._record_round_trip(self._opened_at)
+        self._link.node, self._link.was_leader = welcome.node, welcome.leader is not None and welcome.leader.node == welcome.node
         keys, value = 2 * welcome.key_bytes_max, welcome.value_bytes_max
         self._request_bytes_max = value + keys + FIELDS_BYTES
         self._reader.body_bytes_max = max(2 * value + keys + FIELDS_BYTES, PAGE_BYTES)

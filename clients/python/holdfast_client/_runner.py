@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from typing import Any, Callable, TypeVar, Union
 
 from ._core import Core
@@ -26,10 +27,25 @@ class BaseRunner:
         self.credentials = credentials
         self.process = current_process()
         """The process that owns the connections, the sessions and the background work."""
+        # The reference is weak, so that dropping a client closes its sockets without waiting for the garbage collector.
+        reference = weakref.ref(self)
+
+        def on_silence(address: str) -> None:
+            if runner := reference():
+                runner._look_for_leader(address)
+
+        core.on_silence = on_silence
 
     def call(self, function: Callable[[], T]) -> T:
         """Runs `function` with exclusive access to the client's shared state, and returns its result."""
         return function()
+
+    def _look_for_leader(self, silent: str) -> None:
+        def start() -> None:
+            self.core.look_for_leader(silent)
+            self._start_spawned()
+
+        self.call(start)
 
     def _check_process(self) -> None:
         """Gives a forked child its own state before it uses the client."""

@@ -102,11 +102,15 @@ class SessionState(Writes):
         """Wakes the writes that are waiting for a free sequence number, when a number is freed or the session ends."""
 
     @classmethod
-    def open(cls, core: Core, ttl: float, label: Text, timeout: Optional[float]) -> Flow[SessionState]:
-        """Opens a session and starts its keep-alives in the background."""
+    def open(cls, core: Core, ttl: float, label: Text, timeout: Optional[float], until: Optional[float] = None) -> Flow[SessionState]:
+        """Opens a session and starts its keep-alives in the background. The deadline `until` replaces `timeout`."""
         check(TTL_SECONDS_MIN <= ttl <= TTL_SECONDS_MAX, f"session ttl must be between 1 and 86,400 s, got {ttl:g} s")
         open = messages.SessionOpen(core.random.getrandbits(128), round(ttl * 1000), label)
-        opened, sent = yield from core.exchange(lambda: open, core.until(timeout), messages.SessionOpened)
+        until = core.until(timeout) if until is None else until
+        opened, sent = yield from core.exchange(lambda: open, until, messages.SessionOpened)
+        if core.now - sent >= opened.ttl_ms / 1000 * 2 / 3:
+            # Slow disks have used up most of the TTL. Let it count from a keep-alive instead, which needs no disk.
+            _, sent = yield from core.exchange(lambda: messages.SessionKeepAlive(opened.session), until, messages.SessionAlive)
         session = cls(core, opened.session, opened.ttl_ms / 1000, sent)
         yield Undo(session.close_later)
         core.sessions[session] = None

@@ -16,6 +16,7 @@ from typing import Any, Callable, Optional, Union
 
 from ._credentials import Credentials, code_of
 from ._frames import Body
+from ._links import Link
 from ._messages import Certainty, Error, Welcome
 from ._platform import CONNECT_SECONDS, now, prepare, seconds_until, split_endpoint
 from ._process import current_process
@@ -79,7 +80,9 @@ def _is_socket_timeout(problem: OSError) -> bool:
 class Connection:
     """A socket and its protocol state. Not thread-safe."""
 
-    def __init__(self, address: str, client: str, cluster_id: Optional[int], until: float, credentials: Credentials) -> None:
+    def __init__(
+        self, address: str, client: str, cluster_id: Optional[int], until: float, credentials: Credentials, link: Optional[Link]
+    ) -> None:
         """Connects to the node at `address`. Raises `OSError` if the node cannot be reached."""
         self._process = current_process()
         self._socket = _connect(address, until)
@@ -88,7 +91,7 @@ class Connection:
         if tls:
             self._socket.settimeout(max(0.001, until - now()))
             self._socket = tls.wrap_socket(self._socket, server_hostname=split_endpoint(address)[0])
-        self.state = ConnectionState(address, client, cluster_id, now(), credentials.login(address))
+        self.state = ConnectionState(address, client, cluster_id, now(), credentials.login(address), link)
         self._was_full = False
         """Whether the last send left bytes unsent."""
 
@@ -261,9 +264,13 @@ class Pool:
         if step.stream and (subscription := self._subscribe(step.address, step.stream)):
             return subscription
         connection = self._take_idle(step.address)
-        is_new, connect_until = connection is None, min(step.until, now() + CONNECT_SECONDS)
+        is_new = connection is None
+
+        def connect_until() -> float:
+            return min(step.until, step.connect_until, now() + max(CONNECT_SECONDS, step.connect_seconds))
+
         try:
-            connection = connection or Connection(step.address, self._client, cluster_id, connect_until, self._credentials)
+            connection = connection or Connection(step.address, self._client, cluster_id, connect_until(), self._credentials, step.link)
         except (OSError, ValueError) as problem:
             return Unreachable(code_of(problem), Certainty.NOT_DONE, f"{step.address}: {problem}")
         signals = [self._closed, step.cancel] if step.cancel else [self._closed]
@@ -275,7 +282,7 @@ class Pool:
             if any(signal.was_notified for signal in signals):
                 return Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
             if is_new:
-                hello_response = connection.handshake(connect_until)
+                hello_response = connection.handshake(connect_until())
                 if not isinstance(hello_response, Welcome):
                     return Rejected(*hello_response)
                 on_welcome(hello_response)

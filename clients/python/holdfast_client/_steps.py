@@ -10,6 +10,7 @@ from collections.abc import Generator
 from typing import Any, Callable, NamedTuple, Optional, TypeVar, Union
 
 from ._frames import Body
+from ._links import Link
 from ._messages import Error
 
 T = TypeVar("T")
@@ -39,6 +40,11 @@ class Send(NamedTuple):
     """A signal that the caller notifies when it no longer needs the reply."""
     stream: Optional[Body] = None
     """A request that opens a watch stream. It replaces `request` if the node supports streams; the result is then a `Subscription`."""
+    link: Optional[Link] = None
+    connect_until: float = float("inf")
+    """An earlier deadline than `until` for connecting to the node."""
+    connect_seconds: float = 0.0
+    """Replaces the usual limit on each phase of connecting, if it is longer."""
 
 
 class Unreachable(Error):

@@ -222,25 +222,25 @@ class Connections:
             if self._closed:
                 return Error(Code.SHUTTING_DOWN, Certainty.NOT_DONE, "the client is closed")
             if connecting is None:
-                connecting = self._connecting[step.address] = asyncio.create_task(self._connect(step.address, cluster_id))
+                connecting = self._connecting[step.address] = asyncio.create_task(self._connect(step, cluster_id))
             # Callers share this connection attempt, so one caller's timeout must not cancel it.
-            await wait_until(connecting, step.until)
+            await wait_until(connecting, min(step.until, step.connect_until))
             if not connecting.done():
                 return Unreachable(Code.TIMEOUT, Certainty.NOT_DONE, f"{step.address}: timed out connecting")
             if not connecting.cancelled() and isinstance(connecting.result(), Error):
                 return connecting.result()
 
-    async def _connect(self, address: str, cluster_id: Optional[int]) -> Union[Connection, Error]:
-        until = now() + CONNECT_SECONDS
+    async def _connect(self, step: Send, cluster_id: Optional[int]) -> Union[Connection, Error]:
+        address, seconds = step.address, max(CONNECT_SECONDS, step.connect_seconds)
         try:
-            state = ConnectionState(address, self._client, cluster_id, now(), self._credentials.login(address))
-            connection = await asyncio.wait_for(_open(state, self._credentials.context(), until), CONNECT_SECONDS)
+            state = ConnectionState(address, self._client, cluster_id, now(), self._credentials.login(address), step.link)
+            connection = await asyncio.wait_for(_open(state, self._credentials.context(), now() + seconds), seconds)
             if self._closed:  # Before Python 3.12, `wait_for` can swallow a cancellation.
                 connection.close()
                 return connection
             self._open_connections.setdefault(address, []).append(connection)
             connection.lost.add_done_callback(lambda _: self._on_lost(state))
-            hello_response = await connection.answer(state.hello_id, until)
+            hello_response = await connection.answer(state.hello_id, now() + seconds)
             if isinstance(hello_response, Welcome):
                 return connection
             connection.close()

@@ -28,6 +28,7 @@ class Node:
 
     def __init__(self, answer: Callable[[Any], Any]) -> None:
         self.answer = answer
+        self.defaults: dict[Any, Any] = DEFAULT_RESPONSES
         self.connections = 0
         self.hung_up = threading.Event()
         """Set when the node has closed a connection, which it does after responding to a put if `hangs_up` is set."""
@@ -70,7 +71,7 @@ class Node:
                     if number <= self.dead_connections:
                         self.dropped.append(request)
                         continue
-                    answer = DEFAULT_RESPONSES.get(type(request)) or self.answer(request)
+                    answer = self.defaults.get(type(request)) or self.answer(request)
                     if answer is None:
                         unanswered.append(request_id)
                         continue

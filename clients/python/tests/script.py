@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from random import Random
-from typing import Any, Callable, TypeVar, Union
+from typing import Any, Callable, Optional, TypeVar, Union
 
 import support  # noqa: F401 (finds the package)
 
@@ -34,8 +34,8 @@ def advance(flow: Flow[Any], outcome: Any = None) -> Any:
 class Script:
     """Runs the client's calls against a list of scripted responses, and records the requests that they send."""
 
-    def __init__(self, *endpoints: str) -> None:
-        self.core = Core(endpoints or ("a:1", "b:1", "c:1"), 5.0, None, Random(1))
+    def __init__(self, *endpoints: str, timeout: Optional[float] = 5.0) -> None:
+        self.core = Core(endpoints or ("a:1", "b:1", "c:1"), timeout, None, Random(1))
         self.core.now = 1000.0
         self.sent: list[tuple[str, Any]] = []
         self.forwardable: list[bool] = []
