@@ -11,8 +11,8 @@ use crate::{ClientOptions, Connection, Error};
 
 /// The delay before a failed attempt is repeated on the next node.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The time after which an attempt is abandoned, so that one stalled node cannot use up the whole
-/// timeout.
+/// The time after which the first attempt is abandoned, so that one stalled node cannot use up the
+/// whole timeout. Each attempt that times out doubles the time for the next one.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends [`BulkRequest`]s to a cluster. Applications should use [`Client`](crate::Client).
@@ -66,10 +66,16 @@ impl BulkClient {
     /// fails, the others may have taken effect.
     pub async fn call_all(&mut self, requests: &[BulkRequest]) -> Result<Vec<BulkResponse>, Error> {
         let started = Instant::now();
+        let (limit, mut attempt_timeout) = (self.options.call_timeout().limit(), ATTEMPT_TIMEOUT);
         loop {
             let was_logged_in = self.connection.is_some();
-            let attempt_timeout = ATTEMPT_TIMEOUT.min(self.options.timeout);
-            let attempt = timeout(attempt_timeout, self.attempt(requests)).await;
+            let attempt = timeout(attempt_timeout.min(limit), self.attempt(requests)).await;
+            // Only a slow attempt may extend the default timeout.
+            let is_late =
+                started.elapsed() >= if attempt.is_ok() { self.options.timeout } else { limit };
+            if attempt.is_err() {
+                attempt_timeout = attempt_timeout.saturating_mul(2);
+            }
             let error = match attempt {
                 Ok(Ok(responses)) => return Ok(responses),
                 Ok(Err(error)) => error,
@@ -81,7 +87,7 @@ impl BulkClient {
             // Rotating a secret ends the logins that used it. A new connection uses the new secret.
             let is_logged_out = was_logged_in && error.code() == ErrorCode::Unauthenticated;
             let may_retry = is_logged_out || is_transient(&error);
-            if !may_retry || started.elapsed() >= self.options.timeout {
+            if !may_retry || is_late {
                 return Err(error);
             }
             sleep(RETRY_DELAY).await;

@@ -16,7 +16,7 @@ use protocol::{
 use tokio::sync::{mpsc, oneshot};
 
 use crate::core::{Core, SessionKey, Target};
-use crate::driver::{self, Command};
+use crate::driver::{self, Command, Timeout};
 use crate::login::ReloadableLogin;
 use crate::tls::Tls;
 use crate::{Error, Result};
@@ -30,8 +30,13 @@ pub struct ClientOptions {
     /// The expected cluster ID. With `None`, the client adopts the ID of the first node that
     /// responds and rejects other clusters from then on.
     pub cluster_id: Option<u128>,
-    /// The timeout of each call, including its retries. The default is 5 s.
+    /// The timeout of each call, including its retries. The default is 5 s, and adapts to a slow
+    /// cluster; any other value is fixed.
     pub timeout: Duration,
+    /// Whether the default timeout grows to at most 30 s while the cluster is slow but not down: a
+    /// call then waits while a responsive node works on it, and retries for longer after slow
+    /// responses. The default is `true`.
+    pub adapts_default_timeout: bool,
     /// The TLS configuration. With `None`, connections are not encrypted.
     pub tls: Option<Tls>,
     /// A password or token for authentication, as an alternative to a client certificate. Without
@@ -46,12 +51,22 @@ pub struct ClientOptions {
     pub seed: Option<u64>,
 }
 
+impl ClientOptions {
+    const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+
+    pub(crate) fn call_timeout(&self) -> Timeout {
+        let adapts = self.adapts_default_timeout && self.timeout == ClientOptions::TIMEOUT_DEFAULT;
+        Timeout { duration: self.timeout, adapts }
+    }
+}
+
 impl Default for ClientOptions {
     fn default() -> ClientOptions {
         ClientOptions {
             name: "holdfast-client".to_owned(),
             cluster_id: None,
-            timeout: Duration::from_secs(5),
+            timeout: ClientOptions::TIMEOUT_DEFAULT,
+            adapts_default_timeout: true,
             tls: None,
             login: None,
             login_file: None,
@@ -79,7 +94,7 @@ impl Default for ClientOptions {
 #[derive(Clone)]
 pub struct Client {
     commands: mpsc::UnboundedSender<Command>,
-    timeout: Duration,
+    timeout: Timeout,
     /// The session in which this client sends its writes, if any.
     session: Option<SessionKey>,
 }
@@ -161,6 +176,7 @@ impl Client {
     ///
     /// Panics if called outside a tokio runtime.
     pub fn connect(endpoints: &[String], options: ClientOptions) -> Result<Client> {
+        let timeout = options.call_timeout();
         let hello = Hello { cluster_id: options.cluster_id, ..Hello::new(options.name) };
         let seed = options.seed.map_or_else(random_seed, Ok)?;
         let mut core = Core::new(hello, endpoints, seed)?;
@@ -172,12 +188,12 @@ impl Client {
         let tls = options.tls.as_ref().map(Tls::connector).transpose()?;
         let (commands, queue) = mpsc::unbounded_channel();
         tokio::spawn(driver::run(core, (tls, reloadable), queue));
-        Ok(Client::new(commands, options.timeout))
+        Ok(Client::new(commands, timeout))
     }
 
     /// Creates a client handle. `commands` is the channel to the driver task, which owns the
     /// connections.
-    pub(crate) fn new(commands: mpsc::UnboundedSender<Command>, timeout: Duration) -> Client {
+    pub(crate) fn new(commands: mpsc::UnboundedSender<Command>, timeout: Timeout) -> Client {
         Client { commands, timeout, session: None }
     }
 
@@ -186,14 +202,19 @@ impl Client {
         Client { session: Some(session), ..self.clone() }
     }
 
-    /// Returns a clone of this client that uses a different timeout for its calls.
+    /// Returns a clone of this client that uses a fixed timeout for its calls.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Client {
-        Client { timeout, ..self.clone() }
+        Client { timeout: Timeout { duration: timeout, adapts: false }, ..self.clone() }
     }
 
-    /// Returns the timeout of each call, including its retries.
+    /// Returns the timeout of each call, including its retries. The default timeout grows while the
+    /// cluster is slow; see [`ClientOptions::adapts_default_timeout`].
     pub fn timeout(&self) -> Duration {
+        self.timeout.duration
+    }
+
+    pub(crate) fn call_timeout(&self) -> Timeout {
         self.timeout
     }
 
@@ -361,7 +382,7 @@ impl Client {
             certainty: Certainty::Unknown,
             problem: "requests are still in flight".to_owned(),
         };
-        let settled = tokio::time::timeout(self.timeout, reply).await.map_err(timed_out)?;
+        let settled = tokio::time::timeout(self.timeout.limit(), reply).await.map_err(timed_out)?;
         settled.map_err(|_| closed())
     }
 
@@ -383,7 +404,7 @@ impl Client {
         &self,
         session: Option<SessionKey>,
         request: Request,
-        timeout: Option<Duration>,
+        timeout: Option<Timeout>,
     ) -> Result<Response> {
         self.start_call(session, request, timeout)?.await.map_err(|_| closed())?
     }
@@ -392,7 +413,7 @@ impl Client {
         &self,
         session: Option<SessionKey>,
         request: Request,
-        timeout: Option<Duration>,
+        timeout: Option<Timeout>,
     ) -> Result<oneshot::Receiver<Result<Response>>> {
         let (reply_to, reply) = oneshot::channel();
         let target = Target::Leader;

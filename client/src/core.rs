@@ -23,6 +23,7 @@ mod calls;
 mod conn;
 mod endpoints;
 mod last_errors;
+mod latency;
 mod leader;
 mod leader_probe;
 mod replies;
@@ -37,9 +38,11 @@ use bytes::Bytes;
 use protocol::{Hello, IfNotLeader, Login, Request, Response};
 
 use self::backoff::Jitter;
+pub(crate) use self::calls::EXTENSION_US_MAX;
 use self::conn::{Class, Conn};
 use self::endpoints::Endpoints;
 use self::last_errors::LastErrors;
+use self::latency::Latency;
 use self::session::Session;
 use self::watches::Watches;
 pub use self::watches::{WatchId, WatchOutput, WatchSpec};
@@ -182,6 +185,9 @@ struct Pending {
     /// leader.
     endpoint: Option<usize>,
     deadline: Micros,
+    /// How far the deadline has been postponed because the cluster is slow, in microseconds. `None`
+    /// if the deadline is fixed.
+    extended_us: Option<u64>,
     /// When the request was last sent.
     sent_at: Micros,
     /// The time at which a lock acquisition stops waiting for its lock. It is set on the first
@@ -262,6 +268,8 @@ pub struct Core {
     /// handshake with the currently presumed leader is slow.
     adopts_next_ready: bool,
     last_errors: LastErrors,
+    /// How long the cluster takes to complete a handshake or to respond to an ordinary request.
+    latency: Latency,
     /// The error with which a node last rejected the client's credentials. Cleared when any node
     /// accepts the credentials.
     login_rejection: Option<protocol::Error>,
@@ -304,6 +312,7 @@ impl Core {
             leader_failures: 0,
             adopts_next_ready: false,
             last_errors: LastErrors::default(),
+            latency: Latency::default(),
             login_rejection: None,
             outputs: VecDeque::new(),
             dirty: BTreeSet::new(),

@@ -22,7 +22,8 @@ use tokio::time::Instant;
 use crate::Error;
 use crate::connection::{configure_socket, poll_read_some, poll_write_all};
 use crate::core::{
-    Call, ConnId, Core, Micros, Output, SessionKey, Target, Ticket, WatchId, WatchOutput, WatchSpec,
+    Call, ConnId, Core, EXTENSION_US_MAX, Micros, Output, SessionKey, Target, Ticket, WatchId,
+    WatchOutput, WatchSpec,
 };
 use crate::login::ReloadableLogin;
 use crate::resolver::{self, NodeAddr, Resolver};
@@ -41,6 +42,22 @@ const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The channel that receives a call's result.
 pub(crate) type ReplyTo = oneshot::Sender<Result<Response, Error>>;
 
+/// The timeout of a call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeout {
+    pub(crate) duration: Duration,
+    /// Whether the call may take longer while the cluster is slow; see [`Core::adapt_deadline`].
+    pub(crate) adapts: bool,
+}
+
+impl Timeout {
+    /// Returns the longest time that a call can take.
+    pub(crate) fn limit(self) -> Duration {
+        let extension_us = if self.adapts { EXTENSION_US_MAX } else { 0 };
+        self.duration.saturating_add(Duration::from_micros(extension_us))
+    }
+}
+
 /// A request to the driver (the background task that owns the connections) from a `Client`, a
 /// `Session` or another handle.
 pub(crate) enum Command {
@@ -49,18 +66,18 @@ pub(crate) enum Command {
         session: Option<SessionKey>,
         target: Target,
         /// The call's timeout; `None` for no timeout.
-        timeout: Option<Duration>,
+        timeout: Option<Timeout>,
         reply_to: ReplyTo,
     },
     OpenSession {
         ttl_ms: u64,
         label: Bytes,
-        timeout: Duration,
+        timeout: Timeout,
         reply_to: oneshot::Sender<Result<Opened, Error>>,
     },
     CloseSession {
         session: SessionKey,
-        timeout: Duration,
+        timeout: Timeout,
         reply_to: Option<ReplyTo>,
     },
     Release {
@@ -277,25 +294,34 @@ impl Driver {
         }
     }
 
+    fn adapt_deadline(&mut self, ticket: Ticket, timeout: Option<Timeout>) {
+        if timeout.is_some_and(|timeout| timeout.adapts) {
+            self.core.adapt_deadline(ticket);
+        }
+    }
+
     fn handle_command(&mut self, now: Micros, command: Command) {
         match command {
             Command::Call { request, session, target, timeout, reply_to } => {
                 let lock = request.acquire().map(|(name, _)| name.clone());
                 let is_wait = lock.is_some() || matches!(request, protocol::Request::Watch(_));
-                let deadline = deadline(now, timeout);
+                let deadline = deadline(now, timeout.map(|timeout| timeout.duration));
                 let call = Call { request, session, target, deadline };
                 let ticket = self.core.submit(now, call);
+                self.adapt_deadline(ticket, timeout);
                 self.waiters.insert(ticket, Waiter::Call { session, lock, is_wait, reply_to });
             }
             Command::OpenSession { ttl_ms, label, timeout, reply_to } => {
-                let deadline = deadline(now, Some(timeout));
+                let deadline = deadline(now, Some(timeout.duration));
                 let (session, ticket) = self.core.open_session(now, ttl_ms, label, deadline);
+                self.adapt_deadline(ticket, Some(timeout));
                 self.sessions.insert(session, watch::Sender::new(SessionState::Safe));
                 self.waiters.insert(ticket, Waiter::Open { session, reply_to });
             }
             Command::CloseSession { session, timeout, reply_to } => {
-                let deadline = deadline(now, Some(timeout));
+                let deadline = deadline(now, Some(timeout.duration));
                 let ticket = self.core.close_session(now, session, deadline);
+                self.adapt_deadline(ticket, Some(timeout));
                 let waiter = reply_to.map_or(Waiter::Detached, |reply_to| Waiter::Call {
                     session: None,
                     lock: None,
@@ -403,6 +429,7 @@ impl Driver {
                     // The caller has stopped waiting, so close the session in the background.
                     let deadline = deadline(now, Some(Duration::from_secs(1)));
                     let close = self.core.close_session(now, session, deadline);
+                    self.core.adapt_deadline(close);
                     self.waiters.insert(close, Waiter::Detached);
                 }
             }

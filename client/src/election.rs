@@ -204,7 +204,7 @@ impl Tenure {
         &mut self,
         operations: impl FnOnce(&Tenure) -> Vec<Operation>,
     ) -> Result<u64> {
-        let timeout = self.lock.session().client().timeout();
+        let timeout = self.lock.session().client().call_timeout().limit();
         let mut certainty = Certainty::NotDone;
         let update = self.update(|tenure| {
             certainty = Certainty::Unknown;
@@ -345,7 +345,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn timed_out_proclamation_completes_before_next_one() {
         let (commands, mut queue) = mpsc::unbounded_channel();
-        let client = Client::new(commands, Duration::from_secs(5));
+        let timeout = crate::driver::Timeout { duration: Duration::from_secs(5), adapts: false };
+        let client = Client::new(commands, timeout);
         let (_state, state) = watch::channel(SessionState::Safe);
         let session = Session::new(client, SessionKey(1), 9, Duration::from_secs(10), state);
         let lock = LockGuard::new(session, vec![Bytes::from_static(b"chief")], 41);

@@ -16,7 +16,7 @@ use tokio::sync::{oneshot, watch};
 use self::lock::{LockGuard, LockOptions, acquire_timeout};
 use crate::client::{Client, CompareAndSetReply, DeleteReply, closed, unexpected};
 use crate::core::SessionKey;
-use crate::driver::{Command, Opened};
+use crate::driver::{Command, Opened, Timeout};
 use crate::session_state::SessionState;
 use crate::{Error, Result};
 
@@ -56,17 +56,12 @@ impl Client {
     /// The session expires `ttl` (1 s to 24 h) after its last keep-alive. `label` identifies it to
     /// operators and is at most 255 bytes long.
     pub async fn session(&self, ttl: Duration, label: impl Into<Bytes>) -> Result<Session> {
-        self.open_session(ttl, label.into(), self.timeout()).await
+        self.open_session(ttl, label.into(), self.call_timeout()).await
     }
 
     /// Opens a session. `timeout` limits only the open request; later calls in the session use the
     /// client's timeout.
-    async fn open_session(
-        &self,
-        ttl: Duration,
-        label: Bytes,
-        timeout: Duration,
-    ) -> Result<Session> {
+    async fn open_session(&self, ttl: Duration, label: Bytes, timeout: Timeout) -> Result<Session> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let (reply_to, reply) = oneshot::channel();
         self.send(Command::OpenSession { ttl_ms, label, timeout, reply_to })?;
@@ -189,7 +184,7 @@ impl Session {
         request: Request,
         wait: Wait,
     ) -> Result<Option<LockGuard>> {
-        let timeout = acquire_timeout(wait, self.inner.client.timeout());
+        let timeout = acquire_timeout(wait, self.inner.client.call_timeout());
         let reply = self.inner.client.start_call(Some(self.inner.key), request, timeout)?;
         let mut acquire = Acquire { session: self, names, reply, is_answered: false };
         let answer = (&mut acquire.reply).await;
@@ -259,7 +254,7 @@ impl Session {
     pub async fn close(self) -> Result<()> {
         let (reply_to, reply) = oneshot::channel();
         let Inner { client, key, .. } = &*self.inner;
-        let timeout = client.timeout();
+        let timeout = client.call_timeout();
         client.send(Command::CloseSession { session: *key, timeout, reply_to: Some(reply_to) })?;
         match reply.await.map_err(|_| closed())?? {
             Response::SessionClosed { .. } => Ok(()),
@@ -278,7 +273,7 @@ impl Session {
     pub(crate) async fn release(&self, name: Bytes, token: u64) -> Result<()> {
         let request = Request::LockRelease { origin: Origin::NONE, name, token };
         let Inner { client, key, .. } = &*self.inner;
-        match client.call_in(Some(*key), request, Some(client.timeout())).await? {
+        match client.call_in(Some(*key), request, Some(client.call_timeout())).await? {
             Response::LockReleased => Ok(()),
             other => Err(unexpected(&other)),
         }
@@ -307,7 +302,7 @@ impl Drop for Inner {
         // lost.
         let close = Command::CloseSession {
             session: self.key,
-            timeout: self.client.timeout(),
+            timeout: self.client.call_timeout(),
             reply_to: None,
         };
         if let Err(Error::Closed { .. }) = self.client.send(close) {

@@ -334,7 +334,7 @@ impl OptimisticTxn {
             Err(error)
                 if error.code() == ErrorCode::ConditionFailed
                     && error.certainty() == Certainty::NotDone
-                    && began.elapsed() + backoff <= self.client.timeout() =>
+                    && began.elapsed() + backoff <= self.client.call_timeout().limit() =>
             {
                 (self.began, self.backoff) = (Some(began), BACKOFF_MAX.min(backoff * 2));
                 sleep(backoff.mul_f64(1.0 + jitter()?)).await;

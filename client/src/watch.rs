@@ -251,7 +251,7 @@ impl Watcher {
         let reply = if let Some(reply) = &mut self.pending {
             reply
         } else {
-            let timeout = self.client.timeout();
+            let timeout = self.client.call_timeout();
             let request = Request::Watch(self.watch.clone());
             self.pending.insert(self.client.start_call(None, request, Some(timeout))?)
         };

@@ -13,6 +13,13 @@ use super::{
 use crate::Error;
 use crate::mutant::{self, Mutant};
 
+/// The limit on how far an adaptive deadline is postponed, in microseconds.
+pub(crate) const EXTENSION_US_MAX: u64 = 25_000_000;
+/// How far an adaptive deadline is postponed at a time, in microseconds.
+const EXTENSION_STEP_US: u64 = 250_000;
+/// The duration of a failover, as a multiple of the latency of a write.
+const FAILOVER_LATENCIES: u64 = 8;
+
 impl Core {
     /// Starts a call. Its result is reported as [`Output::Done`], possibly immediately.
     pub fn submit(&mut self, now: Micros, call: Call) -> Ticket {
@@ -24,6 +31,14 @@ impl Core {
         let ticket = self.enqueue(call.request, Role::Caller, session, endpoint, call.deadline);
         self.send_waiting(now);
         ticket
+    }
+
+    /// Lets a call outlast its deadline by up to 25 s while the cluster is slow but not down: while
+    /// a responsive node is working on the call, and for eight times the recently observed latency.
+    pub fn adapt_deadline(&mut self, ticket: Ticket) {
+        if let Some(pending) = self.pending.get_mut(&ticket) {
+            pending.extended_us.get_or_insert(0);
+        }
     }
 
     /// Abandons a call. The core reports no [`Output::Done`] for it.
@@ -76,6 +91,7 @@ impl Core {
             session,
             endpoint,
             deadline,
+            extended_us: None,
             sent_at: Micros(0),
             wait_until: None,
             sent_on: None,
@@ -93,6 +109,9 @@ impl Core {
 
     pub(super) fn set_deadline(&mut self, ticket: Ticket, deadline: Micros) {
         let pending = self.pending.get_mut(&ticket).expect("only pending calls have a deadline");
+        if deadline > pending.deadline {
+            pending.extended_us = pending.extended_us.map(|_| 0);
+        }
         self.deadlines.remove(&(std::mem::replace(&mut pending.deadline, deadline), ticket));
         if deadline < Micros::NEVER {
             self.deadlines.insert((deadline, ticket));
@@ -297,8 +316,11 @@ impl Core {
             && deadline <= now
         {
             self.deadlines.pop_first();
-            let Some(pending) = self.pending.get(&ticket) else { continue };
             let is_connected = self.conns.values().any(|conn| conn.phase == ConnPhase::Ready);
+            if self.extend_deadline(ticket, is_connected) {
+                continue;
+            }
+            let Some(pending) = self.pending.get(&ticket) else { continue };
             let error = match &self.login_rejection {
                 // A node rejected the credentials, and no node is connected. Report the rejection,
                 // because a timeout would hide the cause.
@@ -317,6 +339,25 @@ impl Core {
                 self.finish(ticket, Err(error));
             }
         }
+    }
+
+    /// Postpones a deadline that has passed, if [`Core::adapt_deadline`] allows that. Returns
+    /// whether it did.
+    fn extend_deadline(&mut self, ticket: Ticket, is_connected: bool) -> bool {
+        let Some(pending) = self.pending.get_mut(&ticket) else { return false };
+        let Some(extended_us) = &mut pending.extended_us else { return false };
+        // A request in flight is at a responsive node, because unanswered pings close a connection.
+        // A watch has no latency to learn from, so it waits while any node responds.
+        let is_slow = pending.sent_on.is_some()
+            || pending.role.belongs_to_watch() && is_connected
+            || *extended_us + EXTENSION_STEP_US <= FAILOVER_LATENCIES * self.latency.us();
+        let extends = is_slow && *extended_us < EXTENSION_US_MAX;
+        if extends {
+            *extended_us += EXTENSION_STEP_US;
+            pending.deadline = pending.deadline.plus(EXTENSION_STEP_US);
+            self.deadlines.insert((pending.deadline, ticket));
+        }
+        extends
     }
 
     /// Completes a call and handles its result according to the call's role.

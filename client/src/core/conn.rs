@@ -7,6 +7,7 @@ use protocol::{
     Error as Refusal, ErrorCode, IfNotLeader, Limits, PROTOCOL_VERSION_MIN, Request, StreamRequest,
 };
 
+use super::latency::Latency;
 use super::{Micros, Ticket};
 
 /// The DNS resolution timeout, in microseconds. A resolver may query several servers, for a few
@@ -27,6 +28,11 @@ const WATCH_PING_AFTER_US_MAX: u64 = 1_500_000;
 /// The minimum ping timeout, in microseconds. The client adds the estimated time to transfer the
 /// in-flight requests.
 const PING_TIMEOUT_US: u64 = 600_000;
+/// The limit on the ping timeout that repeated timeouts can cause, in microseconds.
+const BACKED_OFF_PING_TIMEOUT_US_MAX: u64 = 4_800_000;
+/// The minimum ping timeout of a former leader, in microseconds. It is short, because a node that is
+/// silent and has been replaced has almost certainly failed.
+const REPLACED_PING_TIMEOUT_US: u64 = 100_000;
 /// How long a response from the leader may be overdue before the client asks the other nodes about
 /// a new leader, in microseconds. With the default election timeout, an election cannot finish
 /// sooner.
@@ -62,6 +68,8 @@ pub(super) struct LinkEstimate {
     handshake_us_max: u64,
     /// A conservative estimate of the link's bandwidth.
     bytes_per_second: u64,
+    /// The round-trip time of handshakes and pings. A ping that has timed out counts as a sample.
+    round_trip: Latency,
 }
 
 impl LinkEstimate {
@@ -74,6 +82,7 @@ impl LinkEstimate {
         LinkEstimate {
             handshake_us_max: LinkEstimate::HANDSHAKE_US_MIN,
             bytes_per_second: LinkEstimate::BYTES_PER_SECOND_MAX,
+            round_trip: Latency::default(),
         }
     }
 
@@ -97,16 +106,22 @@ impl LinkEstimate {
     }
 
     /// Makes the link estimate more pessimistic after a connection timed out in `phase`. Halves the
-    /// estimated bandwidth if the connection was ready, and otherwise doubles the handshake
-    /// timeout.
-    fn record_timeout(&mut self, phase: Phase) {
+    /// estimated bandwidth and doubles the ping timeout if the connection was ready, and otherwise
+    /// doubles the handshake timeout.
+    fn record_timeout(&mut self, now: Micros, phase: Phase) {
         if phase == Phase::Ready {
+            let sample_us = self.ping_timeout_us().min(BACKED_OFF_PING_TIMEOUT_US_MAX / 2);
+            self.round_trip.record(now, sample_us);
             let rate = self.bytes_per_second / 2;
             self.bytes_per_second = rate.max(LinkEstimate::BYTES_PER_SECOND_MIN);
         } else {
             let twice = self.handshake_us_max * 2;
             self.handshake_us_max = twice.min(LinkEstimate::HANDSHAKE_US_MAX);
         }
+    }
+
+    fn ping_timeout_us(self) -> u64 {
+        PING_TIMEOUT_US.max(self.round_trip.us().saturating_mul(2))
     }
 
     /// Returns how long `bytes` of sent data may take to reach the node, in microseconds.
@@ -263,13 +278,16 @@ pub(super) struct Conn {
     probed_at: Micros,
     /// When the current ping timeout started, if it is running.
     pinged_at: Option<Micros>,
+    /// Whether another node has become the leader during this node's current silence.
+    is_replaced: bool,
     /// Whether a ping is unanswered. It may be queued behind earlier requests.
     has_ping: bool,
     /// The ping interval while only watches are in flight, in microseconds. Each ping doubles it; a
     /// new request or a batch of events resets it.
     watch_ping_after_us: u64,
-    /// How long this connection's handshake took, in microseconds.
-    handshake_us: u64,
+    /// The round-trip time of the handshake or the last ping, or of a faster request since then, in
+    /// microseconds.
+    round_trip_us: u64,
     /// Until this time, requests on this connection ask the node to forward them to the leader.
     relays_until: Micros,
 }
@@ -301,9 +319,10 @@ impl Conn {
             response_due_since: now,
             probed_at: now,
             pinged_at: None,
+            is_replaced: false,
             has_ping: false,
             watch_ping_after_us: PING_AFTER_US,
-            handshake_us: 0,
+            round_trip_us: 0,
             relays_until: Micros(0),
         }
     }
@@ -328,12 +347,25 @@ impl Conn {
     /// Moves the connection to `phase` and restarts its timers.
     pub(super) fn enter(&mut self, phase: Phase, now: Micros) {
         if phase == Phase::Ready {
-            self.handshake_us = now.since(self.phase_began_at);
-            self.estimate.record_handshake(self.handshake_us);
+            self.round_trip_us = now.since(self.phase_began_at);
+            self.estimate.record_handshake(self.round_trip_us);
+            self.estimate.round_trip.record(now, self.round_trip_us);
         }
         self.phase = phase;
         self.phase_began_at = now;
         self.quiet_since = now;
+    }
+
+    /// Returns the latest round-trip time, in microseconds.
+    pub(super) fn round_trip_us(&self) -> u64 {
+        self.round_trip_us
+    }
+
+    /// Returns how long the request `id` has been in flight, in microseconds. Returns `None` for a
+    /// request that may wait indefinitely, and for one that belongs to no call.
+    pub(super) fn latency_us(&self, now: Micros, id: u64) -> Option<u64> {
+        let sent = self.sent.get(&id)?;
+        (sent.kind.class().is_some() && !sent.kind.may_wait()).then(|| now.since(sent.at))
     }
 
     /// Returns true if the connection has no requests in flight.
@@ -349,10 +381,10 @@ impl Conn {
     /// Returns the latency and bandwidth estimate to use for the next connection to this node. If
     /// this connection timed out, the estimate gives the next connection more time than this one
     /// had.
-    pub(super) fn estimate(&self, reason: CloseReason) -> LinkEstimate {
+    pub(super) fn estimate(&self, now: Micros, reason: CloseReason) -> LinkEstimate {
         let mut estimate = self.estimate;
         if reason == CloseReason::Unresponsive {
-            estimate.record_timeout(self.phase);
+            estimate.record_timeout(now, self.phase);
         }
         estimate
     }
@@ -453,6 +485,13 @@ impl Conn {
         self.quiet_since = now;
         self.response_due_since = now;
         self.pinged_at = None;
+        self.is_replaced = false;
+    }
+
+    /// Records that another node has become the leader, which shortens the ping timeout until this
+    /// node responds. Returns false if that was already known.
+    pub(super) fn mark_replaced(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_replaced, true)
     }
 
     fn expects_response(&self) -> bool {
@@ -463,7 +502,7 @@ impl Conn {
     /// replaced as the leader. Returns `Micros::NEVER` if no response is due.
     pub(super) fn suspected_at(&self) -> Micros {
         if self.expects_response() {
-            self.response_due_since.plus(PROBE_AFTER_US.max(self.handshake_us.saturating_mul(2)))
+            self.response_due_since.plus(PROBE_AFTER_US.max(self.round_trip_us.saturating_mul(2)))
         } else {
             Micros::NEVER
         }
@@ -493,7 +532,16 @@ impl Conn {
         self.watches -= usize::from(sent.kind.class() == Some(Class::Watch));
         self.streams -= usize::from(sent.kind.is_stream());
         self.has_ping &= sent.kind != SentKind::Ping;
-        self.estimate.record_transfer(sent.bytes as u64, now.since(sent.at));
+        let took_us = now.since(sent.at);
+        self.estimate.record_transfer(sent.bytes as u64, took_us);
+        if sent.kind == SentKind::Ping {
+            self.round_trip_us = took_us;
+            self.estimate.round_trip.record(now, took_us);
+        } else {
+            // The duration of any other request includes the node's work, such as a disk flush.
+            self.round_trip_us = self.round_trip_us.min(took_us);
+            self.estimate.round_trip.record_bound(now, took_us);
+        }
         Some(sent.kind)
     }
 
@@ -556,7 +604,11 @@ impl Conn {
                 self.quiet_since.plus(self.estimate.handshake_us_max)
             }
             Phase::Ready => {
-                let pong_us = PING_TIMEOUT_US.max(self.handshake_us.saturating_mul(2));
+                let pong_us = if self.is_replaced {
+                    REPLACED_PING_TIMEOUT_US.max(self.round_trip_us.saturating_mul(2))
+                } else {
+                    self.estimate.ping_timeout_us()
+                };
                 let transit_us = self.estimate.transit_us(self.sent_bytes);
                 self.pinged_at.unwrap_or(self.quiet_since).plus(pong_us + transit_us)
             }

@@ -11,6 +11,8 @@ use super::{ConnId, Micros};
 const ENDPOINTS_MAX: usize = 64;
 /// How long the cluster is expected to need to replace a failed leader, in microseconds.
 const FAILOVER_US: u64 = 2_000_000;
+/// How long the client prefers other nodes after a node has declined to serve, in microseconds.
+const AVOIDED_US: u64 = 2_000_000;
 
 /// One node's address and connection history.
 #[derive(Clone, Debug)]
@@ -21,6 +23,8 @@ pub(super) struct Endpoint {
     pub(super) failures: u32,
     /// The earliest time for the next connection attempt.
     pub(super) retry_at: Micros,
+    /// Until this time, the search for a leader prefers other nodes.
+    avoided_until: Micros,
     /// Whether the current connection attempt is slow to complete its handshake.
     pub(super) is_slow: bool,
     /// When the last established connection to this node closed.
@@ -31,6 +35,11 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
+    /// Records that the node has declined to serve, because it is behind, starting or stopping.
+    pub(super) fn avoid(&mut self, now: Micros) {
+        self.avoided_until = now.plus(AVOIDED_US);
+    }
+
     /// Returns true if the client's attempts to connect to the node fail or are slow. Returns false
     /// if the node was connected within the last `FAILOVER_US`. Such a node has probably just
     /// crashed, and a new leader will be elected soon.
@@ -84,6 +93,7 @@ impl Endpoints {
             conn: None,
             failures: 0,
             retry_at: Micros(0),
+            avoided_until: Micros(0),
             is_slow: false,
             disconnected_at: None,
             refusal: None,
@@ -110,13 +120,14 @@ impl Endpoints {
 
     /// Picks another node to try as the leader. This is the next node whose reconnect backoff has
     /// expired or, if there is none, the node whose backoff expires first. A node with a slow
-    /// handshake is picked only if all nodes are slow. With a single endpoint, nothing changes.
+    /// handshake is picked only if all nodes are slow, and a node that has just declined to serve
+    /// only if no other node is ready. With a single endpoint, nothing changes.
     pub(super) fn rotate(&mut self, now: Micros) {
         let count = self.all.len();
         let others = (1..=count).map(|step| (self.leader + step) % count);
         let soonest = others.min_by_key(|other| {
-            let Endpoint { is_slow, retry_at, .. } = self.get(*other);
-            (*is_slow, now.max(*retry_at))
+            let Endpoint { is_slow, retry_at, avoided_until, .. } = self.get(*other);
+            (*is_slow, now.max(*retry_at), now < *avoided_until)
         });
         self.leader = soonest.expect("there is at least one endpoint");
     }

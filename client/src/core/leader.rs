@@ -155,7 +155,7 @@ impl Core {
         let failed = link.endpoint;
         let endpoint = self.endpoints.get_mut(failed);
         endpoint.conn = None;
-        endpoint.estimate = link.estimate(reason);
+        endpoint.estimate = link.estimate(now, reason);
         endpoint.refusal = None;
         endpoint.is_slow = false;
         if link.phase == Phase::Ready {
@@ -210,7 +210,7 @@ impl Core {
                 TimerAction::Idle if self.conn(conn).endpoint == self.endpoints.leader() => {
                     self.conn_mut(conn).restart_idle_timer(now);
                 }
-                TimerAction::Idle => self.retire_conn(conn),
+                TimerAction::Idle => self.retire_conn(now, conn),
                 TimerAction::TimedOut => self.close_timed_out(now, conn),
             }
         }
@@ -232,7 +232,7 @@ impl Core {
         }
     }
 
-    fn ping(&mut self, now: Micros, conn: ConnId) {
+    pub(super) fn ping(&mut self, now: Micros, conn: ConnId) {
         if !self.conn_mut(conn).expect_pong(now) {
             return;
         }
@@ -244,13 +244,13 @@ impl Core {
     }
 
     /// Closes an idle connection. This does not count as a failure of the node.
-    fn retire_conn(&mut self, conn: ConnId) {
+    fn retire_conn(&mut self, now: Micros, conn: ConnId) {
         let link = self.conns.remove(&conn).expect("the caller checked that the entry exists");
         assert!(link.is_idle());
         self.dirty.remove(&conn);
         let endpoint = self.endpoints.get_mut(link.endpoint);
         endpoint.conn = None;
-        endpoint.estimate = link.estimate(CloseReason::Other);
+        endpoint.estimate = link.estimate(now, CloseReason::Other);
         self.outputs.push_back(Output::Close { conn });
     }
 

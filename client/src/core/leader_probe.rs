@@ -55,14 +55,16 @@ impl Core {
             return;
         }
         self.endpoints.set_leader(self.conn(conn).endpoint);
-        // Keep the connection to the old leader if it carries a call that cannot be retried. The
-        // old leader may only be slow, and may still respond.
+        // If the connection to the old leader carries a call that cannot be retried, keep it as
+        // long as the node answers a ping promptly. The node may only be waiting for its disk.
         let cannot_retry = |pending: &Pending| {
             pending.sent_on.is_some_and(|(on, _)| on == silent)
                 && (pending.endpoint.is_some() || !pending.request.is_idempotent())
         };
         if !self.pending.values().any(cannot_retry) {
             self.close_conn(now, silent, "not responding, and another node is the leader");
+        } else if self.conn_mut(silent).mark_replaced() {
+            self.ping(now, silent);
         }
     }
 }

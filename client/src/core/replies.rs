@@ -28,7 +28,10 @@ impl Core {
                 }
                 return self.handle_permanent_rejection(now, conn, refusal);
             }
-            Ok(Err(refusal)) => return self.close_conn(now, conn, &refusal.to_string()),
+            Ok(Err(refusal)) => {
+                self.avoid_if_declining(now, conn, &refusal);
+                return self.close_conn(now, conn, &refusal.to_string());
+            }
             Err(error) => return self.close_conn(now, conn, &error.to_string()),
         };
         let cluster_id = *self.cluster_id.get_or_insert(welcome.cluster_id);
@@ -44,7 +47,8 @@ impl Core {
         link.node = welcome.node;
         link.version = welcome.version;
         link.limits = welcome.limits;
-        let endpoint = link.endpoint;
+        let (endpoint, round_trip_us) = (link.endpoint, link.round_trip_us());
+        self.latency.record(now, round_trip_us);
         let known = self.endpoints.get_mut(endpoint);
         (known.failures, known.is_slow) = (0, false);
         if std::mem::take(&mut self.adopts_next_ready) {
@@ -167,6 +171,7 @@ impl Core {
     fn route_response(&mut self, now: Micros, conn: ConnId, request_id: u64, response: Response) {
         if request_id == 0 {
             let why = if let Response::Error(refusal) = response {
+                self.avoid_if_declining(now, conn, &refusal);
                 if is_graceful_shutdown(&refusal) {
                     self.requeue_unanswered(now, conn);
                 }
@@ -175,6 +180,9 @@ impl Core {
                 "received a response without a request ID".to_owned()
             };
             return self.close_conn(now, conn, &why);
+        }
+        if let Some(latency_us) = self.conn(conn).latency_us(now, request_id) {
+            self.latency.record(now, latency_us);
         }
         match self.conn_mut(conn).take_sent(now, request_id) {
             Some(SentKind::Request(ticket, _)) => self.handle_response(now, conn, ticket, response),
@@ -227,7 +235,9 @@ impl Core {
             self.check_for_new_leader(now, conn, status);
         }
         self.record_success(now, conn);
-        self.finish(ticket, Ok(response));
+        if let Some(response) = self.confirm_late_open(now, ticket, response) {
+            self.finish(ticket, Ok(response));
+        }
     }
 
     /// Resets the backoff after a successful response on `conn`, and requests the other nodes'
@@ -307,6 +317,7 @@ impl Core {
     /// Updates the presumed leader and the backoff from an error response. Returns whether the
     /// request may be retried on another node or later.
     fn handle_retryable_error(&mut self, now: Micros, conn: ConnId, refusal: &Refusal) -> bool {
+        self.avoid_if_declining(now, conn, refusal);
         match (refusal.code, &refusal.leader) {
             (ErrorCode::TooManyRequests, _) => {
                 self.leader_busy(now, conn, refusal.retry_after_ms);
@@ -319,6 +330,13 @@ impl Core {
             _ => return false,
         }
         true
+    }
+
+    /// Makes the client prefer other nodes if `refusal` says that the node on `conn` cannot serve.
+    fn avoid_if_declining(&mut self, now: Micros, conn: ConnId, refusal: &Refusal) {
+        if matches!(refusal.code, ErrorCode::Unavailable | ErrorCode::ShuttingDown) {
+            self.endpoints.get_mut(self.conn(conn).endpoint).avoid(now);
+        }
     }
 
     fn record_error(&mut self, conn: ConnId, refusal: &Refusal) {

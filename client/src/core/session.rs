@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::{Origin, SESSION_WINDOW};
+use protocol::{Origin, Response, SESSION_WINDOW};
 
 use super::{Micros, Ticket};
 
@@ -49,6 +49,8 @@ pub(super) enum Phase {
 pub(super) struct Session {
     pub(super) phase: Phase,
     pub(super) id: u64,
+    /// A late response to the open request, which is reported once a keep-alive has succeeded.
+    pub(super) late_open: Option<Response>,
     pub(super) ttl_us: u64,
     /// The time at which the client must assume that the session has expired. This is one TTL after
     /// the client sent the last acknowledged renewal.
@@ -71,6 +73,7 @@ impl Session {
         Session {
             phase: Phase::Opening,
             id: 0,
+            late_open: None,
             ttl_us: 0,
             alive_until: Micros::NEVER,
             safe_until: Some(Micros::NEVER),

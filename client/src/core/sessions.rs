@@ -85,6 +85,30 @@ impl Core {
         self.session_timers.insert((session.timer_at, key));
     }
 
+    /// Continues the opening of a session with a keep-alive if the response has taken two thirds of
+    /// the TTL, as it can with slow disks. The TTL then counts from the keep-alive, which needs no
+    /// disk. Returns the response that completes the call, or `None` if the call continues.
+    pub(super) fn confirm_late_open(
+        &mut self,
+        now: Micros,
+        ticket: Ticket,
+        response: Response,
+    ) -> Option<Response> {
+        let Some(pending) = self.pending.get_mut(&ticket) else { return Some(response) };
+        let Role::Open(key) = pending.role else { return Some(response) };
+        let Some(state) = self.sessions.get_mut(&key) else { return Some(response) };
+        if let Response::SessionOpened { session, ttl_ms, .. } = response
+            && now.since(pending.sent_at) >= ttl_ms.saturating_mul(1000) / 3 * 2
+        {
+            pending.request = Request::SessionKeepAlive { session };
+            state.late_open = Some(response);
+            self.requeue(ticket);
+            return None;
+        }
+        let is_alive = matches!(response, Response::SessionAlive { .. });
+        state.late_open.take_if(|_| is_alive).or(Some(response))
+    }
+
     pub(super) fn finish_open(
         &mut self,
         ticket: Ticket,

@@ -48,6 +48,8 @@ pub struct WatchSpec {
     /// within 31 s while a node holds the watch. It is due immediately while the watch has no node,
     /// after a lost connection or a rejection, and after a progress request.
     pub timeout_us: u64,
+    /// Whether the timeout is up to 25 s longer while a node responds, as during a slow election.
+    pub adapts_timeout: bool,
     /// The watch pauses when its unconsumed events exceed this many bytes, and resumes when they
     /// have dropped to half as many. See [`Core::watch_consumed`].
     pub buffer_bytes_max: usize,
@@ -60,7 +62,8 @@ impl WatchSpec {
     /// Creates the parameters for a watch that follows the leader and has the default buffer.
     pub fn new(watch: Watch, after: ChangePosition, timeout_us: u64) -> WatchSpec {
         let buffer_bytes_max = WatchSpec::BUFFER_BYTES_DEFAULT;
-        WatchSpec { watch, after, target: Target::Leader, timeout_us, buffer_bytes_max }
+        let (target, adapts_timeout) = (Target::Leader, false);
+        WatchSpec { watch, after, target, timeout_us, adapts_timeout, buffer_bytes_max }
     }
 }
 
@@ -249,7 +252,11 @@ impl Core {
         let watch = self.watches.get_mut(id);
         let request = Request::Watch(watch.request(true));
         let (endpoint, deadline) = (watch.endpoint, now.plus(watch.spec.timeout_us));
+        let adapts_timeout = watch.spec.adapts_timeout;
         let ticket = self.enqueue(request, Role::Watch(id), None, endpoint, deadline);
+        if adapts_timeout {
+            self.adapt_deadline(ticket);
+        }
         let previous = self.watches.get_mut(id).call.replace(ticket);
         assert!(previous.is_none(), "a watch has one call at a time");
     }

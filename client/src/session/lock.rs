@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::Session;
 use crate::client::Client;
+use crate::driver::Timeout;
 use crate::{Error, Result};
 
 /// The extra time that the client allows for the node's response after a timed lock wait has
@@ -16,10 +17,13 @@ const REPLY_GRACE: Duration = Duration::from_secs(2);
 
 /// Returns the total timeout of a lock acquisition, given its `wait` and the client's `timeout`.
 /// `None` means no timeout.
-pub(crate) fn acquire_timeout(wait: Wait, timeout: Duration) -> Option<Duration> {
+pub(crate) fn acquire_timeout(wait: Wait, timeout: Timeout) -> Option<Timeout> {
     match wait {
         Wait::Try => Some(timeout),
-        Wait::Millis(millis) => Some(Duration::from_millis(millis) + timeout.min(REPLY_GRACE)),
+        Wait::Millis(millis) => {
+            let duration = Duration::from_millis(millis) + timeout.duration.min(REPLY_GRACE);
+            Some(Timeout { duration, ..timeout })
+        }
         Wait::Forever => None,
     }
 }
@@ -172,7 +176,8 @@ impl Client {
     ) -> Result<Option<LockGuard>> {
         let names = names.into_iter().map(Into::into).collect::<Vec<Bytes>>();
         let (label, budget) = (label.into(), WaitBudget::begin(wait));
-        let open = || self.open_session(ttl, label.clone(), budget.open_timeout(self.timeout()));
+        let open =
+            || self.open_session(ttl, label.clone(), budget.open_timeout(self.call_timeout()));
         let mut session = open().await?;
         loop {
             match session.lock_with(names.clone(), options, budget.remaining()).await {
@@ -213,8 +218,9 @@ impl WaitBudget {
 
     /// Returns the timeout for opening the lock's session. This is the client's `timeout`,
     /// shortened if the lock acquisition would time out sooner.
-    fn open_timeout(&self, timeout: Duration) -> Duration {
-        acquire_timeout(self.remaining(), timeout).map_or(timeout, |limit| limit.min(timeout))
+    fn open_timeout(&self, timeout: Timeout) -> Timeout {
+        let limit = acquire_timeout(self.remaining(), timeout);
+        limit.filter(|limit| limit.duration < timeout.duration).unwrap_or(timeout)
     }
 
     fn is_over(&self) -> bool {

@@ -57,7 +57,8 @@ impl Subscription {
     pub(super) fn open(client: &Client, watch: &Watch) -> Result<Subscription> {
         let after = watch.after.expect("the first response has set the position");
         let timeout_us = u64::try_from(client.timeout().as_micros()).unwrap_or(u64::MAX);
-        let spec = Box::new(WatchSpec::new(watch.clone(), after, timeout_us));
+        let mut spec = Box::new(WatchSpec::new(watch.clone(), after, timeout_us));
+        spec.adapts_timeout = client.call_timeout().adapts;
         let id = WatchId(NEXT_ID.fetch_add(1, Ordering::Relaxed));
         let (sender, outputs) = mpsc::unbounded_channel();
         client.send(Command::OpenWatch { id, spec, outputs: sender })?;

@@ -67,13 +67,43 @@ pub struct ConnectArgs {
     token_file: Option<PathBuf>,
     #[arg(long, value_name = "NAME", help = CONTEXT_HELP, value_parser = non_empty_arg)]
     context: Option<String>,
-    /// Maximum time to wait for the cluster, for example 500ms or 5s
+    /// Maximum time to wait for the cluster, for example 500ms or 5s; the default grows to 30s
+    /// while the cluster is slow
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration_arg)]
     pub timeout: Duration,
+    #[command(flatten)]
+    timeout_source: TimeoutSource,
     /// The cached endpoints and credentials from the first call to [`ConnectArgs::target`]. All
     /// clones share the cache.
     #[arg(skip)]
     target: Arc<OnceLock<Result<Target, Failure>>>,
+}
+
+/// Records whether `--timeout` was given. It adds no argument.
+#[derive(Clone, Copy, Debug)]
+struct TimeoutSource {
+    is_default: bool,
+}
+
+impl clap::FromArgMatches for TimeoutSource {
+    fn from_arg_matches(matches: &clap::ArgMatches) -> Result<TimeoutSource, clap::Error> {
+        let source = matches.value_source("timeout");
+        Ok(TimeoutSource { is_default: source == Some(clap::parser::ValueSource::DefaultValue) })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+        TimeoutSource::from_arg_matches(matches).map(|source| *self = source)
+    }
+}
+
+impl clap::Args for TimeoutSource {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
 }
 
 /// A client together with the endpoints that the user configured.

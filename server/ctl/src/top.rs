@@ -82,15 +82,13 @@ async fn watch(
     cluster: &Cluster,
     mut screen: Option<&mut Screen>,
 ) -> Result<Exit, Failure> {
-    let client = cluster.client.with_timeout(args.connect.timeout.min(INTERVAL));
     let mut output = Output::stdout();
-    let mut before =
-        Sample { at: Instant::now(), nodes: status::survey(&client, &cluster.endpoints).await };
+    let mut timeout = INTERVAL;
+    let mut before = sample(args, cluster, &mut timeout).await;
     status::require_any_response(&before.nodes)?;
     loop {
         sleep_until(before.at + INTERVAL).await;
-        let at = Instant::now();
-        let now = Sample { at, nodes: status::survey(&client, &cluster.endpoints).await };
+        let now = sample(args, cluster, &mut timeout).await;
         let rates: Vec<Rates> = now.since(&before);
         let is_read = match (&mut screen, args.output.format) {
             (Some(screen), _) => {
@@ -106,5 +104,21 @@ async fn watch(
             return Ok(Exit::Done);
         }
         before = now;
+    }
+}
+
+/// Samples the nodes. If none responds within `timeout`, tries again with twice the time, up to
+/// `--timeout`. Once the nodes are fast again, `timeout` returns to one interval.
+async fn sample(args: &Args, cluster: &Cluster, timeout: &mut Duration) -> Sample {
+    loop {
+        let client = cluster.client.with_timeout(args.connect.timeout.min(*timeout));
+        let at = Instant::now();
+        let nodes = status::survey(&client, &cluster.endpoints).await;
+        let is_silent = status::require_any_response(&nodes).is_err();
+        if !is_silent || at.elapsed() < *timeout || *timeout >= args.connect.timeout {
+            *timeout = (2 * at.elapsed()).clamp(INTERVAL, *timeout);
+            return Sample { at, nodes };
+        }
+        *timeout *= 2;
     }
 }

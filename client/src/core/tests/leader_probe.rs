@@ -67,3 +67,23 @@ fn node_has_at_most_one_pending_probe() {
     world.advance(300 * MS);
     assert_eq!(world.requests_at("b:1").len(), 1);
 }
+
+/// Regression: a write without a session kept its caller waiting for a hung leader for 1 s.
+#[test]
+fn sessionless_write_fails_soon_after_its_silent_leader_is_replaced() {
+    let (mut world, ticket) = unanswered(put());
+    world.answer("b:1", status(2, Role::Leader));
+    world.advance(110 * MS);
+    assert_eq!(world.certainty(ticket), Certainty::Unknown);
+}
+
+#[test]
+fn replaced_leader_that_answers_pings_may_finish_its_write() {
+    let (mut world, ticket) = unanswered(put());
+    world.answer("b:1", status(2, Role::Leader));
+    let write = world.take("a:1");
+    assert_eq!(world.answer("a:1", Response::Pong), Request::Ping);
+    world.advance(900 * MS);
+    world.answer_to("a:1", write.id, &PUT_DONE);
+    assert_eq!(world.result(ticket), Ok(PUT_DONE));
+}

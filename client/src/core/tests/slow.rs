@@ -134,3 +134,118 @@ fn call_times_out_if_dns_never_resolves() {
     assert_eq!((error.code(), error.certainty()), (ErrorCode::Timeout, Certainty::NotDone));
     assert!(error.to_string().contains("node:1: DNS resolution has not completed"), "{error}");
 }
+
+/// Lets `ms` pass, while the node answers pings but nothing else.
+fn answer_pings(world: &mut World, ms: u64) {
+    for _ in 0..ms / 100 {
+        world.advance(100 * MS);
+        let (conn, is_ping) =
+            (world.link("a:1"), |it: &mut ReceivedRequest| it.request == Request::Ping);
+        let pings: Vec<_> =
+            world.arrived.entry(conn).or_default().extract_if(.., is_ping).collect();
+        for ping in pings {
+            world.answer_to("a:1", ping.id, &Response::Pong);
+        }
+    }
+}
+
+fn adaptive_put(world: &mut World) -> Ticket {
+    let ticket = world.call(put(), 5_000 * MS);
+    world.core.adapt_deadline(ticket);
+    ticket
+}
+
+/// Returns after how many seconds an adaptive call fails once the node is gone.
+fn seconds_until_failure(world: &mut World) -> u64 {
+    world.break_link("a:1");
+    let (start, ticket) = (world.now, adaptive_put(world));
+    while !world.done.contains_key(&ticket) {
+        world.advance(100 * MS);
+    }
+    world.now.since(start) / (1_000 * MS)
+}
+
+#[test]
+fn adaptive_deadline_waits_for_a_responsive_node_for_30_seconds() {
+    let mut world = World::with_leader();
+    let (adaptive, fixed) = (adaptive_put(&mut world), world.call(put(), 5_000 * MS));
+    answer_pings(&mut world, 5_000);
+    assert_eq!(world.certainty(fixed), Certainty::Unknown);
+    answer_pings(&mut world, 24_900);
+    assert!(!world.done.contains_key(&adaptive));
+    answer_pings(&mut world, 100);
+    assert_eq!(world.certainty(adaptive), Certainty::Unknown);
+}
+
+#[test]
+fn adaptive_deadline_follows_the_latency_of_writes_up_and_down() {
+    let after = |fast_writes| {
+        let mut world = World::with_leader();
+        adaptive_put(&mut world);
+        answer_pings(&mut world, 2_000);
+        world.answer("a:1", PUT_DONE);
+        for _ in 0..fast_writes {
+            world.advance(10_000 * MS);
+            adaptive_put(&mut world);
+            world.answer("a:1", PUT_DONE);
+        }
+        seconds_until_failure(&mut world)
+    };
+    assert_eq!([after(0), after(1), after(8)], [21, 13, 5]);
+}
+
+/// Regression: a node that paused repeatedly for more than 1 s lost its connection every time.
+#[test]
+fn ping_timeout_backs_off_after_a_timeout_and_returns() {
+    let mut world = World::with_leader();
+    let survives_pause = |world: &mut World| {
+        let ticket = world.call(put(), 60_000 * MS);
+        if !world.has_request("a:1") {
+            world.next_link();
+            world.welcome("a:1", 1, None);
+        }
+        world.advance(1_300 * MS);
+        if !world.done.contains_key(&ticket) {
+            world.answer("a:1", PUT_DONE);
+            world.answer("a:1", Response::Pong);
+        }
+        world.result(ticket).is_ok()
+    };
+    assert_eq!([(); 3].map(|()| survives_pause(&mut world)), [false, true, true]);
+    for _ in 0..2 {
+        world.advance(10_000 * MS);
+        world.call(put(), 5_000 * MS);
+        world.answer("a:1", PUT_DONE);
+    }
+    assert!(!survives_pause(&mut world));
+}
+
+/// Regression: a session whose opening took longer than its TTL was lost at once.
+#[test]
+fn session_that_opens_late_counts_its_ttl_from_a_keep_alive() {
+    let mut world = World::with_leader();
+    let (_, ticket) = world.core.open_session(world.now, 5_000, Bytes::new(), Micros::NEVER);
+    world.drain_outputs();
+    answer_pings(&mut world, 6_000);
+    let opened = Response::SessionOpened { session: 9, generation: 1, ttl_ms: 5_000 };
+    world.answer("a:1", &opened);
+    assert!(world.done.is_empty());
+    let renewal = world.answer("a:1", Response::SessionAlive { ttl_ms: 5_000 });
+    assert_eq!(renewal, Request::SessionKeepAlive { session: 9 });
+    assert_eq!(world.result(ticket), Ok(opened));
+    answer_pings(&mut world, 4_900);
+    assert_eq!(world.lost, []);
+}
+
+#[test]
+fn node_that_declines_is_skipped_in_the_search_for_a_leader() {
+    let mut world = World::new(&["a:1", "b:1", "c:1"]);
+    world.call(get(), 5_000 * MS);
+    let (declined, no_leader) = (ErrorCode::Unavailable, ErrorCode::NotLeader);
+    for (node, addr, code) in [(1, "a:1", declined), (2, "b:1", no_leader), (3, "c:1", no_leader)] {
+        world.welcome(addr, node, None);
+        world.answer(addr, Response::Error(Refusal::not_done(code, "no")));
+        world.advance(20 * MS);
+    }
+    assert!(world.has_request("b:1") && !world.has_request("a:1"));
+}

@@ -43,6 +43,9 @@ pub struct Target {
     endpoints: Vec<String>,
     tls: Option<TlsFiles>,
     credentials: Option<Credentials>,
+    /// Whether calls may outlast the timeout while the cluster is slow, because the user set none.
+    #[serde(default)]
+    adapts_timeout: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -79,6 +82,7 @@ impl Target {
         Ok(Target {
             endpoints: endpoints(flags, &context)?,
             tls: tls(flags, &context)?,
+            adapts_timeout: flags.timeout_source.is_default,
             // Resolve the credentials last, so that all other errors are reported before the
             // password prompt.
             credentials: credentials(flags, &context)?,
@@ -105,6 +109,7 @@ impl Target {
         let mut options = ClientOptions::default();
         name.clone_into(&mut options.name);
         options.timeout = timeout;
+        options.adapts_default_timeout = self.adapts_timeout;
         options.tls = self.tls.as_ref().map(|files| match &files.cert_and_key {
             Some((cert, key)) => Tls::new(&files.cacert).with_identity(cert, key),
             None => Tls::new(&files.cacert),

@@ -10,7 +10,7 @@ use client::{Client, Error, Session};
 use protocol::{ErrorCode, Request, Response};
 use raft::Micros;
 use support::clock::Clock;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Number of keep-alives per session TTL.
 const KEEP_ALIVES_PER_TTL: u32 = 6;
@@ -58,9 +58,12 @@ impl KeepAlive {
                 return problem;
             }
             let pause = self.ttl / KEEP_ALIVES_PER_TTL;
-            self.client = self.client.with_timeout(left.min(pause));
+            // An attempt may take all the time that is left, because the client itself fails over
+            // from an unresponsive node. A shorter limit would fail every attempt on a slow link.
+            self.client = self.client.with_timeout(left);
+            let next = Instant::now() + pause;
             match self.renew().await {
-                Ok(()) => sleep(pause).await,
+                Ok(()) => sleep_until(next).await,
                 Err(error) if error.code() == ErrorCode::SessionUnknown => {
                     self.alive_until = Micros(0);
                     return error.to_string();
