@@ -13,7 +13,7 @@ use engine::SpaceLevel;
 use engine::disk::Disk;
 use parking_lot::RwLock;
 use raft::{Lane, Micros};
-use state::{ApplyBudget, CREDENTIAL_LEVEL, Command, Retention, State};
+use state::{ApplyBudget, CREDENTIAL_LEVEL, Command, MetadataKind, Retention, State};
 
 use self::purge_limiter::PurgeLimiter;
 use self::revision_pins::RevisionPins;
@@ -49,13 +49,17 @@ const PURGE_BUDGET_DIVISOR: u64 = 8;
 pub struct HistoryLimits {
     /// Maximum age of a change, in milliseconds.
     pub age_ms: u64,
+    /// Whether the age limit is lifted while any member serves etcd's API. etcd never compacts by
+    /// age unless told to, and its clients resume a quiet watch from its last event.
+    pub is_age_automatic: bool,
     /// Maximum number of changes.
     pub changes: u64,
     /// Maximum total size, in bytes, of the overwritten and deleted values that the history
     /// retains.
     pub value_bytes: u64,
-    /// Whether the changes of the current revision are retained regardless of their age. etcd
-    /// clients start watches at the revision that they have just read.
+    /// Whether this node serves etcd's API. If any member does, the changes of the current revision
+    /// are retained regardless of their age, because etcd clients start watches at the revision that
+    /// they have just read.
     pub keeps_newest: bool,
 }
 
@@ -63,9 +67,24 @@ impl Default for HistoryLimits {
     fn default() -> HistoryLimits {
         HistoryLimits {
             age_ms: 600_000,
+            is_age_automatic: false,
             changes: 1_000_000,
             value_bytes: 1 << 30,
             keeps_newest: false,
+        }
+    }
+}
+
+impl HistoryLimits {
+    /// Returns the cluster time from which the age limit retains changes.
+    fn since_ms(&self, state: &State, now_ms: u64) -> u64 {
+        // Exactly the members with an etcd port announce attributes.
+        let is_announced = state.metadata().of_kind(MetadataKind::Attributes).next().is_some();
+        let since_ms = now_ms.saturating_sub(self.age_ms);
+        match (self.keeps_newest || is_announced, self.is_age_automatic) {
+            (false, _) => since_ms,
+            (true, false) => since_ms.min(state.revision_meta(state.revision()).ms),
+            (true, true) => 0,
         }
     }
 }
@@ -156,11 +175,9 @@ impl Compactor {
         // Use the value from the previous check, so that running watches have one more interval to
         // read the history that etcd's `Compact` call has hidden, before that history is freed.
         let hidden_below = mem::replace(&mut self.hidden_below, state.hidden_below().unwrap_or(0));
-        let HistoryLimits { age_ms, changes, value_bytes, keeps_newest } =
-            self.limits.unwrap_or_default();
-        let newest_ms =
-            if keeps_newest { state.revision_meta(state.revision()).ms } else { u64::MAX };
-        let since_ms = timestamp_ms.saturating_sub(age_ms).min(newest_ms);
+        let limits = self.limits.unwrap_or_default();
+        let HistoryLimits { changes, value_bytes, .. } = limits;
+        let since_ms = limits.since_ms(&state, timestamp_ms);
         let keep = if !has_room {
             // Disk space is low, so compact all history: accepting new writes takes priority.
             Retention { since_ms: u64::MAX, changes: 0, value_bytes: 0 }
@@ -330,6 +347,26 @@ mod tests {
         compactor.pin(9);
         let compaction = compactor.due_compaction(&node.cx(), 0, &memory);
         assert_eq!(compaction, Some(Command::Compact { revision: 22, by_leader: true }));
+    }
+
+    /// Regression: a small history was compacted by age, which ended etcd clients' quiet watches.
+    #[test]
+    fn automatic_age_limit_is_lifted_if_any_member_serves_etcd() {
+        let compacts = |keeps_newest, is_announced: bool, changes| {
+            let mut node = leader_with_history();
+            if is_announced {
+                let key = state::MetadataKey { kind: MetadataKind::Attributes, node: 2 };
+                let change = state::MetadataChange::Put("attributes".into());
+                node.apply(&entry_of(0, &Command::SetMetadata { key, change, by_node: true }));
+            }
+            let usual = HistoryLimits { is_age_automatic: true, ..HistoryLimits::default() };
+            let mut compactor =
+                Compactor::new(Some(HistoryLimits { changes, keeps_newest, ..usual }));
+            compactor.due_compaction(&node.cx(), 1 << 50, &unlimited()).is_some()
+        };
+        assert!(compacts(false, false, 100));
+        assert!(!compacts(true, false, 100) && !compacts(false, true, 100));
+        assert!(compacts(true, true, 2), "the size limits still apply");
     }
 
     #[test]

@@ -90,7 +90,7 @@ fn default_value_text(config: &NodeConfig, flag: &str) -> Option<String> {
         "value-bytes-max" => size(config.value_bytes_max as u64),
         "checkpoint-interval-bytes" => size(config.checkpoint_interval_bytes),
         "slot-bytes" => size(config.slot_bytes),
-        "history" => format!("{}m", config.history.as_ref()?.age_ms / 60_000),
+        "history" => "auto".to_owned(),
         "history-changes-max" => config.history.as_ref()?.changes.to_string(),
         "history-bytes-max" => size(config.history.as_ref()?.value_bytes),
         "inflight-frames-max" => config.inflight_frames_max.to_string(),

@@ -124,7 +124,7 @@ impl Default for Draft {
             checkpoint_interval_bytes: 1 << 30,
             slot_bytes: 64 << 20,
             space_bytes_max: 0,
-            history: Some(HistoryLimits::default()),
+            history: Some(automatic_history()),
             inflight_frames_max: 4,
             memory: MemoryLimits::NONE,
             recent_bytes_max: 32 << 20,
@@ -487,10 +487,11 @@ const GENERAL: &[Setting] = &[
     },
     Setting {
         flag: "history",
-        value_name: "TIME|keep",
+        value_name: "TIME|auto|keep",
         help: "How long old revisions stay readable before automatic compaction. History is also \
-               limited by --history-changes-max and --history-bytes-max. `keep` retains history \
-               until a client compacts it. Use the same value on every node [default: 10m]",
+               limited by --history-changes-max and --history-bytes-max. `auto` means 10m, or no \
+               age limit if any member has --etcd-listen. `keep` retains history until a client \
+               compacts it. Use the same value on every node [default: auto]",
         set: |draft, text| history(text).map(|limits| draft.config.history = limits),
     },
     Setting {
@@ -651,11 +652,17 @@ const GENERAL: &[Setting] = &[
     },
 ];
 
+fn automatic_history() -> HistoryLimits {
+    HistoryLimits { is_age_automatic: true, ..HistoryLimits::default() }
+}
+
 fn history(text: &str) -> Result<Option<HistoryLimits>, String> {
-    if text == "keep" {
-        return Ok(None);
+    match text {
+        "keep" => return Ok(None),
+        "auto" => return Ok(Some(automatic_history())),
+        _ => {}
     }
-    let age = parse_duration(text).map_err(|allowed| format!("{allowed}; or `keep`"))?;
+    let age = parse_duration(text).map_err(|allowed| format!("{allowed}; or `keep` or `auto`"))?;
     let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
     Ok(Some(HistoryLimits { age_ms, ..HistoryLimits::default() }))
 }

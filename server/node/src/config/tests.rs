@@ -364,3 +364,10 @@ fn conflicting_zookeeper_settings_are_rejected() {
     assert_rejected(with(("zookeeper-tls-cert", "a")), &["--zookeeper-tls-key"]);
     assert_rejected(with(("zookeeper-super-digest", "super:secret")), &["NAME:HASH"]);
 }
+
+#[test]
+fn history_has_an_automatic_age_limit_unless_a_time_is_set() {
+    let is_automatic = |set: &[_]| flags(set).unwrap().history.unwrap().is_age_automatic;
+    assert!(is_automatic(&[]) && is_automatic(&[("history", "auto")]));
+    assert!(!is_automatic(&[("history", "10m")]));
+}
