@@ -113,6 +113,10 @@ impl Proposer {
     pub(crate) fn push_own(&mut self, clock: &TurnClock, command: &Command) {
         let mut encoded = BytesMut::new();
         encode_command(Origin::NONE, command, &mut encoded);
+        if matches!(command, Command::Lease(state::LeaseCommand::Renew { .. })) {
+            // Clients send this command too, so access control rejects it without a user.
+            state::set_principal(state::ADMINISTRATOR, state::Credential::NONE, &mut encoded);
+        }
         self.push(clock, &encoded, None, None);
     }
 

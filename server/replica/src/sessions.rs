@@ -4,28 +4,38 @@
 //! exact session or acquire (pitfall P42). The deadline takes effect when that command is applied.
 //!
 //! Deadlines use a private clock that advances by at most [`STEP_US_MAX`] per tick. A process pause
-//! therefore delays them instead of expiring every session.
+//! therefore delays them instead of expiring every session. The TTLs of sessions and leases also
+//! pause while the leader cannot commit or confirm a renewal. A deadline is only ever
+//! postponed, so no client can believe in a session that has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use engine::SpaceLevel;
 use engine::disk::Disk;
 use protocol::ErrorCode;
-use raft::Micros;
+use raft::{LogId, Micros, RoleKind};
 use state::mutant::{self, Mutant};
 use state::{Command, LeaseOutcome, Outcome, State};
 
 use self::leases::LeaseTimers;
+use self::stall::StallDetector;
 use crate::context::Context;
 use crate::input::{Answer, Outbox};
 use crate::peer_message::LeaseTimerRequest;
 use crate::report::LeaseCounters;
+use crate::space::cluster_space_level;
 
 mod leases;
+mod stall;
 
 /// The clock for session deadlines advances by at most this much per tick. A process pause
 /// therefore does not expire every session.
 const STEP_US_MAX: u64 = 100_000;
+
+/// A leader counts as without a quorum once this many heartbeats in a row are unanswered. It may
+/// stay the leader much longer, because its election timeout adapts.
+const SILENT_HEARTBEATS_MAX: u64 = 3;
 
 /// Retry interval for the commands that expire a session or time out a lock acquire. The first
 /// proposal may have been rejected because the log was full.
@@ -46,6 +56,11 @@ struct SessionDeadline {
 pub(crate) struct Deadlines {
     clock_us: u64,
     last_tick: Option<Micros>,
+    /// The part of `clock_us` that does not count against sessions and leases.
+    stalled_us: u64,
+    stall: StallDetector,
+    /// When this node last knew that the cluster could renew leases. Also kept on followers.
+    available_at: Option<Micros>,
     sessions: BTreeMap<u64, SessionDeadline>,
     due_sessions: BTreeSet<(u64, u64)>,
     /// Sessions whose expiry is proposed but not applied. They can no longer be renewed.
@@ -59,7 +74,8 @@ pub(crate) struct Deadlines {
 impl Deadlines {
     /// Discards all deadlines, when leadership ends.
     pub(crate) fn clear(&mut self) {
-        *self = Deadlines { lease_counters: self.lease_counters, ..Deadlines::default() };
+        let Deadlines { lease_counters, available_at, .. } = *self;
+        *self = Deadlines { available_at, lease_counters, ..Deadlines::default() };
     }
 
     /// Gives each session its full TTL when this node becomes leader. `sessions` yields (ID,
@@ -68,13 +84,28 @@ impl Deadlines {
     /// the current term.
     pub(crate) fn begin(&mut self, sessions: impl Iterator<Item = (u64, u64, u64)>) {
         for (session, generation, ttl_ms) in sessions {
-            self.open(self.clock_us, (session, generation, ttl_ms));
+            self.open(self.ttl_clock_us(), (session, generation, ttl_ms));
         }
     }
 
-    /// Starts the timers of all leases when this node becomes leader at cluster time `now_ms`.
-    pub(crate) fn begin_leases(&mut self, state: &State, now_ms: u64) {
-        self.leases.begin(state, now_ms, self.clock_us);
+    /// Starts the timers of all leases if `entry` is the first one of this node's leadership. Only
+    /// then does `state` show what the earlier leaders have done. `now_ms` is the cluster time.
+    pub(crate) fn observe_entry(
+        &mut self,
+        cx: &Context<'_, impl Disk, impl Outbox>,
+        state: &State,
+        entry: LogId,
+        now_ms: u64,
+    ) {
+        if !self.leases.is_started()
+            && entry.term == cx.raft.term()
+            && cx.raft.is_leader_ready()
+            && !mutant::is(Mutant::DeadlinesForgotten)
+        {
+            let leaderless_ms = self.available_at.map(|at| cx.now.0.saturating_sub(at.0) / 1_000);
+            self.leases.begin(state, (now_ms, leaderless_ms), self.clock_at(cx.now));
+            self.available_at = Some(cx.now);
+        }
     }
 
     /// Whether at least one session is still waiting for its first keep-alive since this node
@@ -91,8 +122,16 @@ impl Deadlines {
     /// Converts `now` to the private clock that session deadlines use. The result includes the time
     /// since the last tick. Otherwise a renewed TTL would start before its keep-alive arrived.
     fn clock_at(&self, now: Micros) -> u64 {
-        let gap = self.last_tick.map_or(0, |last| now.0.saturating_sub(last.0));
-        self.clock_us + gap.min(STEP_US_MAX)
+        self.ttl_clock_us() + self.step_us(now)
+    }
+
+    /// The clock of sessions and leases, as of the last tick.
+    fn ttl_clock_us(&self) -> u64 {
+        self.clock_us - self.stalled_us
+    }
+
+    fn step_us(&self, now: Micros) -> u64 {
+        self.last_tick.map_or(0, |last| now.0.saturating_sub(last.0)).min(STEP_US_MAX)
     }
 
     fn open(&mut self, from_us: u64, (session, generation, ttl_ms): (u64, u64, u64)) {
@@ -144,24 +183,28 @@ impl Deadlines {
 
     /// Advances the deadline clock to `now`. Calls `propose` with an expiry command for each
     /// overdue session, and a cancel command for each lock acquire that has timed out.
-    fn tick(&mut self, now: Micros, mut propose: impl FnMut(Command)) {
-        self.clock_us = self.clock_at(now);
+    fn tick(&mut self, now: Micros, is_stalled: bool, mut propose: impl FnMut(Command)) {
+        let step_us = self.step_us(now);
+        self.clock_us += step_us;
+        self.stalled_us += if is_stalled { step_us } else { 0 };
         self.last_tick = Some(now);
+        let ttl_clock_us = self.ttl_clock_us();
         for _ in 0..TICK_EXPIRED_MAX {
-            let due = pop_due(&mut self.due_sessions, self.clock_us, |key| key.0);
+            let due = pop_due(&mut self.due_sessions, ttl_clock_us, |key| key.0);
             let Some((_, session)) = due else { break };
             self.expire(session, &mut propose);
         }
-        self.leases.tick(self.clock_us, &mut propose);
+        self.leases.tick(ttl_clock_us, &mut propose);
         while let Some(wait) = pop_due(&mut self.due_waits, self.clock_us, |key| key.0) {
             self.cancel((wait.1, wait.2), &mut propose);
         }
     }
 
     fn expire(&mut self, session: u64, propose: &mut impl FnMut(Command)) {
+        let retry_us = self.ttl_clock_us() + RETRY_US;
         let Some(deadline) = self.sessions.get_mut(&session) else { return };
         self.expiring.insert(session);
-        deadline.deadline_us = self.clock_us + RETRY_US;
+        deadline.deadline_us = retry_us;
         self.due_sessions.insert((deadline.deadline_us, session));
         propose(Command::SessionExpire { session, generation: deadline.generation });
     }
@@ -177,10 +220,30 @@ impl Deadlines {
     /// the deadline clock. Returns nothing unless this node is the leader and is ready to serve.
     pub(crate) fn take_due(&mut self, cx: &Context<'_, impl Disk, impl Outbox>) -> Vec<Command> {
         let mut due = Vec::new();
-        if cx.raft.is_leader_ready() && cx.is_running() {
-            self.tick(cx.now, |command| due.push(command));
+        if cx.raft.role() != RoleKind::Leader && cx.raft.hears_a_leader() {
+            self.available_at = Some(cx.now);
+        }
+        if !cx.raft.is_leader_ready() || !cx.is_running() {
+            return due;
+        }
+        let is_stalled = self.is_stalled(cx);
+        self.tick(cx.now, is_stalled, |command| due.push(command));
+        if !is_stalled && self.leases.is_started() {
+            let since = self.available_at.replace(cx.now).unwrap_or(cx.now);
+            self.leases.resume(cx.now.0.saturating_sub(since.0) / 1_000);
+            let has_room = || cluster_space_level(cx.raft, cx.engine) == SpaceLevel::Plenty;
+            due.extend(self.leases.take_stamp(self.ttl_clock_us()).filter(|_| has_room()));
         }
         due
+    }
+
+    /// Whether this leader can neither commit nor confirm a renewal in the usual time.
+    fn is_stalled(&mut self, cx: &Context<'_, impl Disk, impl Outbox>) -> bool {
+        let config = cx.raft.config();
+        let silence_us_max =
+            SILENT_HEARTBEATS_MAX * u64::from(config.heartbeat_ticks) * config.tick.0;
+        self.stall.is_stalled(cx.now, cx.raft.applied_index(), cx.raft.last_index())
+            || cx.raft.quorum_silence().0 > silence_us_max
     }
 
     /// Starts or cancels a session's deadline if `outcome` opened or closed the session. Does
@@ -208,7 +271,7 @@ impl Deadlines {
     ) {
         self.lease_counters.granted += u64::from(matches!(outcome, LeaseOutcome::Granted { .. }));
         self.lease_counters.ended += u64::from(matches!(outcome, LeaseOutcome::Ended { .. }));
-        if cx.raft.is_leader_ready() {
+        if cx.raft.is_leader_ready() && self.leases.is_started() {
             let has_expired = self.leases.observe(state, outcome, self.clock_at(cx.now));
             self.lease_counters.expired += u64::from(has_expired);
         }
@@ -267,7 +330,7 @@ mod tests {
 
     fn expired(deadlines: &mut Deadlines, now_us: u64) -> Vec<u64> {
         let mut ended = Vec::new();
-        deadlines.tick(Micros(now_us), |command| {
+        deadlines.tick(Micros(now_us), false, |command| {
             let Command::SessionExpire { session, .. } = command else { panic!("{command:?}") };
             ended.push(session);
         });
@@ -340,6 +403,18 @@ mod tests {
         assert_eq!(run(&mut deadlines, 60_400_000, 60_500_000), [1]);
     }
 
+    #[test]
+    fn stall_delays_deadlines_by_its_duration() {
+        let mut deadlines = Deadlines::default();
+        deadlines.opened(Micros(0), (1, 1, 1000));
+        run(&mut deadlines, 0, 500_000);
+        for now in (510_000..=4_500_000).step_by(10_000) {
+            deadlines.tick(Micros(now), true, |command| panic!("{command:?}"));
+        }
+        assert_eq!(run(&mut deadlines, 4_510_000, 4_990_000), [0; 0]);
+        assert_eq!(run(&mut deadlines, 5_000_000, 5_100_000), [1]);
+    }
+
     /// A new leader does not know when a session was last renewed. With less than the full TTL, a
     /// session could expire early and a lock could have two holders.
     #[test]
@@ -356,12 +431,12 @@ mod tests {
     }
 
     #[test]
-    fn queued_acquire_is_cancelled_after_its_timeout() {
+    fn queued_acquire_is_cancelled_after_its_timeout_even_during_a_stall() {
         let mut deadlines = Deadlines::default();
         deadlines.wait(4, 9, Bytes::from_static(b"lock"), 20);
         let mut cancelled = Vec::new();
         for now in [0, 10_000, 20_000, 30_000] {
-            deadlines.tick(Micros(now), |command| cancelled.push(command));
+            deadlines.tick(Micros(now), true, |command| cancelled.push(command));
         }
         let cancel =
             Command::LockCancel { name: Bytes::from_static(b"lock"), session: 4, sequence: 9 };

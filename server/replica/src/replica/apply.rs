@@ -113,6 +113,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             self.publish_permissions(state);
         }
         self.forwarder.applied(entry, self.applier.outcomes());
+        self.deadlines.observe_entry(&context!(self), state, entry, self.clock.timestamp_ms());
         for applied in self.applier.outcomes() {
             if let Outcome::Lease(outcome) = applied.outcome {
                 self.deadlines.observe_lease(&context!(self), state, outcome);

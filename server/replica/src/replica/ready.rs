@@ -115,9 +115,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     fn begin_leadership(&mut self) {
         self.clock.begin_leading();
         if !mutant::is(Mutant::DeadlinesForgotten) {
-            let state = self.state.read();
-            self.deadlines.begin(state.sessions());
-            self.deadlines.begin_leases(&state, self.clock.timestamp_ms());
+            self.deadlines.begin(self.state.read().sessions());
         }
     }
 

@@ -4,7 +4,13 @@
 //! wall clock expires no lease. A new leader gives each short lease its full TTL, and derives the
 //! timer of a long lease from the deadline in the state.
 //!
-//! Invariant: `due` holds one entry for each timer, under the timer's `due_us`.
+//! That deadline is in cluster time, which also runs during an outage. The new leader therefore adds
+//! the duration of the outage to the timer. After a long outage it also logs a renewal, so that the
+//! next leader does not count the outage either. Shorter outages leave the stored deadline alone, so
+//! a lease expires even if the leader keeps changing.
+//!
+//! Invariants: `due` holds one entry for each timer, under the timer's `due_us`. `long` counts the
+//! timers with a stored deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +23,17 @@ use crate::peer_message::{LeaseTimer, LeaseTimerRequest};
 /// The minimum time that a new leader leaves to a lease with a TTL above 60 s, so that a holder
 /// that could not reach the cluster can still renew it.
 const GRACE_MS: u64 = 3_000;
+
+/// The shortest outage that postpones a long lease. [`GRACE_MS`] covers an ordinary election.
+const OUTAGE_MS_MIN: u64 = 1_000;
+
+/// The shortest outage after which the leader renews all long leases. It is the shortest interval at
+/// which a client renews such a lease, and longer than a failover with disks that take 2 s to flush.
+const RENEWING_OUTAGE_MS_MIN: u64 = 20_000;
+
+/// While long leases exist, the leader logs the cluster time at this interval. A node that has
+/// restarted can then tell an outage from a period without writes.
+const STAMP_INTERVAL_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Timer {
@@ -35,19 +52,60 @@ struct Timer {
 pub(super) struct LeaseTimers {
     timers: BTreeMap<u64, Timer>,
     due: BTreeSet<(u64, u64)>,
+    long: usize,
+    /// The long leases for which the leader has yet to propose a renewal after an outage.
+    renewals: Vec<u64>,
+    /// When the cluster time is next logged; `None` until the timers have started.
+    stamp_due_us: Option<u64>,
 }
 
 impl LeaseTimers {
     /// Starts the timers of all leases when this node becomes leader at cluster time `now_ms`.
-    pub(super) fn begin(&mut self, state: &State, now_ms: u64, clock_us: u64) {
+    /// `leaderless_ms` is the time since it last knew of a working leader, if it ever did.
+    pub(super) fn begin(
+        &mut self,
+        state: &State,
+        (now_ms, leaderless_ms): (u64, Option<u64>),
+        clock_us: u64,
+    ) {
+        // The outage began after the last entry, and before the next stamp was due.
+        let idle_ms = now_ms.saturating_sub(state.time_ms());
+        let outage_ms = leaderless_ms
+            .unwrap_or(idle_ms)
+            .clamp(idle_ms.saturating_sub(STAMP_INTERVAL_MS), idle_ms);
+        let available_ms = if outage_ms < OUTAGE_MS_MIN { now_ms } else { now_ms - outage_ms };
         for (session, lease) in state.leases_from(0).filter(|(_, lease)| lease.is_live()) {
-            let remaining_ms = if lease.is_long() {
-                lease.remaining_ms(now_ms).clamp(GRACE_MS, lease.ttl_ms())
-            } else {
-                lease.ttl_ms()
-            };
+            let mut remaining_ms = lease.remaining_ms(available_ms);
+            if lease.is_long() {
+                if outage_ms >= RENEWING_OUTAGE_MS_MIN && remaining_ms > 0 {
+                    self.renewals.push(session);
+                }
+                remaining_ms = remaining_ms.clamp(GRACE_MS, lease.ttl_ms());
+            }
             self.start(session, &lease, clock_us, remaining_ms);
         }
+        self.stamp_due_us = Some(clock_us + STAMP_INTERVAL_MS.saturating_sub(idle_ms) * 1_000);
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.stamp_due_us.is_some()
+    }
+
+    /// Handles the end of an outage during which this node stayed the leader.
+    pub(super) fn resume(&mut self, outage_ms: u64) {
+        if outage_ms >= RENEWING_OUTAGE_MS_MIN {
+            let long = self.timers.iter().filter(|(_, it)| it.deadline_ms > 0 && !it.is_expiring);
+            self.renewals = long.map(|(session, _)| *session).collect();
+        }
+    }
+
+    /// Returns a command without effect if it is time to log the cluster time.
+    pub(super) fn take_stamp(&mut self, clock_us: u64) -> Option<Command> {
+        let due_us = self.stamp_due_us.as_mut().filter(|due_us| **due_us <= clock_us)?;
+        *due_us = clock_us + STAMP_INTERVAL_MS * 1_000;
+        // No lease has the session number 0.
+        let stamp = LeaseCommand::Expire { session: 0, deadline_ms: 0 };
+        (self.long > 0).then_some(Command::Lease(stamp))
     }
 
     /// Updates the timers after a lease command. `state` includes the command's whole entry.
@@ -98,8 +156,12 @@ impl LeaseTimers {
         Some(LeaseTimer { session, ttl_s: lease.ttl_s, remaining_ms, revision: state.revision() })
     }
 
-    /// Calls `propose` with an expiry command for each overdue lease, up to a limit per tick.
+    /// Calls `propose` with an expiry command for each overdue lease, and with the renewals that
+    /// follow an outage, up to a limit per tick.
     pub(super) fn tick(&mut self, clock_us: u64, mut propose: impl FnMut(Command)) {
+        for session in self.renewals.drain(self.renewals.len().saturating_sub(TICK_EXPIRED_MAX)..) {
+            propose(Command::Lease(LeaseCommand::Renew { session }));
+        }
         for _ in 0..TICK_EXPIRED_MAX {
             let Some((_, session)) = pop_due(&mut self.due, clock_us, |key| key.0) else { break };
             let timer = self.timers.get_mut(&session).expect("a due entry has a timer");
@@ -115,12 +177,14 @@ impl LeaseTimers {
         let due_us = clock_us.saturating_add(remaining_ms.saturating_mul(1_000));
         let timer = Timer { deadline_ms: lease.deadline_ms, due_us, is_expiring: false };
         self.timers.insert(session, timer);
+        self.long += usize::from(timer.deadline_ms > 0);
         self.due.insert((due_us, session));
     }
 
     fn stop(&mut self, session: u64) -> Option<Timer> {
         let timer = self.timers.remove(&session)?;
         self.due.remove(&(timer.due_us, session));
+        self.long -= usize::from(timer.deadline_ms > 0);
         Some(timer)
     }
 }
@@ -145,6 +209,7 @@ mod tests {
         fn with_lease(id: i64, ttl_s: u64) -> Leader {
             let mut leader = Leader { state: State::new(), timers: LeaseTimers::default() };
             leader.apply_entry(0, &encode_raise(0, LEASE_LEVEL));
+            leader.begin(0, None);
             let grant = LeaseCommand::Grant { id, ttl_s, remaining_ms: u64::MAX };
             leader.apply(0, &Command::Lease(grant));
             leader
@@ -164,9 +229,24 @@ mod tests {
             }
         }
 
-        fn elect(&mut self, seconds: u64) {
+        /// Logs the stamps that are due until `seconds`.
+        fn run(&mut self, seconds: u64) {
+            for now in self.state.time_ms() / 1_000..=seconds {
+                if let Some(stamp) = self.timers.take_stamp(now * SECOND_US) {
+                    self.apply(now, &stamp);
+                }
+            }
+        }
+
+        fn begin(&mut self, seconds: u64, leaderless_ms: Option<u64>) {
             self.timers = LeaseTimers::default();
-            self.timers.begin(&self.state, seconds * 1_000, seconds * SECOND_US);
+            self.timers.begin(&self.state, (seconds * 1_000, leaderless_ms), seconds * SECOND_US);
+        }
+
+        /// Runs until `seconds`, and then changes the leader without an outage.
+        fn elect(&mut self, seconds: u64) {
+            self.run(seconds);
+            self.begin(seconds, Some(300));
         }
 
         fn remaining_ms(&mut self, seconds: u64, id: i64, renew: bool) -> Option<u64> {
@@ -207,6 +287,37 @@ mod tests {
         assert_eq!(leader.remaining_ms(500, 7, false), Some(100_000));
         leader.elect(900);
         assert_eq!(leader.remaining_ms(900, 7, false), Some(GRACE_MS));
+    }
+
+    #[test]
+    fn restarted_leader_counts_the_outage_from_the_last_stamp() {
+        let mut leader = Leader::with_lease(7, 600);
+        leader.run(505);
+        leader.begin(510, None);
+        assert_eq!((leader.remaining_ms(510, 7, false), leader.due(510)), (Some(100_000), vec![]));
+        leader.begin(900, None);
+        assert_eq!(leader.remaining_ms(900, 7, false), Some(100_000));
+        assert_eq!(leader.due(900), [Command::Lease(LeaseCommand::Renew { session: 1 })]);
+    }
+
+    #[test]
+    fn outage_revives_no_lease_that_was_overdue_before_it() {
+        let mut leader = Leader::with_lease(7, 600);
+        leader.run(600);
+        leader.begin(900, None);
+        assert_eq!((leader.remaining_ms(900, 7, false), leader.due(900)), (Some(GRACE_MS), vec![]));
+    }
+
+    #[test]
+    fn long_stall_renews_only_long_leases_and_short_leases_need_no_stamps() {
+        for (ttl_s, commands) in [(60, 0), (61, 1)] {
+            let mut leader = Leader::with_lease(7, ttl_s);
+            leader.timers.resume(RENEWING_OUTAGE_MS_MIN - 1);
+            assert_eq!(leader.due(1), []);
+            leader.timers.resume(RENEWING_OUTAGE_MS_MIN);
+            assert_eq!(leader.due(1).len(), commands);
+            assert_eq!(leader.timers.take_stamp(10 * SECOND_US).iter().count(), commands);
+        }
     }
 
     #[test]

@@ -1,12 +1,14 @@
 //! Leases through followers, elections and expiry.
 
-use protocol::{ErrorCode, Request, Response};
+use protocol::{ErrorCode, Origin, Request, Response};
+use service::authenticator::Caller;
 use service::lease::{LeaseOp, LeaseResult};
 use service::simulated::Cluster;
 use service::{Output, Value};
+use state::Record;
 use state::mutant::Mutant;
 
-use crate::client::Client;
+use crate::client::{Client, put};
 
 fn call(cluster: &mut Cluster, node: u64, op: LeaseOp) -> LeaseResult {
     let mut client = Client::of(cluster, node);
@@ -80,6 +82,75 @@ fn long_lease_continues_from_its_last_renewal_after_an_election() {
     fail_over(&mut cluster);
     assert_eq!(remaining_s(&mut cluster, 7), Some(44));
     wait(&mut cluster, 44);
+    assert_eq!(remaining_s(&mut cluster, 7), Some(0));
+    wait(&mut cluster, 2);
+    assert_eq!(remaining_s(&mut cluster, 7), None);
+}
+
+/// Cuts off both followers for `seconds`, and waits two more seconds for a leader.
+fn lose_quorum(cluster: &mut Cluster, seconds: u64) {
+    let leader = cluster.leader();
+    (1..=3).filter(|id| *id != leader).for_each(|id| cluster.isolate(id));
+    wait(cluster, seconds);
+    cluster.reconnect();
+    wait(cluster, 2);
+}
+
+/// Regression: an outage of 62 s ended a lease of 61 s, but not one of 60 s.
+#[test]
+fn outage_counts_against_no_lease_even_after_another_election() {
+    let mut cluster = with_lease(60, 60);
+    for id in [61, 90] {
+        call_follower(&mut cluster, LeaseOp::Grant { id, ttl_s: id.cast_unsigned() });
+    }
+    lose_quorum(&mut cluster, 62);
+    for _ in 0..2 {
+        for id in [60, 61, 90] {
+            let remaining_s = remaining_s(&mut cluster, id);
+            assert!(remaining_s >= Some(id.cast_unsigned() - 10), "{id}: {remaining_s:?}");
+        }
+        fail_over(&mut cluster);
+    }
+}
+
+#[test]
+fn renewal_after_an_outage_needs_no_user() {
+    let mut cluster = with_lease(7, 61);
+    let mut admin = Client::of(&cluster, cluster.leader());
+    admin.dispatcher.set_caller(Caller::Administrator);
+    let key = Record::User("ann").to_key().into();
+    admin.submit(Request::Put { origin: Origin::NONE, key, value: "".into() });
+    admin.reply(&mut cluster).unwrap();
+    let deadline_ms = |it: &Cluster| it.service(1).state().read().lease(7).unwrap().deadline_ms;
+    let before_ms = deadline_ms(&cluster);
+    lose_quorum(&mut cluster, 25);
+    assert!(deadline_ms(&cluster) >= before_ms + 25_000);
+}
+
+#[test]
+fn short_outage_postpones_a_long_lease_without_restarting_it() {
+    let mut cluster = with_lease(7, 100);
+    wait(&mut cluster, 45);
+    lose_quorum(&mut cluster, 12);
+    let remaining_s = remaining_s(&mut cluster, 7).unwrap();
+    assert!((52..=57).contains(&remaining_s), "{remaining_s}");
+}
+
+#[test]
+fn long_lease_expires_under_repeated_leader_changes() {
+    let mut cluster = with_lease(7, 61);
+    (0..14).for_each(|_| fail_over(&mut cluster));
+    assert_eq!(remaining_s(&mut cluster, 7), None);
+}
+
+#[test]
+fn stall_of_all_disks_counts_against_no_lease() {
+    let mut cluster = with_lease(7, 2);
+    (1..=3).for_each(|id| cluster.disk(id).stall(4_000_000));
+    let mut writer = Client::of(&cluster, cluster.leader());
+    writer.submit(put("a", 1));
+    writer.reply(&mut cluster).unwrap();
+    wait(&mut cluster, 1);
     assert_eq!(remaining_s(&mut cluster, 7), Some(0));
     wait(&mut cluster, 2);
     assert_eq!(remaining_s(&mut cluster, 7), None);
