@@ -8,12 +8,14 @@ use etcd_api::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream};
 use protocol::Certainty;
 use service::Value;
 use service::lease::{LEASE_TTL_S_MAX, LeaseOp, LeaseReply, LeaseResult};
+use tokio::sync::mpsc;
 
 use crate::call::{Call, Reply};
+use crate::memory::Usage;
 use crate::message::{Requests, Responses};
 use crate::status::Status;
 use crate::{alarm, errors};
@@ -25,6 +27,11 @@ const TTL_S_MIN: i64 = 2;
 /// The number of keep-alives that one stream has in flight. A client renews all its leases on one
 /// stream, and concurrent renewals share heartbeat rounds and disk writes.
 const KEEP_ALIVES_MAX: usize = 32;
+
+/// The number of keep-alive responses that may wait for the client before their stream stops
+/// reading, and the memory of one of them.
+const UNSENT_RESPONSES_MAX: usize = 4_096;
+const RESPONSE_BYTES: usize = 128;
 
 /// Grants a lease.
 pub(crate) async fn grant(
@@ -58,12 +65,32 @@ pub(crate) async fn revoke(
 }
 
 /// Renews the leases that the client names, and responds in the order of the requests.
+///
+/// The renewals run in their own task, so that they continue while other output of the connection,
+/// such as a large range, holds up their responses.
 pub(crate) async fn keep_alive(
     call: Call,
     requests: Requests<LeaseKeepAliveRequest>,
 ) -> Result<Responses<LeaseKeepAliveResponse>, Status> {
-    let renewals = requests.map(move |request| renew(call.clone(), request));
-    Ok(Box::pin(renewals.buffered(KEEP_ALIVES_MAX)))
+    let (sender, mut responses) = mpsc::channel(UNSENT_RESPONSES_MAX);
+    tokio::spawn(async move {
+        let renewals = requests.map(|request| renew(call.clone(), request));
+        let mut renewals = renewals.buffered(KEEP_ALIVES_MAX);
+        let forward = async {
+            while let Some(response) = renewals.next().await {
+                let is_last = response.is_err();
+                let charge = call.memory().charge(Usage::Stream, RESPONSE_BYTES);
+                if sender.send((response, charge)).await.is_err() || is_last {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            () = forward => {}
+            () = sender.closed() => {}
+        }
+    });
+    Ok(Box::pin(stream::poll_fn(move |cx| responses.poll_recv(cx)).map(|(response, _)| response)))
 }
 
 /// Reports the remaining time of a lease, and optionally its keys.

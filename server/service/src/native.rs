@@ -27,6 +27,7 @@ pub mod fuzzing;
 mod handshake;
 mod intake;
 mod probe;
+mod renewals;
 mod task;
 mod wrong_port;
 

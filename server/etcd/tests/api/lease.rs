@@ -134,3 +134,20 @@ async fn lease_calls_need_permissions_on_the_attached_keys() {
         assert_eq!(revoke(&app, id).await.err(), error);
     }
 }
+
+/// Regression: the node read no more keep-alives once their responses could not be sent.
+#[tokio::test]
+async fn keep_alives_count_while_the_client_reads_no_responses() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(1).await;
+    grant(&client, 1, 600).await.unwrap();
+    cluster.advance(Duration::from_secs(5)).await;
+    let mut stream = client.stream::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive").await;
+    // The responses to these requests exceed the client's flow control window of 64 KiB.
+    (0..3_500).for_each(|_| stream.send(LeaseKeepAliveRequest { id: i64::MIN }));
+    stream.send(LeaseKeepAliveRequest { id: 1 });
+    while let ttl @ ..598 = time_to_live(&client, 1).await.ttl {
+        assert!(ttl > 585, "the last keep-alive was not read");
+        cluster.advance(Duration::from_millis(10)).await;
+    }
+}

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use protocol::{
-    BulkRequest, Error, ErrorCode, Frame, FrameError, Header, Request, Response, StreamRequest,
+    BulkRequest, Error, ErrorCode, Frame, FrameError, Header, IfNotLeader, Request, Response,
+    StreamRequest,
 };
-use replica::ClientId;
+use replica::{ClientId, Input, ReplyTo};
 
 use super::frames::Frames;
 use super::intake::{Intake, Received};
@@ -46,9 +47,22 @@ pub(crate) struct Transfer {
     pub(crate) bytes: usize,
     /// The number of consecutive checks that found too little progress.
     stalls: u32,
+    /// Whether any bytes were transferred since the last [`Connection::renew_sessions`].
+    has_moved: bool,
 }
 
 impl Transfer {
+    /// Records that the client has read `bytes`.
+    pub(super) fn advance(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.has_moved |= bytes > 0;
+    }
+
+    /// Restarts the stall checks after the client has read all replies.
+    pub(super) fn complete(&mut self) {
+        (self.bytes, self.stalls) = (0, 0);
+    }
+
     /// Runs one stall check. Returns false if the client has made too little progress for too long
     /// and must be disconnected.
     fn check(&mut self) -> bool {
@@ -100,7 +114,27 @@ impl Connection {
     /// Takes the output that must be sent to the client. This frees buffer space, so
     /// [`Connection::work`] may then produce more output.
     pub fn take_output(&mut self) -> BytesMut {
-        self.output().split()
+        let output = self.output().split();
+        self.reading.advance(output.len());
+        output
+    }
+
+    /// Whether the client has sessions, and the node does not read its keep-alives.
+    pub fn holds_back_keep_alives(&self) -> bool {
+        !self.dispatcher.sink().renewals.is_empty() && !self.dispatcher.has_capacity()
+    }
+
+    /// Renews the client's sessions on its behalf, unless it has replies to read and reads none.
+    /// Call it every 250 ms while the connection [holds back
+    /// keep-alives](Connection::holds_back_keep_alives).
+    pub fn renew_sessions(&mut self, now_ms: u64) {
+        let is_alive = std::mem::take(&mut self.reading.has_moved) || !self.has_unsent_output();
+        for session in self.dispatcher.sink_mut().renewals.take_due(now_ms, is_alive) {
+            // No client has the ID 0, so the answer is discarded.
+            let (reply_to, if_not_leader) = (ReplyTo::new(ClientId(0), 0), IfNotLeader::Relay);
+            let keep_alive = Input::KeepAlive { reply_to, if_not_leader, session };
+            self.dispatcher.service().inbox.push(keep_alive);
+        }
     }
 
     /// The number of unanswered requests; see [`Dispatcher::requests`].
@@ -181,8 +215,10 @@ impl Connection {
             BulkRequest::decode(kind, body)
                 .map(|request| self.dispatcher.submit_in(envelope, request.into()))
         } else {
-            Request::decode(kind, body)
-                .map(|request| self.dispatcher.submit_request(envelope, kind, request))
+            Request::decode(kind, body).map(|request| {
+                self.dispatcher.sink_mut().renewals.observe_request(id, &request);
+                self.dispatcher.submit_request(envelope, kind, request);
+            })
         };
         if let Err(error) = submitted {
             self.dispatcher.reject_frame(id, kind, error.into());

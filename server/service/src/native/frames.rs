@@ -7,6 +7,7 @@ use protocol::{
     EventsReply, ItemRef, RangeReply, Response, StreamResponse, encode_get_reply, frame, kind,
 };
 
+use super::renewals::Renewals;
 use crate::sink::ReplySink;
 use crate::value::Value;
 use crate::watch::EventPage;
@@ -22,10 +23,13 @@ pub struct Frames {
     pub(crate) output: BytesMut,
     /// The largest size of `output` since it was last empty, which approximates its allocation.
     peak_bytes: usize,
+    /// The connection's sessions, which it learns from the replies.
+    pub(super) renewals: Renewals,
 }
 
 impl ReplySink for Frames {
     fn reply(&mut self, request_id: u64, reply: &Response) {
+        self.renewals.observe_reply(request_id, reply);
         reply.encode_into(request_id, &mut self.output);
     }
 

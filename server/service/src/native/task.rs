@@ -6,7 +6,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -14,10 +14,11 @@ use bytes::{Buf, BytesMut};
 use tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::yield_now;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::connection::{Connection, Transfer};
 use super::handshake::{LINGER_TIMEOUT, shut_down};
+use super::renewals;
 use crate::clients::{Closing, closed};
 use crate::inline_slots::{INLINE_TERM, Move, Placement};
 use crate::service::shutting_down;
@@ -29,6 +30,9 @@ const STALL_CHECK: Duration = Duration::from_secs(10);
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a socket read of at least this size, the connection's task yields to other tasks.
 const LARGE_READ_BYTES: usize = 32 << 10;
+
+/// The origin of the times that connections are given.
+static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// A connection with its socket.
 pub(super) struct Task {
@@ -87,6 +91,8 @@ async fn serve(
     let (mut closed, mut term) = (pin!(closed(&mut closing)), pin!(sleep(INLINE_TERM)));
     let mut stall_check = interval(STALL_CHECK);
     stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut renewal_check = interval(Duration::from_millis(renewals::CHECK_MS));
+    renewal_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         // Decide which thread should serve the connection, both before and after processing. The
         // first check keeps a burst of requests off the replica's thread. The second sees whether a
@@ -102,6 +108,7 @@ async fn serve(
             return Ok(next);
         }
         let has_capacity = connection.dispatcher.has_capacity();
+        let must_renew = !has_capacity && connection.holds_back_keep_alives();
         let is_unfinished = connection.dispatcher.is_unfinished();
         let (has_output, is_awaited) =
             (connection.has_unsent_output(), connection.is_client_awaited());
@@ -130,6 +137,9 @@ async fn serve(
                     write_without_waiting(&mut write, connection.output()).await;
                     return shut_down(&mut write).await.map(|()| Move::End);
                 }
+            }
+            _ = renewal_check.tick(), if must_renew => {
+                connection.renew_sessions(u64::try_from(STARTED.elapsed().as_millis()).unwrap_or(0));
             }
             () = &mut term, if placement == Placement::Inline => return Ok(Move::ToClientThread),
             closing = &mut closed => {
@@ -177,12 +187,12 @@ async fn write_some(
         // `write_buf` would call `writev`, which costs more than `send`.
         let bytes = write.write(output).await?;
         output.advance(bytes);
-        reading.bytes += bytes;
+        reading.advance(bytes);
     }
     write.flush().await?;
     *is_unflushed = false;
     if output.is_empty() {
-        *reading = Transfer::default();
+        reading.complete();
     }
     Ok(())
 }

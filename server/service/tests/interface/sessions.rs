@@ -1,6 +1,9 @@
 //! Batched keep-alives, backpressure, and the end of a connection.
 
-use protocol::{Certainty, ErrorCode, Limits, Request, Response};
+use bytes::BytesMut;
+use protocol::{Certainty, ErrorCode, Limits, Origin, Request, Response};
+use service::authenticator::Caller;
+use service::native::Connection;
 use service::simulated::Cluster;
 use service::{Busy, Credentials, Order, Output};
 
@@ -48,6 +51,37 @@ fn full_connection_is_busy_until_its_replies_are_taken_but_accepts_touches() {
         client.submit(put("a", 1));
         assert_eq!(client.dispatcher.touch(1), Ok(()));
     }
+}
+
+/// Regression: keep-alives were stuck behind the requests of a client that read its replies slowly.
+#[test]
+fn native_session_whose_keep_alives_are_not_read_lives_exactly_while_its_client_reads() {
+    let mut cluster = Cluster::start(3);
+    let value = vec![7; 100_000].into();
+    execute(&mut cluster, [Request::Put { origin: Origin::NONE, key: "a".into(), value }]);
+    let service = cluster.service(cluster.leader()).clone();
+    let mut connection = Connection::new(&service, Caller::Nobody, BytesMut::new());
+    let mut wire = BytesMut::new();
+    Request::SessionOpen { nonce: 1, ttl_ms: 1_000, label: "test".into() }
+        .encode_into(1, &mut wire);
+    (2..1_000).for_each(|id| get("a").encode_into(id, &mut wire));
+    connection.receive(&wire);
+    let mut run = |checks, reads: bool| {
+        for _ in 0..checks {
+            if reads {
+                connection.take_output();
+            }
+            for _ in 0..250 {
+                connection.take_answers();
+                connection.work();
+                cluster.step();
+            }
+            assert!(connection.holds_back_keep_alives());
+            connection.renew_sessions(cluster.now_ms());
+        }
+        service.state().read().sessions().count()
+    };
+    assert_eq!([run(12, true), run(6, false)], [1, 0]);
 }
 
 #[tokio::test]
