@@ -24,6 +24,7 @@ use self::heartbeat::Heartbeat;
 use self::login::{Authentication, Verdict};
 use self::output::Output;
 use self::pipeline::{Call, Outcome, Pipeline, State};
+use self::silence::Buffers;
 use crate::auth::user_names;
 use crate::counters::{Counters, Registration};
 use crate::options::Options;
@@ -36,6 +37,7 @@ mod heartbeat;
 mod login;
 mod output;
 mod pipeline;
+mod silence;
 
 /// The size of the length that precedes a packet.
 const LENGTH_BYTES: usize = 4;
@@ -43,8 +45,8 @@ const LENGTH_BYTES: usize = 4;
 const CONNECT_BYTES_MAX: usize = 1 << 10;
 /// How long a client may take for its handshake, and then to log in, in milliseconds.
 const HANDSHAKE_MS: u64 = 10_000;
-/// The longest time for which a connection retries before it sends its client to another node.
-const RETRYING_MS_MAX: u64 = 3_000;
+/// The xid of a ping. Clients match its reply by this number, and not by its position.
+const PING_XID: i32 = -2;
 
 /// The limits on unanswered requests, and the memory that one holds in addition to its packet.
 const CALLS_MAX: usize = 2_048;
@@ -97,6 +99,8 @@ pub struct Connection {
     timeout_ms: u64,
     /// When the connection closes unless the client makes progress.
     deadline_ms: u64,
+    /// The buffers at the end of the last [`Connection::process`].
+    previous: Buffers,
     /// When to check again whether an overloaded node accepts requests.
     throttled_until_ms: Option<u64>,
 }
@@ -151,6 +155,7 @@ impl Connection {
             awaited_login: None,
             timeout_ms: HANDSHAKE_MS,
             deadline_ms: now_ms + HANDSHAKE_MS,
+            previous: Buffers::default(),
             throttled_until_ms: None,
         };
         connection.publish_identities();
@@ -225,6 +230,12 @@ impl Connection {
 
     /// Handles new input and results, and starts the requests that may start.
     pub fn process(&mut self, now_ms: u64) {
+        if self.is_admitted() && !self.previous.was_silent_until(self.buffer_state()) {
+            self.deadline_ms = now_ms + self.timeout_ms;
+            if matches!(self.phase, Phase::Serving) {
+                self.heartbeat.heard();
+            }
+        }
         if now_ms >= self.deadline_ms {
             self.close("the client has timed out");
         }
@@ -240,6 +251,7 @@ impl Connection {
         if self.dispatcher.is_tree_ended() && !self.pipeline.has_in_flight() {
             self.close("the session has ended or moved, or the node has lost or found its leader");
         }
+        self.previous = self.buffer_state();
         self.memory.hold(self.input.len() + self.pipeline.bytes() + self.output.held_bytes());
         let tally = std::mem::take(&mut self.output.tally);
         self.registration.publish(&tally, self.pipeline.len() as u64);
@@ -252,10 +264,23 @@ impl Connection {
         }
     }
 
-    /// How long failed operations are retried. The client gives up on a silent node after two
-    /// thirds of its timeout.
+    /// How long failed operations are retried. The client has pinged within the last third of its
+    /// timeout, so this leaves it a third to reach another node.
     fn retrying_ms(&self) -> u64 {
-        RETRYING_MS_MAX.min(self.timeout_ms / 3)
+        self.timeout_ms / 3
+    }
+
+    fn buffer_state(&self) -> Buffers {
+        let is_blocked = !self.wants_input() || self.awaited_login.is_some();
+        Buffers {
+            input_bytes: self.input.len(),
+            output_bytes: self.output.bytes.len(),
+            waits_for_node: is_blocked && self.has_output_room(),
+        }
+    }
+
+    fn has_output_room(&self) -> bool {
+        self.output.bytes.len() < OUTPUT_BYTES_MAX
     }
 }
 
@@ -300,18 +325,28 @@ impl Connection {
             }
             return None;
         }
+        let mut header = &self.input[LENGTH_BYTES..LENGTH_BYTES + length];
+        let (xid, opcode) = (header.try_get_i32().ok(), header.try_get_i32().ok());
         // An identity must apply to exactly the requests that follow its `auth` request.
-        let opcode = self.input.get(LENGTH_BYTES + 4..).and_then(|mut it| it.try_get_i32().ok());
         let must_be_alone = matches!(opcode, Some(op::AUTH | op::SASL));
         let bytes_max = if self.memory.is_nearly_full() { SMALL_BYTES } else { CALLS_BYTES_MAX };
         let is_full = self.pipeline.len() >= CALLS_MAX || self.pipeline.bytes() >= bytes_max;
-        let must_wait = is_full || must_be_alone && !self.pipeline.is_empty();
-        if must_wait || self.awaited_login.is_some() || self.output.bytes.len() >= OUTPUT_BYTES_MAX
-        {
+        let must_wait = if self.overtakes(xid.zip(opcode)) {
+            self.heartbeat.pings() >= CALLS_MAX
+        } else {
+            is_full || must_be_alone && !self.pipeline.is_empty() || !self.has_output_room()
+        };
+        if must_wait || self.awaited_login.is_some() {
             return None;
         }
         self.input.advance(LENGTH_BYTES);
         Some(self.input.split_to(length).freeze())
+    }
+
+    /// Returns whether a request is a ping that bypasses the pipeline, so that neither a slow write
+    /// nor a large reply makes the client or the node give up.
+    fn overtakes(&self, header: Option<(i32, i32)>) -> bool {
+        header == Some((PING_XID, op::PING)) && matches!(self.phase, Phase::Serving)
     }
 
     fn handle_request(&mut self, packet: Bytes, now_ms: u64) {
@@ -330,6 +365,9 @@ impl Connection {
         let is_admitted = self.is_admitted() || self.admit(opcode);
         if is_admitted {
             self.deadline_ms = now_ms + self.timeout_ms;
+        }
+        if self.overtakes(Some((xid, opcode))) {
+            return self.heartbeat.push_ping(now_ms);
         }
         let identities = &self.authentication.identities;
         let context = Context { identities, options: &self.options };
@@ -448,6 +486,8 @@ impl Connection {
         };
         let handshake = Handshake::new(request, self.new_password, &self.options);
         self.timeout_ms = handshake.timeout_ms;
+        // Opening a session takes a commit, for which the client waits up to its timeout.
+        self.deadline_ms = self.deadline_ms.max(now_ms + self.timeout_ms);
         self.output.zxid = request.seen;
         let service = Arc::clone(self.dispatcher.service());
         if !service.is_isolated() {
@@ -517,7 +557,7 @@ impl Connection {
 impl Connection {
     /// Returns whether the client's unread output leaves room for another request to start.
     fn may_start(&self) -> bool {
-        self.output.bytes.len() < OUTPUT_BYTES_MAX && !self.dispatcher.is_tree_ended()
+        self.has_output_room() && !self.dispatcher.is_tree_ended()
     }
 
     /// Submits every operation that may start. Returns whether there was one.
@@ -673,6 +713,14 @@ impl Connection {
             return false;
         }
         let mut has_replied = false;
+        while self.has_output_room()
+            && let Some(arrived_ms) = self.heartbeat.pop_confirmed_ping()
+        {
+            has_replied = true;
+            self.output.tally.reply(now_ms.saturating_sub(arrived_ms));
+            let header = Header { xid: PING_XID, opcode: op::PING, zxid: self.output.zxid };
+            header.put_code(Code::Ok, &mut self.output.bytes);
+        }
         while let Some(mut call) = self.pipeline.pop_answered(self.heartbeat.confirmed()) {
             has_replied = true;
             if let Some((read, found)) = call.read_result_mut() {
@@ -690,11 +738,8 @@ impl Connection {
             }
         }
         if has_replied && self.is_admitted() {
-            // A client whose requests are still being answered is alive, even if it cannot send.
+            // A client may wait for its replies before it sends anything else.
             self.deadline_ms = now_ms + self.timeout_ms;
-            if !self.wants_input() && matches!(self.phase, Phase::Serving) {
-                self.heartbeat.heard();
-            }
         }
         if !self.pipeline.is_busy() {
             self.output.put_events(u64::MAX);

@@ -25,7 +25,8 @@ use crate::words::Subject;
 
 /// The time limit for the TLS handshake, and again for the first bytes after it.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client gets to read the last replies, and then to close its side.
+/// How long a client gets to read each [`READ_BYTES_MAX`] of the last replies, and then to close its
+/// side.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(5);
 const LINGER_TIMEOUT: Duration = Duration::from_millis(250);
 /// The bounds of the room for one read. It follows the size of the previous read, so that an idle
@@ -69,6 +70,8 @@ impl Server {
 
     async fn serve(self: Arc<Self>, stream: TcpStream, mut slot: ConnectionSlot) -> io::Result<()> {
         service::socket::prepare(&stream)?;
+        // Without this limit, a slow reader's progress would show only in steps of megabytes.
+        service::socket::limit_unsent_bytes(&stream);
         let (address, local) = (stream.peer_addr()?, stream.local_addr()?);
         // Box the future, so that the handshake's memory is freed when the handshake completes.
         let arrival = timeout(HANDSHAKE_TIMEOUT, Box::pin(self.port.accept(stream))).await??;
@@ -201,11 +204,10 @@ async fn write_some(
 
 /// Writes the last bytes and closes the connection.
 async fn finish(stream: &mut Stream, output: &[u8]) -> io::Result<()> {
-    let written = async {
-        stream.write_all(output).await?;
-        stream.shutdown().await
-    };
-    timeout(LAST_REPLIES_TIMEOUT, written).await??;
+    for part in output.chunks(READ_BYTES_MAX) {
+        timeout(LAST_REPLIES_TIMEOUT, stream.write_all(part)).await??;
+    }
+    timeout(LAST_REPLIES_TIMEOUT, stream.shutdown()).await??;
     // Read and discard the remaining input. Closing a socket with unread input resets the
     // connection, and the client could then lose the last bytes.
     let drained = timeout(LINGER_TIMEOUT, tokio::io::copy(stream, &mut tokio::io::sink())).await;

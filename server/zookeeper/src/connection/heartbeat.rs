@@ -5,6 +5,8 @@
 //! request. A ping is answered only after the leader has confirmed it. A node that is cut off thus
 //! cannot make a client believe in a session that the cluster has expired.
 
+use std::collections::VecDeque;
+
 use super::backoff::Backoff;
 
 /// The maximum interval between the keep-alives of a busy connection, in milliseconds.
@@ -21,6 +23,9 @@ pub(super) struct Heartbeat {
     is_wanted: bool,
     not_before_ms: u64,
     backoff: Backoff,
+    /// The unanswered pings outside the pipeline, each with the number of the keep-alive that must
+    /// confirm it and its arrival time.
+    pings: VecDeque<(u64, u64)>,
 }
 
 impl Heartbeat {
@@ -39,6 +44,24 @@ impl Heartbeat {
     pub(super) fn pinged(&mut self) -> u64 {
         (self.is_wanted, self.not_before_ms) = (true, 0);
         self.sent + 1
+    }
+
+    /// Records a ping whose reply may overtake the replies to earlier requests.
+    pub(super) fn push_ping(&mut self, now_ms: u64) {
+        let needed = self.pinged();
+        self.pings.push_back((needed, now_ms));
+    }
+
+    pub(super) fn pings(&self) -> usize {
+        self.pings.len()
+    }
+
+    /// Removes the oldest ping if the leader has confirmed it, and returns its arrival time.
+    pub(super) fn pop_confirmed_ping(&mut self) -> Option<u64> {
+        let confirmed = self.confirmed;
+        self.pings
+            .pop_front_if(|(needed, _)| *needed <= confirmed)
+            .map(|(_, arrived_ms)| arrived_ms)
     }
 
     /// Returns the number of the last keep-alive that the leader has confirmed.

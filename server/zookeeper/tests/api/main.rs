@@ -9,6 +9,7 @@ mod harness;
 mod nodes;
 mod other_apis;
 mod sessions;
+mod slow;
 mod watches;
 mod words;
 
