@@ -29,11 +29,6 @@ impl Service {
         async move { drop(changes.wait_for(|it| *it == Availability::Stopping).await) }
     }
 
-    /// Whether this node [sends its clients away](Availability::sends_clients_away).
-    pub fn is_isolated(&self) -> bool {
-        self.availability().sends_clients_away()
-    }
-
     /// Whether this node is leaderless, and its state is at least as new as it was before the node's
     /// last restart. A restarted node applies its log only once a leader has confirmed it.
     pub fn may_serve_read_only(&self) -> bool {

@@ -13,7 +13,7 @@ use service::authenticator::Caller;
 use service::budget::{Reservation, SMALL_BYTES, Work};
 use service::clients::Closing;
 use service::tree::{TreeClient, TreeOp, TreeReply};
-use service::{ClientQueue, Dispatcher, Op, Order, OutputQueue, Service, Value};
+use service::{Availability, ClientQueue, Dispatcher, Op, Order, OutputQueue, Service, Value};
 use znode::codes::{Code, op};
 use znode::jute::Decoder;
 use znode::{Failure, Overflow, Scheme, Write};
@@ -249,7 +249,7 @@ impl Connection {
             }
         }
         if self.dispatcher.is_tree_ended() && !self.pipeline.has_in_flight() {
-            self.close("the session has ended or moved, or the node has lost or found its leader");
+            self.close("the session has ended or moved, or the node cannot serve it");
         }
         self.previous = self.buffer_state();
         self.memory.hold(self.input.len() + self.pipeline.bytes() + self.output.held_bytes());
@@ -490,7 +490,8 @@ impl Connection {
         self.deadline_ms = self.deadline_ms.max(now_ms + self.timeout_ms);
         self.output.zxid = request.seen;
         let service = Arc::clone(self.dispatcher.service());
-        if !service.is_isolated() {
+        let availability = service.availability();
+        if matches!(availability, Availability::Serving | Availability::Starting) {
             self.phase = Phase::Connecting(handshake);
             return;
         }
@@ -500,7 +501,7 @@ impl Connection {
             && request.accepts_read_only == Some(true)
             && request.seen <= service.view().revision;
         if !(may_read && is_known && self.dispatcher.begin_read_only()) {
-            return self.close("the node has no leader");
+            return self.close(availability.description());
         }
         // A new client gets a placeholder that no session has, and that it never tries to resume.
         let session = if request.session == 0 { i64::MAX.cast_unsigned() } else { request.session };
@@ -570,9 +571,11 @@ impl Connection {
         if let Phase::Connecting(handshake) = &mut self.phase
             && handshake.due_ms().is_some_and(|due_ms| due_ms <= now_ms)
         {
-            handshake.is_in_flight = true;
-            let op = handshake.next_op(self.dispatcher.service().view().revision);
-            submit(&mut self.dispatcher, HANDSHAKE_ID, op);
+            match handshake.start(self.dispatcher.service(), now_ms) {
+                Ok(Some(op)) => submit(&mut self.dispatcher, HANDSHAKE_ID, op),
+                Ok(None) => {}
+                Err(availability) => self.close(availability.description()),
+            }
         }
         if self.heartbeat.take_due(now_ms) {
             submit(&mut self.dispatcher, KEEP_ALIVE_ID, TreeOp::KeepAlive);

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use service::Service;
+use service::{Availability, Service};
 
 use crate::counters::{Client, Counters};
 use crate::options::{API_VERSION, Options};
@@ -30,7 +30,8 @@ impl Subject<'_> {
     /// Returns the answer, or `None` if `word` is not a four-letter word.
     pub(crate) async fn answer(&self, word: &[u8]) -> Option<String> {
         let word = std::str::from_utf8(word).ok()?;
-        let serving = self.service.filter(|it| it.has_leader() || self.is_read_only(it));
+        let is_serving = |it: &&Service| it.availability() == Availability::Serving;
+        let serving = self.service.filter(|it| is_serving(it) || self.is_read_only(it));
         Some(match (word, serving) {
             ("ruok", _) => "imok".to_owned(),
             ("envi", _) => environment(),

@@ -5,11 +5,16 @@
 //! the zxid is still in the future.
 
 use service::tree::TreeOp;
+use service::{Availability, Service};
 
 use super::backoff::Backoff;
 use crate::options::Options;
 use crate::reply::ConnectResponse;
 use crate::request::ConnectRequest;
+
+/// How long a handshake waits for a starting node before the client must try another node, in
+/// milliseconds. A node usually starts to serve one round trip after it has found its leader.
+const STARTING_MS_MAX: u64 = 1_000;
 
 /// A handshake in progress.
 #[derive(Debug)]
@@ -40,8 +45,28 @@ impl Handshake {
         (!self.is_in_flight).then(|| self.backoff.retry_at_ms())
     }
 
+    /// Returns the operation that the caller must submit, or `None` if the handshake must wait.
+    /// Fails with the node's state if the client should try another node.
+    pub(super) fn start(
+        &mut self,
+        service: &Service,
+        now_ms: u64,
+    ) -> Result<Option<TreeOp>, Availability> {
+        match service.availability() {
+            Availability::Serving | Availability::Leaderless => {
+                self.is_in_flight = true;
+                Ok(Some(self.next_op(service.view().revision)))
+            }
+            Availability::Starting if self.backoff.fail(now_ms, STARTING_MS_MAX) => Ok(None),
+            other @ (Availability::Starting
+            | Availability::Restoring
+            | Availability::Behind
+            | Availability::Stopping) => Err(other),
+        }
+    }
+
     /// Returns the next operation for a node that has applied `revision`.
-    pub(super) fn next_op(&self, revision: u64) -> TreeOp {
+    fn next_op(&self, revision: u64) -> TreeOp {
         let Handshake { request, timeout_ms, password, .. } = *self;
         match request.session {
             _ if request.seen > revision => TreeOp::Read { reads: Vec::new(), catches_up: true },

@@ -132,7 +132,8 @@ fn session_that_moves_to_a_lagging_node_never_sees_the_past() {
 fn deposed_leader_answers_neither_a_read_nor_a_ping() {
     let ensemble = Ensemble::start(3);
     let [leader, follower, _] = ensemble.roles();
-    let [mut reader, mut pinger] = [leader; 2].map(|node| ensemble.open(node));
+    let connect = |node| ensemble.connect(node, Session { timeout_ms: 9_000, ..NEW }, 0).unwrap();
+    let [mut reader, mut pinger] = [leader; 2].map(connect);
     ensemble.cluster().isolate(leader);
     let has_successor = |it: &mut Cluster| it.service(follower).view().leader;
     ensemble.cluster().run_until(|it| has_successor(it).filter(|hint| hint.node != leader));

@@ -91,7 +91,8 @@ impl Ensemble {
     /// Cuts a node off, and waits until it has noticed.
     pub(crate) fn isolate(&self, node: u64) {
         self.cluster().isolate(node);
-        self.cluster().run_until(|it| it.service(node).is_isolated().then_some(()));
+        self.cluster()
+            .run_until(|it| it.service(node).availability().sends_clients_away().then_some(()));
     }
 
     /// Connects without a handshake. `describe` may change what the transport knows of the client.

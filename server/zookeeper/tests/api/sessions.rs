@@ -83,7 +83,7 @@ fn connection_of_a_session_that_an_operator_ends_is_closed() {
 fn isolated_node_closes_its_connections_and_by_default_accepts_none() {
     let ensemble = Ensemble::start(3);
     let node = ensemble.roles()[1];
-    let mut client = ensemble.open(node);
+    let mut client = ensemble.connect(node, Session { timeout_ms: 9_000, ..NEW }, 0).unwrap();
     ensemble.isolate(node);
     client.assert_closes();
     assert!(ensemble.connect(node, READ_ONLY, 0).is_none());

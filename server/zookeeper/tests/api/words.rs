@@ -77,3 +77,20 @@ fn node_that_has_not_applied_its_log_does_not_report_read_only_mode() {
     ensemble.isolate(1);
     assert_eq!(ask(&ensemble, 1, "isro").unwrap(), "null");
 }
+
+/// Regression: a node whose disk hung kept its clients, accepted more, and reported itself healthy.
+#[test]
+fn node_that_is_behind_sends_clients_away_and_says_so() {
+    let ensemble = Ensemble::start(3);
+    let [leader, node, _] = ensemble.roles();
+    let (mut writer, mut idle) = (ensemble.open(leader), ensemble.open(node));
+    ensemble.cluster().disk(node).stall(60_000_000);
+    for _ in 0..30 {
+        writer.set("/", b"new");
+        ensemble.wait(100);
+    }
+    idle.assert_closes();
+    assert!(ensemble.connect(node, NEW, 0).is_none());
+    assert_eq!(ask(&ensemble, node, "isro").unwrap(), "null");
+    assert!(ask(&ensemble, node, "srvr").unwrap().contains("not currently serving"));
+}
