@@ -1,5 +1,8 @@
 //! Writes keys with given revisions and leases to a cluster, for restores and imports.
 //!
+//! The import marker is written first and deleted last. While it exists, the nodes serve data only
+//! to clients with the importer's name.
+//!
 //! Keys are written without their leases. The leases are granted last, and their keys are attached
 //! then, so that no lease expires while the copy runs. Until then, the importer keeps the names of
 //! the leased keys in memory.
@@ -8,21 +11,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use bytes::Bytes;
-use client::{BulkClient, Client, Condition, KeyRange, Operation, Pages, Scan};
+use client::{BulkClient, Client, Condition, KeyRange, Operation, Pages, Scan, Session};
 use ctl::access::ReservedKeys;
 use ctl::connect::ConnectArgs;
 use ctl::outcome::{Exit, Failure};
 use protocol::{
     BulkRequest, ErrorCode, IMPORT_CHANGES_MAX, ImportBatch, ImportChange, ImportStep, LeaseStatus,
 };
-use state::{ImportMarker, RESERVED_KEYS, Record as ReservedRecord};
+use state::{ImportMarker, RESERVED_KEYS};
 
+pub use self::marker::Unfinished;
+pub(crate) use self::marker::{FOLLOWER_LOCKS, marker_key};
 use self::tree::TreeBatch;
 pub(crate) use self::tree::encoded_bytes_max;
 pub use self::tree::znode_problem;
 use crate::format::{KeyRecord, LeaseRecord};
+use crate::interrupt::{Interrupts, Stage};
 use crate::{RETRY_TIMEOUT, reserved};
 
+mod marker;
 mod tree;
 
 /// The size at which the importer sends a batch. If the cluster's size limit for values is lower,
@@ -48,11 +55,14 @@ pub struct ImportTarget {
     client: Client,
     bulk: BulkClient,
     value_bytes_max: usize,
+    /// The ID of the next import, without [`TREE_BIT`].
+    id: u64,
 }
 
 /// An import that has begun.
 pub struct Importer {
     target: ImportTarget,
+    interrupts: Interrupts,
     /// The import marker that the cluster holds after the most recent batch.
     marker: ImportMarker,
     batch: Vec<ImportChange>,
@@ -66,30 +76,27 @@ impl ImportTarget {
     /// Connects to the cluster. Fails after the user's `--timeout` if the cluster has no quorum;
     /// later requests are retried for longer, so that they survive a leader election.
     pub async fn connect(connect: &ConnectArgs) -> Result<ImportTarget, Failure> {
-        let client = connect.cluster()?.client;
+        let client = importer_client(connect)?;
         client.get(marker_key()).await?;
         let timeout = client.timeout().max(RETRY_TIMEOUT);
-        let mut bulk = connect.target()?.bulk_client(timeout);
+        let mut bulk = connect.target()?.bulk_client_as(ImportMarker::IMPORTER_NAME, timeout);
         let value_bytes_max = bulk.value_bytes_max().await?;
-        Ok(ImportTarget { client: client.with_timeout(timeout), bulk, value_bytes_max })
+        let id = support::random::random().map(u64::from_le_bytes).map_err(|error| {
+            Failure::failed(format!("the system's random number generator failed: {error}"))
+        })?;
+        let (client, id) = (client.with_timeout(timeout), id & !TREE_BIT);
+        Ok(ImportTarget { client, bulk, value_bytes_max, id })
+    }
+
+    /// Names the import after the session through which the caller writes keys, so that a command
+    /// that replaces the import can close that session.
+    pub(crate) fn written_by(self, session: &Session) -> ImportTarget {
+        ImportTarget { id: session.id(), ..self }
     }
 
     /// The cluster's size limit for values, in bytes.
     pub fn value_bytes_max(&self) -> usize {
         self.value_bytes_max
-    }
-
-    /// Returns whether the cluster holds an unfinished import, which is either still running or was
-    /// interrupted.
-    pub async fn has_unfinished_import(&self) -> Result<bool, Failure> {
-        has_import_marker(&self.client).await
-    }
-
-    /// Returns whether the cluster holds an unfinished import of [`ImportScope::Tree`].
-    pub async fn has_unfinished_tree_import(&self) -> Result<bool, Failure> {
-        let item = self.client.get(marker_key()).await?.item;
-        let marker = item.and_then(|item| ImportMarker::from_bytes(&item.value));
-        Ok(marker.is_some_and(|marker| marker.import & TREE_BIT != 0))
     }
 
     /// Counts the keys, except those that store users and roles.
@@ -114,16 +121,40 @@ impl ImportTarget {
         Ok(leases)
     }
 
-    /// Begins an import into an empty cluster.
-    pub async fn begin(self, scope: ImportScope) -> Result<Importer, Failure> {
-        Importer::start(self, ImportStep::Begin, scope).await
+    /// Begins an import into an empty cluster. Backup followers lose their lock.
+    pub async fn begin(
+        self,
+        scope: ImportScope,
+        interrupts: &Interrupts,
+    ) -> Result<Importer, Failure> {
+        let has_followers = self.has_only_follower_locks().await?;
+        let mut importer = Importer::new(self, scope, interrupts);
+        if has_followers {
+            // A follower would lock again at once, so the marker must come first.
+            importer.target.place_marker(importer.marker).await?;
+            importer.send(ImportStep::Continue).await?;
+            importer.target.release_locks().await?;
+        } else {
+            importer.send(ImportStep::Begin).await?;
+        }
+        Ok(importer)
     }
 
-    /// Begins an import that replaces an unfinished import, and deletes all keys and leases.
-    pub async fn restart(self, scope: ImportScope) -> Result<Importer, Failure> {
-        // Take over the marker first, so that the earlier import fails if it is still running.
-        let mut importer = Importer::start(self, ImportStep::Restart, scope).await?;
+    /// Begins an import that replaces an unfinished import, and deletes all keys, leases and locks.
+    pub async fn restart(
+        self,
+        scope: ImportScope,
+        interrupts: &Interrupts,
+    ) -> Result<Importer, Failure> {
+        // Stop the earlier import first, in case it is still running. Its session is closed before
+        // its marker is replaced, because only that marker names the session.
+        if let Some(unfinished) = self.unfinished().await? {
+            self.stop_writer(unfinished).await?;
+        }
+        let mut importer = Importer::new(self, scope, interrupts);
+        importer.send(ImportStep::Restart).await?;
         let target = &mut importer.target;
+        target.release_locks().await?;
         target.client.delete_range(application_keys()).await?;
         for leases in target.live_leases().await?.chunks(LEASES_PER_CALL) {
             let revoke = |lease: &LeaseStatus| BulkRequest::RevokeLease { id: lease.id };
@@ -134,23 +165,15 @@ impl ImportTarget {
 }
 
 impl Importer {
-    async fn start(
-        target: ImportTarget,
-        step: ImportStep,
-        scope: ImportScope,
-    ) -> Result<Importer, Failure> {
-        let random = support::random::random().map(u64::from_le_bytes).map_err(|error| {
-            Failure::failed(format!("the system's random number generator failed: {error}"))
-        })?;
+    fn new(target: ImportTarget, scope: ImportScope, interrupts: &Interrupts) -> Importer {
+        interrupts.enter(Stage::Writing);
         let import = match scope {
-            ImportScope::Keys => random & !TREE_BIT,
-            ImportScope::Tree => random | TREE_BIT,
+            ImportScope::Keys => target.id,
+            ImportScope::Tree => target.id | TREE_BIT,
         };
-        let marker = ImportMarker { import, sequence: 0 };
-        let (batch, tree, leased) = Default::default();
-        let mut importer = Importer { target, marker, batch, batch_bytes: 0, tree, leased };
-        importer.send(step).await?;
-        Ok(importer)
+        let marker = ImportMarker { import, sequence: ImportMarker::BLOCKING };
+        let ((batch, tree, leased), interrupts) = (Default::default(), interrupts.clone());
+        Importer { target, interrupts, marker, batch, batch_bytes: 0, tree, leased }
     }
 
     /// The cluster that receives the import.
@@ -161,6 +184,7 @@ impl Importer {
     /// Stores a key with its revisions and version. Ignores the record's expiry time.
     pub async fn put(&mut self, record: KeyRecord) -> Result<(), Failure> {
         let KeyRecord { key, value, create_revision, mod_revision, version, lease, .. } = record;
+        self.interrupts.count_key();
         if lease == 0 {
             self.leased.remove(&key);
         } else {
@@ -236,6 +260,9 @@ impl Importer {
         let closing = vec![Operation::Require(is_ours), Operation::delete(marker_key())];
         let session = self.target.client.session(RETRY_TIMEOUT, "import").await?;
         let revision = reserved::put_all(&session, reserved_keys, closing).await;
+        if revision.is_ok() {
+            self.interrupts.enter(Stage::Finished);
+        }
         // Ignore a failure to close the session, because the session then expires.
         session.close().await.ok();
         revision.map_err(explain)
@@ -262,12 +289,9 @@ impl Importer {
     }
 }
 
-pub(crate) async fn has_import_marker(client: &Client) -> Result<bool, Failure> {
-    Ok(client.get(marker_key()).await?.item.is_some())
-}
-
-pub(crate) fn marker_key() -> Bytes {
-    ReservedRecord::Import.to_key().into()
+/// Creates a client that the nodes let through while an import is unfinished.
+pub(crate) fn importer_client(connect: &ConnectArgs) -> Result<Client, Failure> {
+    Ok(connect.target()?.connect_as(ImportMarker::IMPORTER_NAME, connect.timeout)?.client)
 }
 
 fn application_keys() -> KeyRange {
@@ -279,7 +303,8 @@ fn explain(error: client::Error) -> Failure {
     match error.code() {
         ErrorCode::NotEmpty => Failure::new(Exit::ConditionFalse, error.to_string()),
         ErrorCode::ConditionFailed => {
-            Failure::new(Exit::ConditionFalse, "another import has replaced this one")
+            let message = "another import has replaced this one, or its marker was cleared";
+            Failure::new(Exit::ConditionFalse, message)
         }
         _ => error.into(),
     }

@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 
 use self::format::{Header, Totals};
 pub use self::format::{KeyRecord, LeaseRecord};
-pub use self::import::{ImportScope, ImportTarget, Importer, znode_problem};
+pub use self::import::{ImportScope, ImportTarget, Importer, Unfinished, znode_problem};
+pub use self::interrupt::{Interrupts, RESTART_HINT};
 pub use self::progress::Progress;
 use self::source::Place;
 pub use self::target::Target;
@@ -29,6 +30,7 @@ mod fold;
 mod follow;
 mod format;
 mod import;
+mod interrupt;
 mod keygen;
 mod list;
 mod live;

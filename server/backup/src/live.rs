@@ -18,6 +18,7 @@ use serde_json::json;
 
 use self::difference::{Applied, Backup, Difference, Recorder};
 use crate::fold::Excluded;
+use crate::interrupt::{Interrupts, Stage};
 use crate::scratch::Scratch;
 use crate::source::Source;
 use crate::{RETRY_TIMEOUT, counted};
@@ -59,6 +60,7 @@ pub(crate) struct Input<'a> {
     /// The prefixes about which the backup says nothing.
     pub(crate) excluded: &'a Excluded,
     pub(crate) scratch: &'a Scratch,
+    pub(crate) interrupts: &'a Interrupts,
 }
 
 pub(crate) fn run(
@@ -93,6 +95,7 @@ pub(crate) fn run(
     let mut result = Ok(());
     if !args.dry_run && difference.writes() > 0 {
         result = confirm(args, &difference, noun)
+            .inspect(|()| input.interrupts.enter(Stage::WritingLive))
             .and_then(|()| apply(args, connect, &difference, &mut applied, noun));
     }
     listing.finish(&json!({

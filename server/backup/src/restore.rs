@@ -25,9 +25,10 @@ use crate::archive::{ClusterArgs, Folded};
 use crate::fold::Excluded;
 use crate::format::{BackupError, Header, KeyRecord, LeaseRecord, Reader, Record, Totals, Writer};
 use crate::import::{
-    ImportScope, ImportTarget, Importer, encoded_bytes_max, has_import_marker, marker_key,
-    znode_problem,
+    ImportScope, ImportTarget, Importer, Unfinished, encoded_bytes_max, importer_client,
+    marker_key, znode_problem,
 };
+use crate::interrupt::{Interrupts, RESTART_HINT, Stage};
 use crate::live::{self, LiveArgs};
 use crate::point::{PointArgs, Wanted};
 use crate::progress::Progress;
@@ -47,12 +48,11 @@ const BLOCKS_AHEAD: usize = 2;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 const NOT_EMPTY_HINT: &str =
-    "if an interrupted restore left these keys, run `holdfast del --all` and restore again";
-const PARTIAL_RESTORE_HINT: &str =
-    "the backup is partially restored; run `holdfast del --all` and restore again";
-const PARTIAL_TREE_HINT: &str = "the backup is partially restored; restore again with --restart";
-const ZNODES_HINT: &str =
-    "if an interrupted restore left these znodes, restore again with --restart";
+    "restore into a new cluster, or run `holdfast del --all` if its keys are not needed";
+const UNFINISHED_HINT: &str =
+    "an unfinished restore or import has left this data; --restart deletes it and starts again";
+const UNMARKED_WARNING: &str = "warning: the cluster's release cannot mark an unfinished restore; \
+    keep clients away, and after an interruption run `holdfast del --all` before you restore again";
 const INCOMPLETE_BACKUP_WARNING: &str =
     "warning: the backup was saved during an unfinished import, so its data may be incomplete";
 
@@ -62,6 +62,9 @@ Restore a backup or an archive into an empty cluster, or put a range back into a
 An archive is restored to its latest state, or to the one that --at or --revision selects. Nothing \
 is written before every needed object has been verified, which takes temporary space in TMPDIR for \
 about twice the size of a backup. Only a backup from a pipe is restored as it arrives.
+
+The cluster serves no data until the restore has finished. After an interruption, run the command \
+again with --restart.
 
 With --into-live, the command first shows the difference: + creates, ~ overwrites, - deletes, and ! \
 is skipped. A key that another client changes in the meantime is left alone and reported.";
@@ -108,12 +111,14 @@ pub(crate) fn run(args: &Args) -> Result<Exit, Failure> {
     // Prompt for any password first, because folding an archive may take minutes.
     args.connect.target()?;
     let scratch = Scratch::new(env::temp_dir(), args.store.keys()?.is_some());
+    let interrupts = &Interrupts::catch()?;
     let (source, excluded) = open(args, &scratch)?;
     if args.live.into_live {
-        let input = live::Input { source: &source, excluded: &excluded, scratch: &scratch };
+        let input =
+            live::Input { source: &source, excluded: &excluded, scratch: &scratch, interrupts };
         return live::run(&args.live, &input, &args.connect, args.output.format);
     }
-    restore(args, &source)
+    restore(args, &source, interrupts)
 }
 
 /// Returns the backup to restore, and the key prefixes that it is known to omit.
@@ -149,12 +154,11 @@ fn copy(stream: &Source, scratch: &Scratch) -> Result<Source, Failure> {
     Ok(file.finish().map_err(cannot_write)?.into_source())
 }
 
-fn restore(args: &Args, source: &Source) -> Result<Exit, Failure> {
+fn restore(args: &Args, source: &Source, interrupts: &Interrupts) -> Result<Exit, Failure> {
     let mut reader = source.reader()?;
     let source_revision = reader.header().revision;
     let restored = block_on(async {
-        let client = args.connect.cluster()?.client;
-        let hint = if reader.header().has_tree { PARTIAL_TREE_HINT } else { PARTIAL_RESTORE_HINT };
+        let client = importer_client(&args.connect)?;
         let mut keys = None;
         if source.is_repeatable() {
             // Verify a regular file in a first pass, so that no key is restored from a corrupt
@@ -162,14 +166,16 @@ fn restore(args: &Args, source: &Source) -> Result<Exit, Failure> {
             keys = Some(check(source, reader, &args.connect).await?);
             reader = source.reader()?;
         }
-        // Set the import marker first. Once the revision is above their zxids, only the marker
-        // keeps the ZooKeeper clients of the old cluster away from the incomplete tree.
-        let importer = begin_import(args, &client, reader.header().has_tree).await?;
-        let revision = bump_revision(&client, first_revision(reader.header())).await?;
-        let mut puts = Restorer::begin(&args.connect, &client, importer, revision).await?;
-        puts.skip_reserved = args.without_users;
-        let put_all = put_all(source, reader, &mut puts, &Progress::new("restored", keys)).await;
-        put_all.map_err(|failure| partial_restore_failure(puts.done, failure, hint))?;
+        let header = *reader.header();
+        let mut puts = Restorer::begin(args, &client, header.has_tree, interrupts).await?;
+        // The revision rises only now. Once it is above their zxids, only the marker keeps the
+        // ZooKeeper clients of the old cluster away from the incomplete tree.
+        let written = async {
+            puts.revision = bump_revision(&client, first_revision(&header)).await?;
+            put_all(source, reader, &mut puts, &Progress::new("restored", keys)).await
+        };
+        written.await.map_err(|failure| partial_restore_failure(puts.done, failure))?;
+        interrupts.enter(Stage::Finished);
         Ok(puts.finish().await)
     })?;
     let Restored { totals, reserved_keys, users_note, revision } = restored;
@@ -242,32 +248,45 @@ async fn check(
         .hint("raise --value-bytes-max on all nodes"))
 }
 
-/// Fails unless the cluster is empty or `--restart` may empty it. Begins an import if the backup
-/// has a tree, or if the cluster holds an unfinished import.
-async fn begin_import(
-    args: &Args,
-    client: &Client,
-    has_tree: bool,
-) -> Result<Option<Importer>, Failure> {
-    let target = || ImportTarget::connect(&args.connect);
-    if args.restart && has_import_marker(client).await? {
-        let mut importer = target().await?.restart(ImportScope::Tree).await?;
-        importer.clear_tree().await?;
-        return Ok(Some(importer));
+/// Fails unless the cluster is empty or `--restart` may empty it. Returns the cluster as the target
+/// of an import, or `None` if its release has no imports.
+async fn check_target(args: &Args, client: &Client) -> Result<Option<ImportTarget>, Failure> {
+    let target = match ImportTarget::connect(&args.connect).await {
+        Err(failure) if is_too_old(&failure) => {
+            return bump_revision(client, 0).await.map(|_| None);
+        }
+        target => target?,
+    };
+    if args.restart && target.unfinished().await?.is_some()
+        || target.has_only_follower_locks().await? && target.count_znodes().await? == 0
+    {
+        return Ok(Some(target));
     }
     // A bump to 0 raises no counter. It waits until the cluster has formed, and fails if the
     // cluster is in use, so that such a cluster never gets an import marker.
     bump_revision(client, 0).await?;
+    Ok(Some(target))
+}
+
+/// Marks the cluster. An unfinished import is replaced, so that its marker and leases are removed.
+async fn begin_import(
+    target: ImportTarget,
+    has_tree: bool,
+    interrupts: &Interrupts,
+) -> Result<Importer, Failure> {
     let scope = if has_tree { ImportScope::Tree } else { ImportScope::Keys };
-    Ok(if has_import_marker(client).await? {
-        // Take over the import of an interrupted restore, so that its marker and its leases are
-        // removed even if this backup has no leases.
-        Some(target().await?.restart(scope).await?)
-    } else if has_tree {
-        Some(target().await?.begin(scope).await?)
-    } else {
-        None
-    })
+    if target.unfinished().await?.is_none() {
+        return target.begin(scope, interrupts).await;
+    }
+    let scope = if target.count_znodes().await? > 0 { ImportScope::Tree } else { scope };
+    let mut importer = target.restart(scope, interrupts).await?;
+    importer.clear_tree().await?;
+    Ok(importer)
+}
+
+/// Returns whether a member of the cluster runs a release without imports.
+fn is_too_old(failure: &Failure) -> bool {
+    matches!(failure.code, Some(ErrorCode::UnsupportedVersion | ErrorCode::UpgradePending))
 }
 
 /// Returns the number at which the new cluster's counters start. The source cluster may have issued
@@ -296,8 +315,10 @@ async fn bump_revision(client: &Client, number: u64) -> Result<u64, Failure> {
     {
         let (contents, hint) = match count_znodes(client).await? {
             0 => (rejection.message.clone(), NOT_EMPTY_HINT),
-            znodes => (format!("the cluster holds {znodes} znodes"), ZNODES_HINT),
+            znodes => (format!("the cluster holds {znodes} znodes"), "restore into a new cluster"),
         };
+        let is_unfinished = Unfinished::visible(client, 0).await?.is_some();
+        let hint = if is_unfinished { UNFINISHED_HINT } else { hint };
         let message = format!("{contents}; a backup can be restored only into an empty cluster");
         return Err(Failure::new(Exit::ConditionFalse, message).hint(hint));
     }
@@ -328,7 +349,7 @@ async fn put_all(
         };
         for record in block {
             match record {
-                Record::Lease(lease) => puts.add_lease(lease).await?,
+                Record::Lease(lease) => puts.add_lease(lease)?,
                 Record::Key(record) if *record.key < *RESERVED_KEYS => puts.put(record).await?,
                 // An earlier release may have saved an import marker, which would replace ours.
                 Record::Key(record) if record.key == marker_key() => {
@@ -339,7 +360,7 @@ async fn put_all(
                 Record::Acl(acl) => tree.add_acl(&acl),
                 Record::Znode(znode) => {
                     puts.flush().await?;
-                    tree.put(znode, puts.importer().await?).await?;
+                    tree.put(znode, puts.importer()?).await?;
                     puts.done.znodes += 1;
                 }
             }
@@ -372,9 +393,10 @@ fn read_ahead(mut reader: Reader<Input>) -> mpsc::Receiver<Result<Vec<Record>, B
 /// Writes restored keys to the cluster through a bounded pipeline. The session makes each put
 /// exactly-once, even across a leader change.
 struct Restorer {
-    connect: ConnectArgs,
+    interrupts: Interrupts,
     session: Session,
-    /// The importer that writes znodes and the keys with a lease. `None` if no import is needed.
+    /// The importer that holds the marker, and writes znodes and the keys with a lease. `None` if
+    /// the cluster's release has no imports.
     importer: Option<Importer>,
     leases: Vec<LeaseRecord>,
     in_flight: JoinSet<Result<PutDone, Failure>>,
@@ -404,17 +426,35 @@ struct Restored {
 }
 
 impl Restorer {
+    /// Checks and marks the cluster.
     async fn begin(
-        connect: &ConnectArgs,
+        args: &Args,
         client: &Client,
-        importer: Option<Importer>,
-        revision: u64,
+        has_tree: bool,
+        interrupts: &Interrupts,
     ) -> Result<Restorer, Failure> {
+        let target = check_target(args, client).await?;
         let client = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
         let session = client.session(RETRY_TIMEOUT, "backup restore").await?;
+        let importer = match target {
+            Some(target) => {
+                match begin_import(target.written_by(&session), has_tree, interrupts).await {
+                    Err(failure) if is_too_old(&failure) => None,
+                    importer => Some(importer?),
+                }
+            }
+            None => None,
+        };
+        if importer.is_none() {
+            if has_tree {
+                return Err(needs_imports());
+            }
+            notice(UNMARKED_WARNING);
+            interrupts.enter(Stage::Writing);
+        }
         let (in_flight, done) = (JoinSet::new(), Totals::default());
         Ok(Restorer {
-            connect: connect.clone(),
+            interrupts: interrupts.clone(),
             session,
             importer,
             leases: Vec::new(),
@@ -422,25 +462,20 @@ impl Restorer {
             bytes: 0,
             done,
             reserved_keys: 0,
-            skip_reserved: false,
+            skip_reserved: args.without_users,
             users_note: None,
-            revision,
+            revision: 0,
         })
     }
 
-    /// Returns the importer, and begins an import of keys if there is none.
-    async fn importer(&mut self) -> Result<&mut Importer, Failure> {
-        let importer = match self.importer.take() {
-            Some(importer) => importer,
-            None => ImportTarget::connect(&self.connect).await?.begin(ImportScope::Keys).await?,
-        };
-        Ok(self.importer.insert(importer))
+    fn importer(&mut self) -> Result<&mut Importer, Failure> {
+        self.importer.as_mut().ok_or_else(needs_imports)
     }
 
-    /// Remembers a lease. Leases precede all keys in a backup, so the cluster is still empty when
-    /// the first lease begins the import.
-    async fn add_lease(&mut self, lease: LeaseRecord) -> Result<(), Failure> {
-        self.importer().await?;
+    /// Remembers a lease. Leases precede all keys in a backup, so a cluster that cannot import them
+    /// is still empty when this fails.
+    fn add_lease(&mut self, lease: LeaseRecord) -> Result<(), Failure> {
+        self.importer()?;
         self.leases.push(lease);
         Ok(())
     }
@@ -471,6 +506,7 @@ impl Restorer {
             self.complete_one().await?;
         }
         self.bytes += bytes;
+        self.interrupts.count_key();
         self.done.add_key(&record);
         let session = self.session.clone();
         self.in_flight.spawn(async move {
@@ -558,11 +594,16 @@ fn users_note(mut keys: ReservedKeys, restored: &[KeyRecord]) -> String {
     }
 }
 
-fn partial_restore_failure(done: Totals, failure: Failure, next_step: &str) -> Failure {
+fn needs_imports() -> Failure {
+    Failure::failed("the backup has leases or znodes, which the cluster's release cannot store")
+        .hint("upgrade all nodes first")
+}
+
+fn partial_restore_failure(done: Totals, failure: Failure) -> Failure {
     let message = format!("the restore failed after about {} keys: {}", done.keys, failure.message);
     let hint = match &failure.hint {
-        Some(hint) => format!("{hint}; {next_step}"),
-        None => next_step.to_owned(),
+        Some(hint) => format!("{hint}; {RESTART_HINT}"),
+        None => RESTART_HINT.to_owned(),
     };
     Failure { message, ..failure }.hint(hint)
 }

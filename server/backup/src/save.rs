@@ -22,7 +22,7 @@ use state::RESERVED_KEYS;
 use support::clock::Clock;
 
 use crate::format::{Header, KeyRecord, LeaseRecord, Record, Totals, Writer};
-use crate::import::marker_key;
+use crate::import::Unfinished;
 use crate::progress::Progress;
 use crate::source::Place;
 use crate::store::StoreArgs;
@@ -130,8 +130,11 @@ pub(crate) async fn save<W: Write>(
         Response::Status(status) => *status,
         other => return Err(unexpected(&other)),
     };
-    // Count the keys with a linearizable read and the user's `--timeout`. Without a quorum, the
+    // The first reads are linearizable and have the user's `--timeout`. Without a quorum, the
     // backup fails here, instead of retrying for the `RETRY_TIMEOUT` that applies to the scan.
+    if Unfinished::visible(client, 0).await?.is_some() {
+        return Err(Unfinished::refuse("a backup"));
+    }
     let keys = client.count(0, KeyRange::all()).await.map_err(Failure::from);
     let keys = keys.map_err(|it| it.hint_if(ErrorCode::PermissionDenied, PERMISSION_HINT))?.count;
     let retrying = client.with_timeout(client.timeout().max(RETRY_TIMEOUT));
@@ -139,7 +142,10 @@ pub(crate) async fn save<W: Write>(
     let mut pages = retrying.pages(Scan::new(KeyRange { start: Bytes::new(), end }));
     let mut page = pages.next().await?;
     let revision = page.as_ref().map_or(status.revision, |page| page.revision);
-    require_no_import(&retrying, revision).await?;
+    let unfinished = Unfinished::visible(&retrying, revision).await;
+    if unfinished.map_err(|error| scan_failure(revision, error))?.is_some() {
+        return Err(Unfinished::refuse("a backup"));
+    }
     let (token, created_ms) = token_and_time(&retrying).await?;
     let mut is_denied = false;
     let tree = match Tree::open(&retrying, revision).await {
@@ -198,24 +204,6 @@ pub(crate) async fn save<W: Write>(
     }
     let totals = writer.finish().map_err(cannot_write)?;
     Ok((Saved { header, totals, reserved_keys: totals.keys - keys, is_complete: !is_denied }, to))
-}
-
-/// Fails if an import or a restore was unfinished at `revision`.
-async fn require_no_import(client: &Client, revision: u64) -> Result<(), Failure> {
-    match client.get_at(revision, marker_key()).await {
-        Ok(reply) if reply.item.is_some() => {
-            let message = "the cluster holds an import or a restore that is running or was \
-                interrupted, so a backup would be incomplete";
-            Err(Failure::new(Exit::ConditionFalse, message)
-                .hint("wait until that command has finished, or run it again with --restart"))
-        }
-        Ok(_) => Ok(()),
-        // Reading a reserved key requires the `backup` permission and a recent release.
-        Err(error) if error.code() == ErrorCode::PermissionDenied || needs_upgrade(&error) => {
-            Ok(())
-        }
-        Err(error) => Err(scan_failure(revision, error)),
-    }
 }
 
 /// Writes keys. `lease_ids` maps each session that represents a lease to the lease's ID.

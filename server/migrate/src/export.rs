@@ -4,7 +4,7 @@ use std::future::pending;
 use std::io::Write;
 use std::path::PathBuf;
 
-use backup::{Progress, RETRY_TIMEOUT, Target};
+use backup::{Progress, RETRY_TIMEOUT, Target, Unfinished};
 use clap::Subcommand;
 use client::{BulkClient, Client, KeyRange, Scan};
 use ctl::connect::{ConnectArgs, block_on, needs_upgrade, unexpected};
@@ -102,8 +102,15 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
 
 async fn export(args: &EtcdArgs, target: &mut Target) -> Result<ExportSummary, Failure> {
     let client = args.connect.cluster()?.client;
-    // Count the keys first, so that a cluster without a quorum fails the command after the user's
-    // `--timeout` instead of the longer timeout of the scans.
+    // The first reads have the user's `--timeout`, so that a cluster without a quorum fails the
+    // command before the longer timeout of the scans.
+    match Unfinished::visible(&client, 0).await.map_err(explain)? {
+        Some(unfinished) if unfinished.is_blocking() => {
+            return Err(Unfinished::refuse("an export"));
+        }
+        Some(_) => notice("warning: the cluster holds an unfinished restore or import"),
+        None => {}
+    }
     let keys = client.count(0, KeyRange::all()).await.map_err(explain)?.count;
     warn_of_znodes(&client).await?;
     let timeout = client.timeout().max(RETRY_TIMEOUT);

@@ -1,10 +1,10 @@
 //! `holdfast import`: copies data from another system into an empty cluster.
 
-use backup::ImportTarget;
+use backup::{ImportTarget, Unfinished};
 use clap::Subcommand;
 use ctl::connect::{ConnectArgs, block_on};
 use ctl::outcome::{Exit, Failure};
-use ctl::output::{Format, Output, OutputArgs};
+use ctl::output::{Format, Output, OutputArgs, notice};
 use serde_json::json;
 
 mod etcd;
@@ -32,7 +32,26 @@ const STATUS_AFTER_HELP: &str = "\
 Examples:
   holdfast import status
 
-Exit codes: 4 if an import is running or was interrupted.";
+Exit codes: 4 if a restore or an import is running or was interrupted.";
+
+const CLEAR_LONG_ABOUT: &str = "\
+Accepts the data of an unfinished restore or import as it is. No key is deleted, and the cluster \
+serves clients again. A command that is still writing fails.
+
+Keys, znodes and leases may be missing. Users are written last, so the cluster may have no \
+authentication. To get the complete data, run the interrupted command again with --restart.";
+
+const CLEAR_AFTER_HELP: &str = "\
+Examples:
+  holdfast import clear";
+
+const BLOCKED: &str = "a restore or an import is running or was interrupted; the data is \
+    incomplete, and the cluster does not serve it\nwait for that command, or run it again with \
+    --restart; `holdfast import clear` accepts the data as it is";
+
+const NOT_BLOCKED: &str = "an import of an earlier release is running or was interrupted; the \
+    data may be incomplete, but the cluster serves it\nrun that command again with --restart; \
+    `holdfast import clear` accepts the data as it is";
 
 /// Import data from another system
 #[derive(Debug, clap::Args)]
@@ -48,13 +67,16 @@ enum Action {
     Etcd(Box<etcd::Args>),
     /// Copy the znode tree of a live ZooKeeper ensemble into an empty cluster
     Zookeeper(Box<zookeeper::Args>),
-    /// Check whether the cluster holds an unfinished import
+    /// Check whether the cluster holds an unfinished restore or import
     #[command(after_help = STATUS_AFTER_HELP)]
-    Status(Box<StatusArgs>),
+    Status(Box<MarkerArgs>),
+    /// Serve the data of an unfinished restore or import as it is
+    #[command(long_about = CLEAR_LONG_ABOUT, after_help = CLEAR_AFTER_HELP)]
+    Clear(Box<MarkerArgs>),
 }
 
 #[derive(Debug, clap::Args)]
-struct StatusArgs {
+struct MarkerArgs {
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -67,18 +89,36 @@ pub fn run(args: &Args) -> Result<Exit, Failure> {
         Action::Etcd(args) => etcd::run(args),
         Action::Zookeeper(args) => zookeeper::run(args),
         Action::Status(args) => block_on(status(args)),
+        Action::Clear(args) => block_on(clear(args)),
     }
 }
 
-async fn status(args: &StatusArgs) -> Result<Exit, Failure> {
-    let is_unfinished = ImportTarget::connect(&args.connect).await?.has_unfinished_import().await?;
+async fn status(args: &MarkerArgs) -> Result<Exit, Failure> {
+    let unfinished = ImportTarget::connect(&args.connect).await?.unfinished().await?;
+    let (is_unfinished, is_blocking) =
+        (unfinished.is_some(), unfinished.is_some_and(Unfinished::is_blocking));
     let mut output = Output::stdout();
     match args.output.format {
-        Format::Plain if is_unfinished => {
-            output.line("an import is running or was interrupted; the data is incomplete")?
-        }
+        Format::Plain if is_blocking => output.line(BLOCKED)?,
+        Format::Plain if is_unfinished => output.line(NOT_BLOCKED)?,
         Format::Plain => output.line("no unfinished import")?,
-        Format::Json => output.json(&json!({ "unfinished": is_unfinished }))?,
+        Format::Json => {
+            output.json(&json!({ "unfinished": is_unfinished, "blocking": is_blocking }))?
+        }
     };
     Ok(if is_unfinished { Exit::ConditionFalse } else { Exit::Done })
+}
+
+async fn clear(args: &MarkerArgs) -> Result<Exit, Failure> {
+    let is_cleared = ImportTarget::connect(&args.connect).await?.clear_marker().await?;
+    if is_cleared {
+        notice("warning: keys, znodes, leases and users may be missing; see `holdfast user list`");
+    }
+    let mut output = Output::stdout();
+    match args.output.format {
+        Format::Plain if is_cleared => output.line("the cluster serves its data as it is")?,
+        Format::Plain => output.line("no unfinished import")?,
+        Format::Json => output.json(&json!({ "cleared": is_cleared }))?,
+    };
+    Ok(Exit::Done)
 }

@@ -76,9 +76,8 @@ fn backups_are_saved_verified_and_restored_through_files_and_streams() {
     // the error explains how to start over.
     node.run(&["del", "--all"]).expect(0, &[]);
     let cut = restore(&stream[..stream.len() - 1]);
-    cut.expect(1, &["after about 3 keys", "truncated", "hint: ", "`holdfast del --all`"]);
-    node.run(&["del", "--all"]).expect(0, &[]);
-    node.run(&["backup", "restore", &backup]).expect(0, &[]);
+    cut.expect(1, &["after about 3 keys", "truncated", "hint: ", "--restart"]);
+    node.run(&["backup", "restore", &backup, "--restart"]).expect(0, &[]);
     assert_eq!(node.run(&["count"]).text(), "3\n");
 }
 

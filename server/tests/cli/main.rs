@@ -33,6 +33,7 @@ mod systemd;
 mod tables;
 mod tls;
 mod txn;
+mod unfinished;
 mod usage;
 mod wal;
 mod watch;

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::{Node, Process, dead_endpoint, free_port, holdfast, run};
+use crate::unfinished::as_importer;
 
 /// A snapshot of a real etcd at revision 6. It has the keys `city` and `leased`, one lease, the
 /// users `app` and `root`, and authentication enabled.
@@ -31,13 +32,13 @@ fn with_snapshot_keys(node: Node) -> Node {
 }
 
 /// Starts a node with an etcd port, and returns the port's address.
-fn start_source() -> (Node, &'static str) {
+pub(crate) fn start_source() -> (Node, &'static str) {
     let address: &'static str = format!("127.0.0.1:{}", free_port()).leak();
     (with_snapshot_keys(Node::start_with(vec!["--etcd-listen", address].leak())), address)
 }
 
 /// Starts a live import, and waits until the import is following the source's changes.
-fn follow(target: &Node, source: &str) -> Process {
+pub(crate) fn follow(target: &Node, source: &str) -> Process {
     let mut command = target.client(&["import", "etcd", "--from", source]);
     let mut import = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::piped()));
     let mut lines = BufReader::new(import.0.stderr.as_mut().unwrap()).lines();
@@ -100,7 +101,8 @@ fn live_import_follows_the_source_until_the_switch() {
 fn write_to_the_target_during_a_live_import_fails_the_switch() {
     let ((_source, address), target) = (start_source(), Node::start());
     let mut import = follow(&target, address);
-    target.run(&["put", "city", "Ulm"]).expect(0, &[]);
+    // A node of an earlier release accepts this write from any client.
+    as_importer(&target, async |client| client.put("city", "Ulm").await.unwrap());
     import.signal(Signal::USR1);
     assert_eq!(import.wait().code(), Some(1));
     let stderr = import.read_stderr();
@@ -149,8 +151,7 @@ fn restore_clears_an_interrupted_import() {
     let mut import = follow(&target, address);
     import.signal(Signal::KILL);
     import.wait();
-    target.run(&["del", "--all"]).expect(0, &[]);
-    target.run(&["backup", "restore", &backup]).expect(0, &[]);
+    target.run(&["backup", "restore", &backup, "--restart"]).expect(0, &[]);
     target.run(&["import", "status"]).expect(0, &[]);
 }
 

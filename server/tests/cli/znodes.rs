@@ -18,7 +18,7 @@ use crate::support::{Node, Process, Run, dead_endpoint, free_port, holdfast, run
 
 mod archive;
 mod restore;
-mod session;
+pub(crate) mod session;
 
 /// Starts a node, and returns it with the address of its ZooKeeper port.
 fn start(flags: &[&'static str]) -> (Node, &'static str) {
@@ -171,13 +171,15 @@ fn restart_with_a_corrupt_backup_deletes_nothing() {
     let (backup, target) = (tree_backup(), Node::start());
     let (truncated, file) = (&backup[..backup.len() - 1], tempfile::NamedTempFile::new().unwrap());
     interrupt_restore(&target, truncated);
-    let before = stat(&target, "/app");
+    let before = get_import_marker(&target, &[]).expect(0, &[]).json();
     std::fs::write(&file, truncated).unwrap();
     run(target.client(&["backup", "restore", "--restart"]).arg(file.path()))
         .expect(1, &["truncated"]);
     run_with_input(&mut target.client(&["backup", "restore", "--restart", "-"]), truncated)
         .expect(1, &["truncated"]);
-    assert_eq!(stat(&target, "/app"), before);
+    assert_eq!(get_import_marker(&target, &[]).json(), before);
+    target.run(&["import", "clear"]).expect(0, &[]);
+    stat(&target, "/app");
 }
 
 /// Regression: `import etcd --restart` marked an incomplete tree as finished.

@@ -33,7 +33,7 @@ use super::reader::Reader;
 use super::shared::{Role, Shared, State};
 use super::uploader::Uploader;
 use super::worker::{Fault, Step, Worker};
-use crate::import::has_import_marker;
+use crate::import::{FOLLOWER_LOCKS, Unfinished};
 
 /// How long a spare waits after the active follower has died.
 const SESSION_TTL: Duration = Duration::from_secs(10);
@@ -108,11 +108,12 @@ impl Supervisor {
 
     /// The name of the lock and of the reader cursor, which all followers with this URL share.
     fn name(&self) -> Bytes {
-        format!("holdfast/backup/{:08x}", crc32fast::hash(self.store.url("").as_bytes())).into()
+        format!("{FOLLOWER_LOCKS}{:08x}", crc32fast::hash(self.store.url("").as_bytes())).into()
     }
 
-    /// Waits until the cluster and the store respond, and until there is something to archive. A
-    /// restore needs a cluster without locks, so a follower must leave an empty cluster alone.
+    /// Waits until the cluster and the store respond, and until there is something to archive. The
+    /// restore of an earlier release refuses a cluster with locks, so a follower leaves an empty
+    /// cluster alone.
     async fn prepare(&self) -> Result<Arc<Shared>, Failure> {
         let mut retries = Retries::new("starting", &self.state, SHORT_BACKOFF);
         let shared = loop {
@@ -129,7 +130,9 @@ impl Supervisor {
                     if std::mem::replace(&mut self.state.lock().role, Role::Waiting)
                         != Role::Waiting
                     {
-                        tracing::info!("waiting for the cluster's first key or znode");
+                        tracing::info!(
+                            "waiting for the cluster's first key or znode, and for any import"
+                        );
                     }
                     sleep(WAIT_FOR_DATA).await;
                 }
@@ -153,10 +156,15 @@ impl Supervisor {
 
     /// Returns whether the cluster has data that no import or restore is still writing.
     async fn has_data(&self) -> Result<bool, Failure> {
+        let is_finished = async || Unfinished::read(&self.client, 0).await.map(|it| it.is_none());
+        // The nodes refuse the reads below during an import, and one may begin between them.
+        if !is_finished().await? {
+            return Ok(false);
+        }
         let keys =
             self.client.range_keys(KeyRange::between(Bytes::new(), RESERVED_KEYS), 1).await?;
         let has_data = !keys.items.is_empty() || count_znodes(&self.client).await? > 0;
-        Ok(!has_import_marker(&self.client).await? && has_data)
+        Ok(has_data && is_finished().await?)
     }
 
     fn spawn_workers(

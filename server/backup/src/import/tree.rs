@@ -59,6 +59,9 @@ impl Importer {
             let path = escaped(write.to_ref().path());
             return Err(Failure::failed(format!("znode `{path}` does not fit: {problem}")));
         }
+        if matches!(write, Write::Put { .. }) {
+            self.interrupts.count_znode();
+        }
         let bytes = encoded_bytes_max(&write);
         let is_other_kind = |last: &Write| mem::discriminant(last) != mem::discriminant(&write);
         if self.tree.writes.last().is_some_and(is_other_kind)

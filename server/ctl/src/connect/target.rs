@@ -95,14 +95,19 @@ impl Target {
     }
 
     /// Creates a client that identifies itself as `name` in the handshake.
-    pub(crate) fn connect_as(&self, name: &str, timeout: Duration) -> Result<Cluster, Failure> {
+    pub fn connect_as(&self, name: &str, timeout: Duration) -> Result<Cluster, Failure> {
         let client = Client::connect(&self.endpoints, self.options(name, timeout))?;
         Ok(Cluster { client, endpoints: self.endpoints.clone() })
     }
 
     /// Creates a client for the requests of backups and imports, without sending anything.
     pub fn bulk_client(&self, timeout: Duration) -> BulkClient {
-        BulkClient::new(&self.endpoints, self.options("holdfast", timeout))
+        self.bulk_client_as("holdfast", timeout)
+    }
+
+    /// Like [`Target::bulk_client`], but identifies itself as `name` in the handshake.
+    pub fn bulk_client_as(&self, name: &str, timeout: Duration) -> BulkClient {
+        BulkClient::new(&self.endpoints, self.options(name, timeout))
     }
 
     fn options(&self, name: &str, timeout: Duration) -> ClientOptions {

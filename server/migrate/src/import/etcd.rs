@@ -1,16 +1,12 @@
 //! `holdfast import etcd`: checks the source and the target, and then copies keys, leases and users.
 
-use std::cell::Cell;
-use std::future::pending;
 use std::path::PathBuf;
 
-use backup::{ImportScope, ImportTarget, Importer, LeaseRecord};
+use backup::{ImportScope, ImportTarget, Importer, Interrupts, LeaseRecord, Unfinished};
 use clap::ArgGroup;
 use ctl::connect::{ConnectArgs, block_on};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
-use ctl::signals::{Signals, exit_of};
-use rustix::process::Signal;
 use serde_json::json;
 
 use super::file::SnapshotFile;
@@ -33,8 +29,8 @@ Start the clients on holdfast after that.
 A snapshot file includes users and roles. A live cluster does not reveal password hashes, so pass \
 a snapshot with --users-from.
 
-Do not use the cluster before the command has succeeded. `holdfast import status` recognizes an \
-interrupted import, and --restart repeats it.";
+The cluster serves no data until the command has succeeded. After an interruption, run it again \
+with --restart.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -108,6 +104,8 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
         let client = EtcdClient::new(&args.etcd, args.connect.timeout)?;
         (Source::Live(LiveCluster::new(client)), auth_store)
     };
+    args.connect.target()?;
+    let interrupts = &Interrupts::catch()?;
     block_on(async {
         let mut target = ImportTarget::connect(&args.connect).await?;
         require_complete_tree(&target).await?;
@@ -119,9 +117,13 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
             return report_dry_run(revision, args.output.format);
         }
         let scope = ImportScope::Keys;
-        let importer =
-            if is_restart { target.restart(scope).await? } else { target.begin(scope).await? };
-        let summary = copy(args, source, importer, &users).await.map_err(interrupted)?;
+        let importer = if is_restart {
+            target.restart(scope, interrupts).await?
+        } else {
+            target.begin(scope, interrupts).await?
+        };
+        let summary =
+            copy(args, source, importer, &users, interrupts).await.map_err(interrupted)?;
         report(&summary, &users, args.output.format)
     })
 }
@@ -129,7 +131,7 @@ pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
 /// Fails if an unfinished import has written znodes. A restart would mark that import as finished
 /// without completing the tree.
 async fn require_complete_tree(target: &ImportTarget) -> Result<(), Failure> {
-    if target.has_unfinished_tree_import().await?
+    if target.unfinished().await?.is_some_and(Unfinished::has_tree)
         && let znodes @ 1.. = target.count_znodes().await?
     {
         let message = format!(
@@ -179,6 +181,7 @@ async fn copy(
     source: Source,
     mut importer: Importer,
     users: &Users,
+    interrupts: &Interrupts,
 ) -> Result<Summary, Failure> {
     let mut screen = Screen::new(importer.target().value_bytes_max(), args.skip_incompatible);
     let mut cluster = match source {
@@ -189,33 +192,16 @@ async fn copy(
         Source::Live(cluster) => cluster,
     };
     cluster.copy(&mut screen, &mut importer).await?;
-
-    // Until here, a signal ends the process. From now on, the first signal requests the switchover:
-    // the import catches up with etcd and then finishes.
-    let is_switching = Cell::new(false);
-    let catch = || Signals::catch_all(&[Signal::INT, Signal::USR1]);
-    let mut signals = (!args.once).then(catch).transpose()?;
-    let second_signal = async {
-        let Some(signals) = &mut signals else { return pending().await };
-        signals.next().await;
-        is_switching.set(true);
-        signals.next().await
+    let leases = if args.once {
+        cluster.finish_once(&screen, &mut importer).await?
+    } else {
+        interrupts.allow_switch();
+        cluster.follow_and_finish(&mut screen, &mut importer, interrupts).await?
     };
-    let switch = async {
-        let leases = if args.once {
-            cluster.finish_once(&screen, &mut importer).await?
-        } else {
-            cluster.follow_and_finish(&mut screen, &mut importer, &is_switching).await?
-        };
-        if args.users_from.is_some() {
-            cluster.check_users(users.auth_revision()).await?;
-        }
-        finish(importer, cluster.revision(), leases, &screen, users).await
-    };
-    tokio::select! {
-        summary = switch => summary,
-        signal = second_signal => Err(Failure::new(exit_of(signal.as_raw()), "interrupted")),
+    if args.users_from.is_some() {
+        cluster.check_users(users.auth_revision()).await?;
     }
+    finish(importer, cluster.revision(), leases, &screen, users).await
 }
 
 /// Starts the leases, writes the users and roles, and marks the import as finished.

@@ -2,12 +2,11 @@
 //! watch from the next revision until the operator requests the switchover. The import never writes
 //! to etcd.
 
-use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
 
-use backup::{Importer, LeaseRecord, Progress};
+use backup::{Importer, Interrupts, LeaseRecord, Progress};
 use bytes::Bytes;
 use ctl::connect::escaped;
 use ctl::outcome::Failure;
@@ -140,13 +139,13 @@ impl LiveCluster {
         importer.flush().await
     }
 
-    /// Imports the changes after the copy until `is_switching` is set and the clients of etcd have
+    /// Imports the changes after the copy until a signal requests the switch and the clients of etcd have
     /// stopped writing. Verifies the keys, and returns the leases with their remaining TTLs.
     pub(super) async fn follow_and_finish(
         &mut self,
         screen: &mut Screen,
         importer: &mut Importer,
-        is_switching: &Cell<bool>,
+        interrupts: &Interrupts,
     ) -> Result<Vec<LeaseRecord>, Failure> {
         notice(&format!(
             "copied revision {} and following etcd; to switch, stop its clients, then press Ctrl-C \
@@ -154,19 +153,19 @@ impl LiveCluster {
             self.revision
         ));
         self.written_at = Instant::now();
-        self.follow(screen, importer, is_switching).await?;
+        self.follow(screen, importer, interrupts).await?;
         loop {
             let written_at = self.written_at;
             if written_at.elapsed() < QUIET_PERIOD {
                 let seconds = QUIET_PERIOD.as_secs();
                 notice(&format!("waiting until etcd has had no writes for {seconds} s"));
                 sleep_until(written_at + QUIET_PERIOD).await;
-                self.follow(screen, importer, is_switching).await?;
+                self.follow(screen, importer, interrupts).await?;
                 continue;
             }
             self.verify(screen, importer).await?;
             let leases = self.leases(importer.lease_ids()).await?;
-            self.follow(screen, importer, is_switching).await?;
+            self.follow(screen, importer, interrupts).await?;
             if self.written_at == written_at {
                 return Ok(leases);
             }
@@ -195,12 +194,12 @@ impl LiveCluster {
         Ok(leases)
     }
 
-    /// Imports etcd's changes. Once `is_switching` is set, catches up with etcd and returns.
+    /// Imports etcd's changes. Once the switch is requested, catches up with etcd and returns.
     async fn follow(
         &mut self,
         screen: &mut Screen,
         importer: &mut Importer,
-        is_switching: &Cell<bool>,
+        interrupts: &Interrupts,
     ) -> Result<(), Failure> {
         let mut lag = Lag::new();
         let mut ticks = interval(TICK);
@@ -211,7 +210,7 @@ impl LiveCluster {
                 _ = ticks.tick() => {
                     screen.require_fit()?;
                     importer.flush().await?;
-                    let measured = lag.measure(&mut watch, self.revision, is_switching.get()).await;
+                    let measured = lag.measure(&mut watch, self.revision, interrupts.is_switching()).await;
                     // Restart the timer, so that a whole interval is left for receiving events,
                     // however long this tick took.
                     ticks.reset();

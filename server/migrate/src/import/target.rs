@@ -1,9 +1,7 @@
 //! The rules for the cluster that receives an import, whatever its source is.
 
-use backup::ImportTarget;
+use backup::{ImportTarget, RESTART_HINT};
 use ctl::outcome::{Exit, Failure};
-
-const INTERRUPTED_HINT: &str = "the import is incomplete; run the command again with --restart";
 
 /// Fails unless the cluster has no keys and leases, or holds an unfinished import and `may_restart`
 /// is set. Returns whether the cluster holds an unfinished import. `deleted` names the data that a
@@ -13,7 +11,7 @@ pub(super) async fn check_target(
     may_restart: bool,
     deleted: &str,
 ) -> Result<bool, Failure> {
-    if target.has_unfinished_import().await? {
+    if target.unfinished().await?.is_some() {
         if may_restart {
             return Ok(true);
         }
@@ -35,8 +33,8 @@ pub(super) async fn check_target(
 /// Adds the hint for a failure after the import has begun.
 pub(super) fn interrupted(failure: Failure) -> Failure {
     let hint = match &failure.hint {
-        Some(hint) => format!("{hint}; {INTERRUPTED_HINT}"),
-        None => INTERRUPTED_HINT.to_owned(),
+        Some(hint) => format!("{hint}; {RESTART_HINT}"),
+        None => RESTART_HINT.to_owned(),
     };
     failure.hint(hint)
 }

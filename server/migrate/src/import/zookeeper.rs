@@ -5,16 +5,12 @@
 //! none. Every change of a znode raises one of its counters, so each znode was then unchanged
 //! between its last two reads, and the copy is the tree as it was between those two walks.
 
-use std::cell::Cell;
-use std::future::pending;
 use std::time::Duration;
 
-use backup::{ImportScope, ImportTarget, Importer};
+use backup::{ImportScope, ImportTarget, Importer, Interrupts};
 use ctl::connect::{ConnectArgs, block_on, escaped};
 use ctl::outcome::{Exit, Failure};
 use ctl::output::{Format, Output, OutputArgs, notice};
-use ctl::signals::{Signals, exit_of};
-use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -51,8 +47,8 @@ Sessions, ephemeral znodes and quotas do not move. Containers and TTL znodes bec
 because ZooKeeper does not reveal these modes to a client. If ACLs restrict reading, authenticate \
 as ZooKeeper's superuser.
 
-Do not use the cluster before the command has succeeded. `holdfast import status` recognizes an \
-interrupted import, and --restart repeats it.";
+The cluster serves no data until the command has succeeded. After an interruption, run it again \
+with --restart.";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -88,14 +84,20 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<Exit, Failure> {
     let mut source = ZooKeeperClient::new(&args.zookeeper, args.connect.timeout)?;
+    args.connect.target()?;
+    let interrupts = Interrupts::catch()?;
     block_on(async {
-        let imported = import(args, &mut source).await;
+        let imported = import(args, &mut source, &interrupts).await;
         source.close().await;
         imported.map(|()| Exit::Done)
     })
 }
 
-async fn import(args: &Args, source: &mut ZooKeeperClient) -> Result<(), Failure> {
+async fn import(
+    args: &Args,
+    source: &mut ZooKeeperClient,
+    interrupts: &Interrupts,
+) -> Result<(), Failure> {
     let mut target = ImportTarget::connect(&args.connect).await?;
     let is_restart = check_tree_target(&mut target, args.restart).await?;
     let survey = Walk::survey(source, target.value_bytes_max()).await?;
@@ -104,25 +106,16 @@ async fn import(args: &Args, source: &mut ZooKeeperClient) -> Result<(), Failure
     if args.dry_run {
         return report(&survey, source.zxid(), None, args.output.format);
     }
-    // From now on, the first signal requests the switchover, and the second one interrupts.
-    let is_switching = Cell::new(args.once);
-    let catch = || Signals::catch_all(&[Signal::INT, Signal::USR1]);
-    let mut signals = (!args.once).then(catch).transpose()?;
-    let second_signal = async {
-        let Some(signals) = &mut signals else { return pending().await };
-        signals.next().await;
-        is_switching.set(true);
-        notice("switching: waiting until the tree has not changed for 3 s; Ctrl-C interrupts");
-        signals.next().await
-    };
+    if !args.once {
+        interrupts.allow_switch();
+    }
     let scope = ImportScope::Tree;
-    let importer =
-        if is_restart { target.restart(scope).await? } else { target.begin(scope).await? };
-    let copied = tokio::select! {
-        copied = copy(args, source, importer, &is_switching) => copied,
-        signal = second_signal => Err(Failure::new(exit_of(signal.as_raw()), "interrupted")),
+    let importer = if is_restart {
+        target.restart(scope, interrupts).await?
+    } else {
+        target.begin(scope, interrupts).await?
     };
-    let (survey, revision) = copied.map_err(interrupted)?;
+    let (survey, revision) = copy(args, source, importer, interrupts).await.map_err(interrupted)?;
     // A znode may have stopped fitting since the first survey.
     survey.report_problems();
     report(&survey, source.zxid(), Some(revision), args.output.format)
@@ -153,14 +146,15 @@ async fn copy(
     args: &Args,
     source: &mut ZooKeeperClient,
     mut importer: Importer,
-    is_switching: &Cell<bool>,
+    interrupts: &Interrupts,
 ) -> Result<(Survey, u64), Failure> {
+    let is_switching = || args.once || interrupts.is_switching();
     importer.clear_tree().await?;
     importer.advance(source.zxid().saturating_add(ZXID_GAP)).await?;
     let mut mirror = Mirror::new(source, &mut importer, args.skip_incompatible);
     let mut started = Instant::now();
     let znodes = mirror.update(Depth::Contents).await?.survey.znodes;
-    if !is_switching.get() {
+    if !is_switching() {
         notice(&format!(
             "copied {znodes} znodes, and following changes; to switch, stop the clients that write \
              to ZooKeeper, then press Ctrl-C or send SIGUSR1"
@@ -169,10 +163,10 @@ async fn copy(
     loop {
         // Pause for as long as the last walk took, which halves the load on ZooKeeper.
         let resume = Instant::now() + started.elapsed().max(PAUSE_MIN);
-        while Instant::now() < resume && !is_switching.get() {
+        while Instant::now() < resume && !is_switching() {
             sleep(POLL_INTERVAL).await;
         }
-        if is_switching.get() {
+        if is_switching() {
             break;
         }
         started = Instant::now();

@@ -16,11 +16,16 @@ pub(super) const TTL: i32 = 5;
 /// Everything that a client can see of a znode: its path, data, metadata and ACL.
 pub(super) type Seen = (String, Option<Bytes>, Stat, Vec<RawAclEntry>);
 
-pub(super) struct Session(TcpStream);
+pub(crate) struct Session(TcpStream);
 
 impl Session {
     /// Opens a session as a client that has seen `zxid`.
-    pub(super) fn open(address: &str, zxid: u64) -> Session {
+    pub(crate) fn open(address: &str, zxid: u64) -> Session {
+        Session::try_open(address, zxid).expect("the session is accepted")
+    }
+
+    /// Like [`Session::open`], but returns `None` if the node refuses the session.
+    pub(crate) fn try_open(address: &str, zxid: u64) -> Option<Session> {
         let mut session = Session(TcpStream::connect(address).unwrap());
         let mut reply = session.exchange(|out| {
             out.put_i32(0);
@@ -29,9 +34,8 @@ impl Session {
             out.put_u64(0);
             put_string(out, &[0; 16]);
             out.put_u8(0);
-        });
-        assert!(reply.i32() == Ok(0) && reply.i32().unwrap() > 0, "the session is accepted");
-        session
+        })?;
+        (reply.i32() == Ok(0) && reply.i32().unwrap() > 0).then_some(session)
     }
 
     /// Creates a znode with the open ACL, and returns its path. A TTL znode lives for an hour.
@@ -85,24 +89,25 @@ impl Session {
 
     /// Sends a request that must succeed, and returns the body of its reply.
     fn call(&mut self, operation: i32, path: &str, rest: impl FnOnce(&mut BytesMut)) -> Decoder {
-        let mut reply = self.exchange(|out| {
+        let reply = self.exchange(|out| {
             out.put_i32(1);
             out.put_i32(operation);
             put_string(out, path.as_bytes());
             rest(out);
         });
+        let mut reply = reply.expect("the connection is open");
         let (_xid, _zxid, code) = (reply.i32(), reply.i64(), reply.i32());
         assert_eq!(code, Ok(0), "operation {operation} on {path}");
         reply
     }
 
-    fn exchange(&mut self, encode: impl FnOnce(&mut BytesMut)) -> Decoder {
+    fn exchange(&mut self, encode: impl FnOnce(&mut BytesMut)) -> Option<Decoder> {
         let (mut request, mut length) = (BytesMut::new(), [0; 4]);
         put_packet(&mut request, encode);
-        self.0.write_all(&request).unwrap();
-        self.0.read_exact(&mut length).unwrap();
+        self.0.write_all(&request).ok()?;
+        self.0.read_exact(&mut length).ok()?;
         let mut reply = vec![0; (&length[..]).get_u32() as usize];
         self.0.read_exact(&mut reply).unwrap();
-        Decoder(reply.into())
+        Some(Decoder(reply.into()))
     }
 }
