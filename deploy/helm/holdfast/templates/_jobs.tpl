@@ -32,7 +32,24 @@ spec:
   {{- $spec | nindent 2 }}
 {{- end -}}
 
-{{/* An init container that waits until the cluster accepts writes. */}}
+{{/*
+The flag with which a Job reaches the nodes by their own names. During a restore no pod is ready, so the Service for clients has no
+endpoints. Three names are enough, and keep the Job's spec unchanged when the cluster grows.
+*/}}
+{{- define "holdfast.directEndpoints" -}}
+{{- $name := include "holdfast.fullname" . -}}
+--endpoints=
+{{- range $id := untilStep 1 (int (add1 (min 3 .Values.replicas))) 1 -}}
+{{ if gt $id 1 }},{{ end }}{{ $name }}-{{ $id }}.{{ $name }}-nodes:7400
+{{- end -}}
+{{- end -}}
+
+{{/* An init container that waits until the cluster commits writes, even if it holds an unfinished restore. */}}
+{{- define "holdfast.waitForQuorum" -}}
+{{ include "holdfast.command" (list . "wait" "status" "--ready" "--allow-restoring" "--timeout" "10m" (include "holdfast.directEndpoints" .)) }}
+{{- end -}}
+
+{{/* An init container that waits until the cluster serves clients. */}}
 {{- define "holdfast.waitForCluster" -}}
 {{ include "holdfast.command" (list . "wait" "status" "--ready" "--timeout" "10m") }}
 {{- end -}}

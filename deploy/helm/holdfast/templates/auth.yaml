@@ -1,10 +1,11 @@
 {{- /*
 Until the first administrator exists, any certificate has full access. The last step adds `root` and so enables authentication;
-from then on the same certificate logs in as that user. Every step can be repeated.
+from then on the same certificate logs in as that user. Every step can be repeated, and works during a restore.
 */ -}}
 {{- define "holdfast.authSpec" -}}
 {{- $password := .Values.auth.rootPasswordSecret -}}
 {{- $timeout := "--timeout=60s" -}}
+{{- $nodes := include "holdfast.directEndpoints" . -}}
 # A failed Job would never run again, and authentication would stay disabled.
 backoffLimit: 2147483647
 template:
@@ -18,16 +19,16 @@ template:
     {{- include "holdfast.podDefaults" . | nindent 4 }}
     {{- include "holdfast.scheduling" .Values | nindent 4 }}
     initContainers:
-      {{- include "holdfast.waitForCluster" . | nindent 6 }}
+      {{- include "holdfast.waitForQuorum" . | nindent 6 }}
       {{- if .Values.backup.enabled }}
-      {{- include "holdfast.command" (list . "backup-role" "role" "grant" "backup" "backup,tail" $timeout) | nindent 6 }}
-      {{- include "holdfast.command" (list . "backup-watch" "role" "grant" "backup" "watch" "--all" $timeout) | nindent 6 }}
-      {{- include "holdfast.command" (list . "backup-lock" "role" "grant" "backup" "read,write" "--locks" "--prefix=holdfast/backup/" $timeout) | nindent 6 }}
-      {{- include "holdfast.command" (list . "backup-user" "user" "add" "backup" "--role=backup" "--no-password" "--if-absent" $timeout) | nindent 6 }}
+      {{- include "holdfast.command" (list . "backup-role" "role" "grant" "backup" "backup,tail" $timeout $nodes) | nindent 6 }}
+      {{- include "holdfast.command" (list . "backup-watch" "role" "grant" "backup" "watch" "--all" $timeout $nodes) | nindent 6 }}
+      {{- include "holdfast.command" (list . "backup-lock" "role" "grant" "backup" "read,write" "--locks" "--prefix=holdfast/backup/" $timeout $nodes) | nindent 6 }}
+      {{- include "holdfast.command" (list . "backup-user" "user" "add" "backup" "--role=backup" "--no-password" "--if-absent" $timeout $nodes) | nindent 6 }}
       {{- end }}
     containers:
       {{- $credential := empty $password | ternary "--no-password" "--new-password-file=/etc/holdfast/root/password" }}
-      {{- include "holdfast.command" (list . "root" "user" "add" "root" "--role=admin" $credential "--if-absent" $timeout) | nindent 6 }}
+      {{- include "holdfast.command" (list . "root" "user" "add" "root" "--role=admin" $credential "--if-absent" $timeout $nodes) | nindent 6 }}
           {{- if $password }}
           - {name: password, mountPath: /etc/holdfast/root, readOnly: true}
           {{- end }}

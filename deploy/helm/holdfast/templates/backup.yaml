@@ -25,7 +25,7 @@ kind: Deployment
 metadata:
   {{- include "holdfast.metadata" $metadata | nindent 2 }}
 spec:
-  # One follower holds a lock in the cluster, and the others wait as spares. None runs during a restore, which needs an empty cluster.
+  # One follower holds a lock in the cluster, and the others wait as spares. None runs during a restore.
   replicas: {{ .Values.restore.enabled | ternary 0 $backup.replicas }}
   selector:
     matchLabels:

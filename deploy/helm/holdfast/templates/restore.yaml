@@ -18,7 +18,7 @@ template:
       {{- toYaml . | nindent 6 }}
     {{- end }}
     initContainers:
-      {{- include "holdfast.waitForCluster" . | nindent 6 }}
+      {{- include "holdfast.waitForQuorum" . | nindent 6 }}
     containers:
       - name: restore
         {{- include "holdfast.backupContainer" . | nindent 8 }}
@@ -27,6 +27,7 @@ template:
           - restore
           - {{ .Values.backup.url | quote }}
           - --timeout=60s
+          - {{ include "holdfast.directEndpoints" . | quote }}
           {{- with $restore.at }}
           - {{ printf "--at=%s" . | quote }}
           {{- end }}
