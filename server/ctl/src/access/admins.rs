@@ -54,7 +54,7 @@ impl ReservedKeys {
 
     /// Whether the cluster has no records of users, roles, permissions or tokens.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.iter().all(|key| Record::of(key) == Some(Record::Import))
     }
 
     /// Adds keys that are about to be written.
