@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use etcd::{Code, Options, Status, errors};
+use etcd_api::health_check_response::ServingStatus;
 use etcd_api::request_op::Request;
 use etcd_api::watch_request::RequestUnion;
 use etcd_api::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest,
-    RangeResponse, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    HealthCheckResponse, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -403,6 +405,31 @@ async fn calls_that_require_a_leader_survive_short_elections() {
     cluster.advance(Duration::from_secs(1)).await;
     assert_eq!(write.next().await, Ok(Some(())));
     assert_eq!(stream.message().await.events.len(), 1);
+}
+
+/// Regression: a node with a hung disk kept its watches open, but delivered no events.
+#[tokio::test]
+async fn node_with_a_hung_disk_ends_its_watches_and_fails_its_health_checks() {
+    let cluster = Cluster::start(3).await;
+    let node = cluster.follower();
+    let (client, writer) = (cluster.client(node).await, cluster.client(cluster.leader()).await);
+    let mut stream = watch(&client, "quiet").await;
+    cluster.simulated().disk(node).stall(u64::MAX / 2);
+    for _ in 0..10 {
+        writer.call::<()>("KV/Put", put("key", 1)).await.unwrap();
+    }
+    cluster.advance(Duration::from_secs(3)).await;
+    // etcd's Go client resumes a watch after any `Unavailable` other than `no leader`.
+    let reason = service::Availability::Behind.description();
+    let ended = stream.next().await.unwrap_err();
+    assert_eq!((ended.code(), ended.message()), (Code::Unavailable, reason));
+    assert_eq!(client.call::<()>("KV/Put", put("key", 1)).await, Err(ended));
+    for path in ["/health", "/readyz"] {
+        let (status, body) = cluster.http(node, "GET", path, "").await;
+        assert!(status == 503 && body.contains(reason), "{path}: {status} {body}");
+    }
+    let check = client.call::<HealthCheckResponse>("/grpc.health.v1.Health/Check", ()).await;
+    assert_eq!(check.unwrap().status(), ServingStatus::NotServing);
 }
 
 #[tokio::test]

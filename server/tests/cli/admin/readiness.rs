@@ -165,7 +165,9 @@ fn lagging_follower_is_not_ready() {
     }
     wait_until("the lag is the reason", || {
         let probe = lagging.node_ready().expect(5, &["the node is not ready"]);
-        probe.stderr.contains("state: this node has not caught up")
+        ["has not caught up", "has fallen behind"]
+            .iter()
+            .any(|it| probe.stderr.contains(&format!("state: this node {it}")))
     });
     wait_until("the leader is ready", || get(&leader.metrics, PROBE).0 == 200);
 }
