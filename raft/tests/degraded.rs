@@ -1,5 +1,5 @@
 //! The cluster keeps committing while disks, links or processes stay slow
-//! (`docs/internals/raft.md`, rules D7 and D10 to D13).
+//! (`docs/internals/raft.md`, rules D7, D10 and D11).
 
 use raft::{Config, Micros, ReadError, RoleKind};
 

@@ -28,7 +28,7 @@ use crate::peer_message::{Forward, ForwardReply, LeaseTimerRequest, PeerMessage}
 use crate::waiters::{Waiter, Waiters};
 
 /// Timeout for a forwarded request while the leader stays the same. It covers the leader's response
-/// and the replication of the command's entry.
+/// and the replication of the command's entry. Both timeouts grow while disks or links are slow.
 const TIMEOUT_US: u64 = 5_000_000;
 /// The timeout for a forwarded request after a leader change. It is shorter than `TIMEOUT_US`, but
 /// still lets a response from the former leader arrive.
@@ -325,7 +325,8 @@ impl Forwarder {
         let (now, current_leader) = (cx.now.0, cx.raft.leader());
         let committed = cx.raft.commit_index();
         let last = cx.raft.last_index();
-        let is_over = |since: Micros, leader| now >= since.0 + timeout_us(leader, current_leader);
+        let timeout = |leader| cx.raft.adapt(Micros(timeout_us(leader, current_leader)));
+        let is_over = |since: Micros, leader| now >= since.0 + timeout(leader).0;
         let mut late = self.late(|in_flight| is_over(in_flight.since, in_flight.leader));
         self.awaited.retain(|Awaited { entry, leader, since }| {
             // The highest log index that is exempt from the timeout: the commit index, or the end
@@ -469,6 +470,21 @@ mod tests {
             assert_eq!(forwarder.has_pending(), is_pending);
         }
         assert!(matches!(node.out.answers[..], [(1, Answer::Alive { ttl_ms: 9 })]));
+    }
+
+    /// Regression: a forwarded request failed after a fixed time, although the disks were only slow.
+    #[test]
+    fn request_outlasts_its_timeout_while_writes_are_slow() {
+        let (mut node, mut forwarder) = with_request();
+        // The term of the first heartbeat starts a write, which never completes.
+        let _more = node.raft.ready(&mut raft::Ready::default());
+        while node.now.0 <= TIMEOUT_US {
+            node.now.0 += node.raft.config().tick.0;
+            node.raft.tick(node.now);
+            node.heartbeat(LogIndex(0));
+            forwarder.tick(&mut node.cx(), LogIndex(0), &mut Waiters::default());
+        }
+        assert!(forwarder.has_pending());
     }
 
     #[test]

@@ -62,6 +62,7 @@ mod snapshots;
 mod space;
 #[cfg(test)]
 mod testing;
+mod timing_log;
 mod values;
 mod waiters;
 

@@ -47,6 +47,7 @@ use crate::sessions::Deadlines;
 use crate::shutdown::{Stop, StopRequest};
 use crate::snapshots::SnapshotTransfer;
 use crate::space::{DiskMonitor, cluster_space_level};
+use crate::timing_log::TimingLog;
 use crate::values::Values;
 use crate::waiters::Waiters;
 
@@ -109,6 +110,7 @@ pub struct Replica<D: Disk, O: Outbox> {
     snapshots: SnapshotTransfer,
     repair: Repair,
     disk_monitor: DiskMonitor,
+    timing_log: TimingLog,
     memory: MemoryBudget,
     self_check: SelfCheck,
 
@@ -173,6 +175,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
             compactor: Compactor::new(options.history),
             repair: Repair::default(),
             disk_monitor: DiskMonitor::default(),
+            timing_log: TimingLog::default(),
             memory: MemoryBudget::new(MemoryLimits::NONE),
             self_check: SelfCheck::default(),
             promoter: Promoter::new(&options.raft),

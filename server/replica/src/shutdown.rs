@@ -9,8 +9,12 @@ use raft::Micros;
 /// How long shutdown may wait for a checkpoint. Container runtimes kill a process after 10 seconds.
 const CHECKPOINT_US: u64 = 5_000_000;
 
-/// How long shutdown waits for pending proposals.
-const DRAIN_US: u64 = 500_000;
+/// How long shutdown waits for pending proposals in a healthy cluster.
+pub(crate) const DRAIN: Micros = Micros(500_000);
+
+/// The longest wait for pending proposals on slow disks. Together with the checkpoint, it stays
+/// below the limit of container runtimes.
+const DRAIN_US_MAX: u64 = 4_000_000;
 
 /// The phase of a clean shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,12 +31,12 @@ pub(crate) enum Stop {
 
 impl Stop {
     /// Enters the drain phase, in which new requests are rejected and pending proposals may
-    /// complete. Returns `false` if shutdown has already begun.
-    pub(crate) fn begin(&mut self, now: Micros) -> bool {
+    /// complete within `drain`. Returns `false` if shutdown has already begun.
+    pub(crate) fn begin(&mut self, now: Micros, drain: Micros) -> bool {
         if *self != Stop::No {
             return false;
         }
-        *self = Stop::Draining { until: Micros(now.0 + DRAIN_US) };
+        *self = Stop::Draining { until: Micros(now.0 + drain.0.min(DRAIN_US_MAX)) };
         true
     }
 
@@ -81,13 +85,21 @@ mod tests {
 
     #[test]
     fn drain_ends_when_idle_or_after_its_timeout() {
-        for (now, is_busy, ends) in [(1, false, true), (1, true, false), (DRAIN_US, true, true)] {
+        for (now, is_busy, ends) in [(1, false, true), (1, true, false), (DRAIN.0, true, true)] {
             let mut stop = Stop::No;
             assert!(!stop.finish_drain(Micros(0), || false));
-            assert!(stop.begin(Micros(0)) && !stop.begin(Micros(1)));
+            assert!(stop.begin(Micros(0), DRAIN) && !stop.begin(Micros(1), DRAIN));
             assert_eq!(stop.finish_drain(Micros(now), || is_busy), ends);
             assert_eq!(stop == Stop::Settling, ends);
         }
+    }
+
+    #[test]
+    fn drain_waits_longer_for_slow_disks_up_to_a_limit() {
+        let mut stop = Stop::No;
+        stop.begin(Micros(0), Micros(2 * DRAIN_US_MAX));
+        assert!(!stop.finish_drain(Micros(DRAIN_US_MAX - 1), || true));
+        assert!(stop.finish_drain(Micros(DRAIN_US_MAX), || true));
     }
 
     #[test]

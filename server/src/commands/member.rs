@@ -69,11 +69,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delay before a leadership transfer is requested again. The leader aborts an unfinished transfer
-/// after one election timeout, which by default is shorter than this delay.
+/// after one election timeout in a healthy cluster, which by default is shorter than this delay.
 const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Total time allowed for a leadership transfer, including retries.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Total time allowed for a leadership transfer, including retries. On slow disks, the leader
+/// allows one attempt more than 10 s.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Manage cluster membership, and recover from quorum loss
 #[derive(Debug, clap::Args)]
@@ -401,8 +402,8 @@ fn not_a_member(node: u64) -> Failure {
         .hint("`holdfast member list` shows the members")
 }
 
-/// Transfers leadership, with retries. The leader aborts a transfer after one election timeout,
-/// which a slow disk can exceed.
+/// Transfers leadership, with retries. The leader aborts a transfer if the target falls behind its
+/// usual latency.
 async fn transfer(client: &Client, node: Option<u64>, force: ForceArgs) -> Result<Report, Failure> {
     if let Some(node) = node
         && check_member(client, node).await?.leader == node

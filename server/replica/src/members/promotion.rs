@@ -29,8 +29,8 @@ struct CatchUp {
 /// On the leader, tracks the catch-up progress of one learner at a time, and promotes it to voter.
 #[derive(Debug)]
 pub(crate) struct Promoter {
-    /// The election timeout. In each catch-up round, a learner has this long to reach the commit
-    /// index from the start of the round.
+    /// The configured election timeout. In each catch-up round, a learner has this long to reach
+    /// the commit index from the start of the round, and longer while the leader's disk is slow.
     round_us_max: u64,
     catching_up: Option<CatchUp>,
 }
@@ -58,7 +58,8 @@ impl Promoter {
 
         let fresh =
             |node| CatchUp { node, target: cx.raft.commit_index(), begun: cx.now, quick_rounds: 0 };
-        let is_in_time = |round: &CatchUp| cx.now.0 - round.begun.0 <= self.round_us_max;
+        let round_max = cx.raft.adapt(Micros(self.round_us_max));
+        let is_in_time = |round: &CatchUp| cx.now.0 - round.begun.0 <= round_max.0;
         let round =
             self.catching_up.filter(|round| is_in_time(round) && joining.contains(&round.node));
         let round = round.or_else(|| next_learner(&joining, self.catching_up).map(fresh));

@@ -13,7 +13,7 @@ use crate::cleanable::collect_garbage;
 use crate::error::{Finding, ReplicaError};
 use crate::input::{Answer, Input, Outbox};
 use crate::members;
-use crate::shutdown::Stop;
+use crate::shutdown::{DRAIN, Stop};
 
 impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Runs one iteration of the event loop at monotonic time `now`, draining `inputs`. `wall_ms`
@@ -113,6 +113,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.tick_repairs();
         self.disk_monitor.check_progress(&mut context!(self));
         self.raft.tick(self.now);
+        self.timing_log.tick(&self.raft, self.now);
         self.promoter.tick(&mut context!(self));
         self.automatic.tick(&context!(self));
         members::disconnect_removed(&mut context!(self), applied);
@@ -254,7 +255,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
     /// Begins the shutdown: rejects new requests, transfers leadership, and gives pending proposals
     /// a short time to complete.
     pub(super) fn begin_shutdown(&mut self) {
-        if !self.stop.begin(self.now) {
+        if !self.stop.begin(self.now, self.raft.adapt(DRAIN)) {
             return;
         }
         self.checkpointer.cancel_last();

@@ -89,8 +89,8 @@ fn writes(config: &NodeConfig, measured: &Measurement) -> Finding {
          {way})"
     );
     let finding = if *p99_us / 1000 >= config.election_timeout_ms {
-        let advice = "p99 reaches the election timeout, so a leader on this disk can lose \
-            leadership: use a faster disk, or raise --election-timeout-ms";
+        let advice = "the disk stalls or is throttled; the cluster keeps serving, but a failover \
+            takes up to eight such writes: provision more IOPS, or use a local SSD";
         Finding::warning("writes", text, advice)
     } else if *p50_us >= SLOW_US {
         Finding::warning("writes", text, "every client write incurs this latency: use a local SSD")

@@ -5,7 +5,7 @@
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ctl::connect::Cluster;
 use node::config::NodeConfig;
@@ -14,6 +14,9 @@ use support::clock::Clock;
 use super::finding::Finding;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The round-trip time from which a peer counts as being at another site.
+const REMOTE_ROUND_TRIP: Duration = Duration::from_millis(50);
 
 /// The largest clock skew that passes without a warning. Key TTLs and lock delays follow the
 /// leader's clock, and need about one second of precision.
@@ -45,13 +48,27 @@ fn peer(id: u64, address: &str) -> Finding {
     };
     let mut last = io::Error::other("the host name resolves to no address");
     for address in found {
+        let began = Instant::now();
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
-            Ok(_) => return Finding::ok("peer", format!("node {id} at {address} is reachable")),
+            Ok(_) => return reachable(&format!("node {id} at {address}"), began.elapsed()),
             Err(error) => last = error,
         }
     }
     let text = format!("node {id} at {address} is unreachable: {last}");
     Finding::warning("peer", text, "start that node, or allow this machine in its firewall")
+}
+
+/// Reports a peer that accepted a connection after `round_trip`.
+fn reachable(peer: &str, round_trip: Duration) -> Finding {
+    let text = format!("{peer} is reachable; round trip {:.1} ms", round_trip.as_secs_f64() * 1e3);
+    let finding = if round_trip >= REMOTE_ROUND_TRIP {
+        let advice = "writes and reads that need this node incur this latency: keep the leader \
+            and a majority of the voters close together";
+        Finding::warning("peer", text, advice)
+    } else {
+        Finding::ok("peer", text)
+    };
+    finding.with_metric("round_trip_us", u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX))
 }
 
 /// Compares the clock of each configured endpoint with the local clock.
@@ -122,10 +139,17 @@ mod tests {
     }
 
     #[test]
+    fn distant_peer_is_a_warning() {
+        let found = [49, 50].map(|ms| reachable("node 2", Duration::from_millis(ms)));
+        assert_eq!([found[0].grade, found[1].grade], [Grade::Ok, Grade::Warning]);
+        assert_eq!(found[1].text, "node 2 is reachable; round trip 50.0 ms");
+    }
+
+    #[test]
     fn unreachable_peer_is_a_warning() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        assert_eq!(peer(2, &address).grade, Grade::Ok);
+        assert!(peer(2, &address).text.contains("is reachable"));
         drop(listener);
         let found = peer(2, &address);
         assert_eq!(found.grade, Grade::Warning);

@@ -1,0 +1,88 @@
+//! Logs why this node has become slower: a changed election timeout, or a write that is stuck.
+
+use raft::{Micros, Raft};
+
+/// How long a write may be pending without disk progress before the node logs a warning.
+const STALL_US_MIN: u64 = 1_000_000;
+
+/// The minimum interval between two warnings about a stalled disk.
+const WARNING_INTERVAL_US: u64 = 10_000_000;
+
+/// A change in the node's timing that the operator should know about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Change {
+    TimeoutRaised(Micros),
+    TimeoutLowered(Micros),
+    DiskStalled(Micros),
+}
+
+/// Remembers what has been logged.
+#[derive(Debug, Default)]
+pub(crate) struct TimingLog {
+    election_timeout: Option<Micros>,
+    next_warning_at: Micros,
+}
+
+impl TimingLog {
+    /// Logs the changes since the previous tick.
+    pub(crate) fn tick(&mut self, raft: &Raft, now: Micros) {
+        for change in self.changes(raft.election_timeout(), raft.disk_stall(), now) {
+            match change {
+                Change::TimeoutRaised(timeout) => tracing::warn!(
+                    timeout_ms = timeout.0 / 1000,
+                    "election timeout raised: a node paused or a link dropped packets"
+                ),
+                Change::TimeoutLowered(timeout) => {
+                    tracing::info!(timeout_ms = timeout.0 / 1000, "election timeout lowered");
+                }
+                Change::DiskStalled(stall) => tracing::warn!(
+                    pending_ms = stall.0 / 1000,
+                    "disk stalled: a durable write has not completed yet"
+                ),
+            }
+        }
+    }
+
+    fn changes(
+        &mut self,
+        timeout: Micros,
+        stall: Micros,
+        now: Micros,
+    ) -> impl Iterator<Item = Change> + use<> {
+        let previous = self.election_timeout.replace(timeout).unwrap_or(timeout);
+        let is_stalled = stall.0 >= STALL_US_MIN && now >= self.next_warning_at;
+        if is_stalled {
+            self.next_warning_at = Micros(now.0 + WARNING_INTERVAL_US);
+        }
+        let changes = [
+            (timeout > previous).then_some(Change::TimeoutRaised(timeout)),
+            (timeout < previous).then_some(Change::TimeoutLowered(timeout)),
+            is_stalled.then_some(Change::DiskStalled(stall)),
+        ];
+        changes.into_iter().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a node with a hung disk logged nothing until the write completed.
+    #[test]
+    fn hung_disk_is_reported_after_a_second_and_then_every_ten_seconds() {
+        let mut log = TimingLog::default();
+        let is_reported = |second: &u64| {
+            let now = Micros(second * 1_000_000);
+            log.changes(Micros(9), now, now).eq([Change::DiskStalled(now)])
+        };
+        assert_eq!((0..25).filter(is_reported).collect::<Vec<_>>(), [1, 11, 21]);
+    }
+
+    #[test]
+    fn each_change_of_the_election_timeout_is_reported_once() {
+        let mut log = TimingLog::default();
+        let changes = [5, 5, 8, 8, 5].map(|us| log.changes(Micros(us), Micros(0), Micros(0)));
+        let expected = [Change::TimeoutRaised(Micros(8)), Change::TimeoutLowered(Micros(5))];
+        assert_eq!(changes.into_iter().flatten().collect::<Vec<_>>(), expected);
+    }
+}
