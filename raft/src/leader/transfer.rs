@@ -68,6 +68,19 @@ impl Leader {
         furthest.map(|progress| progress.id)
     }
 
+    /// See [`Raft::successor_with_credit`](crate::Raft::successor_with_credit).
+    pub(crate) fn successor_with_credit(&self, core: &Core, bytes: u32) -> Option<NodeId> {
+        let has_credit = |peer: &&Progress| {
+            peer.is_confirmed
+                && peer.report.credit_bytes > bytes
+                && self.can_take_over(core, peer.id)
+        };
+        let able = self.progress.iter().filter(has_credit);
+        let ids: Vec<NodeId> = able.clone().map(|peer| peer.id).collect();
+        let furthest = able.max_by_key(|peer| peer.match_index);
+        furthest.filter(|_| core.log.membership().elects(&ids)).map(|peer| peer.id)
+    }
+
     /// Sends `TimeoutNow` to the target once it has the whole log.
     pub(super) fn maybe_send_timeout_now(&mut self, core: &mut Core) {
         let Some(Transfer { target, has_requested: false, .. }) = self.transfer else { return };

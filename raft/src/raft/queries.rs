@@ -80,6 +80,12 @@ impl Raft {
         Some(self.as_leader()?.quorum_credit_bytes(&self.core))
     }
 
+    /// Returns a voter to transfer leadership to, if the other voters that have space for more than
+    /// `bytes` form an election quorum. Returns `None` unless this node is the leader.
+    pub fn successor_with_credit(&self, bytes: u32) -> Option<NodeId> {
+        self.as_leader()?.successor_with_credit(&self.core, bytes)
+    }
+
     // Queries about timing.
 
     /// The current election timeout. It starts at [`Config::election_ticks`], rises up to eightfold

@@ -14,6 +14,8 @@
 //! through its credit. The leader treats a majority's low space like its own, because entries that
 //! a majority cannot store would block the entries that free space.
 //!
+//! A leader whose own disk is full transfers leadership if a majority of other voters has space.
+//!
 //! A slot is freed two checkpoints after its last value is deleted, and each checkpoint needs a
 //! newly applied entry. While clients cannot write, the leader therefore proposes an empty entry
 //! every second.
@@ -21,7 +23,7 @@
 use engine::disk::Disk;
 use engine::{Engine, SpaceLevel};
 use protocol::ErrorCode;
-use raft::{LogIndex, Raft};
+use raft::{LogIndex, Micros, Raft};
 use state::State;
 
 use crate::checkpointer::{Checkpointer, newest_checkpoint};
@@ -44,6 +46,13 @@ const CREDIT_NEXT_BYTES: u32 = 4 << 10;
 /// The retry delay suggested to a client whose write waits for a checkpoint.
 const RETRY_AFTER_MS: u32 = 50;
 
+/// How long a leader's disk must be full before the leader hands over. Equal disks fill at almost
+/// the same time, and the followers must first be able to report that.
+const HAND_OVER_AFTER_US: u64 = 500_000;
+
+/// The interval between two attempts to hand over, each of which blocks writes briefly.
+const HAND_OVER_RETRY_US: u64 = 5_000_000;
+
 /// Watches the local disk, and reports its free space and its progress to the Raft core.
 #[derive(Debug, Default)]
 pub(crate) struct DiskMonitor {
@@ -52,6 +61,8 @@ pub(crate) struct DiskMonitor {
     sized_at: Option<u64>,
     /// The disk's progress counter at the last tick.
     progress: u64,
+    /// When this leader next tries to hand over; `None` unless it leads with a full disk.
+    hand_over_at: Option<Micros>,
 }
 
 impl DiskMonitor {
@@ -83,6 +94,22 @@ impl DiskMonitor {
         let done = status.durable_seq + status.prewrite_bytes;
         if std::mem::replace(&mut self.progress, done) != done {
             cx.raft.disk_progressed();
+        }
+    }
+
+    /// Transfers leadership if this leader's disk is full and the other voters can do without it.
+    pub(crate) fn hand_over_if_full(&mut self, cx: &mut Context<'_, impl Disk, impl Outbox>) {
+        if !cx.raft.is_leader_ready() || cx.engine.space_level() == SpaceLevel::Plenty {
+            self.hand_over_at = None;
+            return;
+        }
+        let due = self.hand_over_at.get_or_insert(Micros(cx.now.0 + HAND_OVER_AFTER_US));
+        if cx.now >= *due
+            && let Some(successor) = cx.raft.successor_with_credit(CREDIT_LOW_BYTES)
+            && cx.raft.transfer(Some(successor)).is_ok()
+        {
+            *due = Micros(cx.now.0 + HAND_OVER_RETRY_US);
+            tracing::warn!(to = %successor, "the disk is full: transferring leadership");
         }
     }
 

@@ -112,6 +112,7 @@ impl<D: Disk, O: Outbox> Replica<D, O> {
         self.snapshots.tick(&mut context!(self), applied, &mut self.checkpointer);
         self.tick_repairs();
         self.disk_monitor.check_progress(&mut context!(self));
+        self.disk_monitor.hand_over_if_full(&mut context!(self));
         self.raft.tick(self.now);
         self.timing_log.tick(&self.raft, self.now);
         self.promoter.tick(&mut context!(self));

@@ -153,9 +153,19 @@ fn cluster_whose_disks_are_full_serves_again_when_every_other_key_is_deleted() {
 }
 
 #[test]
-fn full_leader_rejects_writes_and_recovers() {
-    fill_and_resume(Half::Older, |id, leader| id == leader);
-    fill_and_resume(Half::EveryOther, |id, leader| id == leader);
+fn full_leader_rejects_writes_and_recovers_if_only_one_follower_has_space() {
+    fill_and_resume(Half::Older, |id, leader| id != leader % 3 + 1);
+    fill_and_resume(Half::EveryOther, |id, leader| id != leader % 3 + 1);
+}
+
+/// Regression: a leader with a full disk rejected all writes, although both followers had space.
+#[test]
+fn full_leader_hands_over_to_followers_that_have_space() {
+    let (mut cluster, leader) = Cluster::led();
+    cluster.disk(leader).set_capacity(Some(24 << 20));
+    let end = fill(&mut cluster, leader, 0);
+    let successor = cluster.run_until(|cluster| cluster.ready_leader().filter(|id| *id != leader));
+    assert!((end..end + 100).all(|number| put(&mut cluster, successor, number)));
 }
 
 /// Regression: a leader with free space accepted writes that a majority could not store, which
