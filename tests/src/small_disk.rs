@@ -44,16 +44,7 @@ impl SmallDisk {
 
     /// Allocates all free blocks to a filler file.
     pub fn fill(&self) -> io::Result<()> {
-        let filler = File::create(self.filler())?;
-        let (mut end, mut step) = (0, 64 << 20);
-        while step >= BLOCK_BYTES {
-            match fallocate(&filler, FallocateFlags::empty(), end, step) {
-                Ok(()) => end += step,
-                Err(Errno::NOSPC) => step /= 2,
-                Err(errno) => return Err(errno.into()),
-            }
-        }
-        Ok(())
+        fill(&self.filler())
     }
 
     /// Removes the filler file created by [`SmallDisk::fill`], if it exists.
@@ -123,6 +114,20 @@ impl Drop for HeldWrites {
         drop(fs::write(&self.limit, &self.no_limit));
         drop(fs::remove_dir(&self.group));
     }
+}
+
+/// Creates the file `filler`, and allocates all free blocks of its file system to it.
+pub fn fill(filler: &Path) -> io::Result<()> {
+    let filler = File::create(filler)?;
+    let (mut end, mut step) = (0, 64 << 20);
+    while step >= BLOCK_BYTES {
+        match fallocate(&filler, FallocateFlags::empty(), end, step) {
+            Ok(()) => end += step,
+            Err(Errno::NOSPC) => step /= 2,
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(())
 }
 
 fn ran(command: &mut Command) -> bool {

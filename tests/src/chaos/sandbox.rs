@@ -10,7 +10,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 const UNSHARE: &str = "unshare";
-const NAMESPACES: [&str; 6] =
+/// The arguments with which `unshare` runs a program as PID 1 of private namespaces.
+pub const NAMESPACES: [&str; 6] =
     ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
 /// Environment variable that is set for the process inside the namespaces.
 const INSIDE: &str = "HOLDFAST_CHAOS_INSIDE";
@@ -48,7 +49,7 @@ pub(super) fn tool(program: &str, arguments: &str) -> Result<(), String> {
 }
 
 /// Runs a command to completion. The error has the command line and the cause of the failure.
-pub(super) fn run(command: &mut Command) -> Result<(), String> {
+pub fn run(command: &mut Command) -> Result<(), String> {
     let output = command.output();
     let describe = |why: &dyn std::fmt::Display| {
         let program = command.get_program().display();
